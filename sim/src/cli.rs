@@ -225,7 +225,8 @@ pub(crate) fn check(options: &RunOptions) -> Result<(), String> {
 
 fn check_source(source: &Source, options: &RunOptions) -> Result<(), String> {
     options.nodes.map_or(Ok(()), check_nodes)?;
-    let (first, last) = (*options.seeds.start(), *options.seeds.end());
+    let first = *options.seeds.start();
+    let last = *options.seeds.end();
     if first > last {
         return Err(format!("--seeds {first}..{last}: the first seed must not be larger than the last"));
     }
@@ -263,7 +264,8 @@ fn run_source(
     watch: &ProgressCounters,
 ) -> Result<Vec<Run>, String> {
     check_source(source, options)?;
-    let (first, last) = (*options.seeds.start(), *options.seeds.end());
+    let first = *options.seeds.start();
+    let last = *options.seeds.end();
     let next = AtomicU64::new(first);
     let jobs = options.jobs.max(1).min(usize::try_from(last - first + 1).unwrap_or(usize::MAX));
     let work = || {

@@ -113,11 +113,14 @@ fn the_sweep_finds_every_planted_bug() {
     scenarios.sort_by_cached_key(|name| load(name).map_or(0, |scenario| scenario.end));
     let sweeps_all = std::env::var_os("DUNLIN_CANARY_SWEEP").is_some();
     let listed = if sweeps_all { BTreeMap::new() } else { listed() };
-    let (mut found, mut moved, mut survivors) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut found = BTreeMap::new();
+    let mut moved = Vec::new();
+    let mut survivors = Vec::new();
     println!("{:24} {:24} {:>4}  {:28} {:>6}", "bug", "scenario", "seed", "found by", "wall s");
     for bug in chosen() {
         plant(Some(bug));
-        let (name, begin) = (bug.name(), std::time::Instant::now());
+        let name = bug.name();
+        let begin = std::time::Instant::now();
         let last = listed.get(name).and_then(|run| first_broken(std::slice::from_ref(run)));
         let is_where_listed = last.is_some();
         let Some((run, violation)) = last.or_else(|| sweep(&scenarios)) else {
@@ -125,7 +128,9 @@ fn the_sweep_finds_every_planted_bug() {
             survivors.push(name);
             continue;
         };
-        let (scenario, seed, wall) = (&run.0, run.1, begin.elapsed().as_secs_f64());
+        let scenario = &run.0;
+        let seed = run.1;
+        let wall = begin.elapsed().as_secs_f64();
         println!("{name:24} {scenario:24} {seed:>4}  {:28} {wall:>6.1}", violation.invariant);
         if std::env::var_os("DUNLIN_CANARY_DETAIL").is_some() {
             println!("    {}", violation.detail);

@@ -76,7 +76,8 @@ fn recorded_latencies_hold_between_hosts() -> Result<(), String> {
         let all = (0..200).flat_map(|a| (0..200).map(move |b| (a, b)));
         let apart = all.filter(|(a, b)| a % size != b % size && *a < size && *b < size);
         for (a, b) in apart {
-            let (a, b) = (u32::try_from(a).unwrap_or(0), u32::try_from(b).unwrap_or(0));
+            let a = u32::try_from(a).unwrap_or(0);
+            let b = u32::try_from(b).unwrap_or(0);
             assert!(pairs.one_way(a, b).is_some(), "{file}: {a} {b}");
         }
         if unit == "ms" {

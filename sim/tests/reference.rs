@@ -18,7 +18,8 @@ const REST: &[(&str, &str)] = &[
 
 /// Returns the page's YAML blocks, each with its line number.
 fn examples() -> Vec<(usize, String)> {
-    let (mut blocks, mut open): (Vec<(usize, String)>, bool) = (Vec::new(), false);
+    let mut blocks: Vec<(usize, String)> = Vec::new();
+    let mut open: bool = false;
     for (line, text) in (1..).zip(PAGE.lines()) {
         match text {
             "```yaml" => {

@@ -37,7 +37,8 @@ fn broken_file() -> String {
 
 /// Parses markup strictly and returns the tag names. It requires balanced quotes, known entities and nested tags.
 fn tags(page: &str) -> Result<Vec<String>, String> {
-    let (mut open, mut seen): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
+    let mut open: Vec<String> = Vec::new();
+    let mut seen: Vec<String> = Vec::new();
     let mut rest = page.strip_prefix("<!doctype html>").ok_or("no document type")?;
     while let Some(start) = rest.find('<') {
         let (text, from) = rest.split_at(start);
@@ -51,7 +52,8 @@ fn tags(page: &str) -> Result<Vec<String>, String> {
             }
         }
         let end = from.find('>').ok_or("a tag without an end")?;
-        let (tag, after) = (&from[1..end], &from[end + 1..]);
+        let tag = &from[1..end];
+        let after = &from[end + 1..];
         rest = after;
         if let Some(name) = tag.strip_prefix('/') {
             let last = open.pop().ok_or_else(|| format!("</{name}> closes nothing"))?;
@@ -124,7 +126,8 @@ fn broken_promise_shows_the_messages_that_led_to_it() -> Result<(), Box<dyn std:
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("short.yaml");
     std::fs::write(&path, TOO_SHORT)?;
     let report = reported(&options(&path.display().to_string(), 1..=1));
-    let (tags, document): (_, Value) = (tags(&report.html)?, serde_json::from_str(&report.json)?);
+    let tags = tags(&report.html)?;
+    let document: Value = serde_json::from_str(&report.json)?;
     assert!(report.html.contains("What led to it") && tags.iter().any(|tag| tag == "circle"), "{document}");
     let past = &document["pasts"][0];
     let hosts: Vec<u64> = past["hosts"].as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
@@ -270,7 +273,8 @@ fn replica_without_room_is_listed_first_with_its_reason() -> Result<(), Box<dyn 
     assert_eq!((waiting.len(), all.len()), (1, 3), "{all:?}");
     assert!(notes(waiting[0]).iter().any(|text| text.starts_with("waits: 3 nodes: not enough memory")), "{waiting:?}");
     let bars = page.split("not back</text>").nth(1).ok_or("the legend ends before the bars")?;
-    let (big, web) = (bars.find("sim/big."), bars.find("sim/web."));
+    let big = bars.find("sim/big.");
+    let web = bars.find("sim/web.");
     assert!(big.is_some() && big < web, "{big:?} {web:?}");
     assert!(
         bars.contains("waits: 3 nodes: not enough memory") && bars.contains("not back: 35.00 s"),

@@ -137,7 +137,9 @@ fn parse(reply: &[u8]) -> Option<Found> {
     let mut found = Found::default();
     for _ in 0..records {
         let (owner, head) = name(reply, at)?;
-        let (kind, length, data) = (word(head)?, usize::from(word(head + 8)?), head + 10);
+        let kind = word(head)?;
+        let length = usize::from(word(head + 8)?);
+        let data = head + 10;
         match kind {
             A => {
                 let octets: [u8; 4] = reply.get(data..data + 4)?.try_into().ok()?;
@@ -153,7 +155,8 @@ fn parse(reply: &[u8]) -> Option<Found> {
 
 /// Reads a name and returns it with the offset that follows it. Follows pointers (RFC 1035 section 4.1.4).
 fn name(reply: &[u8], mut at: usize) -> Option<(String, usize)> {
-    let (mut text, mut after) = (String::new(), None);
+    let mut text = String::new();
+    let mut after = None;
     for _ in 0..128 {
         let length = *reply.get(at)?;
         if length == 0 {

@@ -89,7 +89,8 @@ impl Binaries {
     /// If the C compiler fails.
     #[must_use]
     pub fn broken(&self, name: &str, failure: &str) -> PathBuf {
-        let (path, source) = (self.path(name), self.path(&format!("{name}.c")));
+        let path = self.path(name);
+        let source = self.path(&format!("{name}.c"));
         fs::write(&source, BROKEN_PROGRAM.replace("FAILURE", failure)).expect("a source file");
         assert!(Command::new("cc").arg("-o").args([&path, &source]).status().expect("cc").success());
         path
@@ -103,7 +104,8 @@ impl Binaries {
 #[must_use]
 pub fn is_same_binary(first: &Path, second: &Path) -> bool {
     let tail = |path: &Path| {
-        let (mut file, mut tail) = (File::open(path)?, Vec::new());
+        let mut file = File::open(path)?;
+        let mut tail = Vec::new();
         io::Seek::seek(&mut file, io::SeekFrom::End(-256))?;
         file.read_to_end(&mut tail).map(|_| tail)
     };
@@ -118,7 +120,8 @@ pub fn workload_processes(cluster: &Cluster) -> BTreeSet<u32> {
 }
 
 fn request(address: SocketAddr) -> io::Result<()> {
-    let (mut socket, mut response) = (TcpStream::connect_timeout(&address, TIMEOUT)?, String::new());
+    let mut socket = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    let mut response = String::new();
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.write_all(b"GET /health HTTP/1.0\r\n\r\n")?;
     socket.read_to_string(&mut response)?;

@@ -95,7 +95,8 @@ impl Viewer {
     }
 
     fn follow(socket: UnixStream, mut current: Received) -> Self {
-        let (received, reader) = (Arc::new(Mutex::new(None)), socket.try_clone().expect("a second handle"));
+        let received = Arc::new(Mutex::new(None));
+        let reader = socket.try_clone().expect("a second handle");
         let shared = Arc::clone(&received);
         std::thread::spawn(move || {
             let lines = BufReader::new(reader).lines().map_while(Result::ok);

@@ -218,7 +218,8 @@ fn duplicate_node_on_old_host_exits_and_moved_node_survives() {
 
     cluster.start_agent(1);
     assert_eq!(cluster.wait_for_exit(1), Some(1));
-    let (log, moved) = (cluster.nodes[1].log(), cluster.nodes[2].address);
+    let log = cluster.nodes[1].log();
+    let moved = cluster.nodes[2].address;
     assert!(log.contains("is a copy of") && log.contains(&format!("{moved}:7400")), "{log}");
     until("the moved node to be up with a newer generation", TIMEOUT, || match boot(&cluster)? {
         (true, newer) if newer != before.1 => Ok(()),

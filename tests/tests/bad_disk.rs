@@ -44,8 +44,10 @@ fn init(data: &Path) -> Value {
 #[test]
 fn directory_of_another_cluster_is_rejected() {
     let root = TempDir::new().expect("a directory");
-    let (mine, theirs) = (root.path().join("mine"), root.path().join("theirs"));
-    let (_, other) = (init(&mine), init(&theirs));
+    let mine = root.path().join("mine");
+    let theirs = root.path().join("theirs");
+    init(&mine);
+    let other = init(&theirs);
     let token = other["token"].as_str().expect("a token");
     let before = std::fs::read(mine.join("keys/cluster")).expect("credentials");
     assert_refused(&agent(&mine, &["--join", "127.0.0.1:9", "--token", token]), 2, &["mine", "cluster", "--data-dir"]);

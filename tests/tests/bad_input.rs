@@ -114,7 +114,8 @@ fn expired_token_is_rejected() {
     });
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let (seed, token_text) = (format!("{}:7400", cluster.nodes[0].address), token["token"].as_str().expect("its text"));
+    let seed = format!("{}:7400", cluster.nodes[0].address);
+    let token_text = token["token"].as_str().expect("its text");
     let own = |port: u16| format!("{}:{port}", cluster.nodes[0].address);
     let data_dir = data.display().to_string();
     let args =
@@ -131,7 +132,8 @@ fn assert_join_refused(cluster: &Cluster, token: &str, words: &[&str]) {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data").display().to_string();
     let address = cluster.nodes[0].address;
-    let (seed, own) = (format!("{address}:7400"), |port: u16| format!("{address}:{port}"));
+    let seed = format!("{address}:7400");
+    let own = |port: u16| format!("{address}:{port}");
     let args =
         ["--data-dir", &data, "agent", "--bind", &own(7499), "--dns", &own(7498), "--join", &seed, "--token", token];
     assert_refused(&run_dunlin(&args), 1, words);
@@ -141,7 +143,8 @@ fn assert_join_refused(cluster: &Cluster, token: &str, words: &[&str]) {
 fn used_up_and_revoked_tokens_are_rejected() {
     let mut cluster = Cluster::start(2);
     let made = cluster.nodes[0].json(&["token", "create", "--uses", "1", "--label", "one"]).expect("a token");
-    let (id, token) = (made["id"].as_str().expect("an id"), made["token"].as_str().expect("its text"));
+    let id = made["id"].as_str().expect("an id");
+    let token = made["token"].as_str().expect("its text");
     cluster.set_token(token);
     cluster.add_node();
     cluster.wait_for_all_alive();

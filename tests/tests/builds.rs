@@ -71,7 +71,8 @@ fn built_images_run_on_another_host_and_change_only_with_a_new_build() {
     write("compose.yaml", BUILT.as_bytes());
     let mut hosts = Hosts::new(2);
     hosts.form_cluster(&[], &AGENT);
-    let (builder, other) = (&hosts.all[0], &hosts.all[1]);
+    let builder = &hosts.all[0];
+    let other = &hosts.all[1];
     let file = project.path().join("compose.yaml").display().to_string();
     let deploy = ["deploy", "--stack", "shop", "-f", &file, "--wait", "--timeout", "240"];
     let plan = ["plan", "--stack", "shop", "-f", &file];
@@ -104,7 +105,8 @@ fn built_images_run_on_another_host_and_change_only_with_a_new_build() {
     assert_eq!(revisions(), third, "the first host's older build does not come back");
 
     write("web/Dockerfile", b"FROM scratch AS app\nCOPY absent /\n");
-    let (second, failed) = (revisions(), builder.dunlin(&rebuild));
+    let second = revisions();
+    let failed = builder.dunlin(&rebuild);
     assert_eq!(failed.status.code(), Some(1));
     assert!(all_output(&failed).contains("the build of web failed"), "{}", all_output(&failed));
     assert_eq!(revisions(), second);
@@ -149,7 +151,8 @@ struct Registry(Child);
 impl Registry {
     /// All registries with the same folder have the same images.
     fn start(host: &Host, folder: &Path) -> Self {
-        let (config, root) = (folder.join("config.yml"), folder.display());
+        let config = folder.join("config.yml");
+        let root = folder.display();
         let settings = format!(
             "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {root}}}}}\nhttp: {{addr: '{REGISTRY}'}}\n\
              auth: {{htpasswd: {{realm: test, path: {root}/htpasswd}}}}\n"
@@ -179,7 +182,8 @@ fn log_in(host: &Host, password: &str) -> Result<String, String> {
 
 /// Pushes the image `app:1` with a `docker login` whose file is in `config`, and leaves no copy in the engine.
 fn push_private_image(host: &Host, config: &Path) -> String {
-    let (image, tree) = (format!("{REGISTRY}/app:1"), config.join("busybox.tar"));
+    let image = format!("{REGISTRY}/app:1");
+    let tree = config.join("busybox.tar");
     std::fs::write(&tree, busybox_tree().expect("busybox")).expect("a file");
     let docker = |args: &[&str]| host.docker(&[&["--config", &config.display().to_string()], args].concat());
     docker(&["import", &tree.display().to_string(), &image]).expect("docker import");
@@ -198,7 +202,8 @@ fn registry_login_works_on_all_nodes_after_ca_rotation() {
     if !can_run(test) {
         return;
     }
-    let (mut hosts, folder) = (Hosts::new(2), TempDir::new().expect("a folder"));
+    let mut hosts = Hosts::new(2);
+    let folder = TempDir::new().expect("a folder");
     let _registries: Vec<Registry> = hosts.all.iter().map(|host| Registry::start(host, folder.path())).collect();
     let image = push_private_image(&hosts.all[0], folder.path());
     hosts.form_cluster(&[], &AGENT);
@@ -225,7 +230,8 @@ fn registry_login_works_on_all_nodes_after_ca_rotation() {
     // The registry has the image, so the deploy never builds from the missing folder.
     let service = format!("image: '{image}', build: absent, command: sleep 1000, deploy: {{mode: global}}");
     hosts.deploy("shop", &format!("services: {{app: {{{service}, stop_signal: KILL}}}}"));
-    let (first, second) = (&hosts.all[0], &hosts.all[1]);
+    let first = &hosts.all[0];
+    let second = &hosts.all[1];
     until("a replica on the second node", TIMEOUT, || {
         let images = second.docker(&["ps", "--format", "{{.Image}}"])?;
         if images.contains("app") { Ok(()) } else { Err(second.log()) }
@@ -235,7 +241,8 @@ fn registry_login_works_on_all_nodes_after_ca_rotation() {
     succeed(second, &["registry", "logout", REGISTRY]);
     assert_eq!(logins(second), Ok(serde_json::json!([])));
     assert_eq!(second.dunlin(&["registry", "logout", REGISTRY]).status.code(), Some(2));
-    let (config, program) = (format!("DOCKER_CONFIG={}", folder.path().display()), dunlin().display().to_string());
+    let config = format!("DOCKER_CONFIG={}", folder.path().display());
+    let program = dunlin().display().to_string();
     second.run("env", &[&config, &program, "registry", "login", REGISTRY, "--from-docker"]).expect("a login");
     assert_eq!(logins(second).expect("logins")[0]["username"], "alice");
 

@@ -41,7 +41,8 @@ fn certificates_renew_before_expiry_without_dropping_links() {
     until("a renewal at each node", TIMEOUT, || {
         for (n, first) in firsts.iter().enumerate() {
             let status = cluster.nodes[n].json(&["status"])?;
-            let (wall, until) = (status["wall_ms"].as_u64(), status["trust"]["certificate_until_ms"].as_u64());
+            let wall = status["wall_ms"].as_u64();
+            let until = status["trust"]["certificate_until_ms"].as_u64();
             if wall <= Some(*first) || until <= wall {
                 return Err(status["trust"].to_string());
             }

@@ -28,7 +28,8 @@ fn wait_until_equal(cluster: &Cluster, viewer: &Viewer, after: &str) -> Received
     viewer.until(&format!("the stream to equal the listings after {after}"), |received| {
         for topic in ["problems", "nodes", "stacks", "services", "allocations", "rollouts", "events"] {
             let listed = query::agent(cluster, 0, topic)?;
-            let (listed, streamed) = (sorted(listed.as_array().expect("a list")), sorted(&received.rows(topic)));
+            let listed = sorted(listed.as_array().expect("a list"));
+            let streamed = sorted(&received.rows(topic));
             if listed != streamed {
                 return Err(format!("{topic}: listed {listed:#?}, streamed {streamed:#?}"));
             }

@@ -33,7 +33,8 @@ fn cluster_deploys_resolves_and_fails_over() {
     }
 
     let victim = (1..5).find(|n| before.iter().any(|r| r["node"] == cluster.nodes[*n].name)).expect("a busy node");
-    let (name, address) = (cluster.nodes[victim].name.clone(), cluster.nodes[victim].address.to_string());
+    let name = cluster.nodes[victim].name.clone();
+    let address = cluster.nodes[victim].address.to_string();
     cluster.kill_node(victim);
     for n in (0..5).filter(|n| *n != victim) {
         until("the dead address to leave DNS", TIMEOUT, || {

@@ -317,7 +317,8 @@ fn terminal_in_a_container_gets_ctrl_p_and_ctrl_q() {
     let mut command = fixture.cluster.nodes[0].dunlin(&["exec", "shop/web", "/bin/sh", "-c", script]);
     let mut client = command.stdin(end()).stdout(end()).stderr(end()).spawn().expect("it starts");
     nix::fcntl::fcntl(&pty.master, nix::fcntl::F_SETFL(nix::fcntl::OFlag::O_NONBLOCK)).expect("non-blocking mode");
-    let (mut terminal, mut screen) = (std::fs::File::from(pty.master), Vec::new());
+    let mut terminal = std::fs::File::from(pty.master);
+    let mut screen = Vec::new();
     for (key, expected) in [(&b""[..], "ready"), (b"\x10", " 10"), (b"\x11", " 11")] {
         terminal.write_all(key).expect("a key");
         until(expected, TIMEOUT, || {

@@ -50,7 +50,8 @@ impl Registry {
     /// Pushes `NAME:1` with two layers and this version in its environment, as one platform of an index. The engine
     /// keeps no copy.
     fn push(&self, host: &Host, name: &str, version: &str) {
-        let (root, image) = (self.folder.path(), format!("{REGISTRY}/{name}:1"));
+        let root = self.folder.path();
+        let image = format!("{REGISTRY}/{name}:1");
         write_random(&root.join("data"), 1 << 20);
         let dockerfile = format!("FROM scratch\nADD busybox.tar /\nCOPY data /\nENV VERSION={version}\n");
         fs::write(root.join("Dockerfile"), dockerfile).expect("a file");
@@ -136,7 +137,8 @@ fn deploy(hosts: &Hosts, name: &str, replicas: &str) {
 /// Deploys the stack `web` on a terminal. The links are slow until the command has shown the progress of a transfer.
 fn deploy_shows_progress(hosts: &Hosts) {
     let file = hosts.write_file("web", &compose("web", GLOBAL));
-    let (screen, file) = (file.with_extension("screen"), file.display().to_string());
+    let screen = file.with_extension("screen");
+    let file = file.display().to_string();
     let args = ["deploy", "--stack", "web", "--wait", "--timeout", "240", "-f", &file];
     hosts.all.iter().for_each(|host| host.limit_uplink(1));
     std::thread::scope(|scope| {

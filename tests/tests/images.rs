@@ -99,7 +99,8 @@ fn run(host: &Host, args: &[&str]) -> Result<String, String> {
 }
 
 fn deploy(host: &Host, file: &Path) -> String {
-    let (stack, file) = (if file.ends_with("compose.yaml") { "shop" } else { "other" }, file.display().to_string());
+    let stack = if file.ends_with("compose.yaml") { "shop" } else { "other" };
+    let file = file.display().to_string();
     let printed = run(host, &["deploy", "--stack", stack, "--build", "--wait", "--timeout", "200", "-f", &file]);
     printed.unwrap_or_else(|printed| panic!("{printed}\n{:?}", run(host, &["ps"])))
 }
@@ -146,8 +147,10 @@ fn large_folder_was_shipped(host: &Host) {
 }
 
 fn small_change_moves_only_its_layer(hosts: &[Host], project: &Path) {
-    let (builder, other) = (&hosts[1], &hosts[0]);
-    let (container, received) = (find_container(other, "shop/web"), other.count_received_bytes());
+    let builder = &hosts[1];
+    let other = &hosts[0];
+    let container = find_container(other, "shop/web");
+    let received = other.count_received_bytes();
     write_random(&project.join("small"), MIB);
     let printed = deploy(builder, &project.join("compose.yaml"));
     assert!(printed.contains(": 1 of 3 layers were new"), "{printed}");
@@ -192,7 +195,8 @@ fn skopeo_copies_from_and_to_the_store(hosts: &[Host], project: &Path) {
 
 /// Packs files of the project into a tar archive, and returns its path.
 fn pack(host: &Host, project: &Path, files: &[&str]) -> String {
-    let (folder, archive) = (project.display().to_string(), project.join("packed.tar").display().to_string());
+    let folder = project.display().to_string();
+    let archive = project.join("packed.tar").display().to_string();
     host.run("tar", &[&["-C", &folder, "-cf", &archive], files].concat()).expect("tar");
     archive
 }

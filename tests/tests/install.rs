@@ -251,7 +251,8 @@ fn packaged_host_gets_no_second_copy_of_the_program() {
 
 #[test]
 fn uninstall_moves_replicas_and_leaves_the_cluster() {
-    let (cluster, mut host) = (start_cluster(), Host::new());
+    let cluster = start_cluster();
+    let mut host = Host::new();
     host.join(&cluster);
     assert!(!read(&host.path("etc/dunlin.toml")).contains("dunlin1."), "the token is not stored");
     cluster.nodes[0].json(&["node", "cordon", "n1", "--ack", "all"]).expect("cordoned");
@@ -267,7 +268,8 @@ fn uninstall_moves_replicas_and_leaves_the_cluster() {
 
 #[test]
 fn uninstall_deletes_nothing_if_the_node_cannot_leave() {
-    let (mut cluster, mut host) = (start_cluster(), Host::new());
+    let mut cluster = start_cluster();
+    let mut host = Host::new();
     host.join(&cluster);
     deploy(&cluster, "node.hostname==staged");
     cluster.kill_agent(0);
@@ -287,7 +289,8 @@ fn uninstall_deletes_nothing_if_the_node_cannot_leave() {
 
 #[test]
 fn uninstall_of_removed_node_needs_no_force() {
-    let (cluster, mut host) = (start_cluster(), Host::new());
+    let cluster = start_cluster();
+    let mut host = Host::new();
     host.join(&cluster);
     assert!(cluster.nodes[0].run(&["node", "rm", "staged"]).status.success());
     let agent = host.agent.as_mut().expect("an agent");
@@ -299,10 +302,12 @@ fn uninstall_of_removed_node_needs_no_force() {
 
 #[test]
 fn forced_uninstall_without_agent_stops_processes_and_keeps_their_data() {
-    let (cluster, mut host) = (start_cluster(), Host::new());
+    let cluster = start_cluster();
+    let mut host = Host::new();
     host.join(&cluster);
     deploy(&cluster, "node.hostname==staged");
-    let (data, work) = (host.path("var/lib/dunlin"), host.path("var/lib/dunlin/allocs/replicas/shop+worker.1"));
+    let data = host.path("var/lib/dunlin");
+    let work = host.path("var/lib/dunlin/allocs/replicas/shop+worker.1");
     until("the workload's file", TIMEOUT, || fs::metadata(work.join("result")).map_err(|error| error.to_string()));
     fs::write(data.join("notes"), "mine").expect("a user's file");
     host.kill_agent();

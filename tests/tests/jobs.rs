@@ -136,7 +136,8 @@ fn dependent_service_keeps_old_version_until_job_completes() {
 #[test]
 fn run_returns_output_and_exit_code() {
     let cluster = Cluster::start(2);
-    let (here, there) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let here = &cluster.nodes[0];
+    let there = &cluster.nodes[1];
     let both = here.run(&["run", "--", "sh", "-c", "echo to out; echo to err >&2; exit 7"]);
     assert_eq!(both.status.code(), Some(7), "{}", text(&both.stderr));
     let printed = text(&both.stdout);

@@ -111,7 +111,8 @@ fn every_expression_finds_its_metrics_and_faults_fire_their_alerts() {
     let checked = checked.expect("promtool starts");
     assert!(checked.status.success(), "{}{}", text(&checked.stdout), text(&checked.stderr));
 
-    let (mut cluster, dir) = (Cluster::start(2), tempfile::tempdir().expect("a folder"));
+    let mut cluster = Cluster::start(2);
+    let dir = tempfile::tempdir().expect("a folder");
     let [target, at] = [9740, 9741].map(|port| SocketAddr::from((cluster.nodes[0].address, port)));
     let _servers = [start_nginx(dir.path(), &cluster.nodes[0].dir, target), start_prometheus(dir.path(), target, at)];
     // The counters of DNS answers exist only after a query.

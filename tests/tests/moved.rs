@@ -94,9 +94,11 @@ fn running_agent_follows_its_host_to_a_new_address() {
     cluster.wait_for_all_alive();
     let deployed = cluster.deploy(0, AT_OWN_ADDRESS, &["--wait"]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
-    let (node, network) = (&cluster.nodes[0], cluster.network.as_ref().expect("a network"));
+    let node = &cluster.nodes[0];
+    let network = cluster.network.as_ref().expect("a network");
     let ip_address = |verb: &str, address: Ipv4Addr| {
-        let (prefix, device) = (network.prefix(0), network.device(0));
+        let prefix = network.prefix(0);
+        let device = network.device(0);
         let words = ["ip", "address", verb, &format!("{address}/24"), "dev", &device];
         assert!(Command::new(&prefix[0]).args(&prefix[1..]).args(words).status().expect("ip").success());
     };

@@ -33,8 +33,10 @@ struct QueryLoop {
 
 impl QueryLoop {
     fn start(server: SocketAddr) -> Self {
-        let (stop, counts) = (Arc::new(AtomicBool::new(false)), Arc::<[AtomicU64; 2]>::default());
-        let (is_over, counted) = (Arc::clone(&stop), Arc::clone(&counts));
+        let stop = Arc::new(AtomicBool::new(false));
+        let counts = Arc::<[AtomicU64; 2]>::default();
+        let is_over = Arc::clone(&stop);
+        let counted = Arc::clone(&counts);
         let thread = std::thread::spawn(move || {
             while !is_over.load(Ordering::Relaxed) {
                 counted[0].fetch_add(1, Ordering::Relaxed);
@@ -61,7 +63,8 @@ fn last_surviving_node_answers_dns_correctly() {
     let deployed = cluster.deploy(0, &stack("n4"), &["--wait"]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     let _rows = cluster.wait_ready(0, 5);
-    let (server, all) = (query::server(&cluster, 0), [0, 1, 2, 3].map(|n: usize| cluster.nodes[n].address));
+    let server = query::server(&cluster, 0);
+    let all = [0, 1, 2, 3].map(|n: usize| cluster.nodes[n].address);
     let answers = |service: &str, wanted: &[std::net::Ipv4Addr]| {
         until(&format!("{service} to lead to {wanted:?}"), TIMEOUT, || {
             let mut found = query::addresses(server, service).map_err(|error| error.to_string())?;
@@ -312,7 +315,8 @@ const CACHE_TIME: Duration = Duration::from_millis(900);
 
 /// Connects to all resolved instances in a loop, caching each answer. Returns the attempts and the failures.
 fn client(server: SocketAddr, is_over: &AtomicBool) -> [u64; 2] {
-    let (mut tried, mut refused) = (0, 0);
+    let mut tried = 0;
+    let mut refused = 0;
     while !is_over.load(Ordering::Relaxed) {
         let asked = std::time::Instant::now();
         let instances = query::instances(server, "web").unwrap_or_default();

@@ -35,7 +35,8 @@ fn relay_delays_packets_and_loss_and_rate_limit_take_effect() {
     }
     let conditions = Conditions { latency: vec![20_000_000, 30_000_000], ..Conditions::default() };
     let network = Network::with_relay(2, conditions, 1);
-    let (here, there) = (socket(&network, 0), socket(&network, 1));
+    let here = socket(&network, 0);
+    let there = socket(&network, 1);
     let to = (network.address(1), 7400);
     let mut buffer = [0; 16];
     for n in 0..20_u8 {
@@ -77,7 +78,8 @@ fn muted_host_still_receives_and_silenced_host_does_not() {
         return;
     }
     let network = Network::new(2);
-    let (here, there) = (socket(&network, 0), socket(&network, 1));
+    let here = socket(&network, 0);
+    let there = socket(&network, 1);
     let sends = |from: &UdpSocket, to: &UdpSocket, n: usize, timeout: Duration| {
         to.set_read_timeout(Some(timeout)).expect("a timeout");
         let _refused = from.send_to(b"x", (network.address(n), 7400));

@@ -135,7 +135,8 @@ fn status_metrics_doctor_and_events_show_peer_state() {
         let sum = |name: &str| {
             figures.iter().filter(|(s, _)| s.starts_with(name) && s.contains("\"n3\"")).map(|(_, n)| n).sum::<f64>()
         };
-        let (suspicions, flaps) = (sum("dunlin_member_suspicions_total"), sum("dunlin_member_flaps_total"));
+        let suspicions = sum("dunlin_member_suspicions_total");
+        let flaps = sum("dunlin_member_flaps_total");
         if suspicions >= 1.0 && flaps >= 1.0 { Ok(()) } else { Err(format!("{suspicions} {flaps}")) }
     });
 }

@@ -39,7 +39,8 @@ const MEASURE_FOR: Duration = Duration::from_secs(20);
 /// Asserts that two (count, seconds) pairs give rates within a factor.
 fn assert_similar_rates(what: &str, real: (u64, u64), simulated: (u64, u64), factor: u64) {
     let rate = |(count, seconds): (u64, u64)| count * 1_000 / seconds.max(1) / u64::from(NODES);
-    let (real, simulated) = (rate(real), rate(simulated));
+    let real = rate(real);
+    let simulated = rate(simulated);
     assert!(real <= simulated * factor && simulated <= real * factor, "{what}: real {real}, simulated {simulated}");
 }
 
@@ -49,13 +50,16 @@ fn kill_one_on_real_agents() {
     let steps = plan(&scenario, usize::from(NODES)).expect("real agents can do it");
     let mut harness = Harness::new(Cluster::with(NODES, None, CAPACITY), scenario);
     harness.start();
-    let (before, start) = (Counts::of(&harness), Instant::now());
+    let before = Counts::of(&harness);
+    let start = Instant::now();
     let done = harness.play(&steps);
     assert_eq!(done.len(), 2, "{done:?}");
     std::thread::sleep(MEASURE_FOR.saturating_sub(start.elapsed()));
-    let (real, took) = (Counts::of(&harness).since(&before), start.elapsed().as_secs());
+    let real = Counts::of(&harness).since(&before);
+    let took = start.elapsed().as_secs();
     let outcome = simulated("kill-one");
-    let (counts, seconds) = (outcome.counts, outcome.simulated_s as u64);
+    let counts = outcome.counts;
+    let seconds = outcome.simulated_s as u64;
     assert_similar_rates("packets", (real.packets, took), (counts.packets, seconds), MAX_FACTOR);
     assert_similar_rates(
         "driver commands",

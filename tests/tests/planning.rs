@@ -153,7 +153,8 @@ fn drain_matches_whatif_and_stops_unmovable_replicas_at_deadline() {
         let forecast = query_all_nodes(&cluster, &["whatif", option, &format!("node={leaving}")]);
         assert_eq!(changes(&forecast), [format!("shop/web.1: move {leaving}>{free}")], "{option}");
     }
-    let (lose, like) = (format!("node={leaving},{free}"), format!("like={staying}"));
+    let lose = format!("node={leaving},{free}");
+    let like = format!("like={staying}");
     let forecast = query_all_nodes(&cluster, &["whatif", "--lose", &lose, "--add", &like]);
     assert_eq!(changes(&forecast), [format!("shop/web.1: move {leaving}>new-1")]);
 

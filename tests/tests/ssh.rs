@@ -84,7 +84,8 @@ fn each_command_logs_in_once_and_leaves_no_process() {
     if !can_run("each_command_logs_in_once_and_leaves_no_process") {
         return;
     }
-    let (sshd, cluster) = (Sshd::start(), Cluster::start(1));
+    let sshd = Sshd::start();
+    let cluster = Cluster::start(1);
     let host = address("oslo", &cluster.nodes[0].dir);
     let remote = |args: &[&str]| laptop(&sshd, &[&["-H", &host], args].concat());
     fs::write(sshd.path("laptop/compose.yaml"), ticking_stack(4, "n1")).expect("a file");
@@ -113,7 +114,8 @@ fn follower_survives_a_lost_session_and_a_lost_agent() {
     if !can_run("follower_survives_a_lost_session_and_a_lost_agent") {
         return;
     }
-    let (sshd, mut cluster) = (Sshd::start(), Cluster::start(2));
+    let sshd = Sshd::start();
+    let mut cluster = Cluster::start(2);
     // With two hosts, each first gets one second, which a busy machine can miss. `ssh` uses an option's first value.
     sshd.write_ssh_wrapper("-oConnectTimeout=60");
     assert!(cluster.deploy(0, &ticking_stack(1, "n2"), &["--wait"]).status.success());
@@ -139,7 +141,8 @@ fn context_skips_dead_hosts_and_does_not_affect_local_commands() {
     if !can_run("context_skips_dead_hosts_and_does_not_affect_local_commands") {
         return;
     }
-    let (sshd, cluster) = (Sshd::start(), Cluster::start(1));
+    let sshd = Sshd::start();
+    let cluster = Cluster::start(1);
     let run = |code, args: &[&str]| expect_exit(code, &mut laptop(&sshd, args));
     // The kernel accepts connections to this port, and nothing ever answers.
     let silent = TcpListener::bind((sshd::ip_address(), 0)).expect("a port");
@@ -169,7 +172,8 @@ fn each_obstacle_on_the_host_has_its_own_message() {
     if !can_run("each_obstacle_on_the_host_has_its_own_message") {
         return;
     }
-    let (sshd, cluster) = (Sshd::start(), Cluster::start(1));
+    let sshd = Sshd::start();
+    let cluster = Cluster::start(1);
     let run = |code, host: &str| expect_exit(code, &mut laptop(&sshd, &["-H", host, "nodes"]));
     let host = address("oslo", &cluster.nodes[0].dir);
     sshd.write_script("server/old", "echo \"error: unrecognized subcommand '$1'\" >&2; exit 2");
@@ -225,10 +229,12 @@ fn deploy_sends_the_laptops_build_and_files_in_one_session() {
     if !can_run(test) || !hosts::can_run(test) {
         return;
     }
-    let (sshd, mut hosts) = (Sshd::start(), Hosts::new(2));
+    let sshd = Sshd::start();
+    let mut hosts = Hosts::new(2);
     hosts.all[0].json(&["init", "--name", "h1"]).expect("init");
     hosts.start_agent(0, &["--network", "off"]);
-    let (node, builder) = (&hosts.all[0], &hosts.all[1]);
+    let node = &hosts.all[0];
+    let builder = &hosts.all[1];
     until("the node's engine", TIMEOUT, || {
         let rows = node.json(&["nodes"])?;
         if rows[0]["drivers"].to_string().contains("docker") { Ok(()) } else { Err(rows.to_string()) }

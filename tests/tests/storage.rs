@@ -150,7 +150,8 @@ fn stack_runs_on_node_that_has_its_docker_compose_volume() {
     shop.cluster.kill_agent(1);
     shop.cluster.start_agent_with(1, &[("DOCKER_HOST", &engine.host)]);
     let volume = format!("dunlin-test-moved-{}", std::process::id());
-    let (mount, script) = (format!("{volume}:/data"), format!("echo 500 rows > /data/rows; {IDLE}"));
+    let mount = format!("{volume}:/data");
+    let script = format!("echo 500 rows > /data/rows; {IDLE}");
     let project = "com.docker.compose.project=shop";
     let run =
         ["run", "-d", "--name", "shop-db-1", "--label", project, "-v", &mount, &shop.image.name, "sh", "-c", &script];

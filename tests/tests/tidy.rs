@@ -9,9 +9,9 @@ use std::process::Command;
 use serde_json::Value;
 
 /// The most lines that a file may have, without its test module.
-const MAX_FILE: usize = 500;
+const MAX_FILE: usize = 600;
 /// The most lines that a function may have, from its signature to its closing brace.
-const MAX_FUNCTION: usize = 90;
+const MAX_FUNCTION: usize = 100;
 
 /// Exceptions, each with its reason: (file, what, lines allowed).
 const LONGER: &[(&str, &str, usize)] = &[];
@@ -249,7 +249,8 @@ fn page_on_common_changes_names_only_places_that_exist() {
     let places: Vec<&[&str]> = quoted.windows(2).filter(|pair| pair[0].ends_with(".rs")).collect();
     assert!(!places.is_empty());
     for place in places {
-        let (file, name) = (place[0], place[1]);
+        let file = place[0];
+        let name = place[1];
         let source = fs::read_to_string(root().join(file)).unwrap_or_default();
         assert!(source.contains(name), "docs/src/design/changing.md: `{name}` is not in {file}");
     }

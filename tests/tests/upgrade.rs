@@ -71,7 +71,8 @@ fn wait_for_trial(cluster: &Cluster, n: usize) {
 #[test]
 fn interrupted_upgrade_is_completed_under_load_without_disturbing_workloads() {
     let (binaries, cluster, replicas) = start(2);
-    let (new, before) = (binaries.copy_of(dunlin(), "new"), workload_processes(&cluster));
+    let new = binaries.copy_of(dunlin(), "new");
+    let before = workload_processes(&cluster);
     assert_eq!(before.len(), 4, "a keeper and a workload on each node");
     under_load(&replicas, || {
         let mut interrupted = spawn_upgrade(&cluster, &new, &["--node", "n2"]);
@@ -99,7 +100,8 @@ fn failure_on_one_node_makes_the_upgraded_nodes_go_back() {
     restart_with(&mut cluster, 0, &["--config", config.to_str().expect("a path")]);
     fs::write(&config, "obsolete-key = 1").expect("a file");
 
-    let (new, before) = (binaries.copy_of(dunlin(), "new"), workload_processes(&cluster));
+    let new = binaries.copy_of(dunlin(), "new");
+    let before = workload_processes(&cluster);
     under_load(&replicas, || {
         let report = upgrade(&cluster, &new, &["--all"]);
         assert_outcomes(&report, "n2 reverted, n1 failed");
@@ -129,7 +131,8 @@ fn node_goes_back_by_itself_if_the_new_agent_crashes_or_hangs() {
 #[test]
 fn second_upgrade_is_refused_and_a_killed_trial_leaves_the_old_binary() {
     let binaries = Binaries::install(dunlin(), 3);
-    let (mut cluster, hangs) = (binaries.start_cluster(), binaries.broken("hangs", "pause()"));
+    let mut cluster = binaries.start_cluster();
+    let hangs = binaries.broken("hangs", "pause()");
     let mut first = spawn_upgrade(&cluster, &hangs, &["--node", "n3"]);
     wait_for_trial(&cluster, 2);
     for n in 0..2 {
@@ -184,7 +187,8 @@ fn unsuitable_file_and_refusing_agent_restart_nothing() {
     assert_outcomes(&report, "n2 failed, n1 untouched");
     assert_detail(&report, 0, "does not run as dunlin");
 
-    let (foreign, mut content) = (binaries.path("foreign"), fs::read("/bin/true").expect("a program"));
+    let foreign = binaries.path("foreign");
+    let mut content = fs::read("/bin/true").expect("a program");
     content[18..20].copy_from_slice(&243_u16.to_le_bytes());
     fs::write(&foreign, content).expect("a file");
     assert_detail(&upgrade(&cluster, &foreign, &["--all"]), 0, "built for riscv");

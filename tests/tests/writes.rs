@@ -138,7 +138,8 @@ fn wait_fails_and_names_the_deploy_that_overtook_it() {
 
 #[test]
 fn second_project_in_a_folder_of_the_same_name_needs_replace() {
-    let (cluster, root) = (Cluster::start(1), tempfile::tempdir().expect("a folder"));
+    let cluster = Cluster::start(1);
+    let root = tempfile::tempdir().expect("a folder");
     let deploy = |project: &str, more: &[&str]| {
         let file = root.path().join(project).join("deploy/compose.yaml");
         std::fs::create_dir_all(file.parent().expect("it has a folder")).expect("a folder");

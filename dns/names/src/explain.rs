@@ -49,9 +49,11 @@ impl Zone {
         let mut stages = Vec::new();
         let Some(labels) = name.within(&self.origin) else { return Explanation::default() };
         let Some((_, service_at)) = self.subject(labels) else { return Explanation::default() };
-        let (mut seen_to, mut suspects) = (labels.len(), BTreeSet::new());
+        let mut seen_to = labels.len();
+        let mut suspects = BTreeSet::new();
         for at in (0..=service_at).rev() {
-            let (end, by) = (labels.get(at..).unwrap_or_default(), labels.get(at..seen_to).unwrap_or_default());
+            let end = labels.get(at..).unwrap_or_default();
+            let by = labels.get(at..seen_to).unwrap_or_default();
             let (left, why_not) = match self.find(end) {
                 Found::Service(selection) => {
                     let fits = |instance: &Instance| {

@@ -41,7 +41,8 @@ impl Zone {
     }
 
     fn export_service(&self, held: &Service, names: &mut BTreeSet<Fqdn>) {
-        let (base, about) = (held.name_below(&self.origin), held.about());
+        let base = held.name_below(&self.origin);
+        let about = held.about();
         let mut put = |front: &[&str]| names.insert(base.prefixed(front));
         put(&[]);
         put(&["nearest"]);

@@ -129,7 +129,8 @@ impl Zone {
                 if !may_have_protocol(held.instances(), proto) {
                     return Found::Nothing;
                 }
-                let (port, instances) = (Port::Named(None, proto), held.instances().iter().collect());
+                let port = Port::Named(None, proto);
+                let instances = held.instances().iter().collect();
                 Found::Service(Selection::of(held, instances, port, Order::All, Subject::Service))
             }
             [below @ .., stack] => {
@@ -191,7 +192,8 @@ impl Zone {
             let in_slot = |instance: &&Instance| is_named(instance.slot);
             if instances.iter().any(in_slot) {
                 instances.retain(in_slot);
-                (rest, subject) = (left, Subject::Slot);
+                rest = left;
+                subject = Subject::Slot;
             } else if is_whole && self.is_desired_replica(held.about(), last) {
                 instances.clear();
                 rest = left;

@@ -116,7 +116,8 @@ impl Zone {
         fits: impl Fn(&Instance, &PublishedPort) -> bool,
         data: impl Fn(u16, &Instance, &PublishedPort, Fqdn) -> Data,
     ) -> (Vec<Record>, Vec<Record>) {
-        let (mut answers, mut additional) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut additional = Vec::new();
         let far = |instance: &Instance| if selection.order == Order::Near { self.distance(instance.node) } else { 0 };
         let mut instances: Vec<_> = selection.instances.iter().map(|instance| (far(instance), *instance)).collect();
         instances.sort_by_key(|(far, _)| *far);
@@ -189,7 +190,8 @@ impl Zone {
         let mut list: Vec<_> = selection.instances.iter().copied().filter(|instance| fits(instance)).collect();
         if selection.order == Order::Near {
             let far: Vec<u16> = list.iter().map(|instance| self.distance(instance.node)).collect();
-            let (best, mut far) = (far.iter().min().copied(), far.iter().copied());
+            let best = far.iter().min().copied();
+            let mut far = far.iter().copied();
             list.retain(|_| far.next() == best);
         }
         list
@@ -199,7 +201,8 @@ impl Zone {
     fn distance(&self, node: NodeId) -> u16 {
         let Some(here) = self.here else { return 2 };
         let zone_of = |node| self.label(node, ZONE);
-        let (own, zone) = (zone_of(here), zone_of(node));
+        let own = zone_of(here);
+        let zone = zone_of(node);
         match node == here {
             true => 0,
             false if own.is_some() && zone == own => 1,
@@ -230,7 +233,8 @@ fn binding(
 ) -> Data {
     let mut hints: Vec<IpAddr> = instance.addresses().collect();
     hints.sort_unstable();
-    let (priority, alpn) = (near.saturating_add(1), alpn(service, instance, port));
+    let priority = near.saturating_add(1);
+    let alpn = alpn(service, instance, port);
     Data::Service { is_https, priority, alpn, port: port.outer, target, hints }
 }
 

@@ -21,7 +21,9 @@ impl Fqdn {
     /// final dot is optional.
     #[must_use]
     pub fn parse(text: &str) -> Self {
-        let (mut labels, mut label, mut rest) = (Vec::new(), Vec::new(), text.as_bytes());
+        let mut labels = Vec::new();
+        let mut label = Vec::new();
+        let mut rest = text.as_bytes();
         while let [first, after @ ..] = rest {
             rest = after;
             match first {

@@ -125,7 +125,8 @@ impl Message<'_> {
     /// fit, it sets TC and samples evenly across the list from a random start. Every record is then equally likely, and
     /// neighbouring addresses, which often fail together, are not picked as a block.
     fn put_addresses<const LEN: usize>(&mut self, records: &[[u8; LEN]], after: usize, rng: &mut Rng) -> Option<u16> {
-        let (all, start) = (records.len(), self.len);
+        let all = records.len();
+        let start = self.len;
         let count = all.min(self.out.len().saturating_sub(start + after) / LEN);
         if count < all {
             *self.out.get_mut(2)? |= TC;
@@ -156,7 +157,8 @@ fn parse(query: &[u8]) -> Option<Query> {
         if label > 63 {
             return None;
         }
-        let (from, to) = (at - HEADER, at + 1 + label);
+        let from = at - HEADER;
+        let to = at + 1 + label;
         name.get_mut(from..to - HEADER)?.copy_from_slice(query.get(at..to)?);
         // Lowercasing does not change the length byte, which is below 64.
         name.get_mut(from..to - HEADER)?.make_ascii_lowercase();

@@ -133,8 +133,10 @@ mod tests {
     #[test]
     fn table_matches_a_btree_map_and_clones_are_unaffected_by_changes() {
         let mut rng = Seed(3).rng();
-        let (mut table, mut oracle) = (Table::<Entry>::default(), BTreeMap::new());
-        let (mut old, mut old_oracle) = (table.clone(), oracle.clone());
+        let mut table = Table::<Entry>::default();
+        let mut oracle = BTreeMap::new();
+        let mut old = table.clone();
+        let mut old_oracle = oracle.clone();
         for step in 0..20_000_u32 {
             let key = rng.below(3_000).to_be_bytes();
             if rng.below(3) == 0 {
@@ -144,7 +146,8 @@ mod tests {
                 oracle.insert(key, step);
             }
             if step == 10_000 {
-                (old, old_oracle) = (table.clone(), oracle.clone());
+                old = table.clone();
+                old_oracle = oracle.clone();
             }
         }
         for (table, oracle) in [(&table, &oracle), (&old, &old_oracle)] {

@@ -300,7 +300,8 @@ fn pending_changes_merge_into_one_per_service() {
     let come = (0..1_000).rev().map(|n| update(n, vec![at(n)]));
     let all: Vec<NameChange> = come.chain((0..1_000).step_by(3).map(|n| update(n, vec![]))).collect();
     let expected: Vec<Instance> = (0..1_500_u32).filter(|n| *n >= 1_000 || !n.is_multiple_of(3)).map(at).collect();
-    let (mut zone, mut pending) = (zone(), PendingChanges::default());
+    let mut zone = zone();
+    let mut pending = PendingChanges::default();
     zone.apply(&whole(held.clone()));
     all.iter().cloned().for_each(|change| pending.add(change));
     let together = pending.take();
@@ -631,7 +632,8 @@ fn records_with_overlong_names_are_omitted() {
             second: None,
             labels: BTreeMap::new(),
         });
-        let (stack, service) = (StackName::new(&long("t")).unwrap(), ServiceName::new(&long("s")).unwrap());
+        let stack = StackName::new(&long("t")).unwrap();
+        let service = ServiceName::new(&long("s")).unwrap();
         let mut web = instance(1, Some(8_001));
         web.ports[0].name = long("p");
         let service = ServiceKey { stack, service };
@@ -751,7 +753,8 @@ fn global_replicas_and_declared_labels_exist_without_instances() {
 fn protocol_name_exists_only_in_stacks_with_such_a_port() {
     let mut zone = zone();
     let update = |zone: &mut Zone, service: &str, ports: Option<&[Protocol]>| {
-        let (stack, service) = (StackName::new("mail").unwrap(), ServiceName::new(service).unwrap());
+        let stack = StackName::new("mail").unwrap();
+        let service = ServiceName::new(service).unwrap();
         let service = ServiceKey { stack, service };
         let port = |protocol: &Protocol| PublishedPort { protocol: *protocol, ..instance(1, Some(1)).ports[0].clone() };
         zone.apply(&match ports {
@@ -849,7 +852,8 @@ fn https_records_resolve_by_inner_or_published_port_number() {
     let mut zone = zone();
     let mut web = vec![instance(1, Some(8_001)), instance(2, Some(8_002))];
     web.iter_mut().for_each(|instance| {
-        (instance.ports[0].name, instance.ports[0].inner) = ("HTTPS".into(), 8_443);
+        instance.ports[0].name = "HTTPS".into();
+        instance.ports[0].inner = 8_443;
     });
     zone.apply(&NameChange::Service { about: ServiceInfo::default(), service: key("web"), instances: web });
     let both = ["1 8001 1.web.shop.n1.node.dunlin.internal.", "1 8002 2.web.shop.n2.node.dunlin.internal."];
@@ -869,7 +873,8 @@ fn unnamed_tcp_443_gets_https_records() {
     let mut zone = zone();
     let mut web = vec![instance(1, Some(8_001)), instance(2, Some(8_002)), instance(3, Some(8_003))];
     web.iter_mut().for_each(|instance| {
-        (instance.ports[0].name, instance.ports[0].inner) = ("443".into(), 443);
+        instance.ports[0].name = "443".into();
+        instance.ports[0].inner = 443;
     });
     // Port 443 is UDP only (HTTP/3) on one instance, and has another name on the other.
     web[1].ports[0].protocol = Protocol::Udp;
@@ -1055,7 +1060,8 @@ fn truncated_answers_sample_and_shuffle_all_addresses() {
         address: IpAddr::from((0x0a01_0000 + n).to_be_bytes()),
         ..instance(1, Some(80))
     };
-    let (mut zone, mut rng) = (zone(), Seed(1).rng());
+    let mut zone = zone();
+    let mut rng = Seed(1).rng();
     let instances = (0..1_000).map(at).collect();
     zone.apply(&NameChange::Service { about: ServiceInfo::default(), service: key("web"), instances });
     let name = b"\x03web\x04shop\x06dunlin\x08internal\0";
@@ -1070,7 +1076,8 @@ fn truncated_answers_sample_and_shuffle_all_addresses() {
         assert_eq!(buffer[2], if addresses.len() == 1_000 { 0x84 } else { 0x86 });
         (quick.len, addresses)
     };
-    let (mut seen, mut first) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut first = BTreeSet::new();
     for _ in 0..1_000 {
         let (length, addresses) = ask(false);
         assert!((497..=512).contains(&length), "{length} bytes");

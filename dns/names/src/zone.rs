@@ -255,14 +255,16 @@ impl Zone {
             }
             NameChange::Partial { service, places, instances } => {
                 if let Some(held) = self.exact_service(service) {
-                    let (about, mut list) = (held.about().clone(), held.instances().to_vec());
+                    let about = held.about().clone();
+                    let mut list = held.instances().to_vec();
                     replace_instances(&mut list, places, instances);
                     self.set_service(service, about, list);
                 }
             }
             NameChange::ServiceGone(service) => self.remove_service(service),
             NameChange::Node { node, name, address, second, labels } => {
-                let (name, labels) = (fold(name.as_str()), labels.clone());
+                let name = fold(name.as_str());
+                let labels = labels.clone();
                 let host = Host { name, address: *address, second: *second, labels };
                 if self.nodes.get(node).is_some_and(|held| **held == host) {
                     return;
@@ -280,7 +282,8 @@ impl Zone {
     }
 
     fn set_service(&mut self, service: &ServiceKey, about: ServiceInfo, mut instances: Vec<Instance>) {
-        let (key, stack) = (service_key(service), fold(service.stack.as_str()));
+        let key = service_key(service);
+        let stack = fold(service.stack.as_str());
         let held = self.services.get(&key).cloned();
         self.recount(&stack, held.as_ref().map(Service::instances).unwrap_or_default(), &instances);
         self.stacks.change(&stack, held.as_ref().map(Service::instances), Some(&instances));
@@ -388,7 +391,8 @@ impl Zone {
 
     /// The nodes at an address, the lowest id first.
     pub(crate) fn nodes_at(&self, address: IpAddr) -> impl Iterator<Item = NodeId> {
-        let (first, last) = (NodeId([0; 16]), NodeId([u8::MAX; 16]));
+        let first = NodeId([0; 16]);
+        let last = NodeId([u8::MAX; 16]);
         self.node_addresses.range((address, first)..=(address, last)).map(|(_, node)| *node)
     }
 

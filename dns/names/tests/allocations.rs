@@ -73,7 +73,8 @@ fn question(kind: u8, has_edns: bool) -> Vec<u8> {
 
 #[test]
 fn quick_path_makes_no_allocations() {
-    let (mut rng, mut buffer) = (Seed(1).rng(), [0; MAX_PAYLOAD as usize]);
+    let mut rng = Seed(1).rng();
+    let mut buffer = [0; MAX_PAYLOAD as usize];
     // The addresses of 1,000 instances do not fit into a datagram.
     for (instances, zone) in [20, 1_000].map(|instances| (instances, zone(instances))) {
         // A queries find records, and AAAA queries find none.
@@ -89,7 +90,9 @@ fn quick_path_makes_no_allocations() {
 #[test]
 fn replica_lookup_allocations_do_not_grow_with_the_service() {
     let cost = |instances| {
-        let (zone, name, mut rng) = (zone(instances), Fqdn::parse("7.web.shop.dunlin.internal"), Seed(1).rng());
+        let zone = zone(instances);
+        let name = Fqdn::parse("7.web.shop.dunlin.internal");
+        let mut rng = Seed(1).rng();
         let (answer, allocations) = counted(|| zone.answer(&name, QueryType::A, &mut rng));
         assert!(matches!(answer, Answer::Found { answers, .. } if answers.len() == 1));
         allocations

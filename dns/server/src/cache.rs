@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn answer_is_fresh_for_its_ttl_then_stale_for_an_hour() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         let after = |seconds| now + Duration::from_secs(seconds);
         cache.put(key("a."), Arc::new(CachedResponse::new(answer(10), 50, now)));
         cache.put(key("zero."), Arc::new(CachedResponse::new(answer(0), 50, now)));
@@ -179,7 +180,8 @@ mod tests {
 
     #[test]
     fn uncacheable_answer_invalidates_the_previous_one() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         let after = |seconds| now + Duration::from_secs(seconds);
         cache.put(key("a."), Arc::new(CachedResponse::new(answer(10), 50, now)));
         cache.record_failure(&key("a."), after(11));
@@ -210,7 +212,8 @@ mod tests {
 
     #[test]
     fn failure_is_cached_for_a_second_and_replaces_no_answer() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         let after = |seconds| now + Duration::from_secs(seconds);
         cache.put(key("a."), Arc::new(CachedResponse::new(answer(10), 50, now)));
         for code in [ResponseCode::ServFail, ResponseCode::Refused] {
@@ -232,7 +235,8 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_in_entries_and_bytes() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         for n in 0..MAX_ENTRIES + 500 {
             cache.put(key(&format!("n{n}.")), Arc::new(CachedResponse::new(answer(60), 50, now)));
         }

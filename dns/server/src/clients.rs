@@ -142,7 +142,8 @@ impl Clients {
     }
 
     fn forwarder(&self, client: IpAddr) -> Option<Arc<Forwarder>> {
-        let (route, runtime) = (self.table.route(client)?, self.table.runtime.get()?);
+        let route = self.table.route(client)?;
+        let runtime = self.table.runtime.get()?;
         let start = || {
             let _in_runtime = runtime.enter();
             let upstream = |address: &SocketAddr| Upstream { zone: None, address: *address, is_fallback: false };
@@ -167,7 +168,8 @@ impl Shared {
         let Some((permit, runtime)) = permit.flatten().zip(table.runtime.get()) else {
             return self.forward_now(incoming, channel);
         };
-        let (shared, mut expected) = (Arc::clone(self), table.expected.subscribe());
+        let shared = Arc::clone(self);
+        let mut expected = table.expected.subscribe();
         runtime.spawn(async move {
             let is_settled = |count: &usize| *count == 0 || shared.clients.table.route(incoming.address).is_some();
             drop(tokio::time::timeout(MAX_DELAY, expected.wait_for(is_settled)).await);

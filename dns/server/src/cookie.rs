@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn cookie_is_valid_only_for_the_address_it_was_issued_to() {
         let cookies = Cookies::new(&mut Seed(1).rng());
-        let (here, there): (IpAddr, IpAddr) = ("192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap());
+        let here: IpAddr = "192.0.2.1".parse().unwrap();
+        let there: IpAddr = "2001:db8::1".parse().unwrap();
         assert_eq!(cookies.verify(&[7; 8], here), CookieStatus::Unverified([7; 8]));
         let given = cookies.option([7; 8], here);
         assert_eq!(given.len(), 24);

@@ -19,7 +19,8 @@ pub(crate) fn decode(message: &[u8]) -> Option<Message> {
 /// A copy of the message with each subnet option's code set to the reserved code 0. `None` if it has no OPT record.
 fn without_subnets(message: &[u8]) -> Option<Vec<u8>> {
     let kind = opt_at(message)?;
-    let (mut out, mut option) = (message.to_vec(), kind + FIXED);
+    let mut out = message.to_vec();
+    let mut option = kind + FIXED;
     let end = option + number(message, kind + 8)?;
     while option < end {
         let code = out.get_mut(option..option + 2)?;

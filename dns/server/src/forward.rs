@@ -221,7 +221,8 @@ impl Forwarder {
     /// The forwarder's counters.
     pub(crate) fn sum(&self) -> Forwarded {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let (now, groups) = (Instant::now(), self.groups.load());
+        let now = Instant::now();
+        let groups = self.groups.load();
         let members = || groups.iter().flat_map(|group| &group.members);
         Forwarded {
             hits: read(&self.hits),
@@ -294,10 +295,12 @@ impl Forwarder {
     /// True if `name` is one of this forwarder's loop probes. If so, marks the probed resolver as looping.
     fn is_own_probe(&self, name: &Name) -> bool {
         let mut labels = name.iter();
-        let (number, mark) = (labels.next().unwrap_or_default(), labels.next().unwrap_or_default());
+        let number = labels.next().unwrap_or_default();
+        let mark = labels.next().unwrap_or_default();
         let number = std::str::from_utf8(number).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
         let Some(number) = number.filter(|number| mark == PROBE.as_bytes() && *number != 0) else { return false };
-        let (zone, groups) = (Fqdn::from_labels(labels), self.groups.load());
+        let zone = Fqdn::from_labels(labels);
+        let groups = self.groups.load();
         let is_zone = |group: &&Group| group.zone.as_ref().map_or(&[][..], Fqdn::labels) == zone.labels();
         let members = || groups.iter().filter(is_zone).flat_map(|group| &group.members);
         let asked = members().find(|member| member.probe.load(Ordering::Relaxed) == number);
@@ -323,10 +326,13 @@ impl Forwarder {
         let mut order = group.usable();
         order.sort_by_key(|resolver| !resolver.is_healthy(now));
         let most = TRIES.min(order.len() * 2);
-        let (mut asked, mut under_way, mut failure) = (0, JoinSet::new(), None);
+        let mut asked = 0;
+        let mut under_way = JoinSet::new();
+        let mut failure = None;
         loop {
             if asked < most && (asked < order.len() || under_way.is_empty()) {
-                let (resolver, key) = (Arc::clone(order[asked % order.len()]), key.clone());
+                let resolver = Arc::clone(order[asked % order.len()]);
+                let key = key.clone();
                 let id = u16::try_from(self.draw() & 0xffff).unwrap_or(0);
                 under_way.spawn(async move { resolver.query(&key, id).await });
                 asked += 1;
@@ -403,7 +409,8 @@ impl Flight {
 
     /// Serves the stale answer, if there is one, to the waiting clients and to later ones, because the lookup is slow.
     fn serve_stale(&self) {
-        let (forwarder, now) = (&self.forwarder, Instant::now());
+        let forwarder = &self.forwarder;
+        let now = Instant::now();
         let mut state = forwarder.state();
         let Some(stale) = state.cache.stale(&self.key, now) else { return };
         state.cache.record_failure(&self.key, now);
@@ -456,7 +463,8 @@ fn cached_sections(cached: &CachedResponse, incoming: &ClientQuery, now: Instant
 async fn watch_for_loops(forwarder: Weak<Forwarder>) {
     loop {
         let Some(held) = forwarder.upgrade() else { return };
-        let (mut probes, groups) = (Vec::new(), held.groups.load_full());
+        let mut probes = Vec::new();
+        let groups = held.groups.load_full();
         for (group, member) in groups.iter().flat_map(|group| group.members.iter().map(move |member| (group, member))) {
             let number = held.draw() | 1;
             let id = u16::try_from(held.draw() & 0xffff).unwrap_or(0);

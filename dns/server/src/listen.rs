@@ -244,7 +244,8 @@ impl DnsServer {
         self.udp.push(udp.map_err(|source| DnsError::Listen { address: bound, protocol: "udp", source })?);
         let tally = Arc::<Tally>::default();
         self.tallies.push(Arc::clone(&tally));
-        let (shared, idle) = (Arc::clone(&self.shared), self.config.tcp_idle);
+        let shared = Arc::clone(&self.shared);
+        let idle = self.config.tcp_idle;
         let tcp = Tcp { listener: bound.ip(), shared, tally, idle, seed: seed.split("tcp") };
         self.tcp.push(tokio::spawn(tcp::listen(listener, Arc::new(tcp))));
         self.addresses.push(bound);

@@ -178,7 +178,8 @@ impl Batch {
         for (at, part) in answered.zip(&mut self.parts) {
             self.headers.push(libc::mmsghdr { msg_hdr: self.peers[at].message(part), msg_len: 0 });
         }
-        let (mut sent, mut lost) = (0, 0);
+        let mut sent = 0;
+        let mut lost = 0;
         while let Some(rest) = self.headers.get_mut(sent..).filter(|rest| !rest.is_empty()) {
             // SAFETY: the headers point to buffers in `self` with the stated lengths, and the count is `rest.len()`.
             let done = unsafe {
@@ -251,7 +252,8 @@ mod tests {
         let (ours, _theirs) = UnixDatagram::pair().unwrap();
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
-            let (socket, mut batch) = (UdpSocket::from(OwnedFd::from(ours)), Batch::new());
+            let socket = UdpSocket::from(OwnedFd::from(ours));
+            let mut batch = Batch::new();
             let lost = (0..100).map(|_| {
                 (0..BATCH).for_each(|at| batch.fill(at, 1_000));
                 batch.send(&socket, BATCH)

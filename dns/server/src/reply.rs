@@ -383,7 +383,8 @@ fn opt_head(code: ResponseCode, dnssec_ok: bool) -> [u8; 9] {
 fn header_only(message: &[u8], code: ResponseCode) -> Vec<u8> {
     let mut out = vec![0; HEADER];
     if let (Some(from), [a, b, c, d, ..]) = (message.get(..4), &mut out[..]) {
-        (*a, *b) = (from[0], from[1]);
+        *a = from[0];
+        *b = from[1];
         *c = 0x80 | (from[2] & 0x79);
         *d = code.low();
     }

@@ -187,7 +187,8 @@ impl Resolver {
         socket.send(question).await.ok()?;
         let mut buffer = vec![0; 4_096];
         // An answer to any copy counts, since all have the same port and id.
-        let (mut sends, mut mismatches) = (interval_at((Instant::now() + RESEND).into(), RESEND), 0);
+        let mut sends = interval_at((Instant::now() + RESEND).into(), RESEND);
+        let mut mismatches = 0;
         sends.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while mismatches < MAX_MISMATCHES {
             tokio::select! {

@@ -56,8 +56,10 @@ impl Tcp {
         let Ok(permit) = Arc::clone(&self.shared.full_path_permits).acquire_owned().await else {
             return Reply::Nothing;
         };
-        let (shared, tally) = (Arc::clone(&self.shared), Arc::clone(&self.tally));
-        let (question, mut rng) = (question.to_vec(), Seed(rng.next_u64()).rng());
+        let shared = Arc::clone(&self.shared);
+        let tally = Arc::clone(&self.tally);
+        let question = question.to_vec();
+        let mut rng = Seed(rng.next_u64()).rng();
         let made = tokio::task::spawn_blocking(move || {
             // Hold the permit until the answer is built, even if the caller has gone.
             let _permit = permit;
@@ -101,7 +103,8 @@ impl Reservation {
 
     /// Releases the space that an answer of `length` does not need. Returns how many more bytes it needs.
     fn shrink_to(&mut self, length: usize) -> u32 {
-        let (held, needed) = (self.held.num_permits(), length.max(MIN_CHARGE));
+        let held = self.held.num_permits();
+        let needed = length.max(MIN_CHARGE);
         drop(self.held.split(held.saturating_sub(needed)));
         u32::try_from(needed.saturating_sub(held)).unwrap_or(u32::MAX)
     }

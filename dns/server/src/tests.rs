@@ -179,7 +179,8 @@ async fn slow_tcp_query_does_not_block_the_quick_path() {
     });
     let most = u32::try_from(MAX_FULL_PATH).unwrap();
     let others = Arc::clone(&shared.full_path_permits).acquire_many_owned(most).await.unwrap();
-    let (mut one, mut other) = (Seed(2).rng(), Seed(3).rng());
+    let mut one = Seed(2).rng();
+    let mut other = Seed(3).rng();
     let mut long = pin!(tcp.answer(&srv, client, &mut one));
     let quick = tokio::select! {
         biased;
@@ -196,7 +197,8 @@ async fn slow_tcp_query_does_not_block_the_quick_path() {
 fn tcp_redirect_is_no_larger_than_the_query_and_cookie_proves_the_address() {
     let mut rng = Seed(6).rng();
     let shared = shared(Zone::new("dunlin.internal", "c", 1), &mut rng);
-    let (here, there) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
+    let here = IpAddr::from([192, 0, 2, 1]);
+    let there = IpAddr::from([192, 0, 2, 2]);
     for _ in 0..20_000 {
         let bytes = question(&mut rng);
         let Some(redirect) = redirect_to_tcp(&bytes) else { continue };
@@ -238,7 +240,8 @@ fn negative_answers_are_servfail_just_after_the_zone_is_ready() {
         })
     };
     assert_eq!(codes(&shared), [0, 0, 3]);
-    let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(3_600));
+    let now = Instant::now();
+    let later = Instant::now() + Duration::from_secs(3_600);
     shared.negatives_from = later.into();
     assert_eq!(codes(&shared), [0, 2, 2]);
     assert!(!shared.may_answer(true, now) && shared.may_answer(true, later));
@@ -252,7 +255,10 @@ fn quick_path_matches_the_full_path_or_declines() {
     let zone = zone(&mut rng);
     let shared = shared(zone.clone(), &mut rng);
     let mut buffer = vec![0; u16::MAX.into()];
-    let (mut quick_ones, mut negative, mut cut, mut left) = (0, 0, 0, 0);
+    let mut quick_ones = 0;
+    let mut negative = 0;
+    let mut cut = 0;
+    let mut left = 0;
     for _ in 0..60_000 {
         let mut bytes = question(&mut rng);
         let is_tcp = rng.below(4) == 0;
@@ -267,7 +273,8 @@ fn quick_path_matches_the_full_path_or_declines() {
                 Reply::Forward(_) | Reply::Nothing => panic!("the full path does not answer {bytes:?}"),
             }
         };
-        let (quick, same) = (&buffer[..quick.len], full(is_tcp));
+        let quick = &buffer[..quick.len];
+        let same = full(is_tcp);
         if quick[2] & TC == 0 {
             assert_eq!(plain(quick), plain(&same), "asked {bytes:?}");
             // Hickory repeats a name that differs only in letter case, while the quick path compresses it.

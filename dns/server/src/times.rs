@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn latencies_land_in_the_right_buckets_and_sum_up() {
-        let (times, mut sum) = (Times::default(), AnswerTimes::default());
+        let times = Times::default();
+        let mut sum = AnswerTimes::default();
         for (nanos, count) in [(0, 1), (10_000, 2), (10_001, 4), (2_000_000_000, 8), (2_000_000_001, 16)] {
             times.add(Duration::from_nanos(nanos), count);
         }

@@ -70,7 +70,8 @@ impl Udp {
         for (at, socket) in sockets.into_iter().enumerate() {
             let socket = Arc::new(socket);
             let mut work = work(seed.nth(at as u64));
-            let (own, is_stopped) = (Arc::clone(&socket), Arc::clone(&udp.is_stopped));
+            let own = Arc::clone(&socket);
+            let is_stopped = Arc::clone(&udp.is_stopped);
             udp.sockets.push(socket);
             let thread = Builder::new().name("dunlin-dns".to_owned());
             udp.threads.push(thread.spawn(move || work.run(&own, &is_stopped))?);

@@ -90,14 +90,16 @@ fn state(me: u32, records: &[Record]) -> State {
 
 /// Syncs two states. Returns the bytes on the wire, the number of frames, and the time that both sides spent.
 fn sync(mine: &mut State, theirs: &mut State) -> (usize, usize, Duration) {
-    let (mut bytes, mut frames) = (0, 1);
+    let mut bytes = 0;
+    let mut frames = 1;
     let begun = Instant::now();
     let mut messages = vec![walk::start(mine)];
     bytes += PREFIX + 1 + codec::encode(&messages).len();
     let mut at_theirs = true;
     while !messages.is_empty() {
         let holder = if at_theirs { &*theirs } else { &*mine };
-        let (mut answers, mut push) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut push = Vec::new();
         for message in messages {
             let reply = walk::step(holder, &message, usize::MAX, &|_| false);
             answers.extend(reply.messages);
@@ -172,7 +174,8 @@ fn member(n: u32) -> [Record; 2] {
         token: None,
         at: Wall(EPOCH),
     };
-    let (hlc, generation) = (Hlc::from_wall(Wall(EPOCH)), Generation(EPOCH));
+    let hlc = Hlc::from_wall(Wall(EPOCH));
+    let generation = Generation(EPOCH);
     let author = Actor { node: node(0), generation };
     [
         Record::write(
@@ -218,8 +221,11 @@ fn main() {
     println!("| a member's header and roster entry, of {MEMBERS} | {payload} | {beyond} | 500 | {decoded} |");
 
     let records: Vec<Record> = (0..RECORDS).map(|n| allocation(n, 1)).collect();
-    let (mut mine, base) = (state(NODES + 1, &records), state(NODES + 2, &records));
-    let (mut bytes, mut frames, mut times) = (0, 0, Vec::new());
+    let mut mine = state(NODES + 1, &records);
+    let base = state(NODES + 2, &records);
+    let mut bytes = 0;
+    let mut frames = 0;
+    let mut times = Vec::new();
     for run in 0..RUNS {
         let mut theirs = base.clone();
         // Half of the differing records are newer on one side, half on the other.
@@ -236,7 +242,8 @@ fn main() {
         );
         // Reset this side for the next run.
         mine = clone_state(&base, NODES + 1);
-        (bytes, frames) = (bytes.max(one_bytes), frames.max(one_frames));
+        bytes = bytes.max(one_bytes);
+        frames = frames.max(one_frames);
         times.push(time);
     }
     times.sort_unstable();

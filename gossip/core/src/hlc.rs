@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn stamps_after_far_future_stamp_are_later_and_unique() {
-        let (future, mut clock) = (Hlc::from_wall(Wall(9_000_000)), Clock::default());
+        let future = Hlc::from_wall(Wall(9_000_000));
+        let mut clock = Clock::default();
         let [a, b] = [0; 2].map(|_| clock.stamp_after(future));
         assert!(future < a && a < b, "{a:?} {b:?}");
         assert_eq!(clock.tick(Wall(1_001)).wall(), Wall(1_001).plus(MAX_CLOCK_AHEAD));
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn clock_returns_to_bound_after_wall_clock_is_corrected() {
-        let (mut clock, day) = (Clock::default(), 86_400_000);
+        let mut clock = Clock::default();
+        let day = 86_400_000;
         let ahead = clock.tick(Wall(day));
         clock.reset_if_far_ahead(Wall(day));
         assert_eq!(clock.last(), ahead, "the wall clock agrees with the stamp");

@@ -177,7 +177,8 @@ mod tests {
             let mut changed = a;
             changed[place] = byte;
             for b in [a, changed] {
-                let (one, other) = (NodeId(a), NodeId(b));
+                let one = NodeId(a);
+                let other = NodeId(b);
                 prop_assert_eq!(one.cmp(&other), a.cmp(&b));
                 prop_assert_eq!([one < other, one <= other, one >= other], [a < b, a <= b, a >= b]);
             }

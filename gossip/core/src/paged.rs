@@ -182,7 +182,8 @@ impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
     fn put(&mut self, page: usize, place: usize, key: K, value: V) -> (usize, usize) {
         self.len += 1;
         let is_last = page + 1 >= self.pages.len();
-        let (mut page, mut place) = (page, place);
+        let mut page = page;
+        let mut place = place;
         match self.pages.get(page).map(|entries| entries.len()) {
             Some(full) if full >= PAGE && place == full && is_last => (page, place) = (page + 1, 0),
             Some(full) if full >= PAGE => {
@@ -192,7 +193,8 @@ impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
                 self.firsts.insert(page + 1, rest[0].0.clone());
                 self.pages.insert(page + 1, Arc::new(rest));
                 if place > full / 2 {
-                    (page, place) = (page + 1, place - full / 2);
+                    page = page + 1;
+                    place = place - full / 2;
                 }
             }
             Some(_) | None => {}
@@ -300,7 +302,9 @@ mod tests {
         fn behaves_like_btree_map_and_clones_stay_unchanged(
             steps in proptest::collection::vec((0_u16..400, any::<u32>(), 0_u8..8), 0..1_500)
         ) {
-            let (mut map, mut oracle, mut copies) = (PagedMap::new(), BTreeMap::new(), Vec::new());
+            let mut map = PagedMap::new();
+            let mut oracle = BTreeMap::new();
+            let mut copies = Vec::new();
             for (key, value, what) in steps {
                 match what {
                     0..=3 => prop_assert_eq!(map.insert(key, value), oracle.insert(key, value)),

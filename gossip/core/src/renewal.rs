@@ -112,7 +112,8 @@ mod tests {
 
     fn own(holds: u64, shows: u64, trusts_old: bool) -> OwnCertificate {
         let lifetime = Duration::from_secs(90 * 24 * 3_600);
-        let (me, since) = (NodeId([1; 16]), Instant::ZERO);
+        let me = NodeId([1; 16]);
+        let since = Instant::ZERO;
         OwnCertificate { me, info: info(holds, shows), trusts_old, lifetime, since, is_clock_confirmed: true }
     }
 

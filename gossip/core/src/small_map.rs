@@ -170,9 +170,12 @@ mod tests {
 
     #[test]
     fn behaves_like_btree_map() {
-        let (mut small, mut oracle, mut rng) = (SmallMap::default(), BTreeMap::new(), Seed(1).rng());
+        let mut small = SmallMap::default();
+        let mut oracle = BTreeMap::new();
+        let mut rng = Seed(1).rng();
         for _ in 0..1_000 {
-            let (key, value) = (rng.below(9), rng.next_u64());
+            let key = rng.below(9);
+            let value = rng.next_u64();
             if rng.below(2) == 0 {
                 assert_eq!(small.insert(key, value), oracle.insert(key, value));
             } else {

@@ -233,7 +233,8 @@ fn workload_user_and_container_options_keep_their_bytes() {
 #[test]
 fn configs_secrets_and_logging_keep_their_bytes() {
     let file = |target: &str, content: &str, (uid, gid), mode| {
-        let (target, content) = (target.to_owned(), Content(content.to_owned()));
+        let target = target.to_owned();
+        let content = Content(content.to_owned());
         ContainerFile { target, content, uid, gid, mode }
     };
     golden(&ContainerOption::Configs(vec![file("/a", "x=1", (0, 5), 0o444)]), "1601022f6103783d310005fb2401");
@@ -368,7 +369,8 @@ fn origin_of_a_stack_keeps_its_bytes() {
 
 #[test]
 fn voter_lists_and_ballots_keep_their_bytes() {
-    let (other, third) = (NodeId([0x22; 16]), NodeId([0x33; 16]));
+    let other = NodeId([0x22; 16]);
+    let third = NodeId([0x33; 16]);
     let list = VoterList { version: 3, voters: vec![NODE, other, third], previous: vec![NODE, other] };
     golden(
         &list,
@@ -496,7 +498,8 @@ fn tolerations_preemption_and_labels_keep_their_bytes() {
 #[test]
 fn pids_limit_and_port_ranges_keep_their_bytes() {
     let demand = |spec: &mut ServiceSpec| {
-        (spec.pids_limit, spec.firm_cpu) = (9, true);
+        spec.pids_limit = 9;
+        spec.firm_cpu = true;
         spec.port_ranges = vec![PortRange { port: 1, first: 8_000, last: 8_010 }];
         spec.local_ports = vec![2];
     };
@@ -710,7 +713,8 @@ fn jobs_cron_and_slot_results_keep_their_bytes() {
     golden(&vec![Mode::Job(job), Mode::GlobalJob(Job::default())], "0202090201013c00050603010006000000");
     let calendar =
         Calendar { minutes: 1, hours: 8, days: 1 << 31, months: 2, weekdays: 1, either: true, floats: false };
-    let (overlap, missed) = (Overlap::Forbid, MissedPolicy::Skip);
+    let overlap = Overlap::Forbid;
+    let missed = MissedPolicy::Skip;
     let zone = ZoneName::new("Europe/Berlin").expect("a name");
     golden(
         &Mode::Cron(Cron { zone, overlap, missed, deadline: timeout, history: 3, ..Cron::of(calendar, job) }),
@@ -891,7 +895,8 @@ fn container_options_for_dns_hooks_and_peers_keep_their_bytes() {
         working_dir: Some("/".into()),
         environment: [("k".into(), Content("v".into()))].into(),
     };
-    let (service, container) = (Peer::Service(ServiceName::new("x").unwrap()), Peer::Container("y".into()));
+    let service = Peer::Service(ServiceName::new("x").unwrap());
+    let container = Peer::Container("y".into());
     golden(&ContainerOption::DnsServers(vec![Ipv4Addr::new(1, 2, 3, 4).into()]), "1b010001020304");
     golden(&ContainerOption::DnsSearch(texts("a")), "1c010161");
     golden(&ContainerOption::DnsOptions(texts("a")), "1d010161");
@@ -921,7 +926,8 @@ fn container_options_for_the_engine_keep_their_bytes() {
         read_operations: rate(4),
         write_operations: rate(5),
     };
-    let (ids, capabilities) = (vec!["0".to_owned()], vec!["c".to_owned()]);
+    let ids = vec!["0".to_owned()];
+    let capabilities = vec!["c".to_owned()];
     let devices = EngineDevices { driver: Some("n".into()), count: -1, ids, capabilities, options: pair() };
     golden(&ContainerOption::Runtime("a".into()), "1f0161");
     golden(&ContainerOption::MemorySwap(-1), "2201");

@@ -98,7 +98,9 @@ impl Year {
         if is_removed {
             let by = self.members[0];
             self.wall += 1;
-            let (node, kind, at) = (who.node, RemovalKind::Revoked, Wall(self.wall));
+            let node = who.node;
+            let kind = RemovalKind::Revoked;
+            let at = Wall(self.wall);
             let removal = codec::encode(&Removal { node, kind, by: by.node, at, token: None });
             let fact = self.state.held_by(by).stage_fact(at, RecordId::removal(node), &removal);
             self.merge_record(fact);
@@ -209,7 +211,8 @@ fn state_size_stays_bounded_after_a_year_of_churn() {
         let of = |which: fn(&(usize, usize)) -> usize| sizes[rounds.clone()].iter().map(which).max().unwrap_or(0);
         (of(|size| size.0), of(|size| size.1))
     };
-    let (early, late) = (most(30..60), most(150..183));
+    let early = most(30..60);
+    let late = most(150..183);
     let keys = year.count(went);
     assert!(
         late.0 - keys <= early.0 + early.0 / 20,

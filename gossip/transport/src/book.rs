@@ -54,7 +54,8 @@ impl Peer {
     fn rotate(&mut self) {
         let next = self.addresses().skip_while(|a| Some(*a) != self.current).nth(1);
         self.current = next.or_else(|| self.addresses().next());
-        (self.proven, self.unanswered) = (false, 0);
+        self.proven = false;
+        self.unanswered = 0;
     }
 }
 
@@ -86,8 +87,11 @@ pub(crate) enum PeerStatus {
 
 impl Book {
     pub(crate) fn new(anchor: Anchor) -> Self {
-        let (anchor, stale) = (RwLock::new(Arc::new(anchor)), Mutex::default());
-        let (peers, removed, forgotten) = (RwLock::default(), RwLock::default(), RwLock::default());
+        let anchor = RwLock::new(Arc::new(anchor));
+        let stale = Mutex::default();
+        let peers = RwLock::default();
+        let removed = RwLock::default();
+        let forgotten = RwLock::default();
         Self { anchor, stale, peers, removed, forgotten }
     }
 
@@ -141,13 +145,15 @@ impl Book {
                 unanswered: 0,
                 refused: 0,
             });
-            (peer.public_key, peer.seal_key) = (public_key, entry.seal_key);
+            peer.public_key = public_key;
+            peer.seal_key = entry.seal_key;
             if peer.known != known {
                 if peer.current.is_none_or(|c| !known.contains(&c)) {
                     peer.current = known.first().copied();
                     peer.proven = false;
                 }
-                (peer.known, peer.observed) = (known, None);
+                peer.known = known;
+                peer.observed = None;
             }
         });
         Ok(())
@@ -238,7 +244,10 @@ impl Book {
         }
         self.write(|peers| {
             if let Some(peer) = peers.get_mut(&node) {
-                (peer.current, peer.proven, peer.unanswered, peer.refused) = (Some(from), true, 0, 0);
+                peer.current = Some(from);
+                peer.proven = true;
+                peer.unanswered = 0;
+                peer.refused = 0;
                 peer.observed = Some(from).filter(|from| !peer.known.contains(from));
             }
         });

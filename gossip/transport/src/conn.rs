@@ -71,7 +71,9 @@ pub(crate) struct Conn {
 
 impl Conn {
     pub(crate) fn new(id: u64, quinn: Connection, peer: NodeId) -> Self {
-        let (linked, requests, change) = (AtomicBool::new(false), AtomicUsize::new(0), Notify::new());
+        let linked = AtomicBool::new(false);
+        let requests = AtomicUsize::new(0);
+        let change = Notify::new();
         Self { id, quinn, peer, linked, requests, change }
     }
 
@@ -183,11 +185,13 @@ mod tests {
         let (config, _) = tls::join_client(credentials.authority.fingerprint()).unwrap();
         let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
         let host = quinn::Endpoint::server(server, loopback).unwrap();
-        let (dialler, at) = (quinn::Endpoint::client(loopback).unwrap(), host.local_addr().unwrap());
+        let dialler = quinn::Endpoint::client(loopback).unwrap();
+        let at = host.local_addr().unwrap();
         for has_sent in [false, true] {
             let connecting = dialler.connect_with(config.clone(), at, tls::JOIN_NAME).unwrap();
             let (here, there) = tokio::join!(connecting, async { host.accept().await.unwrap().await });
-            let (here, there) = (here.unwrap(), there.unwrap());
+            let here = here.unwrap();
+            let there = there.unwrap();
             if has_sent {
                 let (mut send, _recv) = here.open_bi().await.unwrap();
                 send.write_all(b"?").await.unwrap();

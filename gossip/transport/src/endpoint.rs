@@ -407,7 +407,8 @@ impl Inner {
         recv: quinn::RecvStream,
         inbound: bool,
     ) {
-        let (id, peer) = (LinkId(self.next_id.fetch_add(1, Ordering::Relaxed)), conn.peer);
+        let id = LinkId(self.next_id.fetch_add(1, Ordering::Relaxed));
+        let peer = conn.peer;
         let link = Arc::new(Link::new(id, conn));
         self.tables().links.insert(id, Arc::clone(&link));
         self.emit(NetEvent::LinkUp { link: id, peer, inbound }).await;

@@ -216,7 +216,8 @@ pub(crate) async fn write_records(send: &mut SendStream, records: &[Vec<u8>]) ->
 
 /// Reads `count` records. The limit is on their total size, because the number of past nodes is unbounded.
 pub(crate) async fn read_records(recv: &mut RecvStream, count: u32) -> Result<Vec<Vec<u8>>, String> {
-    let (mut records, mut room) = (Vec::new(), MAX_ANSWER);
+    let mut records = Vec::new();
+    let mut room = MAX_ANSWER;
     for _ in 0..count {
         let record = read_message(recv).await?.to_vec();
         room = room.checked_sub(record.len()).ok_or("its answer is too large")?;
@@ -345,7 +346,9 @@ pub async fn join(
     name: &str,
     addresses: &[SocketAddr],
 ) -> Result<Joined, JoinError> {
-    let (mut unreachable, mut other_cluster, mut refusal) = (Vec::new(), None, None);
+    let mut unreachable = Vec::new();
+    let mut other_cluster = None;
+    let mut refusal = None;
     let request = Request {
         version: VERSION,
         token: token.id,
@@ -485,7 +488,8 @@ async fn exchange(
         return Err(Failure::OtherCluster);
     }
     let ours = crate::keys::certificate_key(&certificate).is_ok_and(|key| key == me.public_key());
-    let (certificate, vouchers) = (certificate.into(), vouchers.unwrap_or_default());
+    let certificate = certificate.into();
+    let vouchers = vouchers.unwrap_or_default();
     let credentials = Credentials { cluster, authority, previous, certificate, next: None, vouchers };
     let signed = Anchor::new(&credentials).is_ok_and(|anchor| anchor.verify(&credentials.certificate).is_ok());
     if !(ours && signed) {

@@ -241,7 +241,8 @@ pub(crate) fn write<const N: usize>(data: &Path, name: &str, fields: [(&str, &[u
         move |source| KeyError::Io { path, source }
     };
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(fail(&folder))?;
-    let (path, temporary) = (folder.join(name), folder.join(format!("{name}.new")));
+    let path = folder.join(name);
+    let temporary = folder.join(format!("{name}.new"));
     let mut options = fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
     let mut file = options.open(&temporary).map_err(fail(&temporary))?;

@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn limiter_allows_a_burst_then_enforces_the_rate() {
-        let (start, rate) = (Instant::now(), Rate { burst: 2, every: Duration::from_secs(1) });
+        let start = Instant::now();
+        let rate = Rate { burst: 2, every: Duration::from_secs(1) };
         let limiter = Limiter::new(rate, start);
         assert_eq!(limiter.pass(start), Some(0));
         assert_eq!(limiter.pass(start), Some(0));
@@ -202,18 +203,23 @@ mod tests {
 
     #[test]
     fn rate_limit_is_per_address_or_ipv6_prefix() {
-        let (now, rate) = (Instant::now(), Rate { burst: 1, every: Duration::from_secs(1) });
+        let now = Instant::now();
+        let rate = Rate { burst: 1, every: Duration::from_secs(1) };
         let gate = HostRateLimiter::new(rate);
-        let (a, b) = (host("127.0.0.1"), host("127.0.0.2"));
+        let a = host("127.0.0.1");
+        let b = host("127.0.0.2");
         assert!(gate.pass(a, now) && !gate.pass(a, now) && gate.pass(b, now));
-        let (a, b) = (host("2001:db8::1"), host("2001:db8::2"));
+        let a = host("2001:db8::1");
+        let b = host("2001:db8::2");
         assert!(gate.pass(a, now) && !gate.pass(b, now), "a /64 counts as one host");
     }
 
     #[test]
     fn addresses_in_the_local_ipv6_prefix_count_as_separate_hosts() {
         let of = |from: &str, to: &str| Host::new(from.parse().unwrap(), to.parse().ok());
-        let (a, b, ours) = ("2001:db8:0:1::1", "2001:db8:0:1::2", "2001:db8:0:1::3");
+        let a = "2001:db8:0:1::1";
+        let b = "2001:db8:0:1::2";
+        let ours = "2001:db8:0:1::3";
         assert_ne!(of(a, ours), of(b, ours));
         assert_eq!(of(a, "2001:db8:0:2::3"), of(b, "2001:db8:0:2::3"));
         assert_eq!(of("::ffff:192.0.2.1", ours), host("192.0.2.1"));

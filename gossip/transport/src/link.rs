@@ -58,7 +58,8 @@ impl Queue {
 
     /// The next frames to write, most urgent first, and the credit owed for dropped ones.
     fn batch(&mut self) -> (Vec<Arc<[u8]>>, u64) {
-        let (mut frames, mut size) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut size = 0;
         while size < BATCH {
             let Some(frame) = self.classes.iter_mut().find_map(VecDeque::pop_front) else { break };
             size += frame.len();

@@ -83,7 +83,8 @@ impl WrongSealSenders {
 impl Reporter {
     fn new(events: mpsc::Sender<NetEvent>) -> Self {
         let now = Instant::now();
-        let (rejections, garbage) = (Limiter::new(REJECTIONS, now), Limiter::new(GARBAGE, now));
+        let rejections = Limiter::new(REJECTIONS, now);
+        let garbage = Limiter::new(GARBAGE, now);
         Self {
             events,
             rejections,
@@ -229,7 +230,8 @@ mod tests {
 
     #[test]
     fn unknown_node_is_reported_only_after_the_grace_period() {
-        let (unknown, start) = (UnknownSenders::default(), Instant::now());
+        let unknown = UnknownSenders::default();
+        let start = Instant::now();
         let [a, b] = [1, 2].map(|last| SocketAddr::from(([192, 0, 2, last], 7400)));
         assert!(!unknown.record(a, start) && !unknown.record(a, start + UNKNOWN_GRACE / 2));
         assert!(
@@ -242,7 +244,8 @@ mod tests {
 
     #[test]
     fn unknown_node_is_reported_at_once_when_the_table_is_full() {
-        let (unknown, now) = (UnknownSenders::default(), Instant::now());
+        let unknown = UnknownSenders::default();
+        let now = Instant::now();
         let stranger = |port: usize| SocketAddr::from(([192, 0, 2, 1], u16::try_from(port).unwrap()));
         assert!((0..MAX_UNKNOWN).all(|port| !unknown.record(stranger(port), now)));
         assert!(unknown.record(stranger(MAX_UNKNOWN), now));
@@ -251,7 +254,8 @@ mod tests {
     #[test]
     fn wrong_seals_of_one_sender_are_reported_again_only_after_a_long_silence() {
         let (events, mut reported) = mpsc::channel(64);
-        let (reporter, from) = (Reporter::new(events), SocketAddr::from(([192, 0, 2, 1], 7400)));
+        let reporter = Reporter::new(events);
+        let from = SocketAddr::from(([192, 0, 2, 1], 7400));
         let mut now = Instant::now();
         for _ in 0..50 {
             now += 2 * GARBAGE.every;

@@ -212,7 +212,9 @@ impl Sealer {
         if head.first() != Some(&SEALED) || body.len() < TAG || datagram.len() > MAX_DATAGRAM {
             return Err(SealError::Garbage);
         }
-        let (id, generation, counter) = (word(head, 1), Generation(word(head, 9)), word(head, 17));
+        let id = word(head, 1);
+        let generation = Generation(word(head, 9));
+        let counter = word(head, 17);
         if generation > Generation::MAX {
             return Err(SealError::Garbage);
         }
@@ -298,7 +300,8 @@ mod tests {
     }
 
     fn pair() -> (Sealer, Sealer, NodeId, NodeId) {
-        let ((mut a, ida, pa), (mut b, idb, pb)) = (node(1, 1_000), node(2, 2_000));
+        let (mut a, ida, pa) = node(1, 1_000);
+        let (mut b, idb, pb) = node(2, 2_000);
         a.admit(idb, pb);
         b.admit(ida, pa);
         (a, b, ida, idb)

@@ -58,7 +58,8 @@ async fn receive(inner: Arc<Inner>, incoming: Incoming, permit: Permit) {
     let connection = match tokio::time::timeout(HEAD_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error @ ConnectionError::TransportError(_))) => {
-            let (reporter, why) = (&inner.packets.reporter, explain(&error));
+            let reporter = &inner.packets.reporter;
+            let why = explain(&error);
             if why.starts_with(tls::UNKNOWN) {
                 reporter.report_unknown(from, &why);
             } else {
@@ -156,7 +157,9 @@ async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr
     if let Some(end) = connection.close_reason() {
         return Err(format!("a joining node disconnected while queued: {}", explain(&end)));
     }
-    let (node, name, credentials) = (attempt.node, attempt.name.clone(), inner.credentials());
+    let node = attempt.node;
+    let name = attempt.name.clone();
+    let credentials = inner.credentials();
     let exchange = async {
         inner.emit(NetEvent::Join(attempt)).await;
         let busy = |_| Err(JoinRefusal::Other("the agent is busy; try again".into()));
@@ -239,7 +242,8 @@ async fn serve_stream(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, 
 
 pub(crate) fn greeting(generation: Generation) -> [u8; 10] {
     let mut out = [0; 10];
-    (out[0], out[1]) = (LINK, VERSION);
+    out[0] = LINK;
+    out[1] = VERSION;
     out[2..].copy_from_slice(&generation.0.to_be_bytes());
     out
 }
@@ -261,7 +265,8 @@ async fn read_head(recv: &mut RecvStream) -> Result<Head, String> {
             Ok(Head::Request(header))
         }
         [duplicate::OVERTAKEN] => {
-            let (mut generation, mut millis) = ([0; 8], [0; 8]);
+            let mut generation = [0; 8];
+            let mut millis = [0; 8];
             recv.read_exact(&mut generation).await.map_err(|e| e.to_string())?;
             recv.read_exact(&mut millis).await.map_err(|e| e.to_string())?;
             let age = Duration::from_millis(u64::from_be_bytes(millis));
@@ -313,7 +318,9 @@ mod tests {
     use crate::{CERTIFICATE_LIFETIME, Credentials, JoinError, JoinToken, Net, NetConfig, NodeKeys};
 
     async fn start(keys: &NodeKeys, credentials: &Credentials) -> (Net, mpsc::Receiver<NetEvent>) {
-        let (keys, credentials, bind) = (keys.clone(), credentials.clone(), SocketAddr::from(([127, 0, 0, 1], 0)));
+        let keys = keys.clone();
+        let credentials = credentials.clone();
+        let bind = SocketAddr::from(([127, 0, 0, 1], 0));
         let (sender, events) = mpsc::channel(64);
         let net =
             Net::start(NetConfig { bind, keys, credentials, generation: Generation(1), since: Instant::now() }, sender)
@@ -328,7 +335,8 @@ mod tests {
         let own = Credentials::create_cluster(&host).unwrap();
         let certificate = own.authority.certify(dialler.public_key(), CERTIFICATE_LIFETIME).unwrap().into();
         let theirs = Credentials { certificate, ..own.clone() };
-        let ((a, _events), (b, _others)) = (start(&host, &own).await, start(&dialler, &theirs).await);
+        let (a, _events) = start(&host, &own).await;
+        let (b, _others) = start(&dialler, &theirs).await;
         for (keys, credentials, net) in [(&host, &own, &a), (&dialler, &theirs, &b)] {
             let entry = RosterEntry {
                 node: keys.id(),
@@ -364,7 +372,8 @@ mod tests {
 
     #[tokio::test]
     async fn silent_join_clients_take_no_permit_and_little_memory() {
-        let (keys, newcomer) = (NodeKeys::generate().unwrap(), NodeKeys::generate().unwrap());
+        let keys = NodeKeys::generate().unwrap();
+        let newcomer = NodeKeys::generate().unwrap();
         let credentials = Credentials::create_cluster(&keys).unwrap();
         let authority = credentials.authority.fingerprint();
         let token = JoinToken::generate(credentials.cluster, authority, keys.id(), Wall(1_000)).unwrap();

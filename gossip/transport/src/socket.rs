@@ -98,7 +98,8 @@ impl Socket {
 
     /// Starts the background tasks that drain the error queue and send queued packets.
     pub(crate) fn spawn(self: &Arc<Self>) -> [AbortHandle; 2] {
-        let (errors, outbox) = (Arc::clone(self), Arc::clone(self));
+        let errors = Arc::clone(self);
+        let outbox = Arc::clone(self);
         [tokio::spawn(errors.watch_errors()).abort_handle(), tokio::spawn(outbox.flush_outbox()).abort_handle()]
     }
 
@@ -222,7 +223,8 @@ fn transmit(destination: SocketAddr, contents: &[u8]) -> Transmit<'_> {
 /// Passes each non-QUIC datagram in `data` to `other` and compacts the rest. Returns the remaining length.
 fn extract_sealed(data: &mut [u8], stride: usize, mut other: impl FnMut(&[u8])) -> usize {
     let stride = if stride == 0 { data.len() } else { stride };
-    let (mut read, mut kept) = (0, 0);
+    let mut read = 0;
+    let mut kept = 0;
     while read < data.len() {
         let end = (read + stride).min(data.len());
         if data[read] & 0xc0 == 0 {

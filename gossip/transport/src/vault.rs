@@ -37,7 +37,8 @@ impl VaultKey {
     #[must_use]
     pub fn new(authority: &Authority) -> Self {
         let secret = authority.key_der();
-        let (cipher_key, nonce_key) = (derive(b"dunlin vault cipher", &secret), derive(b"dunlin vault nonce", &secret));
+        let cipher_key = derive(b"dunlin vault cipher", &secret);
+        let nonce_key = derive(b"dunlin vault nonce", &secret);
         Self { authority: authority.serial(), cipher_key, nonce_key }
     }
 

@@ -58,7 +58,8 @@ impl Keyring {
     /// Switches to the key of a new CA.
     pub(crate) fn switch_to(&mut self, authority: &Authority) {
         self.earlier.push(std::mem::replace(&mut self.current, VaultKey::new(authority)));
-        (self.since, self.read_from) = (clock::now(), None);
+        self.since = clock::now();
+        self.read_from = None;
     }
 
     pub(crate) fn rows(&self) -> Vec<RegistryRow> {
@@ -86,14 +87,16 @@ fn changes(before: &[RegistryRow], after: &[RegistryRow]) -> Vec<TrustEvent> {
 impl Agent {
     /// Gives the engine the logins, if their records or this node's keys have changed.
     pub(crate) fn refresh_logins(&mut self) {
-        let (state, keyring) = (self.node.gossip().state(), &mut self.keyring);
+        let state = self.node.gossip().state();
+        let keyring = &mut self.keyring;
         let registers = state.of_kind(Class::ManyWriters, Kind::REGISTRY_LOGIN);
         let hashes = Some(registers.flat_map(|(id, _)| state.siblings(id)).map(|record| record.hash()).collect());
         if keyring.read_from == hashes {
             return;
         }
         keyring.read_from = hashes;
-        let (mut rows, mut opened) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut opened = Vec::new();
         for (registry, login) in logins(state) {
             let found = open(&keyring.current, &registry, &login);
             let found = found.or_else(|| keyring.open_with_earlier_key(&registry, &login));

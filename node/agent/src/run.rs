@@ -170,7 +170,8 @@ impl Agent {
             let deadline =
                 deadlines.into_iter().flatten().chain(self.changes.next_deadline(&self.node, &self.events)).min();
             let wake = sources.next(signals, deadline, self.certs.pause()).await;
-            let (what, began) = (wake.what(), clock::now());
+            let what = wake.what();
+            let began = clock::now();
             let is_call = matches!(wake, Wake::Api(_));
             if is_call {
                 self.counters.waiting = [sources.net.len(), sources.calls.len()];
@@ -254,7 +255,8 @@ impl Agent {
             NetEvent::Request { peer, header, send, recv } => {
                 if relay::is_leave_request(&header) {
                     // Nobody waits for the reply, so the timeout has no effect.
-                    let (ack, timeout) = (Ack::Nodes(1), Duration::ZERO);
+                    let ack = Ack::Nodes(1);
+                    let timeout = Duration::ZERO;
                     self.request_unattended(Request::RemoveNode { node: peer, ack, timeout });
                 }
                 if let Some(request) = upgrade::peers::Request::parse(&header) {

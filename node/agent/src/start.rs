@@ -110,7 +110,9 @@ fn run_boots(settings: &Settings, lock: &mut Option<DataLock>) -> Result<(), Age
     let mut left_out = BTreeSet::new();
     let mut overtaken = OvertakeHistory::new(clock::now());
     let mut peer_addresses = PeerAddresses::default();
-    let (since, mut asking, mut moved_to) = (Instant::now(), AgentPhase::Starting, None);
+    let since = Instant::now();
+    let mut asking = AgentPhase::Starting;
+    let mut moved_to = None;
     loop {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| AgentError::System { what: "a runtime", source })?;
@@ -255,7 +257,8 @@ async fn begin(
     // Check for a duplicate before sending anything: peers that learn of a newer generation would make the other agent
     // consider its disk stale. Check before adopting workloads too: the running keepers belong to the other data
     // directory, so here they would appear to be gone.
-    let (entry, header) = (own_entry(&loaded.records, me), own_header(&loaded.records, me));
+    let entry = own_entry(&loaded.records, me);
+    let header = own_header(&loaded.records, me);
     let elsewhere = duplicate_node::own_addresses(settings, &net, entry, header, at);
     duplicate_node::check(settings, &net, &elsewhere, past.asking).await?;
 
@@ -292,7 +295,8 @@ async fn begin(
             return Ok(Err(Ended::poisoned(offending_record(&guard.at_hand, panic))));
         }
     };
-    let (pulse, at_hand) = (Arc::clone(pulse), guard.at_hand);
+    let pulse = Arc::clone(pulse);
+    let at_hand = guard.at_hand;
     let upgrader = Upgrader::new(settings, me, net.clone(), handle.clone());
     let agent =
         Agent::new(Parts { me, certs, net, disk, drivers, names, network, pulse, at_hand }, upgrader, node, first);
@@ -308,7 +312,9 @@ async fn start_dns_and_drivers(
     own: IpAddr,
     events: mpsc::Sender<DriverEvent>,
 ) -> Result<(NameServer, Drivers), AgentError> {
-    let (cluster, me, shared) = (membership.credentials.cluster, membership.keys.id(), Arc::clone(resolvers));
+    let cluster = membership.credentials.cluster;
+    let me = membership.keys.id();
+    let shared = Arc::clone(resolvers);
     let mut names = NameServer::start(settings, cluster, me, seed.split("names"), shared)?;
     names.serve_processes(me, &settings.keeper).await;
     let drivers = Drivers::start(drivers_config(settings, membership, Arc::clone(resolvers)), events).await;

@@ -140,7 +140,8 @@ pub fn delete_state(data: &Path) -> Result<Vec<PathBuf>, UninstallError> {
         return Ok(Vec::new());
     }
     let _lock = lock(data)?;
-    let (allocs, copies) = (data.join("allocs"), data.join("files"));
+    let allocs = data.join("allocs");
+    let copies = data.join("files");
     let replicas = allocs.join(REPLICAS);
     let logs = entries(&allocs).into_iter().filter(|path| *path != replicas);
     for path in logs.chain(STATE_FILES.iter().map(|name| data.join(name))) {

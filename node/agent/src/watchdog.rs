@@ -147,7 +147,8 @@ fn threads(tasks: &Path) -> Vec<String> {
         let read = |file: &str| std::fs::read_to_string(entry.path().join(file)).unwrap_or_default();
         let status = read("status");
         let state = status.lines().find_map(|line| line.strip_prefix("State:")).unwrap_or("unknown").trim().to_owned();
-        let (name, place) = (read("comm"), read("wchan"));
+        let name = read("comm");
+        let place = read("wchan");
         let place = if matches!(place.trim(), "" | "0") { "in its own code" } else { place.trim() };
         format!("thread {} ({}): {state}, {place}", entry.file_name().to_string_lossy(), name.trim())
     };

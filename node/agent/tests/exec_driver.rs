@@ -420,7 +420,8 @@ async fn exit_at_host_shutdown_is_not_success() {
     let mut host = Host::new().await;
     host.run(1, "trap 'exit 0' TERM; echo ready; while :; do sleep 0.01; done").await;
     host.wait_for_log("ready").await;
-    let (keeper, record) = (host.keeper(1), host.dir.join(format!("allocs/{}/1/exit", alloc())));
+    let keeper = host.keeper(1);
+    let record = host.dir.join(format!("allocs/{}/1/exit", alloc()));
     let meanwhile = async || {
         kill(keeper.into(), "TERM");
         until_true("the exit record", TIMEOUT, async || record.exists()).await;
@@ -538,7 +539,8 @@ async fn hanging_probes_do_not_block_others() {
     let port =
         PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: outer, outer, reach: Reach::Cluster };
     let ask = |token, probe, timeout| {
-        let (ports, address) = (vec![port.clone()], IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let ports = vec![port.clone()];
+        let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let trial = Box::new(ProbeRequest { probe, ports, address, timeout });
         host.drivers.command(DriverCommand::Probe { alloc: alloc(), token, trial });
     };

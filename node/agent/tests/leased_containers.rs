@@ -123,7 +123,8 @@ async fn container_is_killed_when_guard_dies() {
     assert_eq!(host.exit(1).await, Exit::Code(137), "killed by the running agent");
 
     host.run(leased(&host, 2, &image.name, IGNORES_SIGTERM, HOUR)).await;
-    let (dir, before) = (host.dir.path().to_owned(), host.containers());
+    let dir = host.dir.path().to_owned();
+    let before = host.containers();
     host = host.restart(async || {}).await;
     assert_eq!(host.adopted().await[0].exit, None);
     assert_eq!((host.containers(), guards(&dir).len()), (before, 1), "a guarded container keeps running");
@@ -200,14 +201,16 @@ async fn lease_is_extended_while_engine_hangs() {
     let mut proxy = EngineProxy::new(dir.path());
     proxy.open();
     let mut host = host(&proxy.address()).await;
-    let (alloc, until) = (host.alloc(), clock::now() + HOUR);
+    let alloc = host.alloc();
+    let until = clock::now() + HOUR;
     proxy.hang(true);
     host.start(leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::ZERO));
     host.drivers.command(DriverCommand::Extend { alloc, until });
     proxy.hang(false);
     assert_eq!(host.event().await, DriverEvent::Started { alloc, attempt: 1, instance: None }, "its lease is not over");
 
-    let (guard, later) = (host.dir.path().join("guards").join(&host.containers()[0]), until + HOUR);
+    let guard = host.dir.path().join("guards").join(&host.containers()[0]);
+    let later = until + HOUR;
     proxy.hang(true);
     host.stop("SIGTERM", TIMEOUT);
     host.drivers.command(DriverCommand::Extend { alloc, until: later });

@@ -79,7 +79,9 @@ impl Changes {
         };
         match read_message(&mut stream) {
             Ok((message, id)) => {
-                (self.stream, self.last_id, self.pause) = (Some(stream), id, FIRST_PAUSE);
+                self.stream = Some(stream);
+                self.last_id = id;
+                self.pause = FIRST_PAUSE;
                 message
             }
             Err(error) => {
@@ -98,7 +100,9 @@ impl Changes {
 
 /// Reads the next event, with its id if it has one. Skips the events and topics that this version does not know.
 fn read_message(stream: &mut impl BufRead) -> io::Result<(Message, Option<String>)> {
-    let (mut event, mut id, mut data) = (String::new(), None, String::new());
+    let mut event = String::new();
+    let mut id = None;
+    let mut data = String::new();
     loop {
         let mut line = String::new();
         stream.by_ref().take(MAX_LINE).read_line(&mut line)?;

@@ -490,7 +490,9 @@ mod tests {
     #[test]
     fn non_root_user_gets_sudo_hint_if_root_has_an_agent() {
         // Any existing directory can stand for root's data directory.
-        let (own, there, gone) = (Path::new("/home/ann/dunlin"), Path::new("/"), Path::new("/none"));
+        let own = Path::new("/home/ann/dunlin");
+        let there = Path::new("/");
+        let gone = Path::new("/none");
         let remedy = |data: &str, root_dir| missing_agent_hint(&Path::new(data).join(SOCKET_NAME), own, root_dir);
         assert!(remedy("/home/ann/dunlin", there).starts_with("sudo dunlin"));
         for other in

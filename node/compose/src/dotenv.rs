@@ -32,7 +32,8 @@ pub struct Dotenv {
 /// Returns all errors in the files, sorted by position. The list is never empty.
 pub fn dotenv(sources: &[Source<'_>], given: &dyn Fn(&str) -> Option<String>) -> Result<Dotenv, Vec<Problem>> {
     let mut log = Log::new("");
-    let (mut found, mut budget) = (VariableMap::new(), MAX_EXPANDED);
+    let mut found = VariableMap::new();
+    let mut budget = MAX_EXPANDED;
     for source in sources {
         read((source.text, log.register_file(source.file)), given, &mut budget, &mut found, &mut log);
     }
@@ -55,7 +56,8 @@ pub(crate) fn read(
     log: &mut Log<'_>,
 ) {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text).replace("\r\n", "\n");
-    let (mut rest, mut mark) = (text.as_str(), Mark::start(file));
+    let mut rest = text.as_str();
+    let mut mark = Mark::start(file);
     while !rest.is_empty() {
         let Statement { variable, length } = read_statement(rest, mark, log);
         if let Some((name, template)) = variable {
@@ -76,7 +78,8 @@ pub(crate) fn read(
 pub(crate) fn read_raw((text, file): (&str, u32), given: Variables<'_>, found: &mut VariableMap, log: &mut Log<'_>) {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (text, line) in text.lines().zip(1..) {
-        let (text, mark) = (text.trim_start(), Mark { line, ..Mark::start(file) });
+        let text = text.trim_start();
+        let mark = Mark { line, ..Mark::start(file) };
         if text.is_empty() || text.starts_with('#') {
             continue;
         }
@@ -225,7 +228,8 @@ mod tests {
 
     #[test]
     fn raw_format_keeps_values_literal() {
-        let (mut found, mut log) = (VariableMap::new(), Log::new("f"));
+        let mut found = VariableMap::new();
+        let mut log = Log::new("f");
         let text = "A=\"b\" # c\n\n  # d\n  B='$A' \r\nGIVEN\nGONE\nC=";
         read_raw((text, 0), &|name| (name == "GIVEN").then(|| "here".into()), &mut found, &mut log);
         let values: Vec<(&str, &str)> =

@@ -18,7 +18,9 @@ pub(crate) type LineShifts = BTreeMap<usize, usize>;
 /// `None` if no line has to move, or if a bracket or quote is never closed.
 pub(crate) fn reindent(text: &str) -> Option<(String, LineShifts)> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let (mut scan, mut deeper, mut moved) = (Scan::default(), String::new(), LineShifts::new());
+    let mut scan = Scan::default();
+    let mut deeper = String::new();
+    let mut moved = LineShifts::new();
     for (line, number) in text.split_inclusive('\n').zip(1..) {
         let missing = scan.min_indentation().saturating_sub(indentation(line));
         if missing > 0 {

@@ -197,7 +197,8 @@ mod tests {
 
     #[test]
     fn error_quotes_first_warning_at_same_position() {
-        let (mut log, mark) = (Log::new("f"), Mark::start(0));
+        let mut log = Log::new("f");
+        let mark = Mark::start(0);
         log.warn(mark, "k", "V is not set", "set it");
         log.warn(mark, "k", "another matter", "leave it");
         log.error(mark, "k", "wrong", "right it");

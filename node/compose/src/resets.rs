@@ -43,7 +43,8 @@ impl Resets {
                 tag_of(item, tagged) != Some(MergeTag::Reset)
             }),
             Kind::Map(entries) => entries.retain_mut(|entry| {
-                let (tag, below) = (tag_of(&entry.value, tagged), Self::extract(&mut entry.value, tagged));
+                let tag = tag_of(&entry.value, tagged);
+                let below = Self::extract(&mut entry.value, tagged);
                 if tag.is_some() || !below.0.is_empty() {
                     found.insert(entry.key.clone(), tag.is_none().then_some(below));
                 }

@@ -447,7 +447,8 @@ fn edit_distance(a: &str, b: &str) -> usize {
     if a.len() > 40 {
         return usize::MAX;
     }
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
+    let a: Vec<char> = a.chars().collect();
+    let b: Vec<char> = b.chars().collect();
     let mut rows: Vec<Vec<usize>> = alloc::vec![(0..=b.len()).collect()];
     let at =
         |rows: &[Vec<usize>], i: usize, j: usize| rows.get(i).and_then(|r| r.get(j)).copied().unwrap_or(usize::MAX);

@@ -251,11 +251,13 @@ fn build(
     budget: &mut SizeBudget,
     log: &mut Log<'_>,
 ) -> Result<Vec<Document>, Option<SyntaxError>> {
-    let (stack, anchors) = (Vec::new(), BTreeMap::new());
+    let stack = Vec::new();
+    let anchors = BTreeMap::new();
     let mut builder = Builder { file, moved, budget, log, stack, anchors, tagged: Tagged::new(), roots: Vec::new() };
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| {
-            let (mark, path) = (builder.place(error.marker()), builder.path());
+            let mark = builder.place(error.marker());
+            let path = builder.path();
             Some(SyntaxError { mark, path, what: error.info().to_string() })
         })?;
         if builder.event(event, span).is_err() {
@@ -309,7 +311,9 @@ impl Builder<'_, '_> {
             }
             Event::MappingStart(anchor, tag) => {
                 self.tag(tag.as_ref(), mark, Shape::Map);
-                let (entries, seen, merges) = (Vec::new(), BTreeMap::new(), Vec::new());
+                let entries = Vec::new();
+                let seen = BTreeMap::new();
+                let merges = Vec::new();
                 self.open(Open::Map(OpenMap { mark, anchor, entries, seen, merges, key: None }), mark)
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(),
@@ -426,7 +430,8 @@ impl Builder<'_, '_> {
             None => return Ok(()),
             Some(Open::List { mark, anchor, items }) => (Node { mark, kind: Kind::List(items) }, anchor),
             Some(Open::Map(map)) => {
-                let (mark, anchor) = (map.mark, map.anchor);
+                let mark = map.mark;
+                let anchor = map.anchor;
                 (Node { mark, kind: Kind::Map(self.merge(map)?) }, anchor)
             }
         };

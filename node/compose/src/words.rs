@@ -37,7 +37,8 @@ pub(crate) enum WordsError {
 
 /// Splits a text into arguments.
 pub(crate) fn split(text: &str) -> Result<Words, WordsError> {
-    let (mut words, mut shell_sign) = (Vec::new(), None);
+    let mut words = Vec::new();
+    let mut shell_sign = None;
     let mut word: Option<String> = None;
     let mut open: Option<char> = None;
     let mut chars = text.chars();

@@ -92,7 +92,8 @@ fn real_files() {
     let mut files = Vec::new();
     yaml_files(&Path::new(&folder).join("compose"), &mut files);
     assert!(files.len() >= 50, "only {} Compose files in {}", files.len(), folder.display());
-    let (mut accepted, mut refused) = (0_usize, 0_usize);
+    let mut accepted = 0_usize;
+    let mut refused = 0_usize;
     for path in files {
         let text = String::from_utf8_lossy(&fs::read(&path).expect("a readable file")).into_owned();
         match read(&path.display().to_string(), &text) {

@@ -25,7 +25,8 @@ fn main() {
 #[divan::bench(sample_count = 10, sample_size = 1)]
 fn member_fails(bencher: Bencher<'_, '_>) {
     let cluster = running(1_000, 100_000);
-    let (base, victim) = (cluster.base(), cluster.victim());
+    let base = cluster.base();
+    let victim = cluster.victim();
     let at_rest = || {
         let mut observer = cluster.observer(&base);
         observer.react(&mut |work| work());

@@ -48,7 +48,8 @@ pub fn parse_duration(text: &str, dialect: Dialect) -> Option<Duration> {
         nanos = nanos.checked_add(scale_decimal(number, unit_nanos)?)?;
         rest = after;
         if rest.is_empty() {
-            let (seconds, nanos) = (nanos / SECOND_NANOS, nanos % SECOND_NANOS);
+            let seconds = nanos / SECOND_NANOS;
+            let nanos = nanos % SECOND_NANOS;
             return Some(Duration::new(seconds.try_into().ok()?, nanos.try_into().ok()?));
         }
     }
@@ -103,7 +104,8 @@ fn scale_decimal(text: &str, scale: u128) -> Option<u128> {
         return None;
     }
     let whole: u128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let (mut parts, mut divisor) = (0_u128, 1_u128);
+    let mut parts = 0_u128;
+    let mut divisor = 1_u128;
     for digit in fraction.bytes().take(18) {
         divisor *= 10;
         parts = parts * 10 + u128::from(digit - b'0');

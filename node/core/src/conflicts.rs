@@ -114,7 +114,8 @@ pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -
     let is_merged = |record: &&Record| winner.id().kind == Kind::STACK && deploy(record) == deploy(in_force);
     let others = siblings.iter().rev().filter(|record| record.payload().is_none() || !is_merged(record));
     let mut newest_first: Vec<&Record> = core::iter::once(in_force).chain(others).collect();
-    let (mut seen, restarted) = (BTreeSet::new(), restart_time_ms(in_force));
+    let mut seen = BTreeSet::new();
+    let restarted = restart_time_ms(in_force);
     newest_first.retain(|record| seen.insert(comparison_key(record, restarted)));
     if newest_first.len() < 2 {
         return None;
@@ -255,7 +256,8 @@ fn fields(record: &Record) -> BTreeMap<String, String> {
 
 /// The fields of a rollout.
 fn rollout_fields(rollout: &Rollout) -> BTreeMap<String, String> {
-    let (mut fields, value) = (BTreeMap::new(), serde_json::to_value(rollout).ok());
+    let mut fields = BTreeMap::new();
+    let value = serde_json::to_value(rollout).ok();
     value.iter().for_each(|value| flatten(String::new(), value, &mut fields));
     fields
 }
@@ -296,7 +298,8 @@ fn flatten(path: String, value: &Value, out: &mut BTreeMap<String, String>) {
 fn leaf(parts: &serde_json::Map<String, Value>) -> Option<String> {
     if let (2, Some(secs), Some(nanos)) = (parts.len(), parts.get("secs"), parts.get("nanos")) {
         let millis = secs.as_u64()? * 1_000 + nanos.as_u64()? / 1_000_000;
-        let (s, ms) = (millis / 1_000, millis % 1_000);
+        let s = millis / 1_000;
+        let ms = millis % 1_000;
         return Some(if ms == 0 { alloc::format!("{s} s") } else { alloc::format!("{millis} ms") });
     }
     let mut parts = parts.iter();

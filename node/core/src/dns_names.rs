@@ -52,7 +52,8 @@ impl Names {
 
     /// Publishes a whole view. Returns the resulting state and the changes.
     pub(crate) fn of(view: &View) -> (Self, Vec<NameChange>) {
-        let (mut names, mut out) = (Self::default(), Outputs::default());
+        let mut names = Self::default();
+        let mut out = Outputs::default();
         view.services().keys().for_each(|service| names.mark_service(service));
         let named = view.nodes().iter().filter(|(_, known)| known.header.is_some());
         named.for_each(|(node, _)| names.mark_node(*node));
@@ -294,7 +295,8 @@ mod tests {
     const OTHER: NodeId = NodeId([2; 16]);
 
     fn replica(service: &str, slot: u32) -> ReplicaKey {
-        let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new(service).expect("a name"));
+        let stack = StackName::new("shop").expect("a name");
+        let service = ServiceName::new(service).expect("a name");
         ReplicaKey { service: ServiceKey { stack, service }, slot: Slot::Number(slot) }
     }
 
@@ -308,14 +310,17 @@ mod tests {
     fn ready_on(state: MemberState) -> View {
         let mut view = View::empty(ONE);
         for name in ["api", "web"] {
-            let (service, spec) = (replica(name, 1).service, ServiceSpec::bare(Workload::program(name)));
+            let service = replica(name, 1).service;
+            let spec = ServiceSpec::bare(Workload::program(name));
             view.suppose(&service, Some(Service { mode: Mode::Replicated(2), spec }));
             let force = view.services()[&service].clone();
             for (slot, node) in [(1, ONE), (2, OTHER)] {
                 view.set_member(node, state);
                 let replica = replica(name, slot);
                 let (id, claim) = rules::new_claim(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
-                let (name, protocol, reach) = (name.into(), Protocol::Tcp, Reach::Cluster);
+                let name = name.into();
+                let protocol = Protocol::Tcp;
+                let reach = Reach::Cluster;
                 let ports = Vec::from([PublishedPort { name, protocol, inner: 80, outer: 80, reach }]);
                 let endpoint = Endpoint { instance: None, node: address(node), ports };
                 let alloc = Allocation { phase: Phase::Running, ready: true, endpoint: Some(endpoint), ..claim };
@@ -362,7 +367,8 @@ mod tests {
     #[test]
     fn suspect_replica_keeps_its_own_name_and_leaves_the_service_name_while_others_remain() {
         let mut view = ready_on(MemberState::Alive);
-        let ((mut names, changes), mut zone) = (Names::of(&view), Zone::new("d", "c", 1));
+        let (mut names, changes) = Names::of(&view);
+        let mut zone = Zone::new("d", "c", 1);
         changes.iter().for_each(|change| zone.apply(change));
         for (node, slot, state, expected) in [
             (ONE, 1, MemberState::Suspect, ["2", "1", "2"]),
@@ -380,7 +386,8 @@ mod tests {
 
     #[test]
     fn instances_keep_the_second_address_when_the_first_changes() {
-        let (mut view, mut header) = (ready_on(MemberState::Alive), test_node::header());
+        let mut view = ready_on(MemberState::Alive);
+        let mut header = test_node::header();
         let second = Some(IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 1_u16]));
         header.second_address = second;
         let mut moves = |view: &mut View, to: IpAddr| {

@@ -238,7 +238,8 @@ impl Node {
     /// Handles one input and appends the resulting outputs to `out`.
     pub fn handle(&mut self, now: Instant, wall: Wall, input: Input, out: &mut Outputs) {
         let before = out.list.len();
-        let (mut busy, mut is_probed) = (true, false);
+        let mut busy = true;
+        let mut is_probed = false;
         match input {
             Input::Gossip(input) => {
                 if let GossipInput::PersistFailed(why) = &input {

@@ -58,7 +58,8 @@ pub fn read<E: From<StoreError>>(
     mut take: impl FnMut(Layer<'_>) -> Result<(), E>,
 ) -> Result<Vec<u8>, E> {
     let mut file = create_nameless(scratch).map_err(StoreError::Io)?;
-    let (mut documents, mut room) = (BTreeMap::new(), MAX_DOCUMENTS);
+    let mut documents = BTreeMap::new();
+    let mut room = MAX_DOCUMENTS;
     let mut archive = tar::Archive::new(archive);
     for entry in archive.entries().map_err(StoreError::Io)? {
         let entry = entry.map_err(StoreError::Io)?;
@@ -95,7 +96,9 @@ pub fn import(store: &Store, archive: impl Read, diff_ids: &[Digest]) -> Result<
     store.check_space(0)?;
     let wanted = diff_ids.iter().filter(|id| store.resolve_alias(id).is_none()).cloned().collect();
     let config = read(archive, wanted, &store.root.join(INCOMING), |layer| {
-        let (mut writer, mut compressed, mut piece) = (store.create_blob(0)?, layer.compress(), Vec::new());
+        let mut writer = store.create_blob(0)?;
+        let mut compressed = layer.compress();
+        let mut piece = Vec::new();
         while compressed.by_ref().take(256 << 10).read_to_end(&mut piece)? > 0 {
             writer.append(&piece)?;
             piece.clear();

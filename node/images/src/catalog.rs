@@ -75,7 +75,8 @@ impl Store {
 
     /// The blobs of an image with their sizes, its manifests included.
     fn blobs_of(&self, image: &Digest) -> Result<BTreeMap<Digest, u64>, StoreError> {
-        let (mut blobs, mut open) = (BTreeMap::new(), vec![image.clone()]);
+        let mut blobs = BTreeMap::new();
+        let mut open = vec![image.clone()];
         while let Some(digest) = open.pop() {
             if !blobs.contains_key(&digest) {
                 let manifest = self.manifest(&digest)?;
@@ -202,7 +203,9 @@ impl Store {
     /// # Errors
     /// The disk fails.
     pub fn verify_image(&self, image: &Digest) -> Result<bool, StoreError> {
-        let (mut seen, mut damaged, mut open) = (BTreeSet::new(), Vec::new(), vec![(image.clone(), true)]);
+        let mut seen = BTreeSet::new();
+        let mut damaged = Vec::new();
+        let mut open = vec![(image.clone(), true)];
         while let Some((digest, is_manifest)) = open.pop() {
             if !seen.insert(digest.clone()) {
                 continue;

@@ -84,7 +84,9 @@ impl Hasher {
 
     /// Copies a stream to its end, and returns its digest and its size.
     pub(crate) fn copy(mut from: impl std::io::Read, mut to: impl std::io::Write) -> std::io::Result<(Digest, u64)> {
-        let (mut hasher, mut size, mut buffer) = (Self::new(), 0, vec![0; 256 << 10]);
+        let mut hasher = Self::new();
+        let mut size = 0;
+        let mut buffer = vec![0; 256 << 10];
         loop {
             let count = from.read(&mut buffer)?;
             if count == 0 {

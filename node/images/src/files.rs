@@ -43,7 +43,8 @@ impl Packed {
         for (name, path, metadata) in entries {
             append(&mut builder, &name, &path, &metadata)?;
         }
-        let (mut plain, mut layer) = (builder.into_inner()?.into_inner()?, create_nameless(scratch)?);
+        let mut plain = builder.into_inner()?.into_inner()?;
+        let mut layer = create_nameless(scratch)?;
         plain.rewind()?;
         let (diff_id, _) = Hasher::copy(&plain, io::sink())?;
         plain.rewind()?;
@@ -64,7 +65,8 @@ impl Packed {
 
 /// Lists each entry's name in the archive, path and metadata. A folder comes before its entries.
 fn list(root: &Path, max_bytes: u64) -> io::Result<Option<Vec<(PathBuf, PathBuf, Metadata)>>> {
-    let (mut entries, mut bytes) = (Vec::new(), 0_u64);
+    let mut entries = Vec::new();
+    let mut bytes = 0_u64;
     let mut open = vec![(PathBuf::from(ROOT), root.to_owned(), fs::metadata(root)?)];
     while let Some((name, path, metadata)) = open.pop() {
         if metadata.is_dir() {
@@ -152,7 +154,8 @@ pub fn unpack(
     let invalid = || StoreError::Invalid(format!("{image} holds no packed files"));
     let manifest = store.manifest(image)?;
     let (layer, _) = store.open_blob(&manifest.layers.first().ok_or_else(invalid)?.digest)?;
-    let (mut archive, mut links) = (tar::Archive::new(GzDecoder::new(BufReader::new(layer))), Vec::new());
+    let mut archive = tar::Archive::new(GzDecoder::new(BufReader::new(layer)));
+    let mut links = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
         let path = entry.path()?.strip_prefix(ROOT).map_err(|_| invalid())?.to_owned();
@@ -171,7 +174,9 @@ pub fn unpack(
             _ => return Err(invalid()),
         };
         let id = |id: u64| u32::try_from(id).map_err(|_| invalid());
-        let (uid, gid, mode) = (id(header.uid()?)?, id(header.gid()?)?, header.mode()?);
+        let uid = id(header.uid()?)?;
+        let gid = id(header.gid()?)?;
+        let mode = header.mode()?;
         write(PackedEntry { path, kind, uid, gid, mode }, &mut entry)?;
     }
     // Read to the end, so that the gzip checksum detects a layer that was damaged on this disk.

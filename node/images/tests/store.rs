@@ -47,7 +47,8 @@ fn tar_of(files: &[(&str, &[u8])]) -> Vec<u8> {
 
 /// Reads an archive whose only wanted layer is `layer`. Returns the configuration and the compressed layer.
 fn import(archive: &[u8], layer: &[u8]) -> Result<(Vec<u8>, Vec<u8>), StoreError> {
-    let (scratch, mut compressed) = (TempDir::new().unwrap(), Vec::new());
+    let scratch = TempDir::new().unwrap();
+    let mut compressed = Vec::new();
     let take =
         |layer: archive::Layer<'_>| layer.compress().read_to_end(&mut compressed).map(drop).map_err(StoreError::Io);
     let config = archive::read(archive, [Digest::of(layer)].into(), scratch.path(), take)?;
@@ -169,7 +170,8 @@ fn layer_in_zstd_frames_is_read() {
 
 #[test]
 fn imported_archive_becomes_an_image_only_if_it_has_the_expected_layers() {
-    let ((_dir, store), diff_ids) = (open(), [Digest::of(b"layer")]);
+    let (_dir, store) = open();
+    let diff_ids = [Digest::of(b"layer")];
     let config = format!(r#"{{"rootfs":{{"diff_ids":["{}"]}}}}"#, diff_ids[0]);
     let listing = br#"[{"Config":"config"}]"#;
     let saved = tar_of(&[("a/layer.tar", b"layer"), ("config", config.as_bytes()), ("manifest.json", listing)]);
@@ -189,13 +191,15 @@ fn written_archive_can_be_read_again() {
 
 #[test]
 fn packed_folder_has_the_announced_digest_and_unpacks_in_order() {
-    let ((_dir, store), folder) = (open(), TempDir::new().unwrap());
+    let (_dir, store) = open();
+    let folder = TempDir::new().unwrap();
     fs::create_dir(folder.path().join("b")).unwrap();
     fs::write(folder.path().join("b/page"), "hello").unwrap();
     std::os::unix::fs::symlink("/etc/passwd", folder.path().join("a")).unwrap();
     let pack = |max_bytes| Packed::new(folder.path(), max_bytes, &std::env::temp_dir()).unwrap();
     assert!(pack(4).is_none());
-    let (packed, mut layer) = (pack(1 << 20).unwrap(), Vec::new());
+    let packed = pack(1 << 20).unwrap();
+    let mut layer = Vec::new();
     packed.layer().read_to_end(&mut layer).unwrap();
     let manifest = Manifest::write(&store.put(packed.config.as_bytes()).unwrap(), &[store.put(&layer).unwrap()]);
     assert_eq!(store.put(&manifest).unwrap().digest, packed.digest);

@@ -117,7 +117,8 @@ impl fmt::Display for Flat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [detect, failover] =
             [self.detect, self.failover].map(|times| times.map_or_else(|| "-".to_owned(), |t| format!("{t:.2}")));
-        let (within, holds) = (self.within, if self.holds { "yes" } else { "no" });
+        let within = self.within;
+        let holds = if self.holds { "yes" } else { "no" };
         write!(
             f,
             "flat within {within} times: {holds} (largest median of all sizes to the smallest: detection {detect}, failover {failover})"
@@ -277,7 +278,8 @@ mod tests {
         let flat = |medians: &[(Option<f64>, Option<f64>)]| {
             let size = |(detect, failover): &(Option<f64>, Option<f64>)| {
                 let mut size = row(1, &[]);
-                (size.detect_s.p50, size.failover_s.p50) = (*detect, *failover);
+                size.detect_s.p50 = *detect;
+                size.failover_s.p50 = *failover;
                 size
             };
             Flat::of(&medians.iter().map(size).collect::<Vec<_>>())

@@ -166,7 +166,9 @@ impl OfService {
 
     /// Sets a host's answers to the sorted `places`. Returns the instances that it dropped.
     fn set(&mut self, host: HostNo, service: &ServiceKey, places: &[Place], digest: &mut u64) -> Vec<Place> {
-        let (mut places, mut new, mut dropped) = (places.iter().peekable(), Vec::new(), Vec::new());
+        let mut places = places.iter().peekable();
+        let mut new = Vec::new();
+        let mut dropped = Vec::new();
         for (place, answered) in &mut self.places {
             if seek(&mut places, place, |other| new.push(other)) {
                 answered.begin(host, digest);
@@ -332,13 +334,15 @@ mod tests {
     #[test]
     fn shared_answers_match_separate_model_per_host() {
         let services = ["api", "web"].map(|name| service_key(name).expect("a name"));
-        let (mut rng, mut reported) = (Seed(1).rng(), Answers::new(HOSTS as usize));
+        let mut rng = Seed(1).rng();
+        let mut reported = Answers::new(HOSTS as usize);
         let mut alone: Vec<BTreeMap<ServiceKey, BTreeMap<Place, bool>>> = vec![BTreeMap::new(); HOSTS as usize];
         for _ in 0..3_000 {
             let host = HostNo::try_from(rng.below(u64::from(HOSTS))).expect("small");
             let service = &services[usize::from(rng.below(2) == 0)];
             let mut some = || (0..8).filter(|_| rng.below(3) == 0).map(place).collect::<Vec<Place>>();
-            let (gone, present) = (some(), some());
+            let gone = some();
+            let present = some();
             let present: BTreeMap<Place, bool> = present.into_iter().map(|place| (place, rng.below(2) == 0)).collect();
             let own = &mut alone[host as usize];
             match rng.below(12) {

@@ -46,7 +46,9 @@ fn counted_now(world: &World) -> [(&'static str, u64, Option<Witness>); 5] {
 
 /// Returns one violation for each exceeded limit, with the time of its worst case.
 pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, TimeSpan)> {
-    let (limits, hosts, now) = (world.scenario.limits, world.scenario.hosts, world.now);
+    let limits = world.scenario.limits;
+    let hosts = world.scenario.hosts;
+    let now = world.now;
     let ends = counted_now(world);
     let figures = &mut world.truth.figures;
     for (name, _, witness) in &ends {
@@ -122,7 +124,8 @@ mod tests {
 
     #[test]
     fn outage_starts_when_last_ready_process_is_killed_or_hangs() -> Result<(), String> {
-        let (one, two) = ("{name: web, replicas: 1, ready: 2s}", "{name: web, replicas: 2, ready: 2s}");
+        let one = "{name: web, replicas: 1, ready: 2s}";
+        let two = "{name: web, replicas: 2, ready: 2s}";
         for line in ["kill-processes: 1", "hang-processes: 1"] {
             assert!(
                 matches!(broken(one, line, "dark: 1s")?.as_slice(), [dark] if dark.contains("; sim/web from 10 s")),

@@ -91,7 +91,8 @@ impl World {
         if self.checks.violations.len() >= MAX_VIOLATIONS {
             return;
         }
-        let (seed, at_s) = (self.seed.0, seconds(self.now));
+        let seed = self.seed.0;
+        let at_s = seconds(self.now);
         let scope = ViolationScope::of(self, self.checks.violations.len(), &about, when);
         self.checks.scopes.extend(scope);
         let what = HostNames::new(&self.hosts).named(&detail);

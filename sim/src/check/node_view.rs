@@ -261,7 +261,8 @@ pub(crate) fn rollout_order(node: &Node, service: &ServiceKey, word: RolloutComm
 
 /// The nodes that could take a replica in this node's view, considering room and affinities.
 pub(crate) fn suits(node: &Node, replica: &ReplicaKey, spec: &ServiceSpec) -> BTreeSet<NodeId> {
-    let (candidates, mix) = (node.view().candidates(), node.view().mix());
+    let candidates = node.view().candidates();
+    let mix = node.view().mix();
     let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let misfits = ledger.misfits(&WaitingReplica { replica, spec, refused_by: &[] });
     candidates.iter().zip(misfits).filter(|(_, misfit)| misfit.is_none()).map(|(c, _)| c.node).collect()

@@ -25,7 +25,8 @@ fn may_be_by(node: NodeId, bytes: &[u8]) -> bool {
 pub(crate) fn check_persist(world: &mut World, no: HostNo, ops: &[PersistOp]) {
     let Host { id, node, asked, .. } = &mut world.hosts[no as usize];
     let Some(node) = node.as_ref() else { return };
-    let (state, boot) = (node.gossip().state(), node.gossip().generation());
+    let state = node.gossip().state();
+    let boot = node.gossip().generation();
     let mut is_early = |op: &PersistOp| {
         let PersistOp::Put { bytes, .. } = op else { return None };
         if !may_be_by(*id, bytes) {
@@ -68,7 +69,8 @@ mod tests {
     #[test]
     fn record_bytes_contain_author_id() {
         let [me, other] = [[3; 16], [4; 16]].map(NodeId);
-        let (author, generation) = (Actor { node: me, generation: Generation(5) }, Generation(5));
+        let author = Actor { node: me, generation: Generation(5) };
+        let generation = Generation(5);
         let context = Context { author, asker: Requester::default(), seen: vec![(author, 6)], below: 0 };
         for (id, stamp) in [
             (RecordId::new(Class::ManyWriters, Kind::STACK, b"shop"), context.into()),
@@ -86,7 +88,8 @@ mod tests {
     #[test]
     fn filter_needs_both_id_bytes_and_finds_them_at_any_offset() {
         let mut id = [0; 16];
-        (id[0], id[1]) = (7, 9);
+        id[0] = 7;
+        id[1] = 9;
         for len in 2..100 {
             for at in 0..len - 1 {
                 let mut bytes = vec![1; len];

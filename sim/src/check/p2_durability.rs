@@ -48,7 +48,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         }
         let services = world.operator.acked_writes.iter().flat_map(|write| &write.services);
         for service in services {
-            let (forced, due) = (node_view::service(node, service).map(|(hlc, _)| hlc), due(node, service));
+            let forced = node_view::service(node, service).map(|(hlc, _)| hlc);
+            let due = due(node, service);
             if forced != due {
                 let detail =
                     format!("host {} has stamp {forced:?} of {service} in force, its registers say {due:?}", host.no);

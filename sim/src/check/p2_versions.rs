@@ -41,7 +41,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         for (key, replaced) in &write.replaces {
             let holds_it = |node: &Node| version(node, key) == Some(*replaced);
             if let Some(host) = world.checked_hosts().find(|host| host.node.as_deref().is_some_and(holds_it)) {
-                let (no, by) = (host.no, write.by);
+                let no = host.no;
+                let by = write.by;
                 let detail = format!("host {no} has version {replaced} of {key}, which a deploy at host {by} replaced");
                 return Err(Broken { invariant: "p2-durability", about: Subjects::of_service(key, [no, by]), detail });
             }

@@ -10,7 +10,8 @@ use crate::world::workload::Behaviour;
 
 /// True if a service may still have to wait for its dependencies before its wanted version starts.
 pub(super) fn waits(world: &World, key: &ServiceKey, service: &Service) -> bool {
-    let (after, version) = (&service.spec.depends_on, Behaviour::of(&service.spec.workload).version);
+    let after = &service.spec.depends_on;
+    let version = Behaviour::of(&service.spec.workload).version;
     if after.is_empty() || has_begun(world, key, version) {
         return false;
     }

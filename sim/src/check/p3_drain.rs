@@ -33,7 +33,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     if !node_view::has_drained(node) && !world.hosts.iter().any(Host::is_half_dead) {
         return Ok(());
     }
-    let (wanted, blocked_rollouts) = (p3_progress::wanted(world), p5_rollouts::blocked_rollouts(world));
+    let wanted = p3_progress::wanted(world);
+    let blocked_rollouts = p5_rollouts::blocked_rollouts(world);
     for (replica, runs) in &world.truth.runs {
         let service = wanted.iter().find(|(key, _)| *key == replica.service);
         let is_bound = || service.is_some_and(|(_, it)| it.mode.is_global() || p3_host_faults::has_data(it));

@@ -16,7 +16,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let mut banned =
             on_it.filter_map(|(replica, _)| Some((replica, node_view::is_banned(node, replica, host.id)?)));
         if let Some((replica, why)) = banned.next() {
-            let (no, events) = (host.no, world.truth.last_events(replica));
+            let no = host.no;
+            let events = world.truth.last_events(replica);
             let detail = format!("{replica} runs on host {no}, where it must not be: {why}; {events}");
             return Err(Broken { invariant: "p3-orders", about: Subjects::of_replica(replica, [no]), detail });
         }

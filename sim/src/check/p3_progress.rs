@@ -68,8 +68,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             check_global(world, &service, &specification)?;
             continue;
         };
-        let (priority, replica) =
-            (specification.spec.priority, |n| ReplicaKey { service: service.clone(), slot: Slot::Number(n) });
+        let priority = specification.spec.priority;
+        let replica = |n| ReplicaKey { service: service.clone(), slot: Slot::Number(n) };
         let is_right = |run: &Run| run.version == behaviour.version && run.ready && world.is_managed(run.host);
         // `truth.runs` is sorted by slot.
         let running = world.truth.runs.range(replica(1)..).filter(|(_, runs)| runs.iter().any(is_right));
@@ -88,7 +88,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             let priority = if world.truth.runs.get(&replica).is_none_or(Vec::is_empty) { priority } else { i32::MIN };
             if let Some(host) = with_room(world, &behaviour.reserve, priority, Some((&replica, &specification))) {
                 let events = world.truth.last_events(&replica);
-                let (version, no) = (behaviour.version, host.no);
+                let version = behaviour.version;
+                let no = host.no;
                 let view =
                     host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
                 let detail = format!(

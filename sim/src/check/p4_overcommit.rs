@@ -16,10 +16,12 @@ use crate::world::workload::Process;
 
 /// Checks a host at each process start.
 pub(crate) fn check(world: &mut World, no: HostNo, replica: &ReplicaKey) {
-    let (used, host) = (world.truth.used(no), &world.hosts[no as usize]);
+    let used = world.truth.used(no);
+    let host = &world.hosts[no as usize];
     let further = running(world, no).filter_map(|process| specification(world, process));
     let further = further.fold(Room::default(), |sum, spec| sum.plus(&Room::needed(spec))).further;
-    let (used, capacity) = (Room { base: used, further }, Room { base: host.capacity, further: host.supply.further });
+    let used = Room { base: used, further };
+    let capacity = Room { base: host.capacity, further: host.supply.further };
     if !capacity.holds(&used) {
         let events = world.truth.last_events(replica);
         world.violation(

@@ -50,7 +50,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         if !is_right {
             let hosts: Vec<_> =
                 runs.iter().map(|run| format!("host {} at version {}", run.host, run.version)).collect();
-            let (hosts, events) = (hosts.join(" and "), world.truth.last_events(replica));
+            let hosts = hosts.join(" and ");
+            let events = world.truth.last_events(replica);
             let detail = format!("{replica} runs on {hosts}, wanted version {version:?}; {events}");
             return Err(Broken {
                 invariant: "p5-one-claim",

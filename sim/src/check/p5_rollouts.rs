@@ -42,7 +42,8 @@ fn targets_current_revision(world: &World, service: &ServiceKey) -> bool {
 /// The services whose rollouts wait for an operator or a dependency, or are stuck on a version that always crashes.
 /// They are computed together, because finding one means reading the processes of every service.
 pub(super) fn blocked_rollouts(world: &World) -> BTreeSet<ServiceKey> {
-    let (wanted, node) = (p3_progress::wanted(world), judged_node(world));
+    let wanted = p3_progress::wanted(world);
+    let node = judged_node(world);
     let has_rollout = |service: &ServiceKey| node.is_some_and(|node| node.view().rollout(service).is_some());
     let rows = node.filter(|_| wanted.iter().any(|(service, _)| has_rollout(service))).map(query::rollouts);
     let waiting = rows.into_iter().flatten().filter(|row| BLOCKED.contains(&row.state));

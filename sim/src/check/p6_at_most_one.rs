@@ -21,7 +21,8 @@ pub(crate) fn check(world: &mut World, replica: &ReplicaKey) {
     if judged.count() > 1 {
         let about = Subjects::of_replica(replica, lone.iter().map(|run| run.host));
         let hosts: Vec<_> = lone.iter().map(|run| format!("host {} as {:?}", run.host, run.alloc)).collect();
-        let (hosts, events) = (hosts.join(" and "), world.truth.last_events(replica));
+        let hosts = hosts.join(" and ");
+        let events = world.truth.last_events(replica);
         world.violation("p6-at-most-one", about, format!("{replica} runs on {hosts}; {events}"));
     }
 }

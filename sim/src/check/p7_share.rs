@@ -30,7 +30,8 @@ const fn weight(resources: &Resources) -> u64 {
 /// The load that a host would have if all hosts were equally full. `None` if it accepts no work.
 fn share(world: &World, no: HostNo) -> Option<u64> {
     let takes = |host: &&Host| world.is_managed(host.no) && p3_drain::takes_work(world, host);
-    let (mut used, mut all) = (0, 0);
+    let mut used = 0;
+    let mut all = 0;
     for host in world.checked_hosts().filter(takes) {
         used += weight(&world.truth.used(host.no));
         all += weight(&host.capacity);
@@ -56,7 +57,8 @@ pub(crate) fn note_start(world: &mut World, replica: &ReplicaKey, run: &Run) -> 
     }
     let after = weight(&world.truth.used(run.host).plus(&run.reserve));
     let is_due = share(world, run.host).is_some_and(|share| after <= share + share / 50);
-    let (now, pause) = (world.now, 60 * SECOND / u64::from(world.scenario.rebalance));
+    let now = world.now;
+    let pause = 60 * SECOND / u64::from(world.scenario.rebalance);
     let taken = world.truth.arrivals.entry(run.host).or_default();
     taken.retain(|at| at + 60 * SECOND > now);
     taken.push(now);

@@ -44,7 +44,8 @@ fn check_some(world: &mut World, no: HostNo, services: &[ServiceKey]) {
 /// Finds the answers that need a full check, by merging the sorted answers with the sorted ready instances.
 fn doubtful(world: &World, no: HostNo, service: &ServiceKey, gone: &BTreeSet<NodeId>) -> Vec<Place> {
     let Some(node) = world.hosts[no as usize].node.as_ref() else { return Vec::new() };
-    let (mut held, mut doubtful) = (world.answers.by(no, service, ..).peekable(), Vec::new());
+    let mut held = world.answers.by(no, service, ..).peekable();
+    let mut doubtful = Vec::new();
     // `for_each` lets the node iterate over its claims internally, which is faster than calling `next`.
     node_view::ready(node, service).for_each(|ready| {
         let is_held = answers::seek(&mut held, &ready, |place| doubtful.push(place));
@@ -117,7 +118,8 @@ fn difference(world: &World, host: &Host) -> (Subjects, String) {
             let runs = world.truth.runs.get(&replica).into_iter().flatten();
             let holds = |run: &Run| is_due(world, &replica, run) && world.hosts[run.host as usize].id == *node;
             if !runs.into_iter().any(holds) {
-                let (on, events) = (named(world, *node), world.truth.last_events(&replica));
+                let on = named(world, *node);
+                let events = world.truth.last_events(&replica);
                 let detail =
                     format!("host {} answers with {replica} on {on}, where it is not ready; {events}", host.no);
                 return (subjects(world, &replica, host.no, *node), detail);
@@ -159,7 +161,8 @@ fn check_answers(world: &mut World, no: HostNo, service: &ServiceKey, places: &[
     if let Some((slot, on, why)) = wrong_answer {
         let replica = ReplicaKey { service: service.clone(), slot };
         let about = subjects(world, &replica, no, on);
-        let (on, events) = (named(world, on), world.truth.last_events(&replica));
+        let on = named(world, on);
+        let events = world.truth.last_events(&replica);
         world.violation("p8-honest-names", about, format!("host {no} answers with {replica} on {on}, {why}; {events}"));
     }
 }

@@ -56,7 +56,8 @@ fn deliver<'a>(world: &'a World, from: &'a Host, source: Ipv4Addr, target: Ipv4A
 
 /// All addresses in a small world. In a large one, a few from an offset that depends on `turn`.
 fn sample(world: &World, all: Vec<Ipv4Addr>, turn: usize) -> impl Iterator<Item = Ipv4Addr> + use<> {
-    let (count, most) = (all.len(), if world.hosts.len() <= SMALL { usize::MAX } else { SAMPLE });
+    let count = all.len();
+    let most = if world.hosts.len() <= SMALL { usize::MAX } else { SAMPLE };
     all.into_iter().cycle().skip(turn % count.max(1)).take(count.min(most))
 }
 
@@ -77,7 +78,8 @@ pub(super) fn check(world: &mut World) {
 }
 
 fn misdelivery(world: &World, network: &ServiceNetwork, host: &Host) -> Option<String> {
-    let (no, turn) = (host.no, world.checks.turn);
+    let no = host.no;
+    let turn = world.checks.turn;
     if let Some(detail) = shared_address([host]) {
         return Some(detail);
     }
@@ -143,7 +145,8 @@ fn gap(
         for (service, real) in ready.iter().filter(|(to, _)| network.connects(&from.service.service, &to.service)) {
             let targets = backends(rules, service);
             if !targets.iter().eq(real) {
-                let (known, real) = (targets.len(), real.len());
+                let known = targets.len();
+                let real = real.len();
                 return Some(format!("{service} leads to {known} addresses on host {no}, and not to the {real} ready"));
             }
             if let Some(lost) =

@@ -284,7 +284,8 @@ impl Truth {
         let runs = self.runs.get_mut(replica);
         let Some(run) = runs.and_then(|runs| runs.iter_mut().find(|r| r.alloc == alloc)) else { return };
         run.ready = true;
-        let (host, version) = (run.host, run.version);
+        let host = run.host;
+        let version = run.version;
         if let Some(since) = self.lost.remove(replica) {
             self.figures.record_failover(at, since, replica);
         }
@@ -484,7 +485,8 @@ mod tests {
 
     #[test]
     fn move_is_surplus_unless_required_or_first_after_crash() -> Result<(), Box<dyn std::error::Error>> {
-        let (replica, mut truth) = (replica()?, Truth::default());
+        let replica = replica()?;
+        let mut truth = Truth::default();
         truth.started(10, &replica, run(0, 1), false);
         truth.ended(20, &replica, AllocId(1), "its host dies");
         truth.start_failover(20, &replica);

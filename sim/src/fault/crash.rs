@@ -54,7 +54,8 @@ impl World {
     pub(super) fn roll(&mut self, hosts: &[HostNo], within: Nanos, down: Nanos, version: Option<WireVersion>) {
         let count = hosts.len() as u64;
         for (turn, host) in (0..).zip(hosts) {
-            let (at, hosts) = (within * turn / count, Target::Hosts(vec![*host]));
+            let at = within * turn / count;
+            let hosts = Target::Hosts(vec![*host]);
             self.later(at, Action::Crash { what: Crash::Agents, hosts: hosts.clone() });
             self.later(at + down, Action::Restart { hosts: Some(hosts), disk: DiskState::Kept, version });
         }
@@ -140,7 +141,8 @@ impl World {
             self.faults.count_effect(word);
             self.truth.note(self.now, &replica, &format!("{word} hits {alloc:?}"));
             let Some(process) = self.hosts[host as usize].processes.all.get(&alloc) else { continue };
-            let (power, attempt) = (self.hosts[host as usize].power, process.attempt);
+            let power = self.hosts[host as usize].power;
+            let attempt = process.attempt;
             self.queue.push(self.now, Event::Process { host, power, alloc, attempt, step });
         }
     }
@@ -157,7 +159,8 @@ impl World {
         let acquainted = |a: &HostNo, b: &HostNo| knows[a].contains(&ids[b]) || knows[b].contains(&ids[a]);
         let mut largest = BTreeSet::new();
         while let Some(first) = hosts.pop_first() {
-            let (mut part, mut next) = (BTreeSet::from([first]), vec![first]);
+            let mut part = BTreeSet::from([first]);
+            let mut next = vec![first];
             while let Some(known) = next.pop() {
                 let more: Vec<HostNo> = hosts.iter().copied().filter(|other| acquainted(&known, other)).collect();
                 hosts.retain(|other| !more.contains(other));

@@ -31,7 +31,8 @@ impl World {
     pub(crate) fn step(&mut self, index: usize) {
         let Some(step) = self.timeline.get(index).filter(|_| self.faults.core.is_none()) else { return };
         let mut rng = self.seed.split("step").nth(index as u64).rng();
-        let (word, mut wanted) = (step.action.word(), step.action.clone());
+        let word = step.action.word();
+        let mut wanted = step.action.clone();
         let mut action = self.decide(wanted.clone(), &mut rng);
         // A step from the scenario must hit a host, unless it names only hosts that this world lacks. A step that was
         // added during the run may miss, because a later step can make it obsolete.
@@ -336,7 +337,8 @@ mod tests {
 
     #[test]
     fn services_that_are_never_deployed_are_reported() -> Result<(), String> {
-        let (web, deploy) = ("{name: web, replicas: 2}", "{at: 1s, deploy: }");
+        let web = "{name: web, replicas: 2}";
+        let deploy = "{at: 1s, deploy: }";
         for (start, service, timeline, is_reported) in [
             ("joined", web, "", true),
             ("{cold: {within: 1s}}", "{name: log, spec: {\"mode\": \"Global\"}}", "", true),

@@ -39,7 +39,8 @@ impl World {
     fn swizzle(&mut self, mut hosts: Vec<HostNo>, within: Nanos, rng: &mut Rng) {
         rng.shuffle(&mut hosts);
         for host in hosts {
-            let (begin, end) = (rng.below(within / 2), within / 2 + rng.below(within / 2));
+            let begin = rng.below(within / 2);
+            let end = within / 2 + rng.below(within / 2);
             self.later(begin, clog(vec![host]));
             self.later(end, heal(vec![host]));
         }

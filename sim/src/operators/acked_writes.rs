@@ -113,7 +113,8 @@ impl World {
 
     /// Checks that an acknowledged write is on the disks that the reply names, and keeps it for the final check.
     pub(crate) fn check_acked_write(&mut self, mut write: AckedWrite, durable_on: &[NodeId]) {
-        let (by, hlc) = (write.by, write.hlc);
+        let by = write.by;
+        let hlc = write.hlc;
         if durable_on.first() != Some(&self.hosts[by as usize].id) {
             let detail = format!("host {by} acknowledges a write that is not on its own disk: {durable_on:?}");
             self.violation("p2-durability", Subjects::of_hosts([by]), detail);

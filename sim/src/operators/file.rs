@@ -81,7 +81,8 @@ pub(crate) fn file(
     (version, at): (u64, Nanos),
     hosts: u32,
 ) -> (BTreeMap<ServiceName, Service>, BTreeMap<ServiceKey, u32>) {
-    let (mut services, mut counts) = (BTreeMap::new(), BTreeMap::new());
+    let mut services = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     for line in &scenario.services {
         let Some(key) = service_key(&line.name) else { continue };
         let replicas = line.replicas_at(at, hosts);

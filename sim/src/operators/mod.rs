@@ -140,8 +140,10 @@ impl World {
                 let counts = counts.iter().filter(|(key, _)| is_timed(key));
                 self.truth.deploying(self.now, version, counts.flat_map(slots).collect());
             }
-            let (stack, policies) = (stack(), policies(&scenario.services, hosts));
-            let (waves, ack) = (scenario.waves.map(WaveLine::to_request), Ack::Default);
+            let stack = stack();
+            let policies = policies(&scenario.services, hosts);
+            let waves = scenario.waves.map(WaveLine::to_request);
+            let ack = Ack::Default;
             let request = Request::Deploy {
                 stack,
                 services,
@@ -349,7 +351,8 @@ impl World {
         self.state_changed();
         let id = self.operator.ask(Pending::Loop { host });
         let services = BTreeMap::from([(name, service)]);
-        let (policies, ack) = (BTreeMap::new(), Ack::Nodes(1));
+        let policies = BTreeMap::new();
+        let ack = Ack::Nodes(1);
         let request =
             Request::Deploy { stack, services, policies, waves, options: Default::default(), ack, timeout: TIMEOUT };
         self.feed(host, Input::Request(id, Requester::new("nobody"), Box::new(request)));
@@ -368,7 +371,8 @@ impl World {
             return;
         }
         let asked = &self.hosts[seed as usize];
-        let (by, wall) = (asked.id, asked.clock.wall(self.now));
+        let by = asked.id;
+        let wall = asked.clock.wall(self.now);
         let entry = self.hosts[newcomer as usize].roster_entry(Some(by), wall);
         let id = self.operator.ask(Pending::Admit { seed, newcomer });
         self.feed(seed, Input::Request(id, Requester::default(), Box::new(Request::Admit(entry))));
@@ -410,7 +414,8 @@ impl World {
                 // After any other error the removal may still take effect.
                 if matches!(problem.kind(), ProblemKind::BadRequest | ProblemKind::NotFound | ProblemKind::Denied) {
                     let host = &mut self.hosts[about as usize];
-                    (host.is_removed, host.unconfirmed) = (false, None);
+                    host.is_removed = false;
+                    host.unconfirmed = None;
                 }
                 self.operator.refused.push(problem);
             }
@@ -445,8 +450,8 @@ mod tests {
         let runs = world.truth.runs.iter().filter(is_there).count();
         world.run();
         let figures = &world.truth.figures;
-        let (is_named, is_surplus) =
-            (figures.cases.contains_key("surplus-moves"), figures.moves > figures.moves_minimum);
+        let is_named = figures.cases.contains_key("surplus-moves");
+        let is_surplus = figures.moves > figures.moves_minimum;
         assert_eq!(is_named, is_surplus, "{timeline}: {:?}", figures.cases);
         Ok((runs, figures.moves_minimum))
     }

@@ -79,7 +79,8 @@ mod tests {
 
     /// How many processes of the temporary service run at these times.
     fn runs(start: &str, timeline: &str, seconds: &[u64]) -> Result<Vec<usize>, String> {
-        let (mut world, mut found) = (world(start, timeline)?, Vec::new());
+        let mut world = world(start, timeline)?;
+        let mut found = Vec::new();
         for second in seconds {
             world.advance(second * SECOND - world.now);
             let of_task = world.truth.runs.iter().filter(|(replica, _)| replica.service.service.as_str() == "task");

@@ -40,12 +40,16 @@ struct YAxis {
 impl YAxis {
     fn of(chart: &Chart<'_>) -> Self {
         let values = || chart.lines.iter().flat_map(|line| line.values.iter().copied());
-        let (low, high) = (values().fold(0.0, f64::min), values().fold(0.0, f64::max));
+        let low = values().fold(0.0, f64::min);
+        let high = values().fold(0.0, f64::max);
         let is_log = chart.allows_log_scale && (high > MAX_LINEAR || low < -MAX_LINEAR);
-        let (from, to) = (log_scale(low, is_log), log_scale(high, is_log).max(1.0));
-        let (start, end) = (TOP + HEIGHT, TOP + 6.0);
+        let from = log_scale(low, is_log);
+        let to = log_scale(high, is_log).max(1.0);
+        let start = TOP + HEIGHT;
+        let end = TOP + 6.0;
         if is_log {
-            let (from, to) = (from.floor(), to.ceil());
+            let from = from.floor();
+            let to = to.ceil();
             let powers = (0..=12).map(|n| (f64::from(n + 1), 10_f64.powi(n)));
             let all = powers.flat_map(|(at, value)| [(at, value), (-at, -value)]).chain([(0.0, 0.0)]);
             let inside = all.filter(|(at, _)| *at >= from && *at <= to);
@@ -70,7 +74,8 @@ fn log_scale(value: f64, is_log: bool) -> f64 {
     if !is_log || size <= 1.0 {
         return value;
     }
-    let (mut at, mut power) = (1.0, 1.0);
+    let mut at = 1.0;
+    let mut power = 1.0;
     while power * 10.0 <= size {
         power *= 10.0;
         at += 1.0;
@@ -85,7 +90,8 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, at: &[f64], chart: &Chart<'_>
     legend(page, chart, height.is_log);
     for (tick, text) in &height.ticks {
         let y = px(height.scale.at(*tick));
-        let (left, right) = (px(LEFT), px(RIGHT));
+        let left = px(LEFT);
+        let right = px(RIGHT);
         page.shape("line", &[("x1", &left), ("x2", &right), ("y1", &y), ("y2", &y), ("class", &"grid")]);
         let place: [(&'static str, &dyn std::fmt::Display); 4] = [
             ("x", &px(LEFT - 6.0)),
@@ -119,15 +125,18 @@ fn legend(page: &mut Markup, chart: &Chart<'_>, is_log: bool) {
 /// Returns the SVG path of a step line. Repeated values add nothing to the path.
 fn path(axis: &Axis, height: &YAxis, at: &[f64], values: &[f64]) -> String {
     let mut path = String::new();
-    let (mut last_y, mut last_x) = (String::new(), LEFT);
+    let mut last_y = String::new();
+    let mut last_x = LEFT;
     for (at, value) in at.iter().zip(values) {
-        let (x, y) = (axis.x.at(*at), px(height.at(*value)));
+        let x = axis.x.at(*at);
+        let y = px(height.at(*value));
         if path.is_empty() {
             path = format!("M{} {y}", px(x));
         } else if y != last_y {
             path.push_str(&format!("H{}V{y}", px(x)));
         }
-        (last_y, last_x) = (y, x);
+        last_y = y;
+        last_x = x;
     }
     path.push_str(&format!("H{}", px(last_x)));
     path

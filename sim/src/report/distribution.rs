@@ -29,7 +29,8 @@ impl Distribution {
     }
 
     fn axis(&self) -> Option<(Scale, f64)> {
-        let (low, high) = (*self.sorted.first()?, *self.sorted.last()?);
+        let low = *self.sorted.first()?;
+        let high = *self.sorted.last()?;
         let step = round_step(((high - low) / 6.0).max(high / 20.0).max(1e-4));
         let from = (low / step).floor() * step;
         let to = ((high / step).floor() + 1.0) * step;
@@ -97,7 +98,8 @@ fn histogram(page: &mut Markup, of: &Distribution, x: &Scale) {
         draw_label(page, (LEFT - 5.0, y.at(tick) + 4.0), "end", text);
     }
     for (from, bin) in (0..BINS).map(|bin| x.from + f64::from(bin) * width).zip(bins).filter(|(_, bin)| *bin > 0) {
-        let (left, right) = (x.at(from), x.at(from + width));
+        let left = x.at(from);
+        let right = x.at(from + width);
         let top = y.at(bin as f64);
         let place: [(&'static str, &dyn std::fmt::Display); 5] = [
             ("x", &px(left + 0.5)),
@@ -162,7 +164,8 @@ mod tests {
         for sorted in [vec![0.0], vec![2.71, 3.05], vec![0.000_164, 3.05], vec![5.0, 5.0, 5.0], vec![100.0]] {
             let of = Distribution { field: "", title: "", about: "", sorted };
             let (x, step) = of.axis().expect("there are samples");
-            let (low, high) = (of.sorted[0], of.sorted[of.sorted.len() - 1]);
+            let low = of.sorted[0];
+            let high = of.sorted[of.sorted.len() - 1];
             assert!(x.from <= low && high < x.to, "{x:?} for {:?}", of.sorted);
             assert!(low - x.from <= step && x.to - high <= step * 1.001, "{x:?} for {:?}", of.sorted);
         }

@@ -196,7 +196,8 @@ fn bars(page: &mut Markup, all: &[Failover], names: &HostNames, end: Nanos) {
     );
     legend(page);
     for (tick, _) in x.ticks(step) {
-        let (at, bottom) = (px(x.at(tick)), px(height - 22.0));
+        let at = px(x.at(tick));
+        let bottom = px(height - 22.0);
         page.shape("line", &[("x1", &at), ("x2", &at), ("y1", &px(TOP)), ("y2", &bottom), ("class", &"grid")]);
         let place: [(&'static str, &dyn std::fmt::Display); 4] =
             [("x", &at), ("y", &px(height - 8.0)), ("text-anchor", &"middle"), ("class", &"tick")];
@@ -259,7 +260,8 @@ fn part(
     (name, class): (&'static str, &'static str),
     (from, to): (Nanos, Nanos),
 ) {
-    let (left, right) = (x.at(seconds(from - of.lost)), x.at(seconds(to - of.lost)));
+    let left = x.at(seconds(from - of.lost));
+    let right = x.at(seconds(to - of.lost));
     let place: [(&'static str, &dyn std::fmt::Display); 5] = [
         ("x", &px(left)),
         ("y", &px(y + 2.0)),

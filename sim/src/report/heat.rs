@@ -13,14 +13,16 @@ const NAME: usize = 14;
 
 /// Draws the heat map on the shared time axis.
 pub(super) fn draw(page: &mut Markup, axis: &Axis, recording: &Recording) {
-    let (at, heat) = (&recording.series.at_s, &recording.heat);
+    let at = &recording.series.at_s;
+    let heat = &recording.heat;
     if heat.hosts.is_empty() {
         return;
     }
     #[allow(clippy::cast_precision_loss, reason = "at most some dozens")]
     let rows = heat.hosts.len() as f64;
     let size = (HEIGHT / rows).min(MOST);
-    let (all, shown) = (recording.names.count(), heat.hosts.len());
+    let all = recording.names.count();
+    let shown = heat.hosts.len();
     let which = if all > shown { format!(": of {all}, the {shown} that differed longest") } else { String::new() };
     let about = "One row per node: it holds the most common state, holds another state, or is down.";
     axis.begin(page, &format!("Convergence by node{which}"), about, size * rows);
@@ -54,7 +56,9 @@ fn pieces(letters: &str, size: usize) -> Vec<(usize, usize, char)> {
     let worst = |part: &[char]| ['x', ' ', '.'].into_iter().find(|letter| part.contains(letter)).unwrap_or('.');
     let mut all: Vec<(usize, usize, char)> = Vec::new();
     for (index, part) in letters.chunks(size).enumerate() {
-        let (from, to, letter) = (index * size, index * size + part.len(), worst(part));
+        let from = index * size;
+        let to = index * size + part.len();
+        let letter = worst(part);
         match all.last_mut().filter(|(_, end, last)| *last == letter && *end == from) {
             Some((_, end, _)) => *end = to,
             None if letter != '.' => all.push((from, to, letter)),
@@ -69,7 +73,8 @@ fn row(page: &mut Markup, axis: &Axis, at: &[f64], (host, letters): (&str, &str)
     let moment = |index: usize| index.checked_sub(1).and_then(|before| at.get(before)).copied().unwrap_or(0.0);
     let end = at.last().copied().unwrap_or(0.0);
     let mut piece = |from: f64, to: f64, class: &'static str, what: &str| {
-        let (left, right) = (axis.x.at(from), axis.x.at(to));
+        let left = axis.x.at(from);
+        let right = axis.x.at(to);
         let place: [(&'static str, &dyn std::fmt::Display); 5] = [
             ("x", &px(left)),
             ("y", &px(y + 0.5)),

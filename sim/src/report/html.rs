@@ -53,7 +53,8 @@ fn head(page: &mut Markup, input: &ReportInput<'_>) {
         [one] => format!("seed {}", one.seed),
         many => count(many.len() as u64, "seed", "seeds"),
     };
-    let (nodes, replicas) = (u64::from(shown.nodes), u64::from(shown.replicas));
+    let nodes = u64::from(shown.nodes);
+    let replicas = u64::from(shown.replicas);
     let text = format!(
         "{}, {}, {seeds}, {:.0} s of virtual time each",
         count(nodes, "node", "nodes"),

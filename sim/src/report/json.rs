@@ -120,9 +120,11 @@ impl Outcome {
     pub(crate) fn of(world: World, wall_s: f64) -> Self {
         let hosts = u32::try_from(world.hosts.len()).unwrap_or(u32::MAX);
         let simulated_s = crate::trace::measure::seconds(world.now);
-        let (mut sent, mut received) = (Samples::default(), Samples::default());
+        let mut sent = Samples::default();
+        let mut received = Samples::default();
         let a_second = |bytes: u64| (bytes as f64 / simulated_s.max(1e-9)) as u64;
-        let (mut messages, mut counts) = (0, Counts::default());
+        let mut messages = 0;
+        let mut counts = Counts::default();
         for host in &world.hosts {
             sent.add(world.now, a_second(host.sent(world.checks.looked)));
             received.add(world.now, a_second(host.received(world.checks.looked)));
@@ -131,7 +133,8 @@ impl Outcome {
         }
         let replicas = world.wanted_replicas();
         let unready = p3_progress::unready(&world);
-        let (faults, renewals) = (world.bites(), world.renewals());
+        let faults = world.bites();
+        let renewals = world.renewals();
         let mut figures = world.truth.figures;
         let samples = DurationSamples::of(&figures);
         Self {

@@ -90,7 +90,8 @@ pub(super) fn draw(page: &mut Markup, causes: &Causes, names: &HostNames) {
         let full = format!("{:.6} s: {}\n{}", seconds(at), names.of(host), texts.join("\n"));
         page.tooltip_text(&place, format!("{first}{more}"), full);
     }
-    let (y, right) = (px(places.y(causes.at)), px(RIGHT + 40.0));
+    let y = px(places.y(causes.at));
+    let right = px(RIGHT + 40.0);
     page.shape("line", &[("x1", &px(LEFT - 10.0)), ("x2", &right), ("y1", &y), ("y2", &y), ("class", &"end")]);
     page.close();
     page.close();
@@ -126,7 +127,8 @@ fn lanes(page: &mut Markup, places: &Places<'_>, causes: &Causes, height: f64) {
 fn arrow(page: &mut Markup, places: &Places<'_>, message: &Message, end: Nanos) {
     let (Some(from), Some(to)) = (places.x(message.from), places.x(message.to)) else { return };
     let arrives = message.arrives.filter(|at| *at <= end);
-    let (y, until) = (places.y(message.sent), places.y(arrives.unwrap_or(end)));
+    let y = places.y(message.sent);
+    let until = places.y(arrives.unwrap_or(end));
     // The arrow of a lost message ends halfway.
     let (to, until) = if arrives.is_some() { (to, until) } else { (f64::midpoint(from, to), f64::midpoint(y, until)) };
     let class = format!("arrow {}{}", message.kind.word(), if arrives.is_some() { "" } else { " lost" });
@@ -146,9 +148,11 @@ fn arrow(page: &mut Markup, places: &Places<'_>, message: &Message, end: Nanos) 
     );
     page.shape("line", &[("x1", &px(from)), ("x2", &px(to)), ("y1", &px(y)), ("y2", &px(until))]);
     if arrives.is_some() {
-        let (dx, dy) = (to - from, until - y);
+        let dx = to - from;
+        let dy = until - y;
         let length = (dx * dx + dy * dy).sqrt().max(1.0);
-        let (ux, uy) = (dx / length, dy / length);
+        let ux = dx / length;
+        let uy = dy / length;
         let corner = |side: f64| format!("{},{}", px(to - 7.0 * ux - side * uy), px(until - 7.0 * uy + side * ux));
         let points = format!("{},{} {} {}", px(to), px(until), corner(3.0), corner(-3.0));
         page.shape("polygon", &[("points", &points)]);

@@ -107,7 +107,8 @@ fn slowest(outcomes: &[Outcome]) -> Option<&Outcome> {
         [outcome.failover_s, outcome.dns_stale_s, outcome.deploy_s].map(|figure| figure.max.unwrap_or(0.0))
     };
     outcomes.iter().reduce(|worst, next| {
-        let (a, b) = (slow(worst), slow(next));
+        let a = slow(worst);
+        let b = slow(next);
         let later = a.iter().zip(&b).map(|(a, b)| a.total_cmp(b)).find(|order| order.is_ne());
         if later.is_some_and(std::cmp::Ordering::is_lt) { next } else { worst }
     })
@@ -228,7 +229,9 @@ mod tests {
         let crash = |n| Action::Crash { what: Crash::Hosts, hosts: Target::Hosts((n..HOSTS).collect()) };
         let script = (0..900).map(|n| Step { at: u64::from(n) * SECOND / 10, action: crash(n) }).collect();
         let network = Conditions::default();
-        let (about, quiet_from, settle_by) = (String::new(), 60 * SECOND, 80 * SECOND);
+        let about = String::new();
+        let quiet_from = 60 * SECOND;
+        let settle_by = 80 * SECOND;
         let heat = HeatMap { hosts: (0..60).collect(), letters: vec![".x".repeat(300); 60], left_out: 0 };
         let run_log = RunLog { pasts: (0..20).map(largest_causes).collect(), ..RunLog::default() };
         let names = HostNames::default();

@@ -110,7 +110,9 @@ impl Bar<'_> {
 
     /// Returns the bar's segments: start, end, CSS class, and whether the segment fills only the lower half of the row.
     fn pieces(&self) -> [(Nanos, Nanos, &'static str, bool); 4] {
-        let (from, to, alone) = (self.stay.from, self.to(), self.alone_from());
+        let from = self.stay.from;
+        let to = self.to();
+        let alone = self.alone_from();
         let ready = self.stay.ready.unwrap_or(to).min(to);
         let is_home = self.before.first().is_none_or(|first| first.host == self.stay.host);
         let class = if is_home { "home" } else { "moved" };
@@ -133,7 +135,8 @@ fn bar(page: &mut Markup, axis: &Axis, name: &str, bar: &Bar<'_>, y: f64) {
     page.leaf("title", &[], title);
     for (from, to, class, is_half) in bar.pieces().into_iter().filter(|(from, to, _, _)| to > from) {
         let (top, high) = if is_half { (y + 6.5, 5.0) } else { (y + 1.0, ROW - 2.5) };
-        let (left, wide) = (px(place(from)), px((place(to) - place(from)).max(0.6)));
+        let left = px(place(from));
+        let wide = px((place(to) - place(from)).max(0.6));
         page.shape(
             "rect",
             &[("x", &left), ("y", &px(top)), ("width", &wide), ("height", &px(high)), ("class", &class)],

@@ -103,7 +103,8 @@ pub(crate) fn page(sweep: &Sweep) -> String {
 fn draw(page: &mut Markup, sweep: &Sweep, is_alone: bool) {
     let charts = charts();
     #[allow(clippy::cast_precision_loss, reason = "a few charts")]
-    let (width, height) = (WIDTH * COLUMNS as f64, HEIGHT * charts.len().div_ceil(COLUMNS) as f64);
+    let width = WIDTH * COLUMNS as f64;
+    let height = HEIGHT * charts.len().div_ceil(COLUMNS) as f64;
     let view = format!("0 0 {} {}", px(width), px(height));
     let name = format!("{} by cluster size", sweep.scenario);
     if is_alone {
@@ -137,7 +138,8 @@ fn doublings(nodes: u32) -> f64 {
 /// Draws one chart, with the cluster size on a log scale.
 fn draw_chart(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
     let log = doublings;
-    let (first, last) = (sweep.rows.first().map_or(1, |r| r.nodes), sweep.rows.last().map_or(1, |r| r.nodes));
+    let first = sweep.rows.first().map_or(1, |r| r.nodes);
+    let last = sweep.rows.last().map_or(1, |r| r.nodes);
     let x = Scale { from: log(first) - 0.2, to: log(last) + 0.2, start: 56.0, end: WIDTH - 24.0 };
     let values = || chart.curves.iter().flat_map(|curve| sweep.rows.iter().filter_map(curve.value));
     let most = values().fold(0.0, f64::max).max(1e-3);
@@ -152,7 +154,8 @@ fn draw_chart(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
     // Always label the largest size, and the others where they fit.
     let mut free = WIDTH;
     for row in sweep.rows.iter().rev() {
-        let (at, name) = (x.at(log(row.nodes)), grouped(u64::from(row.nodes)));
+        let at = x.at(log(row.nodes));
+        let name = grouped(u64::from(row.nodes));
         let half = width(&name) / 2.0;
         if at + half <= free {
             text_at(page, (at, HEIGHT - 18.0), "middle", name);

@@ -55,9 +55,13 @@ impl Axis {
             ],
         );
         page.leaf("text", &[("x", &0), ("y", &14), ("class", &"title")], title);
-        let (from, to) = (self.x.at(self.settle.0), self.x.at(self.settle.1));
+        let from = self.x.at(self.settle.0);
+        let to = self.x.at(self.settle.1);
         if to > from {
-            let (x, y, width, height) = (px(from), px(TOP), px(to - from), px(height));
+            let x = px(from);
+            let y = px(TOP);
+            let width = px(to - from);
+            let height = px(height);
             let place: [(&'static str, &dyn std::fmt::Display); 5] =
                 [("x", &x), ("y", &y), ("width", &width), ("height", &height), ("class", &"settle")];
             page.tooltip("rect", &place, "no more faults: the cluster must settle in this span");
@@ -77,7 +81,9 @@ impl Axis {
                 [("x", &x), ("y", &px(bottom + 16.0)), ("text-anchor", &"middle"), ("class", &"tick")];
             page.leaf("text", &place, format!("{text} s"));
         }
-        let (left, right, y) = (px(LEFT), px(RIGHT), px(bottom));
+        let left = px(LEFT);
+        let right = px(RIGHT);
+        let y = px(bottom);
         page.shape("line", &[("x1", &left), ("x2", &right), ("y1", &y), ("y2", &y), ("class", &"axis")]);
     }
 }

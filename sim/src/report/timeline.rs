@@ -36,7 +36,8 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, marks: &[Mark], violations: &
     let about = format!("{} and {broken}; listed below.", count(marks.len() as u64, "event", "events"));
     axis.begin(page, "Events", &about, height);
     for violation in violations {
-        let (x, y) = (axis.x.at(violation.at_s), TOP + 2.0);
+        let x = axis.x.at(violation.at_s);
+        let y = TOP + 2.0;
         let points = format!("{},{} {},{} {},{}", px(x), px(y + 11.0), px(x - 6.0), px(y), px(x + 6.0), px(y));
         let title = format!("{:.2} s: {} broken", violation.at_s, violation.invariant);
         page.tooltip("polygon", &[("points", &points), ("class", &"broken")], title);

@@ -120,7 +120,8 @@ impl Churn {
     fn generate(&self, mut rng: Rng, up: Nanos, down: Nanos) -> Vec<(Nanos, Nanos)> {
         // A Pareto distribution with exponent one.
         let mut time = |shortest: Nanos| shortest.saturating_mul(TAIL) / (1 + rng.below(TAIL));
-        let (mut spans, mut now) = (Vec::new(), self.from);
+        let mut spans = Vec::new();
+        let mut now = self.from;
         loop {
             let start = now.saturating_add(time(up));
             let end = start.saturating_add(time(down)).min(self.to);

@@ -14,7 +14,8 @@ use crate::world::queue::{MS, Nanos};
 
 /// Parses `compose` into its services and, if the file configures them, its waves.
 pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Option<WaveLine>), String> {
-    let (place, reader) = (value.error("cannot be run"), value.reader());
+    let place = value.error("cannot be run");
+    let reader = value.reader();
     let mut map = value.map()?.check_keys("file, text, directory, variables, processes")?;
     let variables = map.optional("variables", BTreeMap::new(), |v| {
         v.map()?.all().map(|(key, value)| Ok((key, value.text()?))).collect::<Result<_, String>>()

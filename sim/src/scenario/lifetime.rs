@@ -18,7 +18,8 @@ impl Lifetime {
     /// Takes `from` and `to` from a service's keys. They work by scaling, so only a service with a replica count
     /// (`is_counted`) may have them.
     pub(super) fn take(map: &mut Map<'_>, is_counted: bool) -> Result<Self, String> {
-        let (from, to) = (map.take("from"), map.take("to"));
+        let from = map.take("from");
+        let to = map.take("to");
         if let Some(value) = from.as_ref().or(to.as_ref()).filter(|_| !is_counted) {
             return Err(value.error("is for services with long-running replicas, not for jobs or global services"));
         }

@@ -21,7 +21,8 @@ pub(super) fn nodes(value: Value<'_>) -> Result<Vec<NodeLine>, String> {
     let mut map = value.map()?.check_keys("file, take")?;
     let (file, text) = map.require("file")?.file()?;
     let take = take(&mut map)?;
-    let (hosts, places) = (list::nodes(&file, &text)?, list::places(&file, &text)?);
+    let hosts = list::nodes(&file, &text)?;
+    let places = list::places(&file, &text)?;
     let zones = zones(&file, &places)?;
     let mut lines: Vec<NodeLine> = Vec::new();
     for (host, place) in sample_evenly(hosts.into_iter().zip(places).collect(), take) {
@@ -110,7 +111,9 @@ struct TimeMapping {
 impl TimeMapping {
     /// Takes `from`, `to`, `faster` and `skip` from a mapping. Returns `None` if it has none of them.
     fn take(map: &mut Map<'_>) -> Result<Option<Self>, String> {
-        let (from, to, skip) = (map.take("from"), map.take("to"), map.take("skip"));
+        let from = map.take("from");
+        let to = map.take("to");
+        let skip = map.take("skip");
         let Some(faster_value) = map.take("faster") else {
             let alone = from.or(to).or(skip);
             return alone.map_or(Ok(None), |v| Err(v.error("needs `faster`, the speed-up factor of the replay")));
@@ -122,7 +125,8 @@ impl TimeMapping {
         let (Some(from), Some(to)) = (from, to) else {
             return Err(faster_value.error("needs `from` and `to`: when the replay starts and ends"));
         };
-        let (from, to_value) = (from.time()?, to);
+        let from = from.time()?;
+        let to_value = to;
         let to = to_value.time()?;
         if to <= from {
             return Err(to_value.error("must be later than `from`"));
@@ -139,7 +143,8 @@ impl TimeMapping {
             let after = u64::try_from(after).unwrap_or(Nanos::MAX) / MS * MS;
             self.from.saturating_add(after).min(self.to)
         };
-        let (from, to) = (moment(came), went.map(moment));
+        let from = moment(came);
+        let to = went.map(moment);
         let is_there = from < self.to && to.is_none_or(|to| to > from);
         // Tasks that were already running start with the deploy, instead of in a burst when the replay starts.
         let from = if came <= self.skip { 0 } else { from };

@@ -41,7 +41,8 @@ pub(super) fn strip_unsimulated(mut service: Service) -> Service {
 /// Converts a service into an entry of a scenario's `services`.
 pub(crate) fn line(name: &str, service: Service, rollout: RolloutPolicy) -> ServiceLine {
     let mut service = strip_unsimulated(service);
-    let (behaviour, priority) = (behaviour(&service), service.spec.priority);
+    let behaviour = behaviour(&service);
+    let priority = service.spec.priority;
     let (replicas, parallelism) = match service.mode {
         Mode::Replicated(replicas) => (replicas, 0),
         Mode::Job(job) | Mode::Cron(Cron { job, .. }) => (job.completions, job.parallelism),
@@ -115,7 +116,8 @@ pub(super) fn read(value: &Value<'_>) -> Result<(Service, RolloutPolicy), String
         fields.retain(|key, value| !value.is_null() || !ServiceSpec::EXTENSIONS.contains(&key.as_str()));
     }
     let mut part = |key: &str| all.as_object_mut().and_then(|fields| fields.remove(key)).unwrap_or_default();
-    let (mode, rollout) = (part(MODE), part(ROLLOUT));
+    let mode = part(MODE);
+    let rollout = part(ROLLOUT);
     let bad = |e: serde_json::Error| value.error(&format!("is not a valid service specification: {e}"));
     let mode = serde_json::from_value(mode).map_err(bad)?;
     let rollout = serde_json::from_value(rollout).map_err(bad)?;

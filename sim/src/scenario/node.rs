@@ -151,7 +151,8 @@ pub(super) fn assign_zones(nodes: &mut [NodeLine], list: &Value<'_>) -> Result<(
         let Some((name, zone)) = line.labels.get(ZONE).and_then(|name| zones.get_key_value(name)) else { continue };
         let own = *line.zone.get_or_insert(*zone);
         if own != *zone {
-            let (a, b) = (zone_letter(own), zone_letter(*zone));
+            let a = zone_letter(own);
+            let b = zone_letter(*zone);
             return Err(list.error(&format!("zones {a} and {b} are both labelled {name}")));
         }
     }

@@ -35,7 +35,9 @@ impl Outages {
     /// If any host has the name of a machine, hosts are matched by name and the unmatched ones stay up. Otherwise the
     /// hosts are spread evenly over the machines. If there are more hosts than machines, the extra hosts stay up.
     pub(super) fn of_hosts(&self, hosts: u32, names: &[Option<String>]) -> Vec<&[Span]> {
-        let (by_name, machines, hosts) = (by_name(names, &self.names), self.machines.len(), hosts as usize);
+        let by_name = by_name(names, &self.names);
+        let machines = self.machines.len();
+        let hosts = hosts as usize;
         let machine = |no: usize| match &by_name {
             Some(known) => known.get(no).copied().flatten(),
             None if machines > hosts => Some(no * machines / hosts),
@@ -83,7 +85,8 @@ struct Gap {
 
 fn parse_counts(file: &str, text: &str) -> Result<Vec<Vec<Span>>, String> {
     let read: MachineCounts = serde_json::from_str(text).map_err(|e| {
-        let (line, kind) = (e.line(), "{\"metadata\": {\"gap_seconds\": G}, \"data\": [n, ...]}");
+        let line = e.line();
+        let kind = "{\"metadata\": {\"gap_seconds\": G}, \"data\": [n, ...]}";
         format!("{file}:{line}: {e}; a count of machines is written as {kind}")
     })?;
     let most = read.data.iter().max().copied().unwrap_or(0);
@@ -127,7 +130,8 @@ fn columns(file: &str, line: usize, header: &str) -> Result<Columns, String> {
         Some((at, unit))
     };
     let machine = ["node", "machine", "host"].into_iter().find_map(place);
-    let (down, up) = (moment("down_start").zip(moment("down_end")), moment("up_start").zip(moment("up_end")));
+    let down = moment("down_start").zip(moment("down_end"));
+    let up = moment("up_start").zip(moment("up_end"));
     let (Some(machine), Some((start, end))) = (machine, down.or(up)) else {
         return Err(format!("{file}:{line}: {HEADER}"));
     };
@@ -152,7 +156,8 @@ fn table(file: &str, text: &str) -> Result<(Vec<Vec<Span>>, Vec<String>), String
     let (line, header) = lines.next().ok_or_else(|| format!("{file}:1: the file is empty; {HEADER}"))?;
     let columns = columns(file, line, header)?;
     let mut order: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
-    let (mut machines, mut names): (Vec<Vec<Span>>, Vec<String>) = (Vec::new(), Vec::new());
+    let mut machines: Vec<Vec<Span>> = Vec::new();
+    let mut names: Vec<String> = Vec::new();
     for (line, row) in lines {
         let cells = cells(row, columns.separator);
         let moment = |(at, unit): (usize, u64)| -> Result<u64, String> {
@@ -186,7 +191,8 @@ fn table(file: &str, text: &str) -> Result<(Vec<Vec<Span>>, Vec<String>), String
 
 /// Returns the gaps before, between and after sessions.
 fn gaps_between(sessions: Vec<Span>, end: u64) -> Vec<Span> {
-    let (mut gaps, mut from) = (Vec::new(), 0);
+    let mut gaps = Vec::new();
+    let mut from = 0;
     for (up, down) in sessions {
         gaps.push((from, up));
         from = down;

@@ -253,7 +253,8 @@ pub(super) fn times(map: &mut Map<'_>, usual: Behaviour) -> Result<Behaviour, St
 
 /// Parses a list of services. It rejects duplicate names, because the later service would replace the earlier one.
 fn service_lines(value: Value<'_>) -> Result<Vec<ServiceLine>, String> {
-    let (mut lines, mut names) = (Vec::new(), BTreeSet::new());
+    let mut lines = Vec::new();
+    let mut names = BTreeSet::new();
     for item in value.list()? {
         let line = service(item.clone())?;
         if !names.insert(line.name.clone()) {

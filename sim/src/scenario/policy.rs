@@ -40,7 +40,8 @@ pub(super) fn read(value: Value<'_>) -> Result<(RolloutPolicy, Option<Count>), S
         parallelism,
         delay: nanos(&mut map, "delay", usual.delay)?,
         order: map.optional("order", usual.order, |v| {
-            let (text, orders) = (v.text()?, [UpdateOrder::StopFirst, UpdateOrder::StartFirst]);
+            let text = v.text()?;
+            let orders = [UpdateOrder::StopFirst, UpdateOrder::StartFirst];
             let found = orders.into_iter().find(|order| order.as_str() == text);
             found.ok_or_else(|| v.error("must be stop-first or start-first"))
         })?,
@@ -74,7 +75,8 @@ fn nanos(map: &mut Map<'_>, key: &str, usual: Duration) -> Result<Duration, Stri
 
 /// Formats a policy in the syntax that [`read`] accepts.
 pub(super) fn text(policy: &RolloutPolicy, pace: Option<Count>) -> String {
-    let (update, usual) = (policy.update, UpdatePolicy::default());
+    let update = policy.update;
+    let usual = UpdatePolicy::default();
     let span = |duration: Duration| time(Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX));
     let mut parts = Vec::new();
     let mut part = |differs: bool, text: String| {
@@ -88,7 +90,8 @@ pub(super) fn text(policy: &RolloutPolicy, pace: Option<Count>) -> String {
     part(update.order != usual.order, format!("order: {}", update.order.as_str()));
     part(update.monitor != usual.monitor, format!("monitor: {}", span(update.monitor)));
     part(update.on_failure != usual.on_failure, format!("on-failure: {}", update.on_failure.as_str()));
-    let (whole, rest) = (update.max_failure_ppm / 10_000, update.max_failure_ppm % 10_000);
+    let whole = update.max_failure_ppm / 10_000;
+    let rest = update.max_failure_ppm % 10_000;
     let ratio = if rest == 0 { format!("{whole}%") } else { format!("{whole}.{rest:04}%") };
     part(update.max_failure_ppm != usual.max_failure_ppm, format!("max-failure-ratio: {ratio}"));
     if let Some(Canary { count, promotion }) = policy.canary {
@@ -102,7 +105,8 @@ pub(super) fn text(policy: &RolloutPolicy, pace: Option<Count>) -> String {
 
 /// Parses a rollout command: `order`, and for `undo` an optional `to`.
 pub(super) fn order(map: &mut Map<'_>) -> Result<RolloutCommand, String> {
-    let (value, to) = (map.require("order")?, map.take("to"));
+    let value = map.require("order")?;
+    let to = map.take("to");
     let word = match value.text()?.as_str() {
         "pause" => RolloutCommand::Pause,
         "resume" => RolloutCommand::Resume,

@@ -16,11 +16,13 @@ pub(super) fn read(value: Value<'_>) -> Result<Cron, String> {
     let usual = Cron::of(calendar, Job::default());
     Ok(Cron {
         overlap: map.optional("overlap", usual.overlap, |v| {
-            let (text, all) = (v.text()?, [Overlap::Allow, Overlap::Forbid, Overlap::Replace]);
+            let text = v.text()?;
+            let all = [Overlap::Allow, Overlap::Forbid, Overlap::Replace];
             all.into_iter().find(|o| o.as_str() == text).ok_or_else(|| v.error("must be allow, forbid or replace"))
         })?,
         missed: map.optional("missed", usual.missed, |v| {
-            let (text, all) = (v.text()?, [MissedPolicy::Skip, MissedPolicy::RunOnce]);
+            let text = v.text()?;
+            let all = [MissedPolicy::Skip, MissedPolicy::RunOnce];
             all.into_iter().find(|m| m.as_str() == text).ok_or_else(|| v.error("must be skip or run-once"))
         })?,
         deadline: map.optional("deadline", None, |v| v.time().map(|t| Some(Duration::from_nanos(t))))?,

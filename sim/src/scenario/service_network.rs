@@ -80,7 +80,8 @@ impl ServiceNetwork {
     pub(crate) fn containerize(&self, services: &mut BTreeMap<ServiceName, Service>) {
         for (name, service) in services {
             let Workload::Exec(exec) = &service.spec.workload else { continue };
-            let (image, command) = ("simulated".to_owned(), Some(exec.argv.clone()));
+            let image = "simulated".to_owned();
+            let command = Some(exec.argv.clone());
             service.spec.workload =
                 Workload::Docker(Image { image, entrypoint: None, command, working_dir: None, options: Vec::new() });
             let attachment = |network: &String| Attachment {

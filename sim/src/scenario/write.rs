@@ -130,7 +130,8 @@ fn conditions(conditions: &Conditions, before: &Conditions) -> String {
 /// Formats a ratio as a percentage. Ratios are parsed from decimals, so the denominator is a power of ten, at least
 /// 100.
 fn percent_text(ratio: Ratio) -> String {
-    let (mut digits, mut den) = (0, ratio.den / 100);
+    let mut digits = 0;
+    let mut den = ratio.den / 100;
     while den > 1 {
         den /= 10;
         digits += 1;

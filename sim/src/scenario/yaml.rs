@@ -94,7 +94,8 @@ impl<'a> Value<'a> {
 
     /// Parses the name of one of the scenario's services.
     pub(super) fn service(&self) -> Result<String, String> {
-        let (name, services) = (self.text()?, &self.known.services);
+        let name = self.text()?;
+        let services = &self.known.services;
         if services.contains(&name) {
             return Ok(name);
         }
@@ -149,7 +150,8 @@ impl<'a> Value<'a> {
         let Self { file, reader, known, key, node } = self;
         let YamlData::Sequence(items) = node.data else { return Err(error) };
         let place = |(index, node)| {
-            let (known, key) = (Rc::clone(&known), format!("{key}[{index}]"));
+            let known = Rc::clone(&known);
+            let key = format!("{key}[{index}]");
             Self { file, reader, known, key, node }
         };
         Ok(items.into_iter().enumerate().map(place).collect())
@@ -319,7 +321,8 @@ impl<'a> Map<'a> {
     }
 
     pub(super) fn require(&mut self, name: &str) -> Result<Value<'a>, String> {
-        let (file, line) = (self.file, self.line);
+        let file = self.file;
+        let line = self.line;
         let path = if self.key.is_empty() { name.to_owned() } else { format!("{}.{name}", self.key) };
         self.take(name).ok_or_else(|| format!("{file}:{line}: {path}: is missing; a scenario needs it"))
     }

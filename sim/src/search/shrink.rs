@@ -92,7 +92,8 @@ fn with_script(scenario: &Scenario, world: &World) -> Scenario {
     let mut scripted = Scenario { timeline: world.faults.script.clone(), churn: None, ..scenario.clone() };
     for service in &mut scripted.services {
         service.replicas = Count::Fixed(service.replicas.among(hosts));
-        (service.rollout, service.pace) = (service.rollout_among(hosts), None);
+        service.rollout = service.rollout_among(hosts);
+        service.pace = None;
     }
     for step in &mut scripted.timeline {
         if let Action::Scale { replicas, .. } = &mut step.action {
@@ -254,7 +255,8 @@ impl Search<'_> {
 
     /// Removes half of the hosts at a time, then single hosts.
     fn fewer_hosts(&mut self) -> bool {
-        let (mut helped, least) = (false, self.failure.least_hosts());
+        let mut helped = false;
+        let least = self.failure.least_hosts();
         while self.change(|scenario| {
             let keep = scenario.hosts.div_ceil(2).max(least);
             (keep..scenario.hosts).rev().try_for_each(|host| without_host(scenario, host))

@@ -244,7 +244,8 @@ impl Story {
     /// Scales a service at these nodes.
     #[must_use]
     pub fn scale(self, service: &str, replicas: u32, at: impl Into<Vec<HostNo>>) -> Self {
-        let (service, replicas) = (service.to_owned(), Count::Fixed(replicas));
+        let service = service.to_owned();
+        let replicas = Count::Fixed(replicas);
         self.add_step(Action::Scale { service, replicas, at: Target::Hosts(at.into()) })
     }
 
@@ -425,7 +426,9 @@ fn verb(action: &Action) -> String {
             format!("write_loop({}, ms({}), ms({}), {kib})", hosts(at), time / MS, every / MS)
         }
         Action::Crash { what: Crash::InTurn { within, down, version }, hosts: of } => {
-            let (within, down, hosts) = (within / MS, down / MS, hosts(of));
+            let within = within / MS;
+            let down = down / MS;
+            let hosts = hosts(of);
             let version = version.map_or_else(|| "None".to_owned(), |version| format!("Some({})", wire(version)));
             format!("crash(Crash::InTurn {{ within: ms({within}), down: ms({down}), version: {version} }}, {hosts})")
         }

@@ -416,7 +416,8 @@ impl Draw {
                 self.cut_for(at, end, Action::Cut { how: Cut::Pairs, hosts: pairs });
             }
             Kind::FlipFlop => {
-                let (on, off) = (self.pick(&[500, 3_000, 20_000]) * MS, self.pick(&[500, 3_000, 20_000]) * MS);
+                let on = self.pick(&[500, 3_000, 20_000]) * MS;
+                let off = self.pick(&[500, 3_000, 20_000]) * MS;
                 self.push(at, cut(Cut::FlipFlop { on, off, times: 3 }));
             }
             Kind::Swizzle => self.push(at, cut(Cut::Swizzle { within: lasts.max(SECOND) })),

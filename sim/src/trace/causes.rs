@@ -168,7 +168,8 @@ impl World {
                         let on =
                             by_id.get(&node).map_or_else(String::new, |on| format!(" on {}", tracker.names.of(*on)));
                         let word = if is_told { "answers" } else { "no longer answers" };
-                        let (text, messages) = (format!("{word} with {replica}{on}"), tracker.incoming_message(by));
+                        let text = format!("{word} with {replica}{on}");
+                        let messages = tracker.incoming_message(by);
                         tracker.observe_replica(&replica, Observation { at: *now, host: by, text, messages });
                     }
                 }
@@ -371,7 +372,8 @@ impl CauseTracker {
         let all = histories.flat_map(|(number, history)| history.observations.iter().map(move |entry| (number, entry)));
         let mut all: Vec<_> = all.filter(|(_, entry)| (scope.since..=scope.at).contains(&entry.at)).collect();
         all.sort_by_key(|(_, entry)| entry.at);
-        let (violation, at) = (scope.violation, scope.at);
+        let violation = scope.violation;
+        let at = scope.at;
         let mut causes = Causes { violation, at, hosts: affected.clone(), messages: Vec::new(), notes: Vec::new() };
         // A sender's observations count only for the subject of its message, and only up to the time it was sent.
         let mut senders: BTreeMap<(usize, HostNo), Nanos> = BTreeMap::new();

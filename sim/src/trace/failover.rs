@@ -93,7 +93,8 @@ struct Nodes {
 impl Nodes {
     /// Adds a node. Returns false if it was already in the set.
     fn insert(&mut self, no: HostNo) -> bool {
-        let (word, bit) = (no as usize / 64, 1_u64 << (no % 64));
+        let word = no as usize / 64;
+        let bit = 1_u64 << (no % 64);
         if self.bits.len() <= word {
             self.bits.resize(word + 1, 0);
         }
@@ -325,7 +326,8 @@ impl Failovers {
     fn record_restart(&mut self, at: Nanos, by: HostNo, replica: &ReplicaKey) {
         let Some(failover) = self.open_failover(replica, by) else { return };
         let attempt = failover.attempt_on(by);
-        (attempt.back, attempt.started) = (Some(at), None);
+        attempt.back = Some(at);
+        attempt.started = None;
     }
 
     /// Records that a process of the replica started.
@@ -345,11 +347,13 @@ impl Failovers {
         answering: impl IntoIterator<Item = HostNo>,
     ) {
         let Some(failover) = self.open_failover(replica, on) else { return };
-        (failover.to, failover.ready) = (Some(on), Some(at));
+        failover.to = Some(on);
+        failover.ready = Some(at);
         for by in answering {
             failover.answered_by(at, by);
         }
-        let (lost, loss) = (failover.lost, failover.loss);
+        let lost = failover.lost;
+        let loss = failover.loss;
         if loss != Loss::Death {
             self.back.insert(replica.clone(), lost);
         }
@@ -452,7 +456,8 @@ mod tests {
 
     #[test]
     fn failover_records_each_step() {
-        let (mut failovers, replica) = (Failovers::default(), replica());
+        let mut failovers = Failovers::default();
+        let replica = replica();
         failovers.record_crash(10, 7);
         failovers.record_loss(10, &replica, 7, Loss::Death);
         failovers.suspicions.record_member_state(20, 2, 7, MemberState::Suspect);
@@ -469,7 +474,8 @@ mod tests {
                 |slot, host| slot == replica.slot && host == 2,
             );
         }
-        let (of, attempt) = (&failovers.all[0], failovers.all[0].attempt());
+        let of = &failovers.all[0];
+        let attempt = failovers.all[0].attempt();
         let steps =
             [attempt.suspected, attempt.known, attempt.claimed, attempt.started, of.ready, of.named, of.named_by_all];
         assert_eq!(steps, [20, 30, 40, 50, 60, 70, 80].map(Some));
@@ -478,7 +484,8 @@ mod tests {
 
     #[test]
     fn failed_claim_is_recorded_with_time_and_reason() {
-        let (mut failovers, replica) = (Failovers::default(), replica());
+        let mut failovers = Failovers::default();
+        let replica = replica();
         failovers.record_loss(10, &replica, 7, Loss::Death);
         failovers.event(20, 1, None, &claimed(5));
         failovers.started(30, &replica, 1);
@@ -498,9 +505,11 @@ mod tests {
 
     #[test]
     fn takeover_pause_is_noted_only_for_the_claiming_host() {
-        let (mut failovers, replica) = (Failovers::default(), replica());
+        let mut failovers = Failovers::default();
+        let replica = replica();
         let isolated = NodeEvent::Isolated { hold: Duration::from_secs(30) };
-        let (hold, second) = (CoreEvent::about_node(NodeId([1; 16]), isolated), SECOND);
+        let hold = CoreEvent::about_node(NodeId([1; 16]), isolated);
+        let second = SECOND;
         failovers.event(second, 1, None, &hold);
         failovers.event(2 * second, 2, None, &hold);
         // The replica is lost during the pause.
@@ -514,7 +523,8 @@ mod tests {
 
     #[test]
     fn claim_of_crashed_host_fails_when_successor_marks_it_down() {
-        let (mut failovers, replica) = (Failovers::default(), replica());
+        let mut failovers = Failovers::default();
+        let replica = replica();
         failovers.record_loss(10, &replica, 7, Loss::Death);
         failovers.event(20, 1, None, &claimed(5));
         failovers.record_crash(30, 1);
@@ -534,7 +544,8 @@ mod tests {
 
     #[test]
     fn replica_that_waits_for_a_host_starts_after_its_restart() {
-        let (mut failovers, replica) = (Failovers::default(), replica());
+        let mut failovers = Failovers::default();
+        let replica = replica();
         let back = replica_event(ClaimEvent::Restored);
         failovers.record_loss(10, &replica, 7, Loss::Death);
         failovers.event(20, 1, None, &claimed(5));
@@ -558,7 +569,8 @@ mod tests {
 
     #[test]
     fn each_cut_causes_one_failover() {
-        let (mut failovers, replica) = (Failovers::default(), replica());
+        let mut failovers = Failovers::default();
+        let replica = replica();
         failovers.record_fault(10, &[7], Loss::Cut);
         failovers.suspicions.record_member_state(30, 1, 7, MemberState::Down);
         failovers.record_takeover(&replica, &[7], 1);
@@ -581,7 +593,8 @@ mod tests {
 
     #[test]
     fn last_wait_reason_is_kept_and_unwanted_replica_is_dropped() {
-        let (mut failovers, replica) = (Failovers::default(), replica());
+        let mut failovers = Failovers::default();
+        let replica = replica();
         failovers.record_loss(SECOND, &replica, 7, Loss::Cut);
         assert!(!failovers.is_time_to_ask(2 * SECOND) && failovers.is_time_to_ask(3 * SECOND));
         for (at, why) in [(3, "no room"), (8, "no disk")] {

@@ -149,7 +149,8 @@ impl Recorder {
     /// Creates a recorder for a run that lasts until `end`.
     pub(crate) fn new(end: Nanos, hosts: u32) -> Self {
         let step = end.div_ceil(MAX_SAMPLES).next_multiple_of(MIN_STEP).max(MIN_STEP);
-        let (series, heat) = (Series::default(), HeatMap::new(hosts));
+        let series = Series::default();
+        let heat = HeatMap::new(hosts);
         Self { step, next: step, bytes_before: (0, BTreeMap::new()), series, heat }
     }
 }
@@ -283,7 +284,9 @@ impl World {
         let services: BTreeMap<ServiceKey, Mode> =
             p3_progress::wanted(self).into_iter().map(|(key, service)| (key, service.mode)).collect();
         let mut due = self.due(&services);
-        let (mut running, mut ready, mut processes) = (0, 0, 0);
+        let mut running = 0;
+        let mut ready = 0;
+        let mut processes = 0;
         for (replica, runs) in &self.truth.runs {
             let judged = || runs.iter().filter(|run| self.faults.is_judged(run.host));
             let is_wanted =
@@ -358,7 +361,8 @@ impl World {
         for host in self.checked_hosts().filter(|host: &&Host| host.is_up()) {
             groups.entry(self.answers.digest(host.no)).or_insert((host.no, 0)).1 += 1;
         }
-        let (mut stale, mut missing) = (0, 0);
+        let mut stale = 0;
+        let mut missing = 0;
         for (host, nodes) in groups.into_values() {
             let (more, less) = difference(&self.answers, host, &ready);
             stale += more * nodes;
@@ -383,7 +387,8 @@ impl World {
 
 /// Returns how many of a host's DNS answers are not ready, and how many ready instances they lack.
 fn difference(answers: &Answers, host: HostNo, ready: &BTreeMap<&ServiceKey, BTreeSet<Place>>) -> (u64, u64) {
-    let (mut stale, mut right) = (0, 0);
+    let mut stale = 0;
+    let mut right = 0;
     for service in answers.services(host) {
         let should = ready.get(service);
         for place in answers.by(host, service, ..) {

@@ -69,7 +69,8 @@ mod tests {
                     settle: 1s\nend: 20s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(2 * SECOND);
-        let (web, place) = (service_key("web").ok_or("a name")?, (Slot::Number(9), world.hosts[2].id));
+        let web = service_key("web").ok_or("a name")?;
+        let place = (Slot::Number(9), world.hosts[2].id);
         world.answers.change(1, &web, &[], &Reported { sure: vec![place], ..Reported::default() });
         p8_honest_names::check(&mut world, 1, &web);
         assert_eq!(world.checks.scopes.first().map(|of| of.hosts.as_slice()), Some([1, 2].as_slice()));

@@ -81,7 +81,8 @@ impl SuspicionTable {
             self.left_out += 1;
             return None;
         }
-        let (row, place) = (self.about.entry(about).or_default(), by as usize);
+        let row = self.about.entry(about).or_default();
+        let place = by as usize;
         if row.by.len() <= place {
             row.by.resize(self.hosts.max(place + 1), Suspicion::default());
         }

@@ -73,7 +73,8 @@ impl World {
         host.past = host.past.plus(&node.counts());
         host.ended = Some(self.now);
         host.boot += 1;
-        (host.armed, host.due) = (None, None);
+        host.armed = None;
+        host.due = None;
         host.disk.crash(&mut host.rng);
         self.answers.clear(no);
         self.truth.stops_answering(no);

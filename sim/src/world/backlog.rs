@@ -104,7 +104,8 @@ mod tests {
             world.queue.push(at, Event::Refused { to: 0, about: 1 });
         }
         world.advance(9 * SECOND);
-        let (before, waiting) = (world.queue.pushed(), world.hosts[0].backlog.len());
+        let before = world.queue.pushed();
+        let waiting = world.hosts[0].backlog.len();
         assert!(waiting >= 2_000, "{waiting} wait");
         world.advance(2 * SECOND);
         assert!(world.hosts[0].backlog.is_empty());

@@ -54,7 +54,9 @@ mod tests {
         let image = host.disk.image.clone();
         let mut begin = |past: Option<&Past>| {
             host.disk.image = image.clone();
-            let (config, wall, mut out) = (host.config(world.cluster), host.clock.wall(0), Outputs::default());
+            let config = host.config(world.cluster);
+            let wall = host.clock.wall(0);
+            let mut out = Outputs::default();
             let node = agent(past, host, config, Seed(1), Instant::ZERO, wall, &mut out);
             // Gossip events are ignored, because the shell already knows the roster.
             let done = out.list.iter().filter(|output| !matches!(output, Output::Gossip(GossipOutput::Event(_))));

@@ -31,14 +31,16 @@ impl Clock {
 
     /// Changes the drift from now on.
     pub(crate) fn drift(&mut self, now: Nanos, ppm: i64) {
-        (self.shown, self.since) = (self.local(now).as_nanos(), now.max(self.suspended_until));
+        self.shown = self.local(now).as_nanos();
+        self.since = now.max(self.suspended_until);
         self.drift_ppm = ppm;
     }
 
     /// Stops the clocks until `until`. They then continue from the same reading.
     pub(crate) fn suspend(&mut self, now: Nanos, until: Nanos) {
         self.shown = self.local(now).as_nanos();
-        (self.since, self.suspended_until) = (until, until);
+        self.since = until;
+        self.suspended_until = until;
     }
 
     /// Converts world time to the host's monotonic time.
@@ -48,7 +50,8 @@ impl Clock {
             return Instant::from_nanos(self.shown.saturating_add_signed(passed));
         }
         // Splits off whole millions so that no product needs more than 64 bits. This runs several times per event.
-        let (millions, rest) = (passed / 1_000_000, passed % 1_000_000);
+        let millions = passed / 1_000_000;
+        let rest = passed % 1_000_000;
         let gained = millions * self.drift_ppm + rest * self.drift_ppm / 1_000_000;
         Instant::from_nanos(self.shown.saturating_add_signed(passed + gained))
     }
@@ -56,8 +59,8 @@ impl Clock {
     /// The earliest world time at which the host's monotonic clock shows `local` or later.
     pub(crate) fn world(self, local: Instant) -> Nanos {
         if self.drift_ppm == 0 {
-            let (due, behind) =
-                (local.as_nanos().saturating_sub(self.shown), self.shown.saturating_sub(local.as_nanos()));
+            let due = local.as_nanos().saturating_sub(self.shown);
+            let behind = self.shown.saturating_sub(local.as_nanos());
             return self.since.saturating_add(due).saturating_sub(behind);
         }
         let ahead = i128::from(local.as_nanos()) - i128::from(self.shown);
@@ -96,7 +99,8 @@ mod tests {
     fn suspended_clocks_resume_from_same_reading() {
         for drift_ppm in [-9_000, 0, 9_000] {
             let mut clock = Clock::new(0, drift_ppm);
-            let (local, wall) = (clock.local(20 * MS), clock.wall(20 * MS));
+            let local = clock.local(20 * MS);
+            let wall = clock.wall(20 * MS);
             clock.suspend(20 * MS, 70 * MS);
             clock.drift(30 * MS, 0);
             assert_eq!([20, 30, 70].map(|ms| (clock.local(ms * MS), clock.wall(ms * MS))), [(local, wall); 3]);

@@ -97,7 +97,8 @@ impl World {
             GossipOutput::Event(GossipEvent::Fatal(text)) => {
                 let host = &mut self.hosts[no as usize];
                 let for_its_disk = std::mem::take(&mut host.disk.failed);
-                let (power, is_removed) = (host.power, host.is_removed);
+                let power = host.power;
+                let is_removed = host.is_removed;
                 if !for_its_disk && !is_removed {
                     self.violation("fatal", Subjects::of_hosts([no]), format!("host {no} must exit: {text}"));
                 }
@@ -240,7 +241,8 @@ impl World {
             self.queue.push(awake, Event::DialEnds { from, boot, to, in_time });
             return;
         }
-        let (dialler, dialled) = (self.hosts[from as usize].id, self.hosts[to as usize].id);
+        let dialler = self.hosts[from as usize].id;
+        let dialled = self.hosts[to as usize].id;
         let stands = in_time && self.hosts[to as usize].is_up() && !self.net.is_parted(from, to);
         if !stands {
             self.hosts[from as usize].bytes_sent += if in_time { DIAL_DATAGRAM } else { DIAL_DATAGRAM * DIAL_ATTEMPTS };
@@ -278,7 +280,9 @@ impl World {
     pub(crate) fn frame_arrives(&mut self, number: u64, to: HostNo, frame: Frame) {
         let Some(link) = self.net.links.get(number) else { return self.track_arrival(None) };
         let end = link.end_of(to);
-        let (from, open, was_cut) = (link.ends[1 - end], link.open[end], link.cut > 0);
+        let from = link.ends[1 - end];
+        let open = link.open[end];
+        let was_cut = link.cut > 0;
         let cut = self.net.is_parted(from, to);
         if !open || !self.hosts[to as usize].is_on {
             return self.track_arrival(None);
@@ -460,7 +464,8 @@ impl World {
             && self.checks.is_calm(self.now)
             && self.checks.is_heard(about, self.now)
         {
-            let (now, both) = (self.now, Subjects::of_hosts([no, about]));
+            let now = self.now;
+            let both = Subjects::of_hosts([no, about]);
             self.truth.figures.false_positives += 1;
             self.truth.figures.record_case("false-positives", now, both, format!("host {no} saw host {about} down"));
             self.run_log.iter_mut().for_each(|run_log| run_log.record_false_positive(now, no, about));

@@ -224,7 +224,8 @@ impl Host {
 
     /// Returns the host's links for changes. First adds their lifetime up to the last check to the total.
     pub(crate) fn links(&mut self, looked: Nanos) -> &mut BTreeSet<u64> {
-        (self.link_time, self.linked) = (self.total_link_time(looked), looked);
+        self.link_time = self.total_link_time(looked);
+        self.linked = looked;
         &mut self.links
     }
 
@@ -260,7 +261,8 @@ impl Host {
         self.disk = Disk::default();
         self.ended = None;
         self.is_admitted = false;
-        (self.is_removed, self.unconfirmed) = (false, None);
+        self.is_removed = false;
+        self.unconfirmed = None;
     }
 
     /// Pauses the agent for `time`. A pause soon after another one counts as part of the same pause.
@@ -283,7 +285,9 @@ impl Host {
         self.hung_until = self.hung_until.min(now);
         self.drops_commands_until = self.drops_commands_until.min(now);
         self.slow = 1;
-        (self.disk.full, self.disk.fails, self.disk.slower) = (false, false, 0);
+        self.disk.full = false;
+        self.disk.fails = false;
+        self.disk.slower = 0;
         self.is_engine_stopped = false;
     }
 

@@ -72,7 +72,8 @@ impl HostNetwork {
 
     /// The agent applies a new map.
     pub(crate) fn apply_map(&mut self, power: u32) {
-        (self.rules, self.power) = (OnceCell::new(), power);
+        self.rules = OnceCell::new();
+        self.power = power;
     }
 
     /// The rules in the kernel. Call this before dropping the node, so that they are computed and kept.

@@ -59,7 +59,9 @@ mod tests {
 
     #[test]
     fn operations_match_btree_set() {
-        let (mut rng, mut hosts, mut tree) = (Seed(1).rng(), HostSet::default(), BTreeSet::new());
+        let mut rng = Seed(1).rng();
+        let mut hosts = HostSet::default();
+        let mut tree = BTreeSet::new();
         for step in 0..5_000 {
             let host = HostNo::try_from(rng.below(200)).expect("small");
             assert_eq!(hosts.contains(host), tree.contains(&host));

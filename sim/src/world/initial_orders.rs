@@ -36,7 +36,8 @@ pub(crate) fn cordons(hosts: &[Host], scenario: &Scenario) -> Vec<Record> {
 
 fn written(hosts: &[Host], scenario: &Scenario, orders: impl Fn(&InitialOrders, Wall) -> NodeOrders) -> Vec<Record> {
     let Some(first) = hosts.first() else { return Vec::new() };
-    let (author, since) = (Actor { node: first.id, generation: generation(first) }, before(first, ORDERS_AGE));
+    let author = Actor { node: first.id, generation: generation(first) };
+    let since = before(first, ORDERS_AGE);
     let hlc = Hlc::from_wall(since);
     let record = |host: &Host| {
         let orders = orders(of(scenario, host.no)?, since);

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn all_newcomers_join_with_limited_concurrency() -> Result<(), String> {
-        let (mut world, mut most) = (crowd()?, 0_usize);
+        let mut world = crowd()?;
+        let mut most = 0_usize;
         while !world.hosts.iter().all(Host::is_up) && world.advance(MS) {
             most = most.max(world.operator.join_queues.values().map(|joins| joins.inside.len()).sum());
         }

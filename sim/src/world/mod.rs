@@ -287,7 +287,8 @@ impl World {
     /// Gives one input to a host's agent, if it runs, and performs the outputs.
     pub(crate) fn feed(&mut self, no: HostNo, input: Input) {
         let host = &mut self.hosts[no as usize];
-        let (now, wall) = (host.clock.local(self.now), host.clock.wall(self.now));
+        let now = host.clock.local(self.now);
+        let wall = host.clock.wall(self.now);
         let Some(node) = host.node.as_mut() else { return };
         let outputs = &mut self.outputs;
         // A node that panics is dropped and never read again, as in the real agent.
@@ -309,7 +310,8 @@ impl World {
         let is_poison = why.downcast_ref::<String>().is_some_and(|text| text == dunlin_core::PLANTED_PANIC);
         let host = &mut self.hosts[no as usize];
         let Some(record) = host.at_hand.last().filter(|_| is_poison) else { resume_unwind(why) };
-        let (is_new, power) = (host.skip.insert(record), host.power);
+        let is_new = host.skip.insert(record);
+        let power = host.power;
         self.outputs = Outputs::default();
         self.faults.count_effect("poison");
         self.stop_agent(no);
@@ -358,10 +360,12 @@ impl World {
         host.disk.failed = false;
         host.asked.clear();
         host.network.start_agent(&self.scenario, no, self.now);
-        let (now, wall) = (host.clock.local(self.now), host.clock.wall(self.now));
+        let now = host.clock.local(self.now);
+        let wall = host.clock.wall(self.now);
         let seed = self.seed.split("node").nth(u64::from(no)).nth(u64::from(host.boot));
         let config = NodeConfig { crashed: host.has_crashed(self.now), ..host.config(self.cluster) };
-        let (past, outputs) = (self.past.as_ref(), &mut self.outputs);
+        let past = self.past.as_ref();
+        let outputs = &mut self.outputs;
         if let Some(past) = past.filter(|_| host.boot == 1) {
             past.answer(no, &mut self.answers);
         }
@@ -397,8 +401,10 @@ impl World {
         }
         match step {
             ProcessStep::Up => {
-                let (version, reserve) = (behaviour.version, behaviour.reserve);
-                let (boot, is_exclusive) = (self.hosts[no as usize].boot, behaviour.lone);
+                let version = behaviour.version;
+                let reserve = behaviour.reserve;
+                let boot = self.hosts[no as usize].boot;
+                let is_exclusive = behaviour.lone;
                 let run = Run { host: no, alloc, version, reserve, boot, ready: false, is_exclusive };
                 let is_due = p7_share::note_start(self, &replica, &run) || self.is_evicted(&replica);
                 self.truth.started(self.now, &replica, run, is_due);
@@ -482,7 +488,8 @@ impl World {
 
     /// Queues the effects of a driver command.
     pub(crate) fn effects(&mut self, no: HostNo, wait: Nanos, effects: Vec<Effect>) {
-        let (power, boot) = (self.hosts[no as usize].power, self.hosts[no as usize].boot);
+        let power = self.hosts[no as usize].power;
+        let boot = self.hosts[no as usize].boot;
         for effect in effects {
             let (after, event) = match effect {
                 Effect::Step { after, alloc, attempt, step } => {

@@ -205,7 +205,8 @@ impl Net {
         if self.is_healed {
             return false;
         }
-        let (sender, receiver) = (self.faults_of(from), self.faults_of(to));
+        let sender = self.faults_of(from);
+        let receiver = self.faults_of(to);
         sender.side != receiver.side
             || sender.mute
             || receiver.deaf
@@ -214,7 +215,8 @@ impl Net {
     }
 
     fn why_cut(&self, from: HostNo, to: HostNo) -> &'static str {
-        let (sender, receiver) = (self.faults_of(from), self.faults_of(to));
+        let sender = self.faults_of(from);
+        let receiver = self.faults_of(to);
         match () {
             () if sender.side != receiver.side => "partition",
             () if receiver.firewalled => "refuse",
@@ -258,7 +260,8 @@ impl Net {
         if self.is_healed {
             return false;
         }
-        let (sender, receiver) = (self.faults_of(from), self.faults_of(to));
+        let sender = self.faults_of(from);
+        let receiver = self.faults_of(to);
         let refuses = receiver.firewalled && sender.side == receiver.side && !sender.mute;
         if refuses {
             self.count_effect("refuse");
@@ -347,7 +350,8 @@ impl Net {
 
     /// How long a packet takes between two hosts.
     pub(crate) fn latency(&mut self, a: HostNo, b: HostNo) -> Nanos {
-        let (from, to) = (self.zone_of(a), self.zone_of(b));
+        let from = self.zone_of(a);
+        let to = self.zone_of(b);
         let of_zones = self.zones.table(from, to);
         let table = of_zones.unwrap_or(&self.conditions.latency);
         let pairs = self.conditions.pairs.as_ref().filter(|_| of_zones.is_none());
@@ -361,7 +365,8 @@ impl Net {
         // One random number picks both the table entry and the position between it and the next.
         let draw = self.rng.below(steps as u64 * 1024);
         let index = usize::try_from(draw / 1024).unwrap_or(0);
-        let (low, high) = (table[index], table[index + 1]);
+        let low = table[index];
+        let high = table[index + 1];
         low + (high - low) * (draw % 1024) / 1024 + self.jitter()
     }
 
@@ -390,9 +395,11 @@ impl Net {
             self.counters.overflowed += 1;
             return None;
         }
-        let (behind, takes) = (line.free_at.saturating_sub(now), bytes.saturating_mul(SECOND) / rate);
+        let behind = line.free_at.saturating_sub(now);
+        let takes = bytes.saturating_mul(SECOND) / rate;
         self.counters.queued += u64::from(behind > 0);
-        (line.packets_at, line.free_at) = (now + before + takes, now + behind + takes);
+        line.packets_at = now + before + takes;
+        line.free_at = now + behind + takes;
         Some(behind.min(BACKLOG).max(before) + takes)
     }
 

@@ -58,7 +58,8 @@ pub(super) fn home(host: &Host, stack: &StackName, spec: &ServiceSpec, volume: &
 
 /// A record that a host's agent wrote `ago` milliseconds before time 0, with no concurrent write.
 fn written(host: &Host, ago: u64, register: RecordId, value: &[u8]) -> Record {
-    let (author, hlc) = (Actor { node: host.id, generation: generation(host) }, Hlc::from_wall(before(host, ago)));
+    let author = Actor { node: host.id, generation: generation(host) };
+    let hlc = Hlc::from_wall(before(host, ago));
     let stamp = Context { author, asker: Requester::default(), seen: vec![(author, hlc.0)], below: 0 }.into();
     Record::write(register, stamp, hlc, Some(value))
 }

@@ -137,7 +137,9 @@ mod tests {
 
     #[test]
     fn pops_match_btree_map() {
-        let (mut rng, mut queue, mut tree) = (Seed(1).rng(), Queue::new(), BTreeMap::new());
+        let mut rng = Seed(1).rng();
+        let mut queue = Queue::new();
+        let mut tree = BTreeMap::new();
         for step in 0..2_000 {
             // Some events are scheduled for the end of time.
             let at = [rng.below(20), Nanos::MAX - rng.below(2)][usize::from(rng.below(10) == 0)];

@@ -64,7 +64,8 @@ impl Past {
         let mut held = State::new(nobody());
         let headers = hosts.iter().map(|host| header(host, world.cluster));
         roster(hosts).into_iter().chain(headers).chain(voters(hosts)).for_each(|record| held.restore(record));
-        let (mut deployed, orders) = (None, initial_orders::records(hosts, &world.scenario));
+        let mut deployed = None;
+        let orders = initial_orders::records(hosts, &world.scenario);
         if world.scenario.start == Start::Running {
             let mut prelude = PastBuilder { world, held };
             deployed = prelude.deploy();
@@ -174,7 +175,9 @@ impl PastBuilder<'_> {
     /// Puts each volume's home on the first host that the scenario lists for its service, even if no replica fits
     /// there.
     fn place_volumes(&mut self) {
-        let (scenario, stack, mut homes) = (Arc::clone(&self.world.scenario), stack(), BTreeMap::new());
+        let scenario = Arc::clone(&self.world.scenario);
+        let stack = stack();
+        let mut homes = BTreeMap::new();
         for line in &scenario.services {
             let host = line.on.first().and_then(|no| self.world.hosts.get(*no as usize));
             let Some((host, model)) = host.zip(line.model.as_ref()) else { continue };
@@ -224,12 +227,14 @@ impl PastBuilder<'_> {
             .map(|(replica, force)| WaitingReplica { replica, spec: &force.service.spec, refused_by: &[] })
             .collect();
         waiting.sort_by_cached_key(placement::order_key);
-        let (candidates, mix) = (view.candidates(), view.mix());
+        let candidates = view.candidates();
+        let mix = view.mix();
         let named = |waiting: &WaitingReplica<'_>| self.named(waiting.replica);
         let index_of = |node: NodeId| candidates.iter().position(|candidate| candidate.node == node);
         // Replicas with a named host go first, so that no other replica takes their room.
         waiting.sort_by_key(|waiting| named(waiting).is_none());
-        let (mut ledger, mut claims) = (PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix }), Vec::new());
+        let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
+        let mut claims = Vec::new();
         for waiting in &waiting {
             let there = named(waiting).and_then(index_of).filter(|index| ledger.fits_on(*index, waiting));
             let Some(index) = there.or_else(|| ledger.best_node(waiting)) else { continue };
@@ -241,7 +246,8 @@ impl PastBuilder<'_> {
             };
             let Some(force) = view.services().get(&replica.service) else { continue };
             let site = sites.entry(node).or_insert_with(|| ClaimWriter::new(host, self.world.cluster, &self.held));
-            let (stack, spec) = (&replica.service.stack, &force.service.spec);
+            let stack = &replica.service.stack;
+            let spec = &force.service.spec;
             let homes = placement::required_volumes(replica, spec).map(|volume| home(host, stack, spec, &volume));
             homes.chain(site.claim(replica, force, devices)).for_each(|record| self.held.restore(record));
         }
@@ -297,7 +303,8 @@ struct ClaimWriter {
 impl ClaimWriter {
     fn new(host: &Host, cluster: ClusterId, held: &State) -> Self {
         let state = held.held_by(Actor { node: host.id, generation: generation(host) });
-        let (config, wall) = (host.config(cluster), before(host, DEPLOYED));
+        let config = host.config(cluster);
+        let wall = before(host, DEPLOYED);
         Self { node: host.id, state, wall, config, ports: BTreeSet::new() }
     }
 
@@ -332,7 +339,9 @@ struct Agent {
 impl Agent {
     fn boot(base: &Base, no: HostNo, world: &World) -> Self {
         let host = &world.hosts[no as usize];
-        let (now, since, mut out) = (Instant::ZERO, before(host, DEPLOYED), Outputs::default());
+        let now = Instant::ZERO;
+        let since = before(host, DEPLOYED);
+        let mut out = Outputs::default();
         let boot =
             Boot { base: None, records: Vec::new(), first: false, generation: generation(host), alive: Vec::new() };
         let seed = world.seed.split("past").nth(u64::from(no));
@@ -405,7 +414,8 @@ impl World {
         let all = self.hosts[no as usize].processes.all.iter();
         let all: Vec<_> = all.map(|(alloc, process)| (*alloc, process.replica.clone(), process.behaviour)).collect();
         for (alloc, replica, behaviour) in all {
-            let (version, reserve) = (behaviour.version, behaviour.reserve);
+            let version = behaviour.version;
+            let reserve = behaviour.reserve;
             let run = Run { host: no, alloc, version, reserve, boot: 1, ready: false, is_exclusive: false };
             self.truth.started(0, &replica, run, false);
             p4_overcommit::check(self, no, &replica);

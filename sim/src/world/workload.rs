@@ -281,7 +281,8 @@ impl Processes {
     }
 
     fn start(&mut self, spec: StartSpec, now: Nanos, clock: Clock, rng: &mut Rng) -> Vec<Effect> {
-        let (alloc, attempt) = (spec.alloc, spec.attempt);
+        let alloc = spec.alloc;
+        let attempt = spec.attempt;
         if let Some(process) = self.all.get(&alloc) {
             match process.stage {
                 Stage::Running { .. } => {
@@ -299,9 +300,12 @@ impl Processes {
         let behaviour = Behaviour::of(&spec.workload);
         let fails = behaviour.fail_one_in > 0 && rng.below(behaviour.fail_one_in) == 0;
         let step = if fails { ProcessStep::FailsToStart } else { ProcessStep::Up };
-        let (stage, lease) = (Stage::Starting, spec.lease);
+        let stage = Stage::Starting;
+        let lease = spec.lease;
         let ports = spec.ports.iter().map(|port| (port.protocol, port.outer)).collect();
-        let (replica, devices, address) = (spec.replica, spec.devices, spec.network_address);
+        let replica = spec.replica;
+        let devices = spec.devices;
+        let address = spec.network_address;
         let process = Process {
             replica,
             attempt,

@@ -147,7 +147,8 @@ impl SecondEngine {
         command.args(["--data-root", &path("data"), "--exec-root", &path("exec"), "--pidfile", &path("pid")]);
         let log = std::fs::File::create(path("log")).expect("its log");
         let daemon = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("dockerd");
-        let (saved, log) = (path("image.tar"), path("log"));
+        let saved = path("image.tar");
+        let log = path("log");
         let engine = Self { host, daemon, _files: files };
         crate::wait::until("the second engine", std::time::Duration::from_secs(60), || {
             engine.docker(&["version"]).map_err(|_| std::fs::read_to_string(&log).unwrap_or_default())

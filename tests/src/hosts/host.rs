@@ -41,8 +41,10 @@ pub struct Host {
 
 impl Host {
     pub(super) fn new(tag: &str, number: u8, root: &Path) -> Self {
-        let (name, [a, b, c, _]) = (format!("h{number}"), GATEWAY.octets());
-        let (dir, namespace) = (root.join(&name), format!("{tag}-{name}"));
+        let name = format!("h{number}");
+        let [a, b, c, _] = GATEWAY.octets();
+        let dir = root.join(&name);
+        let namespace = format!("{tag}-{name}");
         let address = Ipv4Addr::new(a, b, c, number);
         Self { name, address, data: dir.join("dunlin"), namespace, dir, engine: None, agent: None }
     }
@@ -52,7 +54,8 @@ impl Host {
         let ip = |namespace: &str, words: String| {
             run_checked("ip", &[vec!["-n", namespace], words.split(' ').collect()].concat())
         };
-        let (own, port) = (&self.namespace, &self.name);
+        let own = &self.namespace;
+        let port = &self.name;
         run_checked("ip", &["netns", "add", own]);
         ip(switch, format!("link add {port} up master br0 type veth peer name eth0 netns {own}"));
         ip(own, format!("addr add {}/24 dev eth0", self.address));

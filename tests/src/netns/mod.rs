@@ -83,7 +83,8 @@ impl Network {
         // Docker sets the policy of FORWARD to DROP, and bridged packets pass it where br_netfilter is on.
         run_best_effort("iptables", &["-I", "FORWARD", "-i", &bridge, "-o", &bridge, "-j", "ACCEPT"]);
         for (n, (name, _)) in network.hosts.iter().enumerate() {
-            let (inside, outside) = (network.device(n), format!("{name}o"));
+            let inside = network.device(n);
+            let outside = format!("{name}o");
             run_checked("ip", &["netns", "add", name]);
             run_checked("ip", &["link", "add", &inside, "type", "veth", "peer", "name", &outside]);
             run_checked("ip", &["link", "set", &inside, "netns", name]);
@@ -267,7 +268,8 @@ impl Network {
                 &["netns", "exec", &self.hosts[n].0, "tc", "qdisc", "del", "dev", &self.device(n), "root"],
             );
         }
-        let (device, rate) = (self.device(n), format!("{}bit", bytes_per_second * 8));
+        let device = self.device(n);
+        let rate = format!("{}bit", bytes_per_second * 8);
         let tbf = ["root", "tbf", "rate", &rate, "burst", "3200", "latency", "100ms"];
         self.run_on(n, &[&["tc", "qdisc", "replace", "dev", &device], &tbf[..]].concat());
     }

@@ -260,7 +260,8 @@ fn latency(conditions: &Conditions, rng: &mut Rng) -> u64 {
     };
     let draw = rng.below(steps as u64 * 1024);
     let index = usize::try_from(draw / 1024).unwrap_or(0);
-    let (low, high) = (table[index], table[index + 1]);
+    let low = table[index];
+    let high = table[index + 1];
     low + (high - low) * (draw % 1024) / 1024 + jitter
 }
 
@@ -291,7 +292,10 @@ mod tests {
     #[test]
     fn is_quic_accepts_only_unsealed_udp() {
         let mut packet = vec![0; 40];
-        (packet[0], packet[9], packet[19], packet[28]) = (0x45, 17, 7, 0x40);
+        packet[0] = 0x45;
+        packet[9] = 17;
+        packet[19] = 7;
+        packet[28] = 0x40;
         assert!(is_quic(&packet) && destination(&packet) == Some(7));
         packet[28] = 0x11;
         assert!(!is_quic(&packet));

@@ -48,7 +48,8 @@ pub struct RealRun {
 #[must_use]
 pub fn run(scenario: &Scenario, steps: &[Step], nodes: u8, seed: u64) -> RealRun {
     let network = Network::with_relay(nodes, scenario.network.clone(), seed);
-    let (cpus, memory) = (scenario.capacity.cpu_milli / 1_000, scenario.capacity.memory_bytes >> 20);
+    let cpus = scenario.capacity.cpu_milli / 1_000;
+    let memory = scenario.capacity.memory_bytes >> 20;
     let cluster = Cluster::with(nodes, Some(network), [&cpus.to_string(), &format!("{memory}M")]);
     let mut harness = Harness::new(cluster, scenario.clone());
     let mut run = TimedRun {
@@ -61,9 +62,10 @@ pub fn run(scenario: &Scenario, steps: &[Step], nodes: u8, seed: u64) -> RealRun
     harness.start();
     run.wait_until(&mut harness, Instant::now() + IDLE_BEFORE_START);
 
-    let (before, lost) =
-        (Counts::of(&harness), harness.cluster.network.as_ref().map(Network::loss_counters).unwrap_or_default());
-    let (start, start_ms) = (Instant::now(), now_ms());
+    let before = Counts::of(&harness);
+    let lost = harness.cluster.network.as_ref().map(Network::loss_counters).unwrap_or_default();
+    let start = Instant::now();
+    let start_ms = now_ms();
     for step in steps {
         run.wait_until(&mut harness, start + step.at);
         run.step(&mut harness, &step.operation);
@@ -74,7 +76,8 @@ pub fn run(scenario: &Scenario, steps: &[Step], nodes: u8, seed: u64) -> RealRun
     real.counts = Counts::of(&harness).since(&before);
     real.bytes_per_node_s = real.counts.bytes.iter().map(|bytes| bytes / end.as_secs().max(1)).collect();
     if let Some(network) = &harness.cluster.network {
-        (real.relayed, real.lost) = (network.relay(), network.loss_counters());
+        real.relayed = network.relay();
+        real.lost = network.loss_counters();
         real.lost = LossCounters { lost: real.lost.lost - lost.lost, received: real.lost.received - lost.received };
     }
     harness.settle("the end");

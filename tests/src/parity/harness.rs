@@ -236,7 +236,8 @@ impl Harness {
         std::thread::scope(|scope| {
             for (index, n) in at.iter().enumerate() {
                 self.versions += u32::from(index == 0 || !same);
-                let (compose, cluster) = (self.compose(self.versions), &self.cluster);
+                let compose = self.compose(self.versions);
+                let cluster = &self.cluster;
                 scope.spawn(move || {
                     let output = cluster.deploy(*n, &compose, &[]);
                     assert!(output.status.success(), "{} {}", text(&output.stdout), text(&output.stderr));
@@ -251,7 +252,8 @@ impl Harness {
         let hosts = u32::try_from(self.size()).unwrap_or(u32::MAX);
         let mut compose = "services:\n".to_owned();
         for line in &self.scenario.services {
-            let (replicas, reserve) = (line.replicas.among(hosts), line.behaviour.reserve);
+            let replicas = line.replicas.among(hosts);
+            let reserve = line.behaviour.reserve;
             let cpus = format!("{}.{:03}", reserve.cpu_milli / 1_000, reserve.cpu_milli % 1_000);
             compose.push_str(&format!(
                 "  {}:\n    command: ${{DUNLIN}} hello\n    environment: {{GREETING: version-{version}}}\n    \

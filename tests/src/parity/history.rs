@@ -139,8 +139,11 @@ impl History<'_> {
             .iter()
             .find(|done| !matches!(done.operation, Operation::Deploy { .. }))
             .map_or(0, |done| done.at_ms);
-        let (mut places, mut starting, mut running) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (mut early_starts, mut early_readies) = (Vec::new(), Vec::new());
+        let mut places = BTreeMap::new();
+        let mut starting = BTreeMap::new();
+        let mut running = BTreeMap::new();
+        let mut early_starts = Vec::new();
+        let mut early_readies = Vec::new();
         for seen in self.own() {
             let key = (seen.by, seen.replica.as_str());
             let late = seen.at_ms >= fault;
@@ -161,7 +164,8 @@ impl History<'_> {
             }
         }
         if figures.start_ms.is_empty() {
-            (figures.start_ms, figures.ready_ms) = (early_starts, early_readies);
+            figures.start_ms = early_starts;
+            figures.ready_ms = early_readies;
         }
     }
 
@@ -169,7 +173,10 @@ impl History<'_> {
     fn is_false_positive(&self, seen: &Event) -> bool {
         let Some(about) = self.names.iter().position(|name| *name == seen.node) else { return false };
         let none = BTreeSet::<usize>::new;
-        let (mut dead, mut apart, mut mute, mut asleep) = (none(), none(), none(), none());
+        let mut dead = none();
+        let mut apart = none();
+        let mut mute = none();
+        let mut asleep = none();
         for done in self.done.iter().filter(|done| done.at_ms <= seen.at_ms) {
             match &done.operation {
                 Operation::CrashAgents(hosts) | Operation::CrashHosts(hosts) => dead.extend(hosts),
@@ -196,7 +203,8 @@ mod tests {
     use super::*;
 
     fn seen(by: usize, at_ms: u64, kind: &str, node: &str, replica: &str, state: &str) -> Event {
-        let (kind, node) = (kind.to_owned(), node.to_owned());
+        let kind = kind.to_owned();
+        let node = node.to_owned();
         Event { by, at_ms, kind, node, replica: replica.to_owned(), state: state.to_owned() }
     }
 

@@ -208,7 +208,8 @@ impl Row {
     /// The real median divided by the simulated median.
     #[must_use]
     pub fn ratio(&self) -> Option<f64> {
-        let (simulated, real) = (quantile(&self.simulated, 50)?, quantile(&self.real, 50)?);
+        let simulated = quantile(&self.simulated, 50)?;
+        let real = quantile(&self.real, 50)?;
         (simulated > 0.0).then(|| real / simulated)
     }
 
@@ -218,7 +219,8 @@ impl Row {
         match (quantile(&self.simulated, 50), quantile(&self.real, 50)) {
             (None, None) => Verdict::Nothing,
             (Some(simulated), Some(real)) => {
-                let (low, high) = (simulated.min(real), simulated.max(real));
+                let low = simulated.min(real);
+                let high = simulated.max(real);
                 let near = high - low <= self.limit.apart || high <= low * (1.0 + self.limit.ratio);
                 if near { Verdict::Near } else { Verdict::Far }
             }

@@ -56,7 +56,8 @@ impl Harness {
         let rows = self.cluster.ps(n)?;
         for service in services.as_array().into_iter().flatten() {
             let wanted = service["replicas_wanted"].as_u64().unwrap_or(0);
-            let (ready, updated) = (service["ready"].as_u64().unwrap_or(0), service["updated"].as_u64().unwrap_or(0));
+            let ready = service["ready"].as_u64().unwrap_or(0);
+            let updated = service["updated"].as_u64().unwrap_or(0);
             let live: Vec<&Value> =
                 rows.iter().filter(|r| r["service"] == service["service"] && r["phase"] != "lost").collect();
             let distinct: BTreeSet<String> = live.iter().map(|r| r["replica"].to_string()).collect();

@@ -74,7 +74,8 @@ impl Events {
             let node = &harness.cluster.nodes[n];
             let Some(pid) = node.pid().filter(|pid| self.followed.get(&n) != Some(pid)) else { continue };
             self.followed.insert(n, pid);
-            let (all, socket) = (self.clone(), node.dir.join("dunlin.sock"));
+            let all = self.clone();
+            let socket = node.dir.join("dunlin.sock");
             std::thread::spawn(move || all.listen(n, &socket));
         }
     }
@@ -147,7 +148,8 @@ impl StaleAnswers {
         for (by, service) in asked {
             // A missing answer proves nothing, so the next poll retries.
             let Ok(found) = query::addresses(query::server(&harness.cluster, by), &service) else { continue };
-            let (after, before) = (now_ms() - self.since_ms, self.answering.len());
+            let after = now_ms() - self.since_ms;
+            let before = self.answering.len();
             self.answering.retain(|(who, what, address)| (*who, what) != (by, &service) || found.contains(address));
             self.gone.extend(std::iter::repeat_n(after, before - self.answering.len()));
         }

@@ -99,7 +99,8 @@ impl Site {
         let mac = format!("02:00:00:00:00:{:02x}", machine.address.octets()[3]);
         // The port of the last boot disappears some time after the power cut.
         self.switch.sh(&format!("ip link delete {port} || true"));
-        let (switch, own) = (self.switch.pid(), machine.pid());
+        let switch = self.switch.pid();
+        let own = machine.pid();
         let link = format!("link add {port} netns {switch} type veth peer name eth0 address {mac} netns {own}");
         crate::netns::run_checked("ip", &link.split(' ').collect::<Vec<_>>());
         self.switch.sh(&format!("ip link set {port} up master br0"));
@@ -169,7 +170,8 @@ impl Site {
 
     /// Drops the packets from one host to another, in that direction only, until [`Self::heal`].
     pub fn drop_packets(&self, from: usize, to: usize) {
-        let (from, to) = (self.hosts[from].address, self.hosts[to].address);
+        let from = self.hosts[from].address;
+        let to = self.hosts[to].address;
         self.drop_matching(&format!("ip saddr {from} ip daddr {to}"));
     }
 

@@ -51,7 +51,8 @@ fn documented_proxy_reaches_a_service_of_another_stack() {
     if !has_program("nginx") {
         return skip_test(test, "no nginx here");
     }
-    let (_dns, dir) = (BRIDGE_DNS.lock(), TempDir::new().expect("a folder"));
+    let _dns = BRIDGE_DNS.lock();
+    let dir = TempDir::new().expect("a folder");
     let Some(mut fixture) = Fixture::start_with(test, 1, &["--workload-dns", "auto"]) else { return };
     let nginx = import_nginx(dir.path());
     // A container does not reach a node on a loopback address, so the node moves to the engine's bridge.

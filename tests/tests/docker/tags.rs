@@ -22,7 +22,8 @@ impl Registry {
     fn start() -> Self {
         let dir = TempDir::new().expect("a folder");
         let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
-        let (config, root) = (dir.path().join("config.yml"), dir.path().display());
+        let config = dir.path().join("config.yml");
+        let root = dir.path().display();
         let storage = format!("storage: {{filesystem: {{rootdirectory: {root}}}}}");
         std::fs::write(&config, format!("version: 0.1\n{storage}\nhttp: {{addr: '{address}'}}\n")).expect("a file");
         let mut command = Command::new("docker-registry");

@@ -23,7 +23,8 @@ pub(crate) fn request(port: u16, line: &str, headers: &[&str], body: &str) -> st
     lines.extend(headers.iter().map(ToString::to_string));
     stream.write_all(format!("{}\r\n\r\n{body}", lines.join("\r\n")).as_bytes())?;
 
-    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
     while reader.read_line(&mut head)? > "\r\n".len() {}
     let head = head.to_lowercase();
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");

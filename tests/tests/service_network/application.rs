@@ -24,7 +24,8 @@ const PLACEMENT: &str = "services:
 
 /// Requests a page at the proxy's published port from outside the cluster, and returns the body on success.
 fn request(hosts: &Hosts, line: &str) -> Result<String, String> {
-    let (proxy, mut answer) = ((hosts.all[0].address, 8080).into(), String::new());
+    let proxy = (hosts.all[0].address, 8080).into();
+    let mut answer = String::new();
     let asked = hosts.at_gateway(|| {
         let mut stream = TcpStream::connect_timeout(&proxy, Duration::from_secs(3))?;
         stream.set_read_timeout(Some(Duration::from_secs(3)))?;

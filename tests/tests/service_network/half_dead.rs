@@ -202,7 +202,8 @@ fn replicas_leave_a_full_disk_and_the_node_recovers() {
         return;
     }
     let shop = Shop::start();
-    let (h1, h2) = (&shop.site.hosts[0], &shop.site.hosts[1]);
+    let h1 = &shop.site.hosts[0];
+    let h2 = &shop.site.hosts[1];
     h2.fill_disk();
     // These records use up the free pages inside the state file.
     let bulk = (0..20).map(|n| format!("s{n}: {{image: busybox, scale: 0, command: {}}}", "x".repeat(50_000)));

@@ -133,10 +133,12 @@ fn network_returns_after_an_engine_restart_and_a_prune(hosts: &mut Hosts, client
 }
 
 fn second_agent_on_a_host_stays_off(hosts: &Hosts) {
-    let (host, data) = (&hosts.all[1], tempfile::tempdir().expect("a directory"));
+    let host = &hosts.all[1];
+    let data = tempfile::tempdir().expect("a directory");
     let data = data.path().to_str().expect("a readable path");
     assert!(host.dunlin(&["--data-dir", data, "init"]).status.success());
-    let (bind, dns) = (format!("{}:7500", host.address), "127.0.0.1:7553");
+    let bind = format!("{}:7500", host.address);
+    let dns = "127.0.0.1:7553";
     let refused = host.dunlin(&["--data-dir", data, "agent", "--bind", &bind, "--dns", dns, "--network", "on"]);
     assert!(text(&refused.stderr).contains("another agent on this host"), "{}", text(&refused.stderr));
 }

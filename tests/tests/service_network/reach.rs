@@ -84,7 +84,8 @@ fn containers_reach_the_members_of_their_networks_and_nobody_else() {
 
 fn running_containers_move_to_another_pool(hosts: &Hosts, before: &Stacks) {
     change_pool(&hosts.all);
-    let (client, web) = (container(&hosts.all[0], "shop/client.1"), container(&hosts.all[1], "shop/web.1"));
+    let client = container(&hosts.all[0], "shop/client.1");
+    let web = container(&hosts.all[1], "shop/web.1");
     assert_eq!([&client.id, &web.id], [&before.client.id, &before.web.id]);
     expect_page(&client, "http://db/cgi-bin/client", &address(&client).to_string());
     expect_page(&client, &format!("http://{}:8080/", hosts.all[1].address), "web");
@@ -183,7 +184,8 @@ fn udp_and_icmp_arrive(Stacks { client, db, .. }: &Stacks) {
 }
 
 fn large_answer_arrives(Stacks { client, db, .. }: &Stacks) {
-    let (listener, to) = (listen(db, 9000), (resolve_one(client, "db"), 9000).into());
+    let listener = listen(db, 9000);
+    let to = (resolve_one(client, "db"), 9000).into();
     let mut stream = client.within(|| TcpStream::connect_timeout(&to, ARRIVES)).expect("a connection");
     stream.set_read_timeout(Some(ARRIVES)).expect("a timeout");
     let answer: Vec<u8> = (0..=250).cycle().take(8 << 20).collect();

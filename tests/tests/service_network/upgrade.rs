@@ -26,9 +26,11 @@ fn running_containers_join_the_network_without_losing_a_connection() {
         [server("client", "h1", ""), server("db", "h2", "ports: ['9000:9000']"), server("cache", "h2", "expose: [80]")];
     let printed = hosts.deploy("shop", &format!("services:\n{}", services.concat()));
     assert!(printed.contains("no service network on"), "a deploy that relies on the network says so: {printed}");
-    let (client, db) = (container(&hosts.all[0], "shop/client.1"), container(&hosts.all[1], "shop/db.1"));
+    let client = container(&hosts.all[0], "shop/client.1");
+    let db = container(&hosts.all[1], "shop/db.1");
     assert_eq!(resolve_one(&client, "db"), hosts.all[1].address);
-    let (listener, published) = (listen(&db, 9000), SocketAddr::from((hosts.all[1].address, 9000)));
+    let listener = listen(&db, 9000);
+    let published = SocketAddr::from((hosts.all[1].address, 9000));
     let connections = Connections::open(&client, published, &listener, 100);
 
     for (n, replica, before) in [(1, "shop/db.1", &db), (0, "shop/client.1", &client)] {

@@ -51,7 +51,8 @@ pub(crate) struct Sshd {
 impl Sshd {
     pub(crate) fn start() -> Self {
         let dir = TempDir::with_prefix("dunlin-sshd-").expect("a folder");
-        let (path, at) = (|name: &str| dir.path().join(name), dir.path().display());
+        let path = |name: &str| dir.path().join(name);
+        let at = dir.path().display();
         let write = |name: &str, text: String| fs::write(path(name), text).expect("a file");
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).expect("a mode");
         ["server", "laptop"].into_iter().for_each(|name| fs::create_dir(path(name)).expect("a folder"));
@@ -59,7 +60,8 @@ impl Sshd {
             let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path(key)).status();
             assert!(made.expect("ssh-keygen").success());
         }
-        let (ip, port) = (ip_address(), NEXT_PORT.fetch_add(1, Ordering::Relaxed));
+        let ip = ip_address();
+        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         let server = format!(
             "ListenAddress {ip}:{port}\nHostKey {at}/host_key\nAuthorizedKeysFile {at}/user_key.pub\n\
              PidFile none\nStrictModes no\nUsePAM no\nPermitRootLogin yes\nDisableForwarding yes\nMaxSessions 1\n\

@@ -96,7 +96,8 @@ fn cpu_ticks(pid: &str) -> u32 {
 }
 
 fn measure(top: &Terminal, what: &str) {
-    let (pid, start) = (top.pid(), Instant::now());
+    let pid = top.pid();
+    let start = Instant::now();
     let before = cpu_ticks(&pid);
     sleep(WINDOW);
     let percent = f64::from(cpu_ticks(&pid) - before) / start.elapsed().as_secs_f64();

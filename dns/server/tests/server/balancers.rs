@@ -58,7 +58,8 @@ fn backends() -> (u16, [String; 2]) {
 /// Instances at these addresses, each with this port.
 fn serving(port: u16, addresses: &[String]) -> Vec<Instance> {
     let place = |(mut instance, ip): (Instance, &String)| {
-        (instance.address, instance.ports[0].outer) = (ip.parse().unwrap(), port);
+        instance.address = ip.parse().unwrap();
+        instance.ports[0].outer = port;
         instance
     };
     instances(2).into_iter().zip(addresses).map(place).collect()
@@ -74,7 +75,8 @@ struct Haproxy {
 impl Haproxy {
     fn start(name: &str, [local, other]: [SocketAddr; 2], slots: u8) -> Self {
         let folder = Folder::new(name);
-        let (page, listens) = (include_str!("../../../../docs/src/howto/dns/haproxy.md"), free_port());
+        let page = include_str!("../../../../docs/src/howto/dns/haproxy.md");
+        let listens = free_port();
         let template = format!("server-template web {slots} ");
         let shown = block(
             page,
@@ -141,7 +143,8 @@ async fn haproxy_fills_a_backend_from_srv_and_follows_changes() {
     until("haproxy", look, |seen| seen.contains("10.0.0.3:8003") && !seen.contains("10.0.0.1:")).await;
     // HAProxy's own health check detects a dead instance that DNS still lists.
     let mut dead = instances(1);
-    (dead[0].address, dead[0].ports[0].outer) = ([127, 0, 80, 1].into(), 1);
+    dead[0].address = [127, 0, 80, 1].into();
+    dead[0].ports[0].outer = 1;
     server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: dead }]);
     until("haproxy", look, |seen| seen.contains("127.0.80.1:1/down")).await;
 }
@@ -168,7 +171,8 @@ async fn haproxy_follows_changes_with_one_name_server_down() {
     if !has("haproxy_follows_changes_with_one_name_server_down", "haproxy") {
         return;
     }
-    let ((first, at), (second, other)) = (server().await, server().await);
+    let (first, at) = server().await;
+    let (second, other) = server().await;
     let haproxy = Haproxy::start("haproxy-two", [at, other], 5);
     let look = async || haproxy.servers();
     until("haproxy", look, |seen| seen.contains("10.0.0.1:8001") && seen.contains("10.0.0.2:8002")).await;
@@ -192,7 +196,8 @@ async fn haproxy_retries_on_another_server_when_one_dies() {
     // This server accepts one connection and exits, so HAProxy still considers it healthy.
     let mortal = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
     let there = mortal.local_addr().unwrap();
-    (two[0].address, two[0].ports[0].outer) = (there.ip(), there.port());
+    two[0].address = there.ip();
+    two[0].ports[0].outer = there.port();
     let life = std::thread::spawn(move || {
         let (stream, _) = mortal.accept().unwrap();
         answer(&stream, "the last");
@@ -235,12 +240,14 @@ async fn nginx_resolves_again_and_follows_changes() {
     let (port, addresses) = backends();
     let two = serving(port, &addresses);
     server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: two.clone() }]);
-    let (folder, listen) = (Folder::new("nginx"), free_port());
+    let folder = Folder::new("nginx");
+    let listen = free_port();
     let f = folder.0.display();
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let temporary: String = temporary.iter().map(|what| format!("  {what}_temp_path {f}/{what};\n")).collect();
     let page = include_str!("../../../../docs/src/howto/dns/nginx.md");
-    let (own, there) = (format!("listen 127.0.0.1:{listen}"), format!(":{port}"));
+    let own = format!("listen 127.0.0.1:{listen}");
+    let there = format!(":{port}");
     let shown = block(page, "nginx", &[(PORT, &at.port().to_string()), ("listen 8000", &own), (":8080", &there)]);
     let config = format!(
         "daemon off;\nmaster_process off;\npid {f}/pid;\nerror_log {f}/error.log;\nevents {{}}\nhttp {{\n  access_log off;\n{temporary}{shown}}}\n"
@@ -280,7 +287,8 @@ async fn prometheus_finds_its_targets_and_follows_changes() {
         return skip_test(test, "port 53 cannot be opened: not root?");
     };
     server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: instances(2) }]);
-    let (folder, listen) = (Folder::new("prometheus"), free_port());
+    let folder = Folder::new("prometheus");
+    let listen = free_port();
     let resolv = folder.write("resolv.conf", &format!("nameserver {address}\n"));
     let page = include_str!("../../../../docs/src/howto/dns/prometheus.md");
     let config = folder.write("prometheus.yml", &block(page, "yaml", &[]));

@@ -124,7 +124,8 @@ pub(crate) const PORT: &str = "7453";
 #[tokio::test]
 async fn dig_kdig_drill_and_delv_read_the_answers() {
     let (server, at) = server().await;
-    let (p, both) = (port(at), ["10.0.0.1", "10.0.0.2"]);
+    let p = port(at);
+    let both = ["10.0.0.1", "10.0.0.2"];
     let lines_of_page = block(include_str!("../../../../docs/src/howto/dns/dig.md"), "sh", &[(PORT, &p)]);
     assert_eq!(lines_of_page.lines().count(), 6, "{lines_of_page}");
     for line in lines_of_page.lines() {

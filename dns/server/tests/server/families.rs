@@ -29,9 +29,12 @@ async fn dual_stack_names_resolve_over_ipv4_and_ipv6() {
     config.listen = vec!["[::1]:0".parse().unwrap(), "127.0.0.1:0".parse().unwrap()];
     let server = dunlin_dns::DnsServer::start(config).unwrap();
     let at = server.addresses().to_vec();
-    let (v4, v6): (IpAddr, IpAddr) = ("10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap());
-    let (mut first, mut second) = (instances(1), instances(2).split_off(1));
-    (first[0].second, second[0].address) = (Some(v6), "fd00::2".parse().unwrap());
+    let v4: IpAddr = "10.0.0.1".parse().unwrap();
+    let v6: IpAddr = "fd00::1".parse().unwrap();
+    let mut first = instances(1);
+    let mut second = instances(2).split_off(1);
+    first[0].second = Some(v6);
+    second[0].address = "fd00::2".parse().unwrap();
     first[0].ports[0].name = "https".to_owned();
     let instances: Vec<Instance> = first.into_iter().chain(second).collect();
     server.apply(&[

@@ -259,8 +259,10 @@ async fn next_resolver_is_queried_while_a_slow_one_may_still_answer() {
     assert!(since.elapsed() < Duration::from_millis(1_400), "{:?}", since.elapsed());
 
     // The first resolver answers only after the second was queried. The second never answers.
-    let ((other_is_asked, late_may_answer), (over, is_over)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
-    let (late_may_answer, is_over) = (Mutex::new(late_may_answer), Mutex::new(is_over));
+    let (other_is_asked, late_may_answer) = mpsc::channel::<()>();
+    let (over, is_over) = mpsc::channel::<()>();
+    let late_may_answer = Mutex::new(late_may_answer);
+    let is_over = Mutex::new(is_over);
     let late = fake(move |message, _| {
         if message.queries[0].name().to_string() == "late.example." {
             let _released = late_may_answer.lock().unwrap().recv();
@@ -358,8 +360,10 @@ async fn looping_resolver_is_detected_and_skipped() {
 /// A resolver that forwards names ending in `end` back to the server (all other names if `others`) and answers the
 /// rest. Send the server's address on the returned sender. The returned receiver signals each handled loop probe.
 fn forwarding_back(end: &'static str, others: bool) -> (Fake, mpsc::Sender<SocketAddr>, mpsc::Receiver<()>) {
-    let ((set_server, server_address), (has_dealt, dealt)) = (mpsc::channel(), mpsc::channel());
-    let (server_address, server) = (Mutex::new(server_address), OnceLock::new());
+    let (set_server, server_address) = mpsc::channel();
+    let (has_dealt, dealt) = mpsc::channel();
+    let server_address = Mutex::new(server_address);
+    let server = OnceLock::new();
     let resolver = fake(move |message, _| {
         let name = message.queries[0].name().to_string();
         if name.ends_with(end) == others {
@@ -408,7 +412,8 @@ async fn resolver_that_forwards_other_zones_back_is_not_a_loop() {
 
 #[tokio::test]
 async fn changing_resolvers_clears_the_cache() {
-    let (before, after) = (fake(|message, _| address(message, 60, 1)), fake(|message, _| address(message, 60, 2)));
+    let before = fake(|message, _| address(message, 60, 1));
+    let after = fake(|message, _| address(message, 60, 2));
     let (mut server, at) = started(config()).await;
     let upstream = |fake: &Fake| fake.at.to_string().parse::<Upstream>().unwrap();
     assert_eq!(udp(at, &ask("a.example")).await.code(), 5, "no resolver is configured");
@@ -428,7 +433,8 @@ async fn changing_resolvers_clears_the_cache() {
 
 #[tokio::test]
 async fn late_answer_from_a_replaced_resolver_is_served_but_not_cached() {
-    let ((is_asked, asked), (release, held)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
+    let (is_asked, asked) = mpsc::channel::<()>();
+    let (release, held) = mpsc::channel::<()>();
     let held = Mutex::new(held);
     let before = fake(move |message, _| {
         if message.queries[0].name().to_string() == "a.example." {
@@ -449,7 +455,8 @@ async fn late_answer_from_a_replaced_resolver_is_served_but_not_cached() {
 
 #[tokio::test]
 async fn names_without_a_resolver_are_refused_until_one_is_set() {
-    let (corp, all) = (fake(|message, _| address(message, 60, 1)), fake(|message, _| address(message, 60, 2)));
+    let corp = fake(|message, _| address(message, 60, 1));
+    let all = fake(|message, _| address(message, 60, 2));
     let of_corp = format!("corp.example={}", corp.at);
     let (mut server, at) = started(forwarding(&[&of_corp])).await;
     let answer = udp(at, &ask("host.corp.example")).await;
@@ -476,7 +483,8 @@ async fn names_without_a_resolver_are_refused_until_one_is_set() {
 
 #[tokio::test]
 async fn client_with_own_resolvers_gets_their_answers_and_the_zone() {
-    let (default, own) = (fake(|message, _| address(message, 60, 1)), fake(|message, _| address(message, 60, 2)));
+    let default = fake(|message, _| address(message, 60, 1));
+    let own = fake(|message, _| address(message, 60, 2));
     let config = forwarding(&[&default.at.to_string()]);
     let clients = Arc::clone(&config.clients);
     let (_server, at) = started(config).await;
@@ -504,7 +512,8 @@ async fn expected_client_that_never_registers_does_not_block_others() {
 #[tokio::test]
 async fn ended_client_does_not_remove_the_next_owner_of_its_address() {
     let clients = config().clients;
-    let (address, server) = ([172, 17, 0, 2].into(), SocketAddr::from(([192, 0, 2, 53], 53)));
+    let address = [172, 17, 0, 2].into();
+    let server = SocketAddr::from(([192, 0, 2, 53], 53));
     let ended = clients.expect_client().register(address, Vec::new(), None);
     let _next = clients.expect_client().register(address, vec![server], None);
     drop(ended);
@@ -517,7 +526,8 @@ async fn lost_question_is_repeated_within_the_same_exchange() {
     let (_server, at) = started(forwarding(&[&resolver.local_addr().unwrap().to_string()])).await;
     // It drops the first datagram from each port. Every new exchange has a new port.
     tokio::spawn(async move {
-        let (mut buffer, mut seen) = ([0; 2_048], Vec::new());
+        let mut buffer = [0; 2_048];
+        let mut seen = Vec::new();
         while let Ok((length, from)) = resolver.recv_from(&mut buffer).await {
             if seen.contains(&from) {
                 let mut message = Message::from_vec(&buffer[..length]).unwrap();
@@ -533,10 +543,8 @@ async fn lost_question_is_repeated_within_the_same_exchange() {
 
 #[tokio::test]
 async fn fallback_is_asked_only_while_the_other_resolver_loops() {
-    let (primary, fallback) = (
-        fake(|message, _| message.metadata.response_code = ResponseCode::ServFail),
-        fake(|message, _| address(message, 60, 2)),
-    );
+    let primary = fake(|message, _| message.metadata.response_code = ResponseCode::ServFail);
+    let fallback = fake(|message, _| address(message, 60, 2));
     let upstream = |address, is_fallback| Upstream { zone: None, address, is_fallback };
     let (mut server, at) = started(config()).await;
     server.forward(&[upstream(primary.at, false), upstream(fallback.at, true)]);

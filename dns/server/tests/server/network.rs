@@ -22,7 +22,8 @@ const SERVFAIL: u16 = 2;
 const REFUSED: u16 = 5;
 
 fn member(name: &str, location: Location, is_internal: bool) -> (ServiceKey, Service) {
-    let (alloc, slot) = (AllocId(name.len() as u64), Slot::Number(1));
+    let alloc = AllocId(name.len() as u64);
+    let slot = Slot::Number(1);
     let replica = Replica {
         alloc,
         slot,

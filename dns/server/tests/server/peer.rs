@@ -258,7 +258,8 @@ fn target(record: &Record) -> Option<String> {
 
 async fn compare(server: &DnsServer, at: SocketAddr, peer: SocketAddr) {
     let records = server.zone().export();
-    let (ours, theirs) = (client().await, client().await);
+    let ours = client().await;
+    let theirs = client().await;
     let known: BTreeSet<(String, IpAddr)> = records
         .iter()
         .filter_map(|record| match record.data {
@@ -292,7 +293,8 @@ async fn compare(server: &DnsServer, at: SocketAddr, peer: SocketAddr) {
         assert!(chosen.is_some() || is_repeated, "{asked}\n{}\n{}", a.message, b.message);
         if a.flags() & TC == 0 {
             assert_eq!(sorted(&a.message.answers), sorted(&b.message.answers), "{asked}");
-            let (actual, expected) = (sorted(&a.message.authorities), sorted(&b.message.authorities));
+            let actual = sorted(&a.message.authorities);
+            let expected = sorted(&b.message.authorities);
             assert!(actual == expected || is_any_class && expected.is_empty(), "{asked}: {actual:?} for {expected:?}");
         }
         let glue = a.message.additionals.iter().map(|record| {

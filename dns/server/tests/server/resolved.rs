@@ -43,7 +43,8 @@ async fn systemd_resolved_forwards_the_zone_and_follows_changes() {
     let shown = folder.write("dunlin.conf", &block(page, "ini", &[(PORT, &at.port().to_string())]));
     let stub = format!("[Resolve]\nDNSStubListener=no\nDNSStubListenerExtra={own}\nLLMNR=no\nMulticastDNS=no\n");
     let stub = folder.write("stub.conf", &stub);
-    let (script, passwd) = (folder.write("start", ""), folder.write("passwd", ""));
+    let script = folder.write("start", "");
+    let passwd = folder.write("passwd", "");
     // systemd-resolved needs its own user and a writable folder.
     let text = format!(
         "set -e\nmount -t tmpfs tmpfs /run\nmkdir -p /run/systemd/resolve /run/systemd/resolved.conf.d\n\

@@ -41,10 +41,12 @@ async fn pipelined_queries_are_all_answered_without_truncation() {
 #[tokio::test]
 async fn srv_answer_for_a_thousand_nodes_fits_without_additional_records() {
     let (server, at) = server().await;
-    let (mut changes, mut everywhere) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut everywhere = Vec::new();
     for n in 0..1_000_u16 {
         let [high, low] = n.to_be_bytes();
-        let (node, address) = (NodeId(u128::from(n).to_be_bytes()), [10, 1, high, low]);
+        let node = NodeId(u128::from(n).to_be_bytes());
+        let address = [10, 1, high, low];
         changes.push(host(node, &format!("node-{n:04}"), address));
         let instance = instances(1).remove(0);
         everywhere.push(Instance { slot: Slot::Node(node), node, address: address.into(), ..instance });
@@ -54,7 +56,8 @@ async fn srv_answer_for_a_thousand_nodes_fits_without_additional_records() {
     for question in [Query::of(WEB, SRV), Query::of(WEB, SRV).edns(Edns::default())] {
         let reply = tcp(at, &question).await;
         assert_eq!((reply.flags(), reply.shape()), (QR | AA, (0, [1_000, 0, 0])), "{} bytes", reply.bytes.len());
-        let (asked, answers) = (reply.message.queries[0].name(), &reply.message.answers);
+        let asked = reply.message.queries[0].name();
+        let answers = &reply.message.answers;
         assert!(answers.iter().all(|record| record.name == *asked));
         assert_eq!(answers.iter().map(|record| record.data.to_string()).collect::<BTreeSet<_>>().len(), 1_000);
     }
@@ -101,7 +104,8 @@ async fn backlog_of_a_client_that_never_reads_is_bounded() {
         clients.push(stream);
     }
     // Permits are granted in FIFO order. Once only this loop's queries get answers, the other clients are blocked.
-    let (mut own, mut alone) = (1, 0);
+    let mut own = 1;
+    let mut alone = 0;
     while alone < 5 {
         let before = server.answers().all();
         tcp(at, &question).await;

@@ -99,7 +99,8 @@ impl Downtime {
         self.persist_at = self.last + PERSIST_PERIOD.min(term / 8);
         self.is_stored = !self.counted.is_empty();
         let record = downtime_record(me, &self.counted);
-        let (slot, bytes) = (record.slot(), record.bytes().clone());
+        let slot = record.slot();
+        let bytes = record.bytes().clone();
         Some(if self.is_stored { PersistOp::Put { slot, bytes } } else { PersistOp::Delete { slot } })
     }
 
@@ -278,7 +279,8 @@ mod tests {
     #[test]
     fn downtime_is_published_after_the_term_for_the_lowest_ids_only() {
         let mut states: BTreeMap<NodeId, MemberState> = (1..=100).map(|n| (node(n), MemberState::Down)).collect();
-        let (term, longest) = (Duration::from_secs(20), Duration::from_secs(60));
+        let term = Duration::from_secs(20);
+        let longest = Duration::from_secs(60);
         let names = |nodes: &[u8]| Some(AwayReport { nodes: nodes.iter().map(|n| (node(*n), 20)).collect() });
         let first: Vec<u8> = (1..=65).collect();
         let mut downtime = Downtime::new(AwayReport::default(), Instant::ZERO);
@@ -296,11 +298,13 @@ mod tests {
     #[test]
     fn downtime_counts_resume_from_disk() {
         let states = BTreeMap::from([(node(2), MemberState::Down)]);
-        let (term, longest) = (Duration::from_secs(80), Duration::from_secs(60));
+        let term = Duration::from_secs(80);
+        let longest = Duration::from_secs(60);
         let mut downtime = Downtime::new(AwayReport::default(), Instant::ZERO);
         downtime.count(Instant::from_millis(50_000), longest, &states);
         let Some(PersistOp::Put { bytes, .. }) = downtime.persist_op(node(1), term) else { panic!("nothing is kept") };
-        let (key, other) = ("01".repeat(16), "02".repeat(16));
+        let key = "01".repeat(16);
+        let other = "02".repeat(16);
         assert_eq!(crate::id::hex(&bytes), ["01012710", &key, "01000000011201", &other, "32"].concat());
         let mut records = Vec::from([Record::read(&bytes).expect("what we wrote")]);
         let away = take_downtime(node(1), &mut records).expect("it is there");

@@ -287,7 +287,8 @@ impl Gossip {
             link.empty = hello.empty;
             if !link.inbound {
                 // If this link replaces another during a rotation, the ring check must close the surplus link.
-                (self.ring_changed, self.rotating) = (true, false);
+                self.ring_changed = true;
+                self.rotating = false;
             }
         }
         self.upkeep_at = self.now;

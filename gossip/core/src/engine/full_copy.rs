@@ -74,7 +74,8 @@ pub fn copy_marker(node: NodeId) -> Record {
 
 /// Removes the marker from `records`. Returns true if it was present.
 pub(super) fn take_marker(node: NodeId, records: &mut Vec<Record>) -> bool {
-    let (mark, before) = (copy_marker(node), records.len());
+    let mark = copy_marker(node);
+    let before = records.len();
     records.retain(|record| record.id() != mark.id());
     records.len() < before
 }

@@ -154,7 +154,8 @@ impl World {
     }
 
     fn boot(&mut self, n: u8) {
-        let (now, wall) = (self.now, self.wall_of(n));
+        let now = self.now;
+        let wall = self.wall_of(n);
         let host = self.hosts.get_mut(&n).expect("a host");
         let generation = Generation::next(host.generation, wall.0, 0);
         let first = host.generation.is_none();
@@ -247,7 +248,8 @@ impl World {
     }
 
     fn deliver(&mut self, n: u8, boot: u64, input: GossipInput) {
-        let (now, wall) = (self.now, self.wall_of(n));
+        let now = self.now;
+        let wall = self.wall_of(n);
         let host = self.hosts.get_mut(&n).expect("a host");
         if host.boot != boot {
             return;
@@ -259,7 +261,8 @@ impl World {
     }
 
     fn act(&mut self, n: u8, action: impl FnOnce(&mut Gossip, Instant, Wall, &mut GossipOutputs)) {
-        let (now, wall) = (self.now, self.wall_of(n));
+        let now = self.now;
+        let wall = self.wall_of(n);
         let mut out = GossipOutputs::default();
         action(self.hosts.get_mut(&n).and_then(|host| host.gossip.as_mut()).expect("it runs"), now, wall, &mut out);
         self.execute(n, out);
@@ -316,7 +319,8 @@ impl World {
             }
         }
         let host = &self.hosts[&n];
-        let (boot, woken) = (host.boot, host.woken);
+        let boot = host.boot;
+        let woken = host.woken;
         if let Some(next) = host.gossip.as_ref().and_then(Gossip::next_deadline)
             && next < woken
         {
@@ -346,7 +350,8 @@ impl World {
             let failed = GossipInput::LinkDown { link: None, peer: node(to), reason: String::from("no answer") };
             return self.input(Duration::from_millis(3), from, failed);
         }
-        let (a, b) = (LinkId(self.next_link), LinkId(self.next_link + 1));
+        let a = LinkId(self.next_link);
+        let b = LinkId(self.next_link + 1);
         self.next_link += 2;
         self.links.insert((from, a), (to, b));
         self.links.insert((to, b), (from, a));

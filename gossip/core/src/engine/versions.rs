@@ -56,7 +56,8 @@ impl Gossip {
     /// The records to publish with this node's header to declare its wire version. The first version needs none.
     #[must_use]
     pub fn declaration(&self) -> Vec<(RecordId, Vec<u8>)> {
-        let (me, most) = (self.config.me, self.config.wire);
+        let me = self.config.me;
+        let most = self.config.wire;
         let mut records = Vec::new();
         if most > WireVersion::FIRST {
             records.push((RecordId::declared(me), codec::encode(&DeclaredVersion { most })));

@@ -102,7 +102,8 @@ impl Gossip {
         for run in chunks(push, MAX_FRAME) {
             self.send_frame(link, FrameClass::Sync, repair_frame(run));
         }
-        let (received, sent) = (walk::count_subtrees(messages), walk::count_subtrees(&answer));
+        let received = walk::count_subtrees(messages);
+        let sent = walk::count_subtrees(&answer);
         if let Some(link) = self.links.get_mut(link) {
             link.progress.subtrees += received + sent;
             link.progress.truncated |= received.max(sent) >= MAX_SUBTREES || budget == 0;
@@ -123,7 +124,8 @@ impl Gossip {
             entry.progress.peer_walks -= 1;
             return;
         }
-        let (progress, was_up_before) = (core::mem::take(&mut entry.progress), entry.synced);
+        let progress = core::mem::take(&mut entry.progress);
+        let was_up_before = entry.synced;
         // More record frames than this mean that the peer used up its byte budget and truncated the walk.
         let was_truncated = progress.truncated || progress.record_frames > WALK_BUDGET / MAX_FRAME;
         let is_catching_up = self.catch_up == CatchUp::Sync;

@@ -184,7 +184,8 @@ impl Reader<'_> {
     }
 
     fn update(&mut self) -> Option<Update> {
-        let (id, incarnation) = (self.id()?, self.number()?);
+        let id = self.id()?;
+        let incarnation = self.number()?;
         let status = match self.byte()? {
             0 => Status::Alive,
             1 => Status::Suspect { by: self.short()? },
@@ -241,7 +242,9 @@ mod tests {
 
     #[test]
     fn packet_encoding_is_stable() {
-        let (boot, to, other) = (id(1).boot, Some(id(2).boot), SwimId { short: 9, boot: Boot::new(Generation(8), 2) });
+        let boot = id(1).boot;
+        let to = Some(id(2).boot);
+        let other = SwimId { short: 9, boot: Boot::new(Generation(8), 2) };
         let bytes = |to, message| {
             let mut bytes = Vec::new();
             Header { boot, incarnation: 3, to, message }.put(&mut bytes);
@@ -278,7 +281,8 @@ mod tests {
 
     #[test]
     fn packets_round_trip_and_truncated_ones_are_rejected() {
-        let (target, origin) = (id(9), id(8));
+        let target = id(9);
+        let origin = id(8);
         let messages = [
             Message::Ping(3),
             Message::Ack(4),
@@ -299,7 +303,8 @@ mod tests {
         });
         for message in messages {
             let header = Header { boot: id(1).boot, incarnation: 3, to: Some(id(2).boot), message };
-            let (mut bytes, mut updates) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
+            let mut updates = Vec::new();
             header.put(&mut bytes);
             assert_eq!(read(&bytes, &mut updates), Some(header));
             let bare = bytes.len();

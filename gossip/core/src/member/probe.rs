@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn recent_senders_are_unique_and_newest_first() {
-        let (mut recent, at) = (RecentSenders::default(), Instant::from_millis);
+        let mut recent = RecentSenders::default();
+        let at = Instant::from_millis;
         recent.note_packet(at(0), 99);
         (0..40).chain([38, 39, 30]).for_each(|short| recent.note_packet(at(1), short));
         let mut wanted: Vec<u64> = (24..40).rev().filter(|short| ![30, 38, 39].contains(short)).collect();
@@ -174,7 +175,8 @@ mod tests {
     #[test]
     fn pending_nacks_are_cancelled_or_come_due() {
         let mut nacks = PendingNacks::default();
-        let (timeout, now) = (Duration::from_millis(150), Instant::from_millis(1_000));
+        let timeout = Duration::from_millis(150);
+        let now = Instant::from_millis(1_000);
         (1..=3).for_each(|n| nacks.add(now, timeout, id(n), id(9), n));
         nacks.cancel(id(2), id(9).short, 2);
         assert_eq!(nacks.next(), Some(now + timeout));

@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn least_sent_rumour_goes_first_until_its_limit() {
-        let (mut rumours, mut names) = (Rumours::default(), Vec::new());
+        let mut rumours = Rumours::default();
+        let mut names = Vec::new();
         (1..=3).for_each(|short| rumours.add(short));
         let mut draw = |rumours: &mut Rumours, most| {
             rumours.draw(most, 2, &mut names);
@@ -101,7 +102,9 @@ mod tests {
     #[test]
     fn draw_order_matches_a_sorted_model() {
         const TIMES: u8 = 5;
-        let (mut rumours, mut names, mut rng) = (Rumours::default(), Vec::new(), Seed(1).rng());
+        let mut rumours = Rumours::default();
+        let mut names = Vec::new();
+        let mut rng = Seed(1).rng();
         let mut oracle: BTreeMap<u64, SortKey> = BTreeMap::new();
         for _ in 0..3_000 {
             let short = rng.below(60);

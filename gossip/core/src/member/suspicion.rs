@@ -18,7 +18,8 @@ const LOG2: [u32; 10] = [0, 1_000, 1_585, 2_000, 2_322, 2_585, 2_807, 3_000, 3_1
 /// confirmations), so the first confirmation counts more than the last.
 pub(super) fn timeout(shortest: Duration, confirmations: usize, enough: usize) -> Duration {
     let log = |count: usize| LOG2.get(count).or(LOG2.last()).copied().unwrap_or(0);
-    let (reached, whole) = (log(confirmations.min(enough)), log(enough));
+    let reached = log(confirmations.min(enough));
+    let whole = log(enough);
     if whole == 0 {
         return shortest;
     }

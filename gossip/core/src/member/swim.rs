@@ -57,7 +57,8 @@ impl Membership {
 
     fn process_packet(&mut self, now: Instant, peer: Peer, header: Header, suspect: Option<u16>, updates: &[Update]) {
         let short = peer.node.short();
-        let (to_this_boot, sender) = (header.to == Some(self.boot), SwimId { short, boot: header.boot });
+        let to_this_boot = header.to == Some(self.boot);
+        let sender = SwimId { short, boot: header.boot };
         let to_earlier = header.to.is_some_and(|to| to < self.boot);
         if !to_this_boot && !to_earlier && header.message != Message::Announce {
             return;

@@ -141,7 +141,8 @@ impl MemberTable {
     /// Finds a node's index like `binary_search`. Short ids are hashes, so interpolation gives a first guess, and the
     /// id found there corrects it to within two or three steps. Skewed ids fall back to a binary search.
     fn find(&self, short: u64) -> Result<usize, usize> {
-        let (shorts, len) = (&self.shorts[..], self.shorts.len());
+        let shorts = &self.shorts[..];
+        let len = self.shorts.len();
         // The expected number of members within an id distance, if ids are spread evenly.
         let between = |distance: u64| usize::try_from((u128::from(distance) * len as u128) >> 64).unwrap_or(0);
         let guess = between(short);
@@ -151,7 +152,8 @@ impl MemberTable {
         } else {
             guess.saturating_sub(between(there - short))
         };
-        let (low, high) = (index.saturating_sub(NEAR), (index + NEAR).min(len));
+        let low = index.saturating_sub(NEAR);
+        let high = (index + NEAR).min(len);
         index -= shorts[low..index].iter().rev().take_while(|other| **other >= short).count();
         index += shorts[index..high].iter().take_while(|other| **other < short).count();
         if index == low || index == high {
@@ -194,7 +196,8 @@ impl MemberTable {
         if !self.heard.is_empty() {
             self.heard.insert(index, Contact::NOTHING);
         }
-        let (mut at, mut next) = (index % PAGE, peer);
+        let mut at = index % PAGE;
+        let mut next = peer;
         for page in &mut self.pages[index / PAGE..] {
             if page.len() < PAGE {
                 let (before, behind) = page.split_at(at);
@@ -390,8 +393,10 @@ mod tests {
     /// Random inserts, removals and updates keep the members ordered, with the right offsets, for any owner.
     #[test]
     fn table_matches_a_map_and_clones_are_unaffected() {
-        let (mut rng, me) = (Seed(3).rng(), NodeId([100; 16]));
-        let (mut table, mut oracle) = (MemberTable::new(me), BTreeMap::new());
+        let mut rng = Seed(3).rng();
+        let me = NodeId([100; 16]);
+        let mut table = MemberTable::new(me);
+        let mut oracle = BTreeMap::new();
         let mut copies = Vec::new();
         for step in 0_i64..4_000 {
             let node = NodeId([u8::try_from(rng.below(if step < 2_000 { 250 } else { 110 })).expect("below 256"); 16]);
@@ -436,7 +441,8 @@ mod tests {
 
     #[test]
     fn probe_order_visits_every_index_once_per_round() {
-        let (mut rng, mut probe_order) = (Seed(2).rng(), ProbeOrder::default());
+        let mut rng = Seed(2).rng();
+        let mut probe_order = ProbeOrder::default();
         assert_eq!(probe_order.next(0, &mut rng), None);
         for count in [1, 2, 3, 12, 97, 360, 1_000] {
             for _round in 0..3 {

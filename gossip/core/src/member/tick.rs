@@ -104,7 +104,8 @@ impl Membership {
     /// their replies show whether this node's own network works.
     fn probe_indirectly(&mut self, now: Instant) {
         let Some(mut probe) = self.probe.take() else { return };
-        let (target, most) = (probe.target, self.timing.indirect_probes);
+        let target = probe.target;
+        let most = self.timing.indirect_probes;
         let Self { table, recent, rng, timing, .. } = self;
         let is_eligible = |peer: &Peer| peer.state == MemberState::Alive && peer.node.short() != target.short;
         let heard = recent.since(now, timing.first_contact).filter_map(|short| table.get(short)).filter(is_eligible);

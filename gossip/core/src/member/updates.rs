@@ -168,7 +168,8 @@ impl Membership {
     }
 
     fn begin_suspicion(&mut self, now: Instant, peer: &Peer, by: u64) {
-        let (short, others) = (peer.node.short(), self.alive - usize::from(peer.state == MemberState::Alive));
+        let short = peer.node.short();
+        let others = self.alive - usize::from(peer.state == MemberState::Alive);
         let suspicion = Suspicion::new(now, by, others.min(self.timing.indirect_probes));
         self.suspicions.insert(short, suspicion);
         self.reschedule_suspicion(now, short);
@@ -351,7 +352,9 @@ impl Membership {
     /// Stores a member's state. Emits an event if the state changed or a new generation is alive.
     fn set_state(&mut self, now: Instant, peer: Peer, state: MemberState, cause: MemberReason, rebooted: bool) {
         self.table.set(Peer { state, ..peer });
-        let (node, short, was) = (peer.node, peer.node.short(), peer.state);
+        let node = peer.node;
+        let short = peer.node.short();
+        let was = peer.state;
         if state == was && !(rebooted && state == MemberState::Alive) {
             return;
         }

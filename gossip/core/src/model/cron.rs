@@ -155,7 +155,8 @@ fn write_field(f: &mut fmt::Formatter<'_>, set: u64, least: u32, most: u32, star
         Some(step) => return write!(f, "*/{step}"),
         None => {}
     }
-    let (mut n, mut comma) = (least, "");
+    let mut n = least;
+    let mut comma = "";
     while n <= most {
         let end = (n..=most).take_while(|n| has(*n)).last();
         match end {
@@ -175,7 +176,8 @@ impl fmt::Display for Calendar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A list of two values reads better than `*/n`, so use `*/n` from three values on, unless the meaning needs it.
         let short = Some(3);
-        let (days, weekdays) = (u64::from(self.days), u64::from(self.weekdays));
+        let days = u64::from(self.days);
+        let weekdays = u64::from(self.weekdays);
         let both = days & 0xffff_fffe != 0xffff_fffe && weekdays & 0x7f != 0x7f;
         let of_days = if both { Some(1) } else { short }.filter(|_| !self.either);
         write_field(f, self.minutes, 0, 59, short)?;
@@ -200,7 +202,9 @@ impl ZoneName {
     /// UTC, which has no daylight saving time.
     pub const UTC: Self = {
         let mut bytes = [0; Self::MAX];
-        (bytes[0], bytes[1], bytes[2]) = (b'U', b'T', b'C');
+        bytes[0] = b'U';
+        bytes[1] = b'T';
+        bytes[2] = b'C';
         Self(bytes)
     };
 

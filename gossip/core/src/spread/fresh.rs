@@ -219,7 +219,8 @@ mod tests {
     #[test]
     fn superseded_record_is_remembered_by_hash_only() {
         let mut fresh = FreshRecords::new(Duration::from_secs(2), Instant::ZERO);
-        let (new, old) = (record(1), record(2));
+        let new = record(1);
+        let old = record(2);
         fresh.note(Instant::ZERO, &new, Some(LinkId(5)));
         fresh.note_superseded(Instant::ZERO, new.hash());
         fresh.note_superseded(Instant::ZERO, old.hash());
@@ -232,7 +233,8 @@ mod tests {
     #[test]
     fn burst_is_bounded_and_newest_arrivals_stay_known() {
         let mut fresh = FreshRecords::new(Duration::from_secs(2), Instant::ZERO);
-        let (all, per_table) = (3 * MAX_FRESH as u64, MAX_FRESH as u64);
+        let all = 3 * MAX_FRESH as u64;
+        let per_table = MAX_FRESH as u64;
         (0..all).for_each(|n| fresh.note(Instant::from_millis(n / 100), &record(n), None));
         assert!(fresh.young.slots.len() <= 4 * MAX_FRESH && fresh.old.slots.len() <= 4 * MAX_FRESH);
         assert!((all - per_table..all).step_by(7).all(|n| fresh.knows(record(n).hash())));

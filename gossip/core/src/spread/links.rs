@@ -493,7 +493,8 @@ mod tests {
 
     #[test]
     fn both_ends_keep_the_same_link_after_simultaneous_dials() {
-        let (low, high) = (NodeId([1; 16]), NodeId([2; 16]));
+        let low = NodeId([1; 16]);
+        let high = NodeId([2; 16]);
         let mut out = GossipOutputs::default();
         let boot = Generation(5);
         let mut at_low = links(1);

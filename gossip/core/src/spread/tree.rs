@@ -195,7 +195,8 @@ impl Tree {
         hashes: impl IntoIterator<Item = (u64, bool)>,
     ) {
         let Some(edge) = self.edges.get_mut(&link) else { return };
-        let (due, mut lacking) = (now + wait, false);
+        let due = now + wait;
+        let mut lacking = false;
         for (hash, here) in hashes {
             if let Ok(at) = edge.digest.binary_search(&hash) {
                 edge.digest.remove(at);

@@ -76,7 +76,8 @@ impl State {
         if self.copying {
             return false;
         }
-        let (id, me) = (record.id(), self.me.node);
+        let id = record.id();
+        let me = self.me.node;
         let since = || self.siblings(&RecordId::roster(me)).last().map_or(Hlc(u64::MAX), Record::hlc);
         match (id.class, id.kind) {
             (Class::GrowOnly, Kind::ROSTER) => {
@@ -190,9 +191,12 @@ impl State {
     /// This covers old admissions, and the node's own writes in hours that settled without it. If an earlier copy was
     /// interrupted (`was_owed`), it covers all many-writer records of settled hours.
     pub(crate) fn drop_unconfirmed(&mut self, copied: &BTreeSet<u64>, was_owed: bool) -> Collected {
-        let (me, settled, news) = (self.me.node, self.ledger.settled(), self.ledger.settled_by_copy());
+        let me = self.me.node;
+        let settled = self.ledger.settled();
+        let news = self.ledger.settled_by_copy();
         let is_stale = |record: &Record| {
-            let (id, hour) = (record.id(), record.hlc().hour());
+            let id = record.id();
+            let hour = record.hlc().hour();
             let was_kept = match id.class {
                 Class::ManyWriters if was_owed => hour < settled,
                 Class::ManyWriters => news.contains(&hour) && record.author().is_some_and(|author| author.node == me),

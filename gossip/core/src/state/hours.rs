@@ -215,7 +215,9 @@ impl Ledger {
 
     /// Forgets the previous owner's publications, after the state was cloned for another node or boot.
     pub(super) fn forget_own(&mut self) {
-        (self.published, self.remembers, self.last) = (0, 0, None);
+        self.published = 0;
+        self.remembers = 0;
+        self.last = None;
     }
 
     /// Builds the next publication, or returns `None` if there is nothing new. Hours from `open` on stay open. The

@@ -140,7 +140,8 @@ mod tests {
         let ids: Vec<RecordId> =
             ids.flat_map(|(class, kind)| keys.iter().map(move |key| RecordId::new(class, kind, key))).collect();
         for (a, b) in ids.iter().flat_map(|a| ids.iter().map(move |b| (a, b))) {
-            let (one, other): (&dyn IndexKey, &dyn IndexKey) = (&Lookup::new(a), &Lookup::new(b));
+            let one: &dyn IndexKey = &Lookup::new(a);
+            let other: &dyn IndexKey = &Lookup::new(b);
             assert_eq!((one.cmp(other), one <= other), (a.cmp(b), a <= b), "{a:?} {b:?}");
         }
     }

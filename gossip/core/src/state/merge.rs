@@ -219,7 +219,8 @@ impl State {
     /// Drops a writer's records from generations below `floor`.
     fn void(&mut self, node: NodeId, floor: Generation, ids: &mut Vec<RecordId>, persist: &mut Vec<PersistOp>) {
         for visible in self.written_by(node) {
-            let (id, held) = (visible.id(), self.siblings_of(&visible));
+            let id = visible.id();
+            let held = self.siblings_of(&visible);
             if held.iter().any(|record| is_void(record, floor)) {
                 let rest: Vec<Record> = held.iter().filter(|record| !is_void(record, floor)).cloned().collect();
                 self.replace(id, visible.position(), &rest, persist);

@@ -110,7 +110,9 @@ impl State {
     #[must_use]
     pub fn held_by(&self, me: Actor) -> Self {
         let mut state = self.clone();
-        (state.me, state.sequence, state.copying) = (me, 0, false);
+        state.me = me;
+        state.sequence = 0;
+        state.copying = false;
         state.staged.clear();
         state.ledger.forget_own();
         state.writers.observe(me.node, me.generation);

@@ -167,7 +167,8 @@ fn survivors(log: Vec<Record>, lost: &[u8]) -> Vec<Record> {
 
 /// Runs a walk between two states to its end. Returns the bytes of walk messages and the number of records sent.
 fn run_walk(a: &mut State, b: &mut State, budget: usize) -> (usize, usize) {
-    let (mut metadata, mut pushed) = (0, 0);
+    let mut metadata = 0;
+    let mut pushed = 0;
     let mut queue = vec![(true, walk::start(a))];
     while let Some((to_b, message)) = queue.pop() {
         let bytes = codec::encode(&message);
@@ -219,7 +220,9 @@ proptest! {
     #[test]
     fn walk_converges_to_union_of_both_states(steps in prop::collection::vec(step(), 0..80), sides in prop::collection::vec(0_u8..4, 200)) {
         let log = survivors(history(&steps), &sides);
-        let (mut a, mut b, mut whole) = (State::new(actor(7, 1)), State::new(actor(8, 1)), State::new(actor(9, 1)));
+        let mut a = State::new(actor(7, 1));
+        let mut b = State::new(actor(8, 1));
+        let mut whole = State::new(actor(9, 1));
         for (record, side) in log.iter().zip(sides.iter().filter(|side| **side > 0).cycle()) {
             if *side > 1 {
                 merge_all(&mut a, [record]);
@@ -264,7 +267,8 @@ proptest! {
         prop_assert!(again.clock() >= state.snapshot().records().map(Record::hlc).max().unwrap_or_default());
         // A clone for another actor equals the state that this actor would have restored.
         for me in [actor(1, 1), actor(2, 3), actor(9, 2)] {
-            let (mut other, mut cloned) = (State::new(me), again.held_by(me));
+            let mut other = State::new(me);
+            let mut cloned = again.held_by(me);
             again.snapshot().records().for_each(|record| other.restore(record.clone()));
             prop_assert_eq!(contents(&cloned), contents(&other));
             prop_assert_eq!(cloned.generation_of(me.node), other.generation_of(me.node));
@@ -311,7 +315,8 @@ fn walk_finds_ten_differences_in_100_000_records_within_8_kib() {
 
 #[test]
 fn walk_respects_budget_and_skips_fresh_records() {
-    let (mut a, mut b) = (State::new(actor(1, 1)), State::new(actor(2, 1)));
+    let mut a = State::new(actor(1, 1));
+    let mut b = State::new(actor(2, 1));
     for n in 0..200 {
         write(&mut a, NOW, key(n), Some(&[0; 100]));
     }
@@ -348,7 +353,8 @@ fn staged_write_is_invisible_but_superseded_by_next_write() {
 
 #[test]
 fn update_beats_concurrent_delete_but_not_later_delete() {
-    let (mut a, mut b) = (State::new(actor(1, 1)), State::new(actor(2, 1)));
+    let mut a = State::new(actor(1, 1));
+    let mut b = State::new(actor(2, 1));
     let base = write(&mut a, NOW, key(1), Some(b"base"));
     merge_all(&mut b, [&base]);
     let update = write(&mut a, NOW, key(1), Some(b"update"));
@@ -435,8 +441,9 @@ fn new_boot_voids_old_records_only_after_complete_publication() {
 fn complete_boot_voids_old_records_despite_incomplete_newer_boot() {
     let me = node(1);
     let alloc = |n| RecordId::allocation(me, AllocId(n));
-    let (mut first, mut second, mut third) =
-        (State::new(actor(1, 1)), State::new(actor(1, 2)), State::new(actor(1, 3)));
+    let mut first = State::new(actor(1, 1));
+    let mut second = State::new(actor(1, 2));
+    let mut third = State::new(actor(1, 3));
     let mut records = [
         first.stage_actual(NOW, alloc(7), Some(b"old")),
         second.stage_actual(NOW, RecordId::header(me), Some(&header(&[1]))),

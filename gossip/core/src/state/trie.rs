@@ -94,7 +94,8 @@ fn leaves(records: &[Record]) -> impl Iterator<Item = &[Record]> {
 /// Finds the range of records under a prefix in a twig at `twig_depth`. Positions are uniform hashes, so it
 /// interpolates the index and scans only a few neighbours. Each record that it reads is a likely cache miss.
 fn range(records: &[Record], twig_depth: u8, prefix: u64, depth: u8) -> Range<usize> {
-    let (first, last) = (prefix & mask(depth), prefix | !mask(depth));
+    let first = prefix & mask(depth);
+    let last = prefix | !mask(depth);
     let within = u128::from(first & !mask(twig_depth)) << (4 * twig_depth);
     let guess = usize::try_from((within * records.len() as u128) >> 64).unwrap_or(0);
     let (before, behind) = records.split_at(guess);
@@ -395,7 +396,9 @@ mod tests {
     proptest! {
         #[test]
         fn trie_after_any_history_equals_rebuilt_trie(steps in proptest::collection::vec((0_u16..150, 0_u8..4, any::<bool>(), 0_u8..4), 0..400)) {
-            let (mut trie, mut oracle, mut snapshots) = (Trie::new(), BTreeMap::new(), Vec::new());
+            let mut trie = Trie::new();
+            let mut oracle = BTreeMap::new();
+            let mut snapshots = Vec::new();
             for (key, version, live, keep) in steps {
                 let record = record(key, version, live);
                 let position = record.position();

@@ -37,7 +37,8 @@ mod tests {
 
     #[test]
     fn bytes_of_network_records_stay_the_same() {
-        let (first, since) = (Ipv4Addr::new(10, 64, 0, 0), Wall(7));
+        let first = Ipv4Addr::new(10, 64, 0, 0);
+        let since = Wall(7);
         let pools = PoolChoice { first, prefix_len: 11, since, is_requested: true };
         assert_eq!(codec::encode(&pools), [10, 64, 0, 0, 11, 7, 1]);
         let claim = AddressClaim { address: first, since, has_port_aliases: false, freed: Some(Wall(9)) };

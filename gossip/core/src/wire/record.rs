@@ -254,7 +254,8 @@ impl Parsed {
             Stamp::Sequence { generation, sequence } => ((generation, sequence), OnceBox::new()),
             Stamp::Fact { .. } => (Default::default(), OnceBox::new()),
         };
-        let (hash, position) = (hash64(id.key.source()), id.hash());
+        let hash = hash64(id.key.source());
+        let position = id.hash();
         let payload_at = payload_at.map(|at| u32::try_from(at).unwrap_or(u32::MAX));
         Self { id, hlc, sequence, payload_at, hash, position, extra }
     }
@@ -286,7 +287,8 @@ impl Record {
         let unreadable = |_| RecordError::Unreadable;
         let (head, rest) = codec::decode_known::<(u8, Class, Kind, u64)>(bytes).map_err(unreadable)?;
         let (version, class, kind, key_len) = head;
-        let (key_at, key_len) = (bytes.len() - rest.len(), usize::try_from(key_len).unwrap_or(usize::MAX));
+        let key_at = bytes.len() - rest.len();
+        let key_len = usize::try_from(key_len).unwrap_or(usize::MAX);
         let rest = rest.get(key_len..).ok_or(RecordError::Unreadable)?;
         let (order, payload) = codec::decode_known::<(Stamp, Hlc, Option<u64>)>(rest).map_err(unreadable)?;
         let (stamp, hlc, payload_len) = order;
@@ -487,7 +489,8 @@ mod tests {
     fn author_and_stamp_round_trip_for_all_classes() {
         let author = Actor { node: NodeId([7; 16]), generation: Generation(3) };
         let context = Context { author, asker: Requester::new("ann"), seen: alloc::vec![(author, 5)], below: 2 };
-        let (generation, node) = (author.generation, author.node);
+        let generation = author.generation;
+        let node = author.node;
         let stamps = [
             (RecordId::node_orders(node), Stamp::from(context.clone()), Some(&context), None),
             (RecordId::header(node), Stamp::Sequence { generation, sequence: 9 }, None, Some((generation, 9))),

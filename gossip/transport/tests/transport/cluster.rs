@@ -104,7 +104,8 @@ impl Node {
 
     /// Waits for `Expelled` and `LinkDown`, in either order.
     pub(crate) async fn expelled_and_link_down(&mut self) -> (NodeId, (Option<LinkId>, String)) {
-        let (mut expelled_by, mut down) = (None, None);
+        let mut expelled_by = None;
+        let mut down = None;
         self.until("Expelled and LinkDown", |e| {
             match e {
                 NetEvent::Expelled { by } => expelled_by = Some(by),

@@ -29,7 +29,9 @@ fn seed(node: &Node) -> Vec<String> {
 fn crowd(count: usize, token: &JoinToken, seeds: &[String]) -> JoinSet<()> {
     let me = NodeKeys::generate().unwrap();
     let newcomer = |_| {
-        let (seeds, token, me) = (seeds.to_vec(), token.clone(), me.clone());
+        let seeds = seeds.to_vec();
+        let token = token.clone();
+        let me = me.clone();
         async move { drop(join(&seeds, &token, &me, "wader", &[]).await) }
     };
     (0..count).map(newcomer).collect()
@@ -38,8 +40,10 @@ fn crowd(count: usize, token: &JoinToken, seeds: &[String]) -> JoinSet<()> {
 #[tokio::test]
 async fn valid_token_admits_the_node_and_it_can_link() {
     let mut host = start_cluster(1).await.remove(0);
-    let (token, me) = (token(&host), NodeKeys::generate().unwrap());
-    let (seeds, expected) = (seed(&host), (token.id, token.secret_hash()));
+    let token = token(&host);
+    let me = NodeKeys::generate().unwrap();
+    let seeds = seed(&host);
+    let expected = (token.id, token.secret_hash());
     // The roster includes all past nodes, so its record count is unbounded.
     let records: Vec<Vec<u8>> = (0..21_000_u32).map(|n| vec![u8::try_from(n % 251).unwrap(); 90]).collect();
     let deciding = async {
@@ -64,7 +68,9 @@ async fn valid_token_admits_the_node_and_it_can_link() {
 
 /// Joins a node that only `host` knows of, and starts it from credentials saved to disk.
 async fn admit(host: &mut Node, last: u8) -> Node {
-    let (token, seeds, me) = (token(host), seed(host), NodeKeys::generate().unwrap());
+    let token = token(host);
+    let seeds = seed(host);
+    let me = NodeKeys::generate().unwrap();
     let own = enrol(&host.credentials, &me);
     let PeerChange::Admitted { entry, .. } = admitted(&me, &own, Vec::new()) else { panic!("an admission") };
     let stamp = Stamp::Fact { author: Actor { node: host.id(), generation: Generation(1) } };
@@ -122,7 +128,9 @@ async fn vouchers_admit_a_node_whose_admitters_were_lost() {
 #[tokio::test]
 async fn join_refusal_reason_reaches_both_sides() {
     let mut host = start_cluster(1).await.remove(0);
-    let (token, me, seeds) = (token(&host), NodeKeys::generate().unwrap(), seed(&host));
+    let token = token(&host);
+    let me = NodeKeys::generate().unwrap();
+    let seeds = seed(&host);
     for refusal in [JoinRefusal::WrongToken, JoinRefusal::Expired, JoinRefusal::Other("the name is taken".into())] {
         let deciding = async {
             attempt(&mut host).await.refuse(refusal.clone());
@@ -143,7 +151,9 @@ async fn join_refusal_reason_reaches_both_sides() {
 async fn join_tries_the_next_seed_after_a_refusal() {
     let mut nodes = start_cluster(2).await;
     let (a, b) = two(&mut nodes);
-    let (token, me, seeds) = (token(a), NodeKeys::generate().unwrap(), [seed(a), seed(b)].concat());
+    let token = token(a);
+    let me = NodeKeys::generate().unwrap();
+    let seeds = [seed(a), seed(b)].concat();
     let certificate = b.credentials.authority.certify(me.public_key(), CERTIFICATE_LIFETIME).unwrap();
     let deciding = async {
         // The first seed does not have the token yet.
@@ -173,8 +183,11 @@ async fn join_error_names_another_cluster_or_lists_unreachable_seeds() {
 #[tokio::test]
 async fn token_guessing_and_its_events_are_rate_limited() {
     let mut host = start_cluster(1).await.remove(0);
-    let (token, me, seeds) = (token(&host), NodeKeys::generate().unwrap(), seed(&host));
-    let (mut decided, mut events) = (0, Vec::new());
+    let token = token(&host);
+    let me = NodeKeys::generate().unwrap();
+    let seeds = seed(&host);
+    let mut decided = 0;
+    let mut events = Vec::new();
     let guessing = async {
         loop {
             match join(&seeds, &token, &me, "wader", &[]).await.unwrap_err() {
@@ -208,8 +221,10 @@ async fn token_guessing_and_its_events_are_rate_limited() {
 async fn joins_from_one_address_are_queued_without_blocking_handovers() {
     let mut nodes = start_cluster(2).await;
     let (a, b) = two(&mut nodes);
-    let (host, _joining) = (a.id(), crowd(3, &token(a), &seed(a)));
-    let (first, second) = (attempt(a).await, attempt(a).await);
+    let host = a.id();
+    let _joining = crowd(3, &token(a), &seed(a));
+    let first = attempt(a).await;
+    let second = attempt(a).await;
     let asked = a.until("Handover", |e| match e {
         NetEvent::Handover(asked) => {
             asked.answer(Vec::new());
@@ -232,7 +247,8 @@ async fn abandoned_handshakes_do_not_block_members() {
     // Capture Initial packets at a silent address and replay them to the node, like spoofed handshakes.
     let nobody = tokio::net::UdpSocket::bind(loopback(9)).await.unwrap();
     let joining = crowd(300, &token(a), &[nobody.local_addr().unwrap().to_string()]);
-    let (mut first, mut buffer) = (BTreeMap::new(), [0; 2_048]);
+    let mut first = BTreeMap::new();
+    let mut buffer = [0; 2_048];
     while first.len() < 300 {
         let received = tokio::time::timeout(DEADLINE, nobody.recv(&mut buffer)).await;
         let length = received.expect("more handshakes").unwrap();

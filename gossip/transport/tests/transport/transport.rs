@@ -50,7 +50,8 @@ async fn ipv6_wildcard_serves_ipv4_peers_and_sees_their_refusals() {
         return;
     }
     let mut b = start_cluster(1).await.remove(0);
-    let (keys, gone) = (NodeKeys::generate().unwrap(), NodeKeys::generate().unwrap());
+    let keys = NodeKeys::generate().unwrap();
+    let gone = NodeKeys::generate().unwrap();
     let mut a = start(keys.clone(), enrol(&b.credentials, &keys), wildcard, 1).await;
     let closed = UdpSocket::bind(loopback(9)).unwrap().local_addr().unwrap();
     let reachable = std::net::SocketAddr::from(([127, 0, 0, 1], a.net.local_addr().port()));
@@ -156,7 +157,8 @@ async fn packets_pass_while_twenty_megabytes_flow() {
     let (a, b) = two(&mut nodes);
     a.net.dial(b.id());
     let (link, ..) = a.link_up().await;
-    let (net, to) = (a.net.clone(), b.id());
+    let net = a.net.clone();
+    let to = b.id();
     let bulk = async {
         // Send one frame per credit, so that the queue never overflows.
         let mut open = 8_u64 * MAX_FRAME as u64;
@@ -165,7 +167,8 @@ async fn packets_pass_while_twenty_megabytes_flow() {
             if open >= MAX_FRAME as u64 {
                 let content: Vec<u8> = vec![u8::try_from(sent).unwrap(); MAX_FRAME];
                 a.net.send_frame(link, content.into(), FrameClass::Sync);
-                (open, sent) = (open - MAX_FRAME as u64, sent + 1);
+                open = open - MAX_FRAME as u64;
+                sent = sent + 1;
                 net.send_packet(to, vec![1; 60]);
             } else {
                 let credit = |e| if let NetEvent::Credit { bytes, .. } = e { Some(bytes) } else { None };
@@ -174,7 +177,8 @@ async fn packets_pass_while_twenty_megabytes_flow() {
         }
     };
     let reading = async {
-        let (mut frames, mut packets) = (0, 0);
+        let mut frames = 0;
+        let mut packets = 0;
         while frames < FRAMES {
             match b.until("anything", Some).await {
                 NetEvent::Frame { bytes, .. } => {
@@ -332,7 +336,8 @@ async fn bind_error_names_the_address_in_use() {
     let nodes = start_cluster(1).await;
     let (keys, credentials) = founder();
     let (sender, _events) = tokio::sync::mpsc::channel(1);
-    let (bind, generation) = (nodes[0].net.local_addr(), dunlin_gossip::id::Generation(1));
+    let bind = nodes[0].net.local_addr();
+    let generation = dunlin_gossip::id::Generation(1);
     let config = dunlin_transport::NetConfig { bind, keys, credentials, generation, since: Instant::now() };
     let error = dunlin_transport::Net::start(config, sender).await.unwrap_err();
     assert!(matches!(error, NetError::AddressInUse(at) if at == bind), "{error}");
@@ -369,7 +374,8 @@ async fn garbage_is_counted_and_reported_once() {
 #[test]
 fn restarted_peer_resets_stale_links_at_once() {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (here, there) = (runtime(), runtime());
+    let here = runtime();
+    let there = runtime();
     let _context = here.enter();
     let (keys, credentials) = founder();
     let mut a = here.block_on(start(keys, credentials.clone(), loopback(1), 1));

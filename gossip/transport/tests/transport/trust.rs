@@ -66,7 +66,8 @@ async fn link_and_request_survive_certificate_renewal() {
     assert_eq!(b.frame().await, b"still here");
     send.write_all(b"?").await.unwrap();
     send.shutdown().await.unwrap();
-    let (mut asked, mut answer) = (Vec::new(), Vec::new());
+    let mut asked = Vec::new();
+    let mut answer = Vec::new();
     body.read_to_end(&mut asked).await.unwrap();
     back.write_all(&asked).await.unwrap();
     drop((back, body));

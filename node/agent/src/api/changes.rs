@@ -44,7 +44,8 @@ pub(super) async fn follow(context: &Context, topics: Option<&str>, since: Optio
     let permit = stream_permit(context)?;
     let node = context.handle.names(vec![context.me]).await?.concat();
     let Subscription { start, id, batches } = context.handle.changes(since.map(str::to_owned)).await?;
-    let (handle, unsent) = (context.handle.clone(), Box::new(std::iter::empty()));
+    let handle = context.handle.clone();
+    let unsent = Box::new(std::iter::empty());
     let mut viewer = Viewer { handle, node, topics, id, batches, unsent, is_synced: false };
     viewer.begin(start);
     let events = stream::unfold(viewer, |mut viewer| async { Some((Ok(viewer.next_event().await?.into()), viewer)) });
@@ -107,7 +108,8 @@ impl Viewer {
                 }
                 Ok(Err(RecvError::Lagged(_))) => {
                     let Subscription { start, id, batches } = self.handle.changes(Some(self.id.clone())).await.ok()?;
-                    (self.id, self.batches) = (id, batches);
+                    self.id = id;
+                    self.batches = batches;
                     self.begin(start);
                 }
                 Ok(Err(RecvError::Closed)) => return None,
@@ -126,8 +128,11 @@ mod tests {
 
     #[tokio::test]
     async fn viewer_that_lags_subscribes_again_from_its_last_id_and_is_reset() {
-        let ((handle, mut calls), (sender, batches)) = (LoopHandle::new(), broadcast::channel(1));
-        let (node, id, unsent) = ("n1".to_owned(), "a-1".to_owned(), Box::new(std::iter::empty()));
+        let (handle, mut calls) = LoopHandle::new();
+        let (sender, batches) = broadcast::channel(1);
+        let node = "n1".to_owned();
+        let id = "a-1".to_owned();
+        let unsent = Box::new(std::iter::empty());
         let mut viewer = Viewer { handle, node, topics: Topic::ALL.to_vec(), id, batches, unsent, is_synced: true };
         for id in ["a-2", "a-3"] {
             sender.send(Arc::new(Batch { id: id.to_owned(), changes: Tables::default().take_changes() })).unwrap();

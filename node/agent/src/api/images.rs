@@ -37,7 +37,8 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let (store, ok) = (context.drivers.image_store()?, StatusCode::OK);
+    let store = context.drivers.image_store()?;
+    let ok = StatusCode::OK;
     match route {
         ImageRoute::List => json(ok, &list(&store).await?),
         ImageRoute::Transfers => json(ok, &list_transfers(&store).await?),
@@ -57,7 +58,8 @@ where
         ImageRoute::Remove => json(ok, &remove(context, &store, parse(&collect(body).await?)?).await?),
         ImageRoute::Endpoint => {
             let endpoint = store.endpoint().await?;
-            let (username, password) = (Password::USER.to_owned(), endpoint.password.reveal().to_owned());
+            let username = Password::USER.to_owned();
+            let password = endpoint.password.reveal().to_owned();
             json(ok, &ImageEndpoint { address: endpoint.address.to_string(), username, password })
         }
     }
@@ -83,7 +85,8 @@ async fn list(store: &ImageStore) -> Result<Vec<ImageRow>, Problem> {
     let mut rows = BTreeMap::new();
     for (node, inventory) in &inventories {
         for entry in &inventory.images {
-            let ((name, digest), cached) = (identify(entry), cache::split(&entry.name).is_some());
+            let (name, digest) = identify(entry);
+            let cached = cache::split(&entry.name).is_some();
             let row = rows.entry((&entry.name, digest, &entry.architecture)).or_insert_with(|| ImageRow {
                 name: name.to_owned(),
                 digest: digest.to_owned(),
@@ -113,7 +116,8 @@ async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem>
     let nodes: BTreeSet<NodeId> = facts.waiting.iter().map(|waiting| waiting.node).filter(is_live).collect();
     let inventories = store.inventories(nodes.into_iter().take(MAX_PROGRESS_NODES).collect()).await;
     let rows = facts.waiting.iter().filter_map(|waiting| {
-        let (inventory, digest) = (inventories.get(&waiting.node)?, Digest::parse(&waiting.image.digest)?);
+        let inventory = inventories.get(&waiting.node)?;
+        let digest = Digest::parse(&waiting.image.digest)?;
         let progress = inventory.transfers.get(&digest)?;
         let whole = inventory.images.iter().find(|entry| identify(entry).1 == digest.as_str()).map(|entry| entry.bytes);
         Some(TransferRow {
@@ -130,7 +134,8 @@ async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem>
 }
 
 async fn advise(context: &Context, store: &ImageStore, image: LocalImageBody) -> Result<PushAdvice, Problem> {
-    let (facts, request) = (store.facts().await?, Request::Presence { image: image.name.clone() });
+    let facts = store.facts().await?;
+    let request = Request::Presence { image: image.name.clone() };
     let repository = Reference::parse(&image.name).repository;
     let ask = |digest| async move { ask_registry(context, &format!("{repository}@{digest}")).await };
     let published = try_join_all(image.unverified_digests.iter().take(MAX_DIGESTS).map(ask)).await?;
@@ -170,7 +175,8 @@ async fn prepare(store: &ImageStore, image: LocalImageBody) -> Result<MissingPar
 }
 
 async fn push(store: &ImageStore, PushBody { image, config, for_deploy }: PushBody) -> Result<PushedImage, Problem> {
-    let (name, (id, diff_ids)) = (store_name(&image.name)?, parse_ids(&image)?);
+    let name = store_name(&image.name)?;
+    let (id, diff_ids) = parse_ids(&image)?;
     let manifest = store.on_disk(move |disk| {
         let Some(config) = config else { return find_pushed(disk, &id).ok_or(StoreError::MissingBlob(id)) };
         let layers = diff_ids.into_iter().map(|id| disk.resolve_alias(&id).ok_or(StoreError::MissingBlob(id)));
@@ -185,8 +191,11 @@ async fn push(store: &ImageStore, PushBody { image, config, for_deploy }: PushBo
 }
 
 async fn remove(context: &Context, store: &ImageStore, body: RemoveImageBody) -> Result<RemovedImages, Problem> {
-    let (name, facts) = (store_name(&body.name)?, store.facts().await?);
-    let (mut removed, mut kept, mut holders) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let name = store_name(&body.name)?;
+    let facts = store.facts().await?;
+    let mut removed = BTreeSet::new();
+    let mut kept = BTreeSet::new();
+    let mut holders = BTreeSet::new();
     let mut images = BTreeSet::new();
     let has_name = |entry: &Entry| store_name(identify(entry).0).is_ok_and(|other| other == name);
     for (node, inventory) in store.inventories(facts.members.keys().copied().collect()).await {

@@ -75,7 +75,8 @@ mod tests {
         remove: &[&str],
     ) -> Result<OrderEdit, NodeProblem> {
         let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect();
-        let (set, remove) = (list(set), list(remove));
+        let set = list(set);
+        let remove = list(remove);
         edit(&OrderNodeBody { node: String::new(), order, deadline_ms, set, remove, ack: Ack::Default, timeout_ms: 1 })
     }
 

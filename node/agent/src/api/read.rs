@@ -43,7 +43,8 @@ impl Agent {
             Listing::Tokens => rows(query::tokens(node)),
             Listing::Status => rows(self.snapshot()),
             Listing::Metrics => {
-                let (snapshot, problems) = (self.snapshot(), query::problems(node, clock::wall()));
+                let snapshot = self.snapshot();
+                let problems = query::problems(node, clock::wall());
                 Box::new(move || metrics::text(&snapshot, &problems).into_bytes())
             }
         }
@@ -61,7 +62,8 @@ pub(crate) fn json<T: Serialize>(rows: &T) -> Vec<u8> {
 
 /// Answers a question about placement, as JSON.
 pub(crate) fn question(node: &Node, question: Question) -> Result<Vec<u8>, Problem> {
-    let (view, voters) = (node.view(), &node.voters().voters);
+    let view = node.view();
+    let voters = &node.voters().voters;
 
     match question {
         Question::Explain(replica) => ask::explain_at(node, &replica).map(|found| json(&found)),
@@ -97,7 +99,8 @@ pub(crate) fn known_name(node: &Node, id: NodeId) -> Option<String> {
 /// The node that a request names, with the nodes that it admitted and the tokens that it issued.
 pub(crate) fn resolve_node(node: &Node, text: &str, shared_name: SharedName) -> Result<ResolvedNode, Problem> {
     let known = find_node(node, text, shared_name)?;
-    let (admitted, tokens) = (query::trust::admitted_by(node, known.node), query::trust::tokens_of(node, known.node));
+    let admitted = query::trust::admitted_by(node, known.node);
+    let tokens = query::trust::tokens_of(node, known.node);
     Ok(ResolvedNode { known, admitted, tokens })
 }
 

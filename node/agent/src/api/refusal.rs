@@ -9,7 +9,8 @@ use super::types::{ErrorBody, status_of};
 
 /// Answers with the status and the error document of a problem.
 pub(super) fn refuse(problem: &Problem) -> Answer {
-    let (Message { error, remedy }, kind) = (problem.message(), problem.kind());
+    let Message { error, remedy } = problem.message();
+    let kind = problem.kind();
     let body = ErrorBody { error, kind: kind.as_str().into(), reason: Some(problem.code().into()), remedy };
     let body = serde_json::to_vec(&body).unwrap_or_default();
     let status = StatusCode::from_u16(status_of(kind)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -23,7 +24,8 @@ pub(super) fn refuse(problem: &Problem) -> Answer {
 /// Answers a request that matches no route: 405 if other methods work at its path, else 404.
 pub(super) fn refuse_unknown(method: &Method, path: &str) -> Answer {
     let allowed = Route::methods_at(path);
-    let (method, path) = (method.to_string(), path.to_owned());
+    let method = method.to_string();
+    let path = path.to_owned();
     if allowed.is_empty() {
         return refuse(&RequestProblem::NoSuchRoute { method, path }.into());
     }

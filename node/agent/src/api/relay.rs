@@ -158,7 +158,8 @@ pub(crate) async fn exec(
         return Ok(forward(recv, InputPump::spawn(input, send)));
     }
     let running = drivers.exec(command).await.map_err(unavailable)?;
-    let ((to, input_reader), (output_writer, from)) = (duplex(CHUNK), duplex(CHUNK));
+    let (to, input_reader) = duplex(CHUNK);
+    let (output_writer, from) = duplex(CHUNK);
     tokio::spawn(running.serve(input_reader, output_writer));
     Ok(forward(from, InputPump::spawn(input, to)))
 }
@@ -260,7 +261,8 @@ pub(crate) async fn ask_engine(
 
 async fn ask_for_json<T: DeserializeOwned>(net: &Net, node: NodeId, request: &Request) -> Result<T, Problem> {
     let (_send, recv) = send_request(net, node, request).await?;
-    let (mut recv, mut text) = (recv.take(MAX_ENGINE_ANSWER), Vec::new());
+    let mut recv = recv.take(MAX_ENGINE_ANSWER);
+    let mut text = Vec::new();
     let read = tokio::time::timeout(LOOKUP_TIMEOUT + REPLY_TIMEOUT, recv.read_to_end(&mut text)).await;
     read.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|e| unavailable(e.to_string()))?;
     serde_json::from_slice(&text).map_err(|e| unavailable(e.to_string()))
@@ -269,7 +271,8 @@ async fn ask_for_json<T: DeserializeOwned>(net: &Net, node: NodeId, request: &Re
 /// Collects each agent's round-trip times, or its error. Finds the agents by following links, so it needs no roster.
 pub(crate) async fn round_trips(me: NodeId, net: &Net) -> Vec<(NodeId, Result<Trips, Problem>)> {
     let until = Instant::now() + COLLECT_TIMEOUT;
-    let (mut found, mut known) = (vec![(me, Ok(own_trips(net)))], BTreeSet::from([me]));
+    let mut found = vec![(me, Ok(own_trips(net)))];
+    let mut known = BTreeSet::from([me]);
     let mut seen = 0;
     while seen < found.len() {
         let reported = found.get(seen..).unwrap_or_default().iter().filter_map(|(_, trips)| trips.as_ref().ok());

@@ -151,7 +151,8 @@ async fn list(context: &Arc<Context>, listing: Listing, query: &Query) -> Result
 
 async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
     let LoopChecks { mut checks, dns, zone, cluster, network } = context.handle.examine().await?;
-    let (settings, bound) = (&context.settings, context.net.local_addr());
+    let settings = &context.settings;
+    let bound = context.net.local_addr();
     checks.extend(doctor::check_network(network).await);
     doctor::add_free_space(&mut checks, &settings.data_dir).await;
     checks.extend(crate::engines::check_limits(&context.drivers).await);
@@ -247,7 +248,8 @@ pub(super) async fn submit(context: &Context, by: &Requester, request: Request) 
 }
 
 async fn new_token(context: &Arc<Context>, by: &Requester, body: TokenBody) -> Result<Answer, Problem> {
-    let (credentials, me) = (context.net.credentials(), context.me);
+    let credentials = context.net.credentials();
+    let me = context.me;
     let created = clock::wall();
     let expires = created.plus(Duration::from_secs(body.ttl_s));
     if body.ttl_s == 0 || body.label.len() > 200 {
@@ -387,7 +389,8 @@ pub(super) fn decode(text: &str) -> Option<String> {
     let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {
         if byte == b'%' {
-            let (high, low) = (char::from(bytes.next()?).to_digit(16)?, char::from(bytes.next()?).to_digit(16)?);
+            let high = char::from(bytes.next()?).to_digit(16)?;
+            let low = char::from(bytes.next()?).to_digit(16)?;
             out.push(u8::try_from(high * 16 + low).ok()?);
         } else {
             out.push(byte);

@@ -42,7 +42,8 @@ pub struct ExecBody {
 // Arguments and environments hold secrets.
 impl fmt::Debug for ExecBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (allocation, program) = (&self.allocation, self.command.first());
+        let allocation = &self.allocation;
+        let program = self.command.first();
         f.debug_struct("ExecBody").field("allocation", allocation).field("program", &program).finish_non_exhaustive()
     }
 }

@@ -42,14 +42,16 @@ pub(super) async fn remove_node(
     by: &Requester,
     body: RemoveNodeBody,
 ) -> Result<Answer, Problem> {
-    let (context, by) = (Arc::clone(context), by.clone());
+    let context = Arc::clone(context);
+    let by = by.clone();
     run_detached(async move { remove(&context, &by, body).await }).await
 }
 
 async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Result<Answer, Problem> {
     let RemoveNodeBody { node, compromised, ack, timeout_ms } = body;
     let target = context.handle.node_to_remove(node).await?;
-    let (id, name) = (target.known.node, target.known.name.clone());
+    let id = target.known.node;
+    let name = target.known.name.clone();
     if id == context.me {
         return Err(NodeProblem::IsTheAskedNode { name }.into());
     }
@@ -95,7 +97,8 @@ async fn contain_compromise(
 
 /// Rotates the CA.
 pub(super) async fn rotate(context: &Arc<Context>, by: &Requester) -> Result<Answer, Problem> {
-    let (context, by) = (Arc::clone(context), by.clone());
+    let context = Arc::clone(context);
+    let by = by.clone();
     run_detached(async move { json(StatusCode::OK, &new_authority(&context, &by).await?) }).await
 }
 

@@ -56,7 +56,8 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let (upgrader, ok) = (&context.upgrader, StatusCode::OK);
+    let upgrader = &context.upgrader;
+    let ok = StatusCode::OK;
     match route {
         UpgradeRoute::Survey => json(ok, &survey(context, node).await?),
         UpgradeRoute::Lock => json(ok, &take_lock(context, by, id).await?),
@@ -117,7 +118,8 @@ async fn require_lock(context: &Context, by: &Requester, run: &str) -> Result<()
 
 /// Stores the body as the file that nodes fetch, and returns its digest.
 async fn upload(context: &Context, body: impl Body<Data = Bytes>) -> Result<String, Problem> {
-    let (path, (mut writer, reader)) = (context.upgrader.files.upload(), duplex(UPLOAD_BUFFER));
+    let path = context.upgrader.files.upload();
+    let (mut writer, reader) = duplex(UPLOAD_BUFFER);
     let forward = async move {
         let mut body = pin!(body);
         loop {
@@ -136,7 +138,8 @@ async fn upload(context: &Context, body: impl Body<Data = Bytes>) -> Result<Stri
 async fn step(context: &Context, by: &Requester, body: StepBody) -> Result<(), Problem> {
     require_lock(context, by, &body.run).await?;
     let node = context.handle.node(body.node).await?.known.node;
-    let (digest, by) = (parse_digest(&body.digest)?, by.as_str().to_owned());
+    let digest = parse_digest(&body.digest)?;
+    let by = by.as_str().to_owned();
     let order = Order { step: body.step, digest, timeout_ms: body.timeout_ms, by };
     let done = timeout(STEP_TIMEOUT, context.upgrader.send_order(node, order)).await;
     done.map_err(|_| failed("the node did not finish the step in 10 minutes"))?.map_err(failed)

@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn old_sample_is_hidden_and_then_dropped() {
-        let (mut samples, later) = (Samples::default(), Wall(1).plus(MAX_AGE));
+        let mut samples = Samples::default();
+        let later = Wall(1).plus(MAX_AGE);
         samples.record(AllocId(1), Resources::default(), Wall(0));
         assert_eq!((samples.rows(Wall(0)).len(), samples.rows(later).len()), (1, 0));
         samples.record(AllocId(2), Resources::default(), later);

@@ -54,7 +54,8 @@ pub(super) async fn moved(
     let Some(to) = to else {
         return Err(RequestProblem::MissingNode.into());
     };
-    let (volume, node) = (volume_name(name)?, context.handle.node(to.to_owned()).await?.known);
+    let volume = volume_name(name)?;
+    let node = context.handle.node(to.to_owned()).await?.known;
     // Survey before the write: afterwards the service starts at once and writes to the volume too.
     let cluster = context.handle.storage(None).await?;
     let had_data = cluster.homes.get(&volume).is_some_and(|home| !home.vacant);

@@ -101,8 +101,11 @@ impl NameServer {
         config.own = host::addresses();
         config.rate = settings.dns_rate;
         config.forward.clone_from(&settings.dns_forward);
-        let (domain, cluster, forward) = (config.domain.clone(), config.cluster.clone(), config.forward.clone());
-        let (server, workloads) = (DnsServer::start(config)?, settings.workload_dns);
+        let domain = config.domain.clone();
+        let cluster = config.cluster.clone();
+        let forward = config.forward.clone();
+        let server = DnsServer::start(config)?;
+        let workloads = settings.workload_dns;
         let mut names = Self {
             server,
             me,
@@ -252,7 +255,8 @@ impl NameServer {
     /// Publishes all pending changes as one snapshot, if the pause is over. Called at the end of a turn. The server
     /// starts to answer for the zone when the node has come up, with all changes up to then.
     pub(crate) fn publish(&mut self, has_come_up: bool) {
-        let (comes_up, began) = (has_come_up && !self.knows_zone, clock::now());
+        let comes_up = has_come_up && !self.knows_zone;
+        let began = clock::now();
         if !self.pending.is_empty() && (comes_up || began >= self.publish_at) {
             self.server.apply(&self.pending.take());
             let ended = clock::now();
@@ -309,7 +313,8 @@ impl NameServer {
         let zone = self.server.zone();
         let name = zone.parse_input(typed);
         let (standing, records) = zone.describe(&name);
-        let (target, choice) = (zone.service_of(&name), zone.explain(&name));
+        let target = zone.service_of(&name);
+        let choice = zone.explain(&name);
         let left_out = |instance: &Instance| choice.why_not(instance).map(str::to_owned);
         let explained = Explained {
             name: name.to_string(),
@@ -364,14 +369,16 @@ mod tests {
 
     #[tokio::test]
     async fn node_address_serves_port_53_unless_listen_addresses_are_configured() {
-        let (configured, default) = (settings(), Settings { dns: Vec::new(), ..settings() });
+        let configured = settings();
+        let default = Settings { dns: Vec::new(), ..settings() };
         let off = Settings { workload_dns: WorkloadDns::Off, ..default.clone() };
         let mut names = started(&configured);
         let mut serves = |settings: &Settings, own: IpAddr| {
             names.serve_others(settings, own);
             names.served().0.contains(&SocketAddr::new(own, 53))
         };
-        let (own, loopback) = (host::own_address(None), [127, 0, 53, 4].into());
+        let own = host::own_address(None);
+        let loopback = [127, 0, 53, 4].into();
         assert!(!serves(&configured, own) && !serves(&off, own) && !serves(&default, loopback));
         if !serves(&default, own) {
             dunlin_test_host::skip_test(
@@ -431,7 +438,9 @@ mod tests {
 
     #[test]
     fn host_addresses_do_not_include_their_subnets() {
-        let (own, here, beside) = (host::addresses(), [127, 0, 0, 1].into(), [127, 0, 0, 9].into());
+        let own = host::addresses();
+        let here = [127, 0, 0, 1].into();
+        let beside = [127, 0, 0, 9].into();
         assert!(own.contains(&here) && !own.contains(&beside));
     }
 }

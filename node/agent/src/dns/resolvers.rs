@@ -411,7 +411,8 @@ const fn pause(round: usize) -> Duration {
 }
 
 async fn probe_peers(handle: LoopHandle, resolvers: &Resolvers, cluster: &str) {
-    let (mut is_up, mut chosen) = (false, None);
+    let mut is_up = false;
+    let mut chosen = None;
     for round in 1_usize.. {
         let Ok(zone) = handle.zone().await else { return };
         let others = select_probe_targets(zone.peer_addresses(), &resolvers.answering(), chosen, round);
@@ -603,7 +604,8 @@ mod tests {
         let at = |n: u8| IpAddr::from([192, 0, 2, n]);
         for nodes in 1..=12_u8 {
             let all: Vec<_> = (0..nodes).map(|n| (at(n), Some(at(100 + n)))).collect();
-            let (mut answering, mut asked) = (BTreeSet::new(), BTreeSet::new());
+            let mut answering = BTreeSet::new();
+            let mut asked = BTreeSet::new();
             for round in 1..=2 * all.len() {
                 let look = select_probe_targets(all.clone(), &answering, None, round);
                 assert!(look.len() <= MAX_PROBED);
@@ -622,7 +624,8 @@ mod tests {
         let at = |n: u8| IpAddr::from([192, 0, 2, n]);
         for (nodes, chosen) in (1..=12_u8).flat_map(|nodes| (0..nodes).map(move |chosen| (nodes, at(chosen)))) {
             let all: Vec<_> = (0..nodes).map(|n| (at(n), None)).collect();
-            let (mut answering, mut asked) = (BTreeSet::from([chosen]), BTreeSet::new());
+            let mut answering = BTreeSet::from([chosen]);
+            let mut asked = BTreeSet::new();
             for round in 1..=2 * all.len() {
                 let look = select_probe_targets(all.clone(), &answering, Some((chosen, Serves::Zone)), round);
                 assert!(look.len() <= MAX_PROBED && look.contains(&(chosen, None)));
@@ -790,7 +793,8 @@ mod tests {
                 "port 53 cannot be opened: not root?",
             );
         };
-        let (resolvers, others) = (Resolvers::new("dunlin.internal"), [41, 51].map(|n| (at(n), None)));
+        let resolvers = Resolvers::new("dunlin.internal");
+        let others = [41, 51].map(|n| (at(n), None));
         let chosen = probe_nodes(&others, &resolvers, "c1", None).await;
         assert_eq!(chosen, Some((at(41), Serves::Zone)));
         let upstream = Upstream { zone: None, address: SocketAddr::new(at(61), PORT), is_fallback: false };
@@ -811,8 +815,8 @@ mod tests {
                 "port 53 cannot be opened: not root?",
             );
         };
-        let (resolvers, text) =
-            (Resolvers::new("dunlin.internal"), format!("nameserver {}\nsearch a.example\n", at(2)));
+        let resolvers = Resolvers::new("dunlin.internal");
+        let text = format!("nameserver {}\nsearch a.example\n", at(2));
         resolvers.probe_host(&text, "c2").await;
         assert_eq!(resolvers.found().host, None, "another cluster's");
         resolvers.probe_host(&text, "c1").await;

@@ -380,7 +380,8 @@ mod tests {
     }
 
     fn detected(root: &tempfile::TempDir, own: &str) -> Cgroups {
-        let (mounts, own) = (format!("cgroup2 {} cgroup2 rw 0 0\n", root.path().display()), format!("0::{own}\n"));
+        let mounts = format!("cgroup2 {} cgroup2 rw 0 0\n", root.path().display());
+        let own = format!("0::{own}\n");
         Cgroups::find(&mounts, &own).prepare(&own).unwrap_or_else(Cgroups::None)
     }
 
@@ -401,7 +402,8 @@ mod tests {
 
     #[test]
     fn agent_moves_to_leaf_only_if_own_group_is_root() {
-        let (open, closed) = (hierarchy("", &[]), hierarchy("", &[""]));
+        let open = hierarchy("", &[]);
+        let closed = hierarchy("", &[""]);
         assert_eq!(detected(&open, "/"), Cgroups::V2(open.path().into()));
         assert!(!open.path().join("dunlin-agent").exists());
         assert!(matches!(detected(&closed, "/"), Cgroups::None(_)));

@@ -23,7 +23,8 @@ pub(super) async fn send(dirs: AllocDirs, alloc: AllocId, follow: bool, tail: Op
     let mut cursor = Some(Cursor::new(dirs.log(alloc)));
     let mut first = Some(tail);
     while let Some(mut here) = cursor.take() {
-        let (start, dirs) = (first.take(), dirs.clone());
+        let start = first.take();
+        let dirs = dirs.clone();
         let step = tokio::task::spawn_blocking(move || {
             // Check before reading, so that output written before the allocation is forgotten is not missed.
             let known = dirs.is_known(alloc);
@@ -77,7 +78,8 @@ impl Cursor {
             // The log was rotated between the two opens, so both refer to the same file.
             old = None;
         }
-        let (mut new, mut old) = (new, old);
+        let mut new = new;
+        let mut old = old;
         self.file = match tail {
             None => old.or(new),
             Some(wanted) => {

@@ -267,8 +267,10 @@ impl Drivers {
     #[must_use]
     pub fn logs(&self, alloc: AllocId, follow: bool, tail: Option<usize>) -> mpsc::Receiver<Bytes> {
         let (to, from) = mpsc::channel(LOG_QUEUE);
-        let (engine, dirs) = (Arc::clone(&self.shared.engine), self.shared.exec.dirs.clone());
-        let (drivers, mut is_open) = (Arc::downgrade(&self.shared), self.shared.is_open.subscribe());
+        let engine = Arc::clone(&self.shared.engine);
+        let dirs = self.shared.exec.dirs.clone();
+        let drivers = Arc::downgrade(&self.shared);
+        let mut is_open = self.shared.is_open.subscribe();
         self.shared.runtime.spawn(async move {
             // Before adoption is complete, a container would be mistaken for a process without output.
             if is_open.wait_for(|is_open| *is_open).await.is_err() {
@@ -291,7 +293,9 @@ impl Drivers {
 /// Adopts existing workloads, then monitors whether the engine is available.
 async fn adopt_and_monitor(drivers: Weak<Shared>) {
     let Some(shared) = drivers.upgrade() else { return };
-    let (exec, engine, guards) = (Arc::clone(&shared.exec), Arc::clone(&shared.engine), Arc::clone(&shared.guards));
+    let exec = Arc::clone(&shared.exec);
+    let engine = Arc::clone(&shared.engine);
+    let guards = Arc::clone(&shared.guards);
     drop(shared);
     // The address that the caller of `Drivers::start` has seen.
     let mut bridge = engine.bridge();
@@ -303,7 +307,8 @@ async fn adopt_and_monitor(drivers: Weak<Shared>) {
     let mut polls = 0_u32;
     loop {
         let Some(shared) = drivers.upgrade() else { return };
-        let (is_up, has_bridge_changed) = (engine.client().is_ok(), engine.bridge() != bridge);
+        let is_up = engine.client().is_ok();
+        let has_bridge_changed = engine.bridge() != bridge;
         bridge = engine.bridge();
         let changed = shared.is_engine_up.swap(is_up, Ordering::Relaxed) != is_up;
         polls = polls.wrapping_add(1);
@@ -332,7 +337,8 @@ async fn measure(drivers: Weak<Shared>) {
         let Some(shared) = drivers.upgrade() else { return };
         let known = shared.table().all();
         let of = |kind| known.iter().filter(move |(_, is)| *is == kind).map(|(alloc, _)| *alloc);
-        let (dirs, processes) = (shared.exec.dirs.clone(), of(DriverKind::Exec).collect());
+        let dirs = shared.exec.dirs.clone();
+        let processes = of(DriverKind::Exec).collect();
         let sampled = tokio::task::spawn_blocking(move || usage::sample_processes(&dirs, processes)).await;
         let mut samples = sampled.unwrap_or_default();
         for alloc in of(DriverKind::Docker) {
@@ -478,7 +484,8 @@ impl Shared {
                     Some((mounts::open_namespace(&dirs.attempt(alloc, found.attempt)), found))
                 };
                 if let Ok(Some((mounts, found))) = tokio::task::spawn_blocking(look).await {
-                    (target.mounts, target.found) = (mounts, Some(found));
+                    target.mounts = mounts;
+                    target.found = Some(found);
                 }
             }
             probe::run(probe, &target, time_limit).await

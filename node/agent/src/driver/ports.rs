@@ -220,7 +220,8 @@ mod tests {
 
     #[test]
     fn missing_address_is_replaced_only_behind_nat() {
-        let (all, specific) = ("0.0.0.0", "10.0.0.2");
+        let all = "0.0.0.0";
+        let specific = "10.0.0.2";
         for (missing, bind, own, listened) in [
             // A cloud virtual machine.
             ("203.0.113.7", all, "10.0.0.2", all),
@@ -242,7 +243,8 @@ mod tests {
 
     #[test]
     fn local_address_is_used_for_listening_and_probing() {
-        let (own, bind) = (address("127.0.0.1"), address("127.0.0.3"));
+        let own = address("127.0.0.1");
+        let bind = address("127.0.0.3");
         assert_eq!((listen_address(own, bind), probe_address(own, bind)), (own, own));
         assert_eq!(probe_address(address("0.0.0.0"), bind), own, "all addresses are reached by loopback");
     }

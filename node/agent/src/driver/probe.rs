@@ -104,7 +104,8 @@ async fn http(target: &Target, port: &str, path: &str, time_limit: Duration) -> 
 /// The side that closes first keeps TIME_WAIT for a minute, and a server without `SO_REUSEADDR` cannot restart
 /// meanwhile. A reset after the server's close prevents that. A server that has not closed gets an ordinary close.
 async fn read_rest_and_close(mut stream: TcpStream) {
-    let (mut piece, mut left) = (vec![0; 16 * 1024], MAX_ANSWER);
+    let mut piece = vec![0; 16 * 1024];
+    let mut left = MAX_ANSWER;
     while left > 0 {
         match timeout(ANSWER_PAUSE, stream.read(&mut piece)).await {
             Ok(Ok(0)) => {
@@ -146,7 +147,8 @@ async fn command(
     };
     // Kills the process group on every return path. Until the child is reaped, its id cannot be reused.
     let group = KillGroupOnDrop(child.id());
-    let (mut output, mut errors) = (child.stdout.take(), child.stderr.take());
+    let mut output = child.stdout.take();
+    let mut errors = child.stderr.take();
     let mut stdout = Vec::new();
     let mut stderr = Vec::new();
     let ended = timeout(time_limit, async {
@@ -216,7 +218,8 @@ pub(super) fn with_last_line(message: &str, output: &[u8]) -> String {
 /// Makes a command enter the allocation's mount namespace and directory. The command keeps the host's mounts if this
 /// agent has fewer privileges than the one that started the allocation.
 fn enter(command: &mut Command, mounts: &File, dir: &Path) -> std::io::Result<()> {
-    let (mounts, dir) = (mounts.try_clone()?, CString::new(dir.as_os_str().as_bytes())?);
+    let mounts = mounts.try_clone()?;
+    let dir = CString::new(dir.as_os_str().as_bytes())?;
     // SAFETY: the closure makes two system calls on prepared data, without allocating or locking.
     unsafe {
         command.pre_exec(move || match setns(&mounts, CloneFlags::CLONE_NEWNS) {

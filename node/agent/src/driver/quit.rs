@@ -170,7 +170,9 @@ mod tests {
     #[tokio::test]
     async fn containers_stay_if_duplicate_node_is_on_same_host() {
         let dir = tempfile::tempdir().unwrap();
-        let (cluster, node, socket) = (ClusterId([1; 16]), NodeId([2; 16]), dir.path().join("docker.sock"));
+        let cluster = ClusterId([1; 16]);
+        let node = NodeId([2; 16]);
+        let socket = dir.path().join("docker.sock");
         let docker = UnixListener::bind(&socket).unwrap();
         let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
         let dirs = AllocDirs::new(dir.path(), cluster, node).unwrap();

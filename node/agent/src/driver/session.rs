@@ -262,7 +262,9 @@ async fn forward_output(
     let chunks = stream::select(read_chunks(Some(output), Frame::Output), read_chunks(errors, Frame::Errors));
     let mut chunks = pin!(chunks);
     let mut end = pin!(wait_for_exit(leader));
-    let (mut polls, mut is_silent, mut has_ended) = (interval(POLL_INTERVAL), false, false);
+    let mut polls = interval(POLL_INTERVAL);
+    let mut is_silent = false;
+    let mut has_ended = false;
     while !(is_silent && has_ended) {
         let time_limit = if has_ended { DRAIN_TIMEOUT } else { Duration::MAX };
         tokio::select! {
@@ -379,8 +381,10 @@ mod tests {
         set_up_child(&mut command, CgroupJoiner::open(&[], false).unwrap(), None, false);
         let child = command.spawn().unwrap();
         drop(command);
-        let (leader, main) = (child.id().unwrap(), Identity::of(std::process::id()).unwrap());
-        let ((frames, receiver), (resize, size)) = (mpsc::channel(1), watch::channel(Size::default()));
+        let leader = child.id().unwrap();
+        let main = Identity::of(std::process::id()).unwrap();
+        let (frames, receiver) = mpsc::channel(1);
+        let (resize, size) = watch::channel(Size::default());
         let client = Client { frames, size, _permit: Arc::clone(permits).try_acquire_owned().unwrap() };
         tokio::spawn(forward_output(child, (output, errors), terminal, main, client));
         (leader, resize, receiver)
@@ -429,7 +433,8 @@ mod tests {
     fn exec_in_leased_process_is_refused_without_cgroups() {
         let dir = tempfile::tempdir().unwrap();
         let dirs = AllocDirs::new(dir.path(), ClusterId([1; 16]), NodeId([2; 16])).unwrap();
-        let (alloc, (cluster, node)) = (AllocId(7), dirs.owner());
+        let alloc = AllocId(7);
+        let (cluster, node) = dirs.owner();
         let attempt = dirs.make(alloc, 1).unwrap();
         let me = Identity::of(std::process::id()).unwrap();
         record::write(&attempt, STARTED, &StartRecord { version: 1, keeper: me.clone(), workload: me }).unwrap();

@@ -166,7 +166,8 @@ mod tests {
             assert!(table.has_ended(*alloc));
         }
         assert_eq!(table.clear(kept[1]), None, "clearing is idempotent");
-        let (container, process) = (AllocId(1_000), AllocId(1_001));
+        let container = AllocId(1_000);
+        let process = AllocId(1_001);
         drop((table.register(container, DriverKind::Docker), table.register(process, DriverKind::Exec)));
         assert_eq!(table.clear(container), Some(kept[0]), "the oldest is forgotten");
         assert_eq!(table.clear(process), Some(process), "a process is forgotten at once");

@@ -211,7 +211,8 @@ async fn exit_of_service_container_is_reported_without_inspection() {
 
 /// Asserts that the container of allocation 1 is adopted as running, and then reported with this exit.
 async fn assert_exit_reported(container: Value, hangs_on: &'static str, exit: Exit) {
-    let (dir, alloc) = (tempfile::tempdir().unwrap(), AllocId(1));
+    let dir = tempfile::tempdir().unwrap();
+    let alloc = AllocId(1);
     let (_drivers, mut events) = start(dir.path(), engine(dir.path(), json!([container]), hangs_on)).await;
     let runs = Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None };
     assert_eq!(next(&mut events).await, DriverEvent::Adopted(vec![runs]));
@@ -282,7 +283,8 @@ async fn job_does_not_start_while_engine_run_id_is_unknown() {
 
 #[tokio::test]
 async fn secrets_are_removed_even_if_container_removal_hangs() {
-    let (dir, alloc) = (tempfile::tempdir().unwrap(), AllocId(1));
+    let dir = tempfile::tempdir().unwrap();
+    let alloc = AllocId(1);
     let dirs = AllocDirs::new(dir.path(), CLUSTER, NODE).unwrap();
     dirs.make(alloc, 1).unwrap();
     let engine = engine(dir.path(), json!([container("c1", alloc, "exited")]), "DELETE /");

@@ -107,7 +107,8 @@ impl Processes {
     /// Sums the usage of all descendants of a process. None if it has none.
     pub(super) fn below(&self, root: u32) -> Option<Sample> {
         let mut sample = Sample { cpu_us: 0, memory_bytes: 0 };
-        let (mut open, mut visited) = (vec![root], BTreeSet::new());
+        let mut open = vec![root];
+        let mut visited = BTreeSet::new();
         while let Some(parent) = open.pop() {
             for (pid, ticks) in self.children.get(&parent).into_iter().flatten() {
                 if visited.insert(*pid) {
@@ -146,7 +147,8 @@ mod tests {
         put(new.join("memory.current"), "9000\n");
         put(new.join("memory.stat"), "anon 1\ninactive_file 1000\n");
         assert_eq!(sample_groups(&[new]), Some(Sample { cpu_us: 2_500, memory_bytes: 8_000 }));
-        let (cpu, memory) = (dir.path().join("cpu"), dir.path().join("memory"));
+        let cpu = dir.path().join("cpu");
+        let memory = dir.path().join("memory");
         put(cpu.join("cpuacct.usage"), "2500000\n");
         put(memory.join("memory.usage_in_bytes"), "9000\n");
         put(memory.join("memory.stat"), "inactive_file 7\ntotal_inactive_file 4000\n");
@@ -174,7 +176,9 @@ mod tests {
 
     #[test]
     fn mean_usage_covers_time_between_two_samples() {
-        let (mut meter, alloc, start) = (Meter::default(), AllocId(7), Instant::now());
+        let mut meter = Meter::default();
+        let alloc = AllocId(7);
+        let start = Instant::now();
         let look =
             |meter: &mut Meter, cpu_us, at| meter.add_sample(alloc, Sample { cpu_us, memory_bytes: 5 }, start + at);
         assert_eq!(look(&mut meter, 1_000, Duration::ZERO), None);

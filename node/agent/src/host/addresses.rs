@@ -88,7 +88,9 @@ pub(crate) fn check_publishing(settings: &Settings, at: IpAddr) -> CheckRow {
 /// Reports the host's addresses to the core. Returns a new address when the node must move to it. That is the case if
 /// the node's interface has another address in two polls in a row, and a new agent would choose that address.
 pub(crate) async fn watch(settings: &Settings, drivers: Arc<Drivers>, bound: SocketAddr, at: IpAddr) -> IpAddr {
-    let (mut interface, mut successor, mut reported) = (None, None, None);
+    let mut interface = None;
+    let mut successor = None;
+    let mut reported = None;
     let mut polls = 0_u32;
     loop {
         let interfaces = host::interfaces();

@@ -34,7 +34,8 @@ pub fn capacity() -> Resources {
     let machine = fs::read_to_string("/proc/meminfo").ok().and_then(|text| mem_total(&text)).unwrap_or(UNKNOWN_MEMORY);
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let root = Path::new("/sys/fs/cgroup");
-    let (quota, limit) = (cpu_quota(root, &groups), memory_limit(root, &groups));
+    let quota = cpu_quota(root, &groups);
+    let limit = memory_limit(root, &groups);
     Resources { cpu_milli: cpus.min(quota.unwrap_or(u64::MAX)), memory_bytes: machine.min(limit.unwrap_or(u64::MAX)) }
 }
 
@@ -78,7 +79,8 @@ fn memory_limit(root: &Path, groups: &str) -> Option<u64> {
 /// The CPU quota of this process's cgroups, in thousandths of a CPU.
 fn cpu_quota(root: &Path, groups: &str) -> Option<u64> {
     let milli = |quota: &str, period: &str| {
-        let (quota, period) = (quota.trim().parse::<u64>().ok()?, period.trim().parse::<u64>().ok()?);
+        let quota = quota.trim().parse::<u64>().ok()?;
+        let period = period.trim().parse::<u64>().ok()?;
         quota.checked_mul(1_000)?.checked_div(period)
     };
     smallest(root, groups, "cpu", |folder, is_v2| {
@@ -104,7 +106,9 @@ fn smallest(root: &Path, groups: &str, controller: &str, read: impl Fn(&Path, bo
     let mut smallest = None;
     for line in groups.lines() {
         let mut parts = line.splitn(3, ':');
-        let (id, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);
+        let id = parts.next()?;
+        let controllers = parts.next()?;
+        let path = parts.next()?;
         let (base, is_v2) = match (id, controllers) {
             ("0", "") => (root.to_owned(), true),
             (_, list) if list.split(',').any(|c| c == controller) => (root.join(controller), false),
@@ -261,7 +265,8 @@ mod tests {
     #[test]
     fn cpu_quota_is_read_in_thousandths() {
         let dir = tempfile::tempdir().unwrap();
-        let (new, old) = (dir.path().join("a"), dir.path().join("cpu/x"));
+        let new = dir.path().join("a");
+        let old = dir.path().join("cpu/x");
         fs::create_dir_all(&new).unwrap();
         fs::create_dir_all(&old).unwrap();
         fs::write(new.join("cpu.max"), "150000 100000\n").unwrap();

@@ -84,8 +84,10 @@ impl CertManager {
     /// Creates the manager, and the channel on which CAs from other members arrive.
     pub(crate) fn new(keys: NodeKeys, settings: &Settings, net: Net) -> (Self, mpsc::Receiver<HandoverReply>) {
         let (handed, receiver) = mpsc::channel(QUEUE);
-        let (data_dir, lifetime) = (settings.data_dir.clone(), settings.certificate_lifetime);
-        let (since, asked) = (clock::now(), BTreeMap::new());
+        let data_dir = settings.data_dir.clone();
+        let lifetime = settings.certificate_lifetime;
+        let since = clock::now();
+        let asked = BTreeMap::new();
         (Self { keys, data_dir, net, lifetime, since, asked, handed, last_error: None }, receiver)
     }
 
@@ -132,7 +134,8 @@ impl CertManager {
             return;
         }
         self.asked.insert(peer, now);
-        let (net, handed) = (self.net.clone(), self.handed.clone());
+        let net = self.net.clone();
+        let handed = self.handed.clone();
         tokio::spawn(async move {
             match net.request_authority(peer).await {
                 // If the loop has ended, the reply is not needed.
@@ -145,7 +148,8 @@ impl CertManager {
     fn adopt_authority(&mut self, handed: &HandoverReply) -> Result<bool, CertError> {
         let own = self.net.credentials();
         let order = |authority: &Authority| (authority.serial(), authority.fingerprint());
-        let (theirs, mine) = (order(&handed.authority), order(&own.authority));
+        let theirs = order(&handed.authority);
+        let mine = order(&own.authority);
         let under = match theirs.cmp(&mine) {
             Ordering::Less => return Ok(false),
             Ordering::Equal => own.clone(),

@@ -238,7 +238,8 @@ pub(crate) mod tests {
 
     #[test]
     fn node_with_dropped_state_dials_the_last_published_addresses() {
-        let (admitted, moved) = (SocketAddr::from(([192, 0, 2, 1], 7400)), SocketAddr::from(([192, 0, 2, 2], 7400)));
+        let admitted = SocketAddr::from(([192, 0, 2, 1], 7400));
+        let moved = SocketAddr::from(([192, 0, 2, 2], 7400));
         let author = Actor { node: PEER, generation: Generation(1) };
         let mut emptied = State::new(Actor { node: NodeId([1; 16]), generation: Generation(2) });
         let fact = codec::encode(&entry(admitted));
@@ -259,14 +260,16 @@ pub(crate) mod tests {
 
     #[test]
     fn admission_address_is_used_until_the_node_has_run() {
-        let (admitted, ran) = (SocketAddr::from(([192, 0, 2, 1], 7400)), SocketAddr::from(([192, 0, 2, 2], 7400)));
+        let admitted = SocketAddr::from(([192, 0, 2, 1], 7400));
+        let ran = SocketAddr::from(([192, 0, 2, 2], 7400));
         assert_eq!(last_addresses(&[admitted], None), [admitted]);
         assert_eq!(last_addresses(&[admitted], Some(vec![ran])), [ran]);
     }
 
     #[test]
     fn overtaken_agent_does_not_stop_its_workloads() {
-        let (at, data) = (SocketAddr::from(([192, 0, 2, 1], 7400)), PathBuf::from("/srv/dunlin"));
+        let at = SocketAddr::from(([192, 0, 2, 1], 7400));
+        let data = PathBuf::from("/srv/dunlin");
         assert_eq!(duplicate_host(&AgentError::Overtaken { data: data.clone() }), None);
         assert_eq!(duplicate_host(&AgentError::Clone { at, data }), Some(at.ip()));
     }
@@ -283,7 +286,8 @@ pub(crate) mod tests {
     #[test]
     fn later_duplicate_node_exits_first() {
         let after = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let (mut earlier, mut later) = (OvertakeHistory::new(after(0)), OvertakeHistory::new(after(100)));
+        let mut earlier = OvertakeHistory::new(after(0));
+        let mut later = OvertakeHistory::new(after(100));
         // Each restart of one agent overtakes the other. The later agent overtakes first.
         let ended = (101..).find_map(|at| {
             let (who, agent) = if at % 2 == 1 { ("earlier", &mut earlier) } else { ("later", &mut later) };

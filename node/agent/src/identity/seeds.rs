@@ -140,7 +140,8 @@ mod tests {
 
     async fn start(keys: &NodeKeys, credentials: &Credentials) -> (Net, mpsc::Receiver<NetEvent>) {
         let (events, queue) = mpsc::channel(64);
-        let (keys, credentials) = (keys.clone(), credentials.clone());
+        let keys = keys.clone();
+        let credentials = credentials.clone();
         let config = NetConfig {
             bind: ([127, 0, 0, 1], 0).into(),
             keys,
@@ -184,7 +185,8 @@ mod tests {
     #[test]
     fn addresses_of_live_members_are_not_dialled() {
         let [here, there, elsewhere] = [1, 2, 3].map(|last| SocketAddr::from(([192, 0, 2, last], 7400)));
-        let (alive, lost) = (NodeId([1; 16]), NodeId([2; 16]));
+        let alive = NodeId([1; 16]);
+        let lost = NodeId([2; 16]);
         let mut state = State::new(Actor { node: NodeId([9; 16]), generation: Generation(1) });
         for (node, at) in [(alive, here), (lost, there)] {
             let stamp = Stamp::Sequence { generation: Generation(1), sequence: 1 };
@@ -201,7 +203,8 @@ mod tests {
             let certificate = own.authority.certify(keys.public_key(), CERTIFICATE_LIFETIME).expect("a certificate");
             Credentials { certificate: certificate.into(), ..own.clone() }
         });
-        let ((net, mut events), (seed, _events)) = (start(&mine, &own).await, start(&theirs, &other).await);
+        let (net, mut events) = start(&mine, &own).await;
+        let (seed, _events) = start(&theirs, &other).await;
         let (living, _its_events) = start(&beside, &third).await;
         net.update_peer(&admitted(&theirs, &other));
         net.update_peer(&admitted(&beside, &third));
@@ -217,8 +220,9 @@ mod tests {
                 }
             }
         };
-        let (nobody, now, was_asked) =
-            (SocketAddr::from(([127, 0, 0, 1], 9)), seed.local_addr(), AtomicBool::new(false));
+        let nobody = SocketAddr::from(([127, 0, 0, 1], 9));
+        let now = seed.local_addr();
+        let was_asked = AtomicBool::new(false);
         let resolve = |name: String| {
             assert_eq!(name, "seeds.example:7400");
             let address = if was_asked.swap(true, Ordering::Relaxed) { now } else { nobody };

@@ -160,7 +160,8 @@ pub fn create(
     };
     disk::create(data, credentials.cluster, wall, |generation| {
         let author = Actor { node: keys.id(), generation };
-        let (first, second) = (Hlc::from_wall(wall), Hlc(Hlc::from_wall(wall).0 + 1));
+        let first = Hlc::from_wall(wall);
+        let second = Hlc(Hlc::from_wall(wall).0 + 1);
         let kept = Token {
             id: token.id,
             secret_hash: token.secret_hash(),
@@ -195,7 +196,8 @@ pub async fn load_or_join(settings: &Settings) -> Result<Membership, SetupError>
     let token = settings.token.as_deref().map(JoinToken::parse).transpose()?;
     if let Some(credentials) = Credentials::load(data)? {
         if let Some(token) = token.as_ref().filter(|t| t.cluster != credentials.cluster && !settings.join.is_empty()) {
-            let (mine, theirs) = (credentials.cluster, token.cluster);
+            let mine = credentials.cluster;
+            let theirs = token.cluster;
             return Err(SetupError::OtherCluster { data: data.clone(), mine, theirs });
         }
         let keys = NodeKeys::load(data)?.ok_or_else(|| SetupError::KeysMissing { data: data.clone() })?;
@@ -367,7 +369,8 @@ mod tests {
     async fn member_without_state_refuses_to_start() {
         let dir = tempfile::tempdir().unwrap();
         init(dir.path()).unwrap();
-        let (settings, state) = (settings(dir.path(), &["127.0.0.1:1"], None), disk::file(dir.path()));
+        let settings = settings(dir.path(), &["127.0.0.1:1"], None);
+        let state = disk::file(dir.path());
         assert!(load_or_join(&settings).await.is_ok());
         let is_refused = async || matches!(load_or_join(&settings).await, Err(SetupError::StateMissing { .. }));
         fs::write(&state, "").unwrap();
@@ -389,7 +392,8 @@ mod tests {
 
     #[tokio::test]
     async fn node_keeps_its_address_if_seeds_do_not_resolve() {
-        let (bound, before): (SocketAddr, IpAddr) = ("0.0.0.0:7400".parse().unwrap(), [127, 0, 0, 1].into());
+        let bound: SocketAddr = "0.0.0.0:7400".parse().unwrap();
+        let before: IpAddr = [127, 0, 0, 1].into();
         let default = SocketAddr::new(host::own_address(None), 7400);
         let at = async |join: &[&str], before| {
             let settings = settings(Path::new("none"), join, None);
@@ -407,7 +411,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_of_another_cluster_is_refused_on_a_member() {
-        let (mine, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mine = tempfile::tempdir().unwrap();
+        let theirs = tempfile::tempdir().unwrap();
         init(mine.path()).unwrap();
         let other = init(theirs.path()).unwrap();
         let text = other.token.to_text().to_string();

@@ -94,7 +94,8 @@ impl ImageStore {
 
     /// Has a peer pull an image, and waits for its copy. None if the peer declines, is down or has an older version.
     async fn wait_for_puller(&self, puller: NodeId, image: &str) -> Result<Option<Entry>, String> {
-        let (mut last_activity, mut changed_at) = (None, Instant::now());
+        let mut last_activity = None;
+        let mut changed_at = Instant::now();
         loop {
             let asked = timeout(ANSWER_TIMEOUT, self.ask(puller, Request::Pull { image: image.to_owned() })).await;
             let Ok(Ok((answer, _))) = asked else { return Ok(None) };
@@ -103,7 +104,8 @@ impl ImageStore {
                 PullAnswer::Declined => return Ok(None),
                 PullAnswer::Failed(why) => return Err(format!("node {puller} did not get it: {why}")),
                 PullAnswer::Working { activity } if last_activity != Some(activity) => {
-                    (last_activity, changed_at) = (Some(activity), Instant::now());
+                    last_activity = Some(activity);
+                    changed_at = Instant::now();
                 }
                 PullAnswer::Working { .. } if changed_at.elapsed() > PULLER_STALL => {
                     return Err(format!("node {puller} has made no progress for {PULLER_STALL:?}"));
@@ -139,7 +141,8 @@ impl ImageStore {
         if !self.disk.entries().iter().any(|entry| split(&entry.name).is_some()) {
             return;
         }
-        let (may_keep, now_ms) = (self.is_cache_on && self.check_cache_room(0).await.is_ok(), clock::wall().0);
+        let may_keep = self.is_cache_on && self.check_cache_room(0).await.is_ok();
+        let now_ms = clock::wall().0;
         let removed = self.on_disk(move |disk| disk.remove_images(|entry| is_expired(entry, may_keep, now_ms))).await;
         if let Err(problem) = removed {
             tracing::warn!(why = %Problem::from(problem), "cached images were not deleted");

@@ -141,7 +141,8 @@ impl ImageStore {
 
 /// Maintains the store until the agent stops.
 pub(super) async fn maintain(store: Arc<ImageStore>) {
-    let (mut copied, mut next_sweep) = (BTreeMap::new(), Instant::now() + SWEEP_EVERY);
+    let mut copied = BTreeMap::new();
+    let mut next_sweep = Instant::now() + SWEEP_EVERY;
     loop {
         sleep(LOOK_EVERY).await;
         let is_sweep_due = Instant::now() >= next_sweep;

@@ -187,7 +187,8 @@ mod tests {
             by_hand_ms: 0,
             used_ms: 0,
         };
-        let (image, deployed) = (identify(&entry(1)), DeployedUploads::default());
+        let image = identify(&entry(1));
+        let deployed = DeployedUploads::default();
         let is_deployed_after = |pushed_ms, is_in_use: bool| {
             deployed.record(&[entry(pushed_ms)], &is_in_use.then(|| image.clone()).into_iter().collect());
             deployed.contains(&HeldImage { image: image.clone(), pushed_ms, idle: Duration::ZERO })

@@ -217,10 +217,12 @@ impl ImageStore {
             return send_line(send, &Offer::Busy).await;
         }
         send_line(send, &Offer::Size(source.size)).await?;
-        let (Source { file, size, mut written }, mut sent) = (source, 0);
+        let Source { file, size, mut written } = source;
+        let mut sent = 0;
         while sent < size {
             let available = *written.wait_for(|written| *written > sent).await.map_err(io::Error::other)?;
-            let (file, mut piece) = (Arc::clone(&file), vec![0; piece_size(available - sent)]);
+            let file = Arc::clone(&file);
+            let mut piece = vec![0; piece_size(available - sent)];
             let piece = blocking(move || file.read_exact_at(&mut piece, sent).map(|()| piece)).await?;
             timeout(STALL, send.write_all(&piece)).await??;
             sent += piece.len() as u64;
@@ -239,7 +241,9 @@ fn piece_size(left: u64) -> usize {
 impl Fetch<'_> {
     /// Gets the image's manifests, and returns the other blobs that they name, with their sizes.
     async fn get_manifests(&mut self) -> Result<BTreeMap<Digest, u64>, ImageProblem> {
-        let (mut blobs, mut seen, mut open) = (BTreeMap::new(), BTreeSet::new(), vec![self.image.clone()]);
+        let mut blobs = BTreeMap::new();
+        let mut seen = BTreeSet::new();
+        let mut open = vec![self.image.clone()];
         while let Some(digest) = open.pop() {
             if seen.insert(digest.clone()) {
                 self.get_blob(&digest, MAX_MANIFEST).await?;
@@ -260,7 +264,8 @@ impl Fetch<'_> {
             return Ok(());
         }
         let _turn = self.store.transfers.incoming.acquire().await;
-        let (mut broken, began) = (BTreeSet::new(), Instant::now());
+        let mut broken = BTreeSet::new();
+        let began = Instant::now();
         loop {
             let mut may_come = false;
             for peer in self.peers.clone() {
@@ -324,7 +329,8 @@ impl Fetch<'_> {
             let writer = disk.create_blob(size)?;
             Ok((Arc::new(writer.share()?), writer))
         });
-        let ((file, mut writer), (announce, written)) = (created.await?, watch::channel(0));
+        let (file, mut writer) = created.await?;
+        let (announce, written) = watch::channel(0);
         let _offered = self.store.transfers.arriving.get_or_insert(digest, || Source { file, size, written });
         while writer.size() < size {
             let mut piece = vec![0; piece_size(size - writer.size())];

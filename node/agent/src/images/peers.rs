@@ -76,7 +76,8 @@ impl ImageStore {
     /// Asks a peer and waits for its answer, however long that takes.
     pub(super) async fn ask<T: DeserializeOwned>(&self, node: NodeId, request: Request) -> io::Result<(T, Stream)> {
         let (send, recv) = relay::open_images(&self.net, node, request).await.map_err(io::Error::other)?;
-        let (mut recv, mut line) = (BufReader::new(recv), Vec::new());
+        let mut recv = BufReader::new(recv);
+        let mut line = Vec::new();
         (&mut recv).take(MAX_LINE).read_until(b'\n', &mut line).await?;
         Ok((serde_json::from_slice(&line)?, (send, recv)))
     }

@@ -59,7 +59,8 @@ impl ImageStore {
         let open = || async {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
             let endpoint = Endpoint { address: listener.local_addr()?, password: Arc::new(Password::generate()?) };
-            let (store, password) = (Arc::clone(self), Arc::clone(&endpoint.password));
+            let store = Arc::clone(self);
+            let password = Arc::clone(&endpoint.password);
             let registry = Registry { store, password, uploads: Mutex::default(), next_upload: AtomicU64::new(0) };
             tokio::spawn(accept(listener, Arc::new(registry)));
             Ok(endpoint)
@@ -170,7 +171,8 @@ impl Registry {
         let read = timeout(STALL, Limited::new(body, usize::try_from(MAX_MANIFEST).unwrap_or(usize::MAX)).collect());
         let bytes = read.await.ok().and_then(Result::ok).map(|body| body.to_bytes());
         let too_large = || ImageProblem::InvalidContent { error: "the manifest is too large or cut off".to_owned() };
-        let (bytes, expected) = (bytes.ok_or_else(too_large)?, Digest::parse(reference));
+        let bytes = bytes.ok_or_else(too_large)?;
+        let expected = Digest::parse(reference);
         let name = expected.is_none().then(|| store_name(&format!("{repository}:{reference}"))).transpose()?;
         let stored = self.store.on_disk(move |disk| {
             Manifest::parse(&bytes)?;

@@ -51,7 +51,8 @@ pub(crate) struct ImageStore {
 
 impl ImageStore {
     pub(crate) fn open(settings: &Settings, me: NodeId, net: Net, handle: LoopHandle) -> Arc<Self> {
-        let (disk, is_cache_on) = (Store::open(&settings.data_dir.join("images")), settings.image_cache);
+        let disk = Store::open(&settings.data_dir.join("images"));
+        let is_cache_on = settings.image_cache;
         Arc::new(Self {
             disk,
             me,
@@ -80,7 +81,8 @@ impl ImageStore {
 
     /// Adds an image to the catalog. All of its blobs must be here.
     pub(super) async fn add(&self, name: &str, digest: &Digest, times: PushTimes) -> Result<Entry, ImageProblem> {
-        let (name, digest) = (name.to_owned(), digest.clone());
+        let name = name.to_owned();
+        let digest = digest.clone();
         self.on_disk(move |disk| disk.add_image(&name, &digest, times.pushed_ms, times.by_hand_ms, clock::wall().0))
             .await
     }

@@ -211,7 +211,8 @@ mod tests {
 
     #[test]
     fn expired_lease_or_newer_format_is_rejected() {
-        let (container, later) = ("0f".repeat(32), lease::now() + 3_600_000_000_000);
+        let container = "0f".repeat(32);
+        let later = lease::now() + 3_600_000_000_000;
         let spec = GuardSpec::new(container, later);
         assert_eq!(check_spec(&spec), Ok(()));
         assert!(check_spec(&GuardSpec { lease: 1, ..spec.clone() }).unwrap_err().contains("lease was over"));

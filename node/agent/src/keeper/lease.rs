@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn watchdog_kills_repeatedly_after_expiry() {
-        let (end, (sender, killed)) = (now() + 20_000_000, std::sync::mpsc::channel());
+        let end = now() + 20_000_000;
+        let (sender, killed) = std::sync::mpsc::channel();
         let watchdog = LeaseWatchdog::start_with(end, move || sender.send(now()).unwrap_or_default()).unwrap();
         assert!(killed.recv().unwrap() >= end && killed.recv().is_ok());
         assert!(watchdog.is_expired());

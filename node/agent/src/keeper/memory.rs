@@ -27,7 +27,8 @@ pub(super) fn release_memory() {
 pub(super) fn release_memory_and_wait(fds: &mut [PollFd<'_>]) -> nix::Result<i32> {
     let code = drop_all_but_code();
     let (start, length) = code.unwrap_or_default();
-    let (first, count) = (fds.as_mut_ptr().cast::<libc::pollfd>(), fds.len() as libc::nfds_t);
+    let first = fds.as_mut_ptr().cast::<libc::pollfd>();
+    let count = fds.len() as libc::nfds_t;
     // SAFETY: dropping the code is safe for the reason given in `drop_pages`, and a length of 0 drops nothing. `PollFd`
     // is a transparent `pollfd`, and `count` of them are valid during the call.
     let ready = unsafe {

@@ -122,7 +122,9 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
     });
     match started {
         Ok((main, watchdog, output)) => {
-            let (output, stage, stop_signal) = (Some(output), Stage::Running, Signal::SIGTERM);
+            let output = Some(output);
+            let stage = Stage::Running;
+            let stop_signal = Signal::SIGTERM;
             let mut keeper = Keeper { spec, control, log, signals, output, main, stage, stop_signal, watchdog, mounts };
             let status = keeper.status();
             keeper.control.broadcast(&status);

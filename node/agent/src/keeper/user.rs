@@ -65,7 +65,8 @@ impl RunAs {
 
     /// Returns a `pre_exec` hook that permanently switches to this user. The hook makes only system calls.
     pub(crate) fn switch_hook(&self) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
-        let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
+        let uid = Uid::from_raw(self.uid);
+        let gid = Gid::from_raw(self.gid);
         let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
         move || {
             // Set the user last: after that, the process is no longer allowed to change its groups.
@@ -90,7 +91,8 @@ mod tests {
     #[test]
     fn only_root_can_start_workload_as_another_user() {
         let user = |uid| RunAs { uid, gid: 100, groups: vec![100] };
-        let (root, gid) = (Uid::from_raw(0), Gid::from_raw(100));
+        let root = Uid::from_raw(0);
+        let gid = Gid::from_raw(100);
         assert_eq!(user(1000).check_starter(root, gid), Ok(Some(user(1000))));
         assert_eq!(user(0).check_starter(root, gid), Ok(Some(user(0))), "root still sets its groups");
         assert_eq!(user(1000).check_starter(Uid::from_raw(1000), gid), Ok(None));

@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn own_names_are_recognised_and_fit_the_interface_name_limit() {
-        let (own, subnet) = (footprint("/srv/n1"), "10.200.255.0/24".parse().unwrap());
+        let own = footprint("/srv/n1");
+        let subnet = "10.200.255.0/24".parse().unwrap();
         assert_eq!(own.bridge(subnet).len(), 15);
         assert!(own.owns(&own.bridge(subnet)) && own.owns(&own.device()));
         assert!(!own.owns(&footprint("/srv/n2").bridge(subnet)));
@@ -174,7 +175,8 @@ mod tests {
 
     #[test]
     fn saved_footprint_lasts_until_it_is_forgotten() {
-        let (data, own) = (tempfile::tempdir().unwrap(), footprint("/srv/n1"));
+        let data = tempfile::tempdir().unwrap();
+        let own = footprint("/srv/n1");
         own.save(data.path()).unwrap();
         assert_eq!(Footprint::load(data.path()), Some(own));
         Footprint::forget(data.path()).unwrap();

@@ -108,7 +108,9 @@ impl Network {
         own: IpAddr,
         drivers: &Drivers,
     ) -> Result<(Self, mpsc::Receiver<Report>), NetworkError> {
-        let (data, mode, port) = (&settings.data_dir, settings.network.mode, settings.network.port);
+        let data = &settings.data_dir;
+        let mode = settings.network.mode;
+        let port = settings.network.port;
         let (reports, queue) = mpsc::channel(REPORT_QUEUE);
         let (publisher, applied) = watch::channel(None);
         let saved = Footprint::load(data);

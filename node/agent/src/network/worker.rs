@@ -131,7 +131,8 @@ impl Worker {
             peers: Vec::new(),
             relayed: BTreeSet::new(),
         });
-        let (pending, routes) = (None, None);
+        let pending = None;
+        let routes = None;
         let mut worker = Self {
             me,
             footprint,

@@ -126,8 +126,10 @@ mod tests {
 
     #[tokio::test]
     async fn closed_progress_channel_is_a_disk_failure() {
-        let ((_net, net), (_drivers, drivers)) = (mpsc::channel(1), mpsc::channel(1));
-        let ((_handle, calls), (_handed, handed)) = (crate::api::call::LoopHandle::new(), mpsc::channel(1));
+        let (_net, net) = mpsc::channel(1);
+        let (_drivers, drivers) = mpsc::channel(1);
+        let (_handle, calls) = crate::api::call::LoopHandle::new();
+        let (_handed, handed) = mpsc::channel(1);
         let (report, disk) = watch::channel(Progress::default());
         drop(report);
         let hour = Duration::from_secs(3_600);

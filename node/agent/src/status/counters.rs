@@ -149,7 +149,8 @@ impl Counters {
     /// Records the total number of times that this boot has renewed its identity.
     pub(crate) fn record_renewals(&mut self, now: Instant, renewals: u64) {
         if renewals > self.renewals {
-            (self.renewals, self.renewed) = (renewals, Some(now));
+            self.renewals = renewals;
+            self.renewed = Some(now);
         }
     }
 

@@ -127,7 +127,8 @@ fn own_clock(offset: Option<i64>) -> CheckRow {
     let Some(offset) = offset else {
         return check("clock", Verdict::Ok, "no peer to compare with", "");
     };
-    let (by, side) = (offset.unsigned_abs(), if offset < 0 { "ahead of" } else { "behind" });
+    let by = offset.unsigned_abs();
+    let side = if offset < 0 { "ahead of" } else { "behind" };
     let verdict = match by {
         0..CLOCK_WARN_MS => Verdict::Ok,
         CLOCK_WARN_MS..CLOCK_FAIL_MS => Verdict::Warn,
@@ -197,7 +198,9 @@ fn port(snapshot: &StatusSnapshot, doubted: Option<u64>) -> CheckRow {
                 None => (Verdict::Ok, ""),
                 Some(_) => (Verdict::Warn, "packets get lost or the host stalls: compare `dunlin status` of its peers"),
             };
-            let (of, within, age) = (ages.len(), within / 1_000, seconds(age));
+            let of = ages.len();
+            let within = within / 1_000;
+            let age = seconds(age);
             let seen = format!("{heard} of {of} members were heard within {within} s, the last {age} s ago{renewed}");
             check(PORT, verdict, seen, remedy)
         }

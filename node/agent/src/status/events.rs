@@ -47,7 +47,9 @@ impl EventLog {
     pub(crate) fn push(&mut self, event: &Event, node: Option<String>) {
         let row = EventRow::new(event, node);
         let about = row.replica.as_deref().or(row.service.as_deref()).unwrap_or_default();
-        let (kind, node, text) = (row.kind.as_str(), row.node.as_deref().unwrap_or_default(), row.text.as_str());
+        let kind = row.kind.as_str();
+        let node = row.node.as_deref().unwrap_or_default();
+        let text = row.text.as_str();
         match event.reason.level() {
             NoticeLevel::Info => tracing::info!(target: "dunlin::event", kind, node, about, "{text}"),
             NoticeLevel::Warn => tracing::warn!(target: "dunlin::event", kind, node, about, "{text}"),
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn removed_node_keeps_its_name_in_its_last_event() {
-        let (mut log, node) = (EventLog::new(), NodeId([7; 16]));
+        let mut log = EventLog::new();
+        let node = NodeId([7; 16]);
         assert_eq!(log.name(node, None), node.to_string());
         assert_eq!(log.name(node, Some("n5".to_owned())), "n5");
         assert_eq!(log.name(node, None), "n5");

@@ -221,7 +221,8 @@ fn traffic(family: &str, s: &StatusSnapshot) -> Option<Vec<Sample>> {
         both.into_iter().flat_map(|(kind, counted)| both_ways(kind, what(counted))).collect()
     };
     let frames = |what: fn(&Flow) -> u64| {
-        let (sent, received) = (&s.frames_sent, &s.frames_received);
+        let sent = &s.frames_sent;
+        let received = &s.frames_received;
         let kinds = [
             ("control", &sent.control, &received.control),
             ("push", &sent.push, &received.push),

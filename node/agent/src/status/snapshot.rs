@@ -222,7 +222,8 @@ impl Agent {
         let Self { node, counters, .. } = self;
         let NetStats { sealed, quic, packets: _, unopened, refusals, lost, connections, links } = self.net.stats();
         let ways = self.net.quic_stats();
-        let (depths, progress) = (node.gossip().depths(), self.disk.progress().borrow().clone());
+        let depths = node.gossip().depths();
+        let progress = self.disk.progress().borrow().clone();
         let micros = |took: std::time::Duration| u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let (replicas_wanted, replicas_ready) = query::replicas(node);
         StatusSnapshot {
@@ -302,7 +303,8 @@ impl Agent {
 
     fn flow(&self) -> Flow {
         let gossip = self.node.gossip();
-        let (fast, [control, push, sync]) = (gossip.throttle_stats(), gossip.dropped_frames());
+        let fast = gossip.throttle_stats();
+        let [control, push, sync] = gossip.dropped_frames();
         Flow {
             writes_refused: fast.refused,
             refused_of_late: fast.refused_recently,
@@ -323,7 +325,8 @@ impl Agent {
     }
 
     fn peers(&self, rtt: &BTreeMap<dunlin_gossip::id::NodeId, std::time::Duration>) -> Vec<PeerSnapshot> {
-        let (gossip, now) = (self.node.gossip(), clock::now());
+        let gossip = self.node.gossip();
+        let now = clock::now();
         let others = gossip.members().filter(|(id, _)| *id != self.me);
         let peer = |(id, state)| {
             let seen = self.counters.peers.get(&id).copied().unwrap_or_default();

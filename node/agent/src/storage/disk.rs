@@ -64,7 +64,8 @@ fn read_tree(root: &Path, metadata: &Metadata) -> Option<FileTree> {
     if ["/proc", "/sys", "/dev"].iter().any(|kernel| root.starts_with(kernel)) && !root.starts_with("/dev/shm") {
         return None;
     }
-    let (mut entries, mut room) = (Vec::new(), MAX_SPEC);
+    let mut entries = Vec::new();
+    let mut room = MAX_SPEC;
     let mut open = vec![(String::new(), root.to_owned(), metadata.clone())];
     while let Some((path, at, metadata)) = open.pop() {
         let kind = if metadata.is_dir() {
@@ -115,7 +116,8 @@ pub(crate) fn is_changing(root: &Path) -> bool {
 fn has_changed(root: &Path, since: SystemTime) -> bool {
     let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let since = (i64::try_from(since.as_secs()).unwrap_or(i64::MAX), i64::from(since.subsec_nanos()));
-    let (mut open, mut room) = (vec![root.to_owned()], MAX_WATCHED);
+    let mut open = vec![root.to_owned()];
+    let mut room = MAX_WATCHED;
     while let Some(path) = open.pop() {
         let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
         if (metadata.ctime(), metadata.ctime_nsec()) >= since {

@@ -147,7 +147,8 @@ impl UpgradeFiles {
             if found != *expected {
                 return Err(UpgradeError::WrongDigest { found, expected: expected.clone() });
             }
-            let (found, needed) = (Processor::of(&self.staged)?, Processor::of(running)?);
+            let found = Processor::of(&self.staged)?;
+            let needed = Processor::of(running)?;
             if found != needed {
                 return Err(UpgradeError::WrongProcessor { found, needed });
             }
@@ -265,7 +266,8 @@ async fn write_new(mut from: impl AsyncRead + Unpin, path: &Path) -> io::Result<
     let room = disk.blocks_available().saturating_mul(disk.fragment_size()).saturating_sub(DISK_RESERVE);
     let mut size = 0;
     loop {
-        let (mut piece, mut source) = (Vec::with_capacity(PIECE), (&mut from).take(PIECE as u64));
+        let mut piece = Vec::with_capacity(PIECE);
+        let mut source = (&mut from).take(PIECE as u64);
         size += tokio::time::timeout(STALL, source.read_to_end(&mut piece)).await?? as u64;
         if size > MAX_BINARY {
             return Err(io::Error::other("the file is larger than 1 GiB"));

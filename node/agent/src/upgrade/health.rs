@@ -198,7 +198,9 @@ mod tests {
     use super::*;
 
     fn web(id: &str, node: &str) -> Allocation {
-        let (id, replica, node_id) = (id.into(), "shop/web.1".into(), node.into());
+        let id = id.into();
+        let replica = "shop/web.1".into();
+        let node_id = node.into();
         Allocation { id, replica, node_id, revision: "r1".into(), phase: "healthy".into(), ready: true, restarts: 0 }
     }
 
@@ -206,7 +208,8 @@ mod tests {
     fn only_an_undisturbed_replica_counts_as_adopted() {
         let baseline = Baseline::new("a", true, vec![web("1", "a"), web("9", "other")]);
         let compare = |now: Allocation| baseline.compare(true, true, &[now]);
-        let (restarted, gone) = (Err(Symptom::Restarted("shop/web.1".into())), Ok(Adoption { adopted: 0, gone: 1 }));
+        let restarted = Err(Symptom::Restarted("shop/web.1".into()));
+        let gone = Ok(Adoption { adopted: 0, gone: 1 });
         assert_eq!(compare(web("1", "a")), Ok(Adoption { adopted: 1, gone: 0 }));
         assert_eq!(compare(Allocation { restarts: 1, ..web("1", "a") }), restarted);
         assert_eq!(compare(web("2", "a")), restarted);
@@ -224,7 +227,8 @@ mod tests {
 
     #[test]
     fn relapse_restarts_the_settling_time() {
-        let (mut probation, well) = (Probation::new(Duration::from_secs(60)), Ok(Adoption::default()));
+        let mut probation = Probation::new(Duration::from_secs(60));
+        let well = Ok(Adoption::default());
         for (second, seen) in [(1, well.clone()), (3, Err(Symptom::Alone)), (4, well.clone()), (6, well.clone())] {
             assert_eq!(probation.record(Duration::from_secs(second), seen), None, "second {second}");
         }

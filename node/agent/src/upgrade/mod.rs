@@ -225,7 +225,8 @@ impl Upgrader {
         }
         *staged = None;
         files::receive(source.await?, &self.files.staged).await?;
-        let (files, expected) = (self.files.clone(), digest.clone());
+        let files = self.files.clone();
+        let expected = digest.clone();
         blocking(move || files.check_staged(&expected, RUNNING.as_ref())).await?;
         *staged = Some(digest.clone());
         Ok(())

@@ -118,7 +118,8 @@ impl Trial {
     fn spawn(&self) -> io::Result<Child> {
         let mut command = agent_command(&self.files.staged);
         command.env(TRIAL_VARIABLE, "1");
-        let (parent, open_files) = (getpid(), open_files::original());
+        let parent = getpid();
+        let open_files = open_files::original();
         // SAFETY: the closure makes only system calls, without allocating or locking.
         unsafe {
             command.pre_exec(move || {
@@ -134,10 +135,12 @@ impl Trial {
     }
 
     async fn watch(&self) -> Result<(), Symptom> {
-        let (started, mut probation) = (Instant::now(), Probation::new(self.timeout));
+        let started = Instant::now();
+        let mut probation = Probation::new(self.timeout);
         loop {
             tokio::time::sleep(POLL).await;
-            let (baseline, data_dir) = (self.baseline.clone(), self.files.data_dir.clone());
+            let baseline = self.baseline.clone();
+            let data_dir = self.files.data_dir.clone();
             let seen = tokio::task::spawn_blocking(move || baseline.observe(&data_dir)).await;
             if let Some(verdict) = probation.record(started.elapsed(), seen.unwrap_or(Err(Symptom::Silent))) {
                 return verdict.map(drop);

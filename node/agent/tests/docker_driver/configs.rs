@@ -23,7 +23,8 @@ async fn read_only_container_gets_configs_and_secrets() {
     let own = fs::metadata(host.dir.path()).unwrap();
     let (uid, gid) = if own.uid() == 0 { (1_234, 5) } else { (own.uid(), own.gid()) };
     let file = |target: &str, text: &str, mode| {
-        let (target, content) = (target.to_owned(), Content(text.to_owned()));
+        let target = target.to_owned();
+        let content = Content(text.to_owned());
         ContainerFile { target, content, uid, gid, mode }
     };
     for attempt in [1, 2] {

@@ -35,7 +35,8 @@ async fn imported_image_and_closed_registry_have_no_digest() {
 #[tokio::test]
 async fn image_pulled_by_digest_has_a_tag_until_no_revision_names_it() {
     let Some(_engine) = image("image_pulled_by_digest_has_a_tag_until_no_revision_names_it", &[]) else { return };
-    let (registry, first) = (Registry::serve(), Host::new().await);
+    let registry = Registry::serve();
+    let first = Host::new().await;
     // Use a separate cluster, so that the release touches no tag of a concurrent test.
     let mut host = first.neighbour(ClusterId([0xd1; 16]), first.node()).await;
     host.adopted().await;
@@ -63,7 +64,8 @@ async fn image_pulled_by_digest_has_a_tag_until_no_revision_names_it() {
 #[tokio::test]
 async fn policy_never_refuses_an_image_that_the_registry_has() {
     let Some(_engine) = image("policy_never_refuses_an_image_that_the_registry_has", &[]) else { return };
-    let (registry, mut host) = (Registry::serve(), Host::new().await);
+    let registry = Registry::serve();
+    let mut host = Host::new().await;
     let mut spec = host.spec(1, &format!("{}/dunlin-test/never:1", registry.address), "exit 0");
     if let Workload::Docker(image) = &mut spec.workload {
         image.options.push(ContainerOption::NeverPull);

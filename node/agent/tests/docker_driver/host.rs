@@ -209,7 +209,8 @@ impl Host {
     }
 
     pub(crate) async fn run(&mut self, spec: StartSpec) {
-        let (alloc, attempt) = (spec.alloc, spec.attempt);
+        let alloc = spec.alloc;
+        let attempt = spec.attempt;
         self.start(spec);
         assert_eq!(self.event().await, DriverEvent::Started { alloc, attempt, instance: None });
     }

@@ -165,7 +165,8 @@ async fn container_joins_the_namespaces_of_its_peer_and_serves_the_peer_s_port()
         vec![ContainerOption::NetworkOf(peer()), ContainerOption::PidOf(peer()), ContainerOption::IpcOf(peer())];
     let second = host.spec(1, &image.name, &format!("({look}) > index.html; exec httpd -f -p 80"));
     host.run(user_of_peer(&host, with(second, options))).await;
-    let (served, of_peer) = (get(port), inside(&host, look));
+    let served = get(port);
+    let of_peer = inside(&host, look);
     assert!(served.contains(&of_peer) && of_peer.ends_with("172.17.0.1"), "{served}\n{of_peer}");
 }
 
@@ -216,7 +217,8 @@ async fn engine_gets_the_limits_and_the_grace_period() {
     for (attempt, options, bytes) in [(1, vec![], 64 << 20), (2, vec![ContainerOption::MemorySwap(48 << 20)], 48 << 20)]
     {
         let mut spec = with(host.spec(attempt, &image.name, "true"), options);
-        (spec.limits.memory_bytes, spec.stop.grace) = (32 << 20, Duration::from_millis(90_500));
+        spec.limits.memory_bytes = 32 << 20;
+        spec.stop.grace = Duration::from_millis(90_500);
         host.run(spec).await;
         host.exit(attempt).await;
         // An engine whose kernel does not account for swap reports -1.

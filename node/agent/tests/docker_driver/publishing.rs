@@ -38,7 +38,8 @@ async fn published(host: &mut Host) -> BTreeSet<IpAddr> {
 #[tokio::test]
 async fn published_port_answers_on_localhost() {
     let Some(image) = image("published_port_answers_on_localhost", &[]) else { return };
-    let (mut host, port) = (Host::new().await, free_port());
+    let mut host = Host::new().await;
+    let port = free_port();
     host.run(web(&host, &image.name, port).await).await;
     assert!(get(port).contains("run"));
 }
@@ -59,7 +60,8 @@ async fn port_that_is_taken_on_localhost_is_published_on_the_other_addresses() {
 async fn host_ip_is_the_only_address_of_its_port() {
     let Some(image) = image("host_ip_is_the_only_address_of_its_port", &[]) else { return };
     let mut host = Host::new().await;
-    let (mut web, address) = (web(&host, &image.name, free_port()).await, IpAddr::from([127, 9, 8, 6]));
+    let mut web = web(&host, &image.name, free_port()).await;
+    let address = IpAddr::from([127, 9, 8, 6]);
     web.host_ips.by_port.insert("http".into(), vec![address]);
     host.run(web).await;
     assert_eq!(published(&mut host).await, [address].into());
@@ -83,7 +85,8 @@ async fn taken_port_names_the_process_container_or_replica_that_holds_it() {
     let mut host = Host::new().await;
     let holder_of = async |host: &mut Host, port: u16| {
         let mut spec = StartSpec { ports: vec![http(8080, port)], ..host.spec(1, &image.name, SERVE) };
-        (spec.alloc, spec.replica.slot) = (AllocId(host.alloc().0 ^ 1), dunlin_gossip::model::Slot::Number(2));
+        spec.alloc = AllocId(host.alloc().0 ^ 1);
+        spec.replica.slot = dunlin_gossip::model::Slot::Number(2);
         host.start(spec);
         match host.failure().await {
             StartFailure::PortTaken(taken, holder) if taken == port => holder,
@@ -95,7 +98,8 @@ async fn taken_port_names_the_process_container_or_replica_that_holds_it() {
     let holder = holder_of(&mut host, stranger.local_addr().unwrap().port()).await;
     assert!(matches!(holder, Some(PortHolder::Process { pid, .. }) if pid == std::process::id()), "{holder:?}");
 
-    let (port, name) = (free_port(), format!("stranger-{}", host.node()));
+    let port = free_port();
+    let name = format!("stranger-{}", host.node());
     let _clean = ContainerCleanup(name.clone());
     let publish = format!("127.0.0.1:{port}:80");
     docker(&["run", "-d", "--name", &name, "--label", &name, "-p", &publish, &image.name, "sleep", "1000"]).unwrap();
@@ -109,7 +113,8 @@ async fn taken_port_names_the_process_container_or_replica_that_holds_it() {
 #[tokio::test]
 async fn replica_serves_on_after_docker_restart() {
     let Some(image) = image("replica_serves_on_after_docker_restart", &[]) else { return };
-    let (mut host, port) = (Host::new().await, free_port());
+    let mut host = Host::new().await;
+    let port = free_port();
     let web = StartSpec { ports: vec![http(8080, port)], ..host.spec(1, &image.name, SERVE) };
     host.run(web.clone()).await;
     get(port);

@@ -75,7 +75,8 @@ fn answer(mut stream: TcpStream, blobs: &Blobs) -> std::io::Result<()> {
     let request = lines.next().transpose()?.unwrap_or_default();
     while lines.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
     let mut words = request.split(' ');
-    let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let method = words.next().unwrap_or_default();
+    let path = words.next().unwrap_or_default();
     let empty: (&str, Vec<u8>) = ("application/json", b"{}".to_vec());
     let name = path.rsplit('/').next().unwrap_or_default();
     let (status, (kind, body)) = match blobs.get(name) {

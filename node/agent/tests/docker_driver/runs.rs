@@ -137,7 +137,8 @@ async fn ports_are_published_at_the_service_address() {
     host.run(web.clone()).await;
     assert!(get(outer).contains("page"));
 
-    (web.alloc, web.attempt) = (AllocId(host.alloc().0 ^ 1), 1);
+    web.alloc = AllocId(host.alloc().0 ^ 1);
+    web.attempt = 1;
     host.start(web.clone());
     let previous = PortHolder::PreviousContainer(format!("dunlin-{}-1", host.alloc()));
     assert_eq!(host.failure().await, StartFailure::PortTaken(outer, Some(previous)));
@@ -161,7 +162,8 @@ async fn ports_behind_nat_are_published_at_agent_bind_address() {
     web.ports = vec![http(8080, outer)];
     // A documentation address (RFC 5737), so no interface has it.
     web.address = "192.0.2.1".parse().unwrap();
-    let (address, ports) = (web.address, web.ports.clone());
+    let address = web.address;
+    let ports = web.ports.clone();
     host.run(web).await;
     assert!(get(outer).contains("page"));
     let probe = Probe::Http { port: "http".into(), path: "/index.html".into() };

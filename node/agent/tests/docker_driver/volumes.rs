@@ -13,7 +13,8 @@ fn mount(target: &str, source: MountSource) -> Mount {
 }
 
 fn path(path: &str, create: bool, relabel: &str) -> MountSource {
-    let (path, relabel) = (path.to_owned(), relabel.to_owned());
+    let path = path.to_owned();
+    let relabel = relabel.to_owned();
     MountSource::Host(HostPath { path, create, propagation: String::new(), relabel })
 }
 
@@ -41,7 +42,8 @@ async fn volume_outlives_container_until_removed() {
     let mut host = Host::new().await;
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("greeting"), "of the host\n").unwrap();
-    let (old, new) = (folder.path().display().to_string(), folder.path().join("new").display().to_string());
+    let old = folder.path().display().to_string();
+    let new = folder.path().join("new").display().to_string();
     let script = "cat /own/data /host/greeting 2>/dev/null; ls /other; touch /host/x 2>/dev/null || echo refused; \
                   ls -ld /memory; touch /other/left /new/made; echo kept > /own/data";
     for attempt in [1, 2] {

@@ -27,7 +27,8 @@ pub(super) async fn child_that_ignores_the_signal_is_killed_after_the_grace_peri
     host.run(1, "echo main $$; sh -c 'trap \"\" TERM; echo deaf $$; while :; do sleep 0.01; done' & wait").await;
     host.wait_for_log("deaf").await;
     let log = host.log(None).await;
-    let (main, deaf) = (pid_in(&log, "main"), pid_in(&log, "deaf"));
+    let main = pid_in(&log, "main");
+    let deaf = pid_in(&log, "deaf");
     host.stop("SIGTERM", 10 * TIMEOUT);
     until_true("the main process to end", TIMEOUT, async || !Path::new("/proc").join(&main).exists()).await;
     assert!(runs(&deaf));

@@ -47,7 +47,8 @@ async fn check_resolv_conf() {
     std::fs::create_dir("/etc/resolve").unwrap();
     std::fs::write("/etc/resolve/stub.conf", OFFICE).unwrap();
     std::os::unix::fs::symlink("resolve/stub.conf", "/etc/resolv.conf").unwrap();
-    let (keeper_dir, resolvers) = (Arc::new(KeeperDir(tempfile::tempdir().unwrap())), local_resolvers());
+    let keeper_dir = Arc::new(KeeperDir(tempfile::tempdir().unwrap()));
+    let resolvers = local_resolvers();
     let mut host = Host::with_resolvers(Arc::clone(&resolvers), keeper_dir.0.path().to_owned(), 2, keeper_dir).await;
     assert_eq!(host.adopted().await, []);
     host.run(1, "cat /etc/resolv.conf; echo ready; while :; do sleep 0.01; done").await;

@@ -22,7 +22,9 @@ pub(super) async fn process_runs_as_its_user() {
     }
     let mut host = Host::new().await;
     let nobody = User::from_name("nobody").unwrap().expect("every host has nobody");
-    let (uid, gid, home) = (nobody.uid, nobody.gid, nobody.dir.display());
+    let uid = nobody.uid;
+    let gid = nobody.gid;
+    let home = nobody.dir.display();
     let cases = [("nobody", format!("{uid} {gid} {gid} {home}")), ("4711:4712", "4711 4712 4712 /".to_owned())];
     for (attempt, (user, expected)) in (1..).zip(cases) {
         host.drivers.command(DriverCommand::Start(Box::new(spec_as_user(attempt, user))));

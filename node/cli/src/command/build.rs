@@ -184,7 +184,8 @@ fn is_in_registry(client: &Client, image: &str) -> bool {
 
 /// Sorts the services so that dependencies come first, because a Dockerfile may start from a dependency's image.
 fn start_order(project: &Project) -> Vec<&ServiceName> {
-    let (mut order, mut left): (Vec<&ServiceName>, Vec<_>) = (Vec::new(), project.services.iter().collect());
+    let mut order: Vec<&ServiceName> = Vec::new();
+    let mut left: Vec<_> = project.services.iter().collect();
     while !left.is_empty() {
         let is_left = |name: &ServiceName| left.iter().any(|(other, _)| *other == name);
         let ready = left.iter().position(|(_, it)| !it.spec.depends_on.iter().any(|first| is_left(&first.service)));
@@ -209,11 +210,14 @@ impl<'a> Run<'a> {
         stack: &str,
         stored: &[ImageRow],
     ) -> Result<Vec<(ServiceName, Source)>, Failure> {
-        let (project, flags, mut sources) = (self.project, self.flags, Vec::new());
+        let project = self.project;
+        let flags = self.flags;
+        let mut sources = Vec::new();
         for name in start_order(project) {
             let Some((build, service)) = project.builds.get(name).zip(project.services.get(name)) else { continue };
             let may_pull = matches!(&service.spec.workload, Workload::Docker(container) if container.may_pull());
-            let (policy, local) = (project.pulls.get(name).copied(), image::classify(client, &build.image));
+            let policy = project.pulls.get(name).copied();
+            let local = image::classify(client, &build.image);
             let is_stored = find_stored(stored, &build.image).is_some();
             let is_running = find_stacks_running(stored, &build.image).any(|running| running == stack);
             let facts = Facts { build, flags, policy, may_pull, local, is_stored, is_running };
@@ -280,7 +284,9 @@ mod tests {
             ("image", Some(FromRegistry), Source::Elsewhere),
         ] {
             let has = |word: &str| words.split(' ').any(|other| other == word);
-            let (image, has_image_key, is_always_built) = ("example.com/web".to_owned(), has("image"), has("build"));
+            let image = "example.com/web".to_owned();
+            let has_image_key = has("image");
+            let is_always_built = has("build");
             let facts = Facts {
                 build: &Build { image, has_image_key, is_always_built, ..Build::default() },
                 flags: BuildFlags { build: has("--build"), no_build: has("--no-build") },

@@ -46,7 +46,8 @@ fn lines(conflict: &ConflictRow) -> Vec<String> {
             "" => String::new(),
             author => format!("by {author} "),
         };
-        let (at, node) = (render::clock(version.at_ms), cell(&version.node));
+        let at = render::clock(version.at_ms);
+        let node = cell(&version.node);
         let removed = if version.removed { ", a removal" } else { "" };
         // Shorten the id like a revision's. `--keep` accepts this prefix.
         let name = short_id(&version.version);

@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn unchanged_deploy_waits_for_monitor_period() {
         let dir = std::env::temp_dir().join(format!("dunlin-again-{}", std::process::id()));
-        let (mut polls, mut seen) = (0, BTreeSet::new());
+        let mut polls = 0;
+        let mut seen = BTreeSet::new();
         let _requests = agent(&dir, move |request| {
             // Simulate agent restarts: each distinct GET fails once.
             if request.starts_with("GET") && seen.insert(request.to_owned()) {

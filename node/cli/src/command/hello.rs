@@ -37,7 +37,8 @@ pub(super) fn run() -> CommandResult {
             continue;
         }
         clients.fetch_add(1, Ordering::Relaxed);
-        let (body, clients) = (Arc::clone(&body), Arc::clone(&clients));
+        let body = Arc::clone(&body);
+        let clients = Arc::clone(&clients);
         std::thread::spawn(move || {
             if let Err(error) = answer(stream, &body) {
                 eprintln!("a request failed: {error}");
@@ -87,7 +88,8 @@ fn answer(stream: TcpStream, body: &str) -> std::io::Result<()> {
 
 fn respond<'a>(request: &str, body: &'a str) -> (&'static str, &'a str) {
     let mut words = request.split_whitespace();
-    let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let method = words.next().unwrap_or_default();
+    let path = words.next().unwrap_or_default();
     match (method, path.split('?').next().unwrap_or_default()) {
         ("GET" | "HEAD", "/health") => ("200 OK", "ok\n"),
         ("GET" | "HEAD", "/") => ("200 OK", body),

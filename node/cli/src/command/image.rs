@@ -145,7 +145,9 @@ pub(super) fn push(client: &Client, local_name: &str) -> Result<String, Failure>
 /// Uploads the layers that the agent's store lacks, and waits until a second node has the image.
 fn upload(client: &Client, image: LocalImageBody, for_deploy: bool) -> Result<PushedImage, Failure> {
     let missing: MissingParts = client.post("images/prepare", &image, QUERY_TIMEOUT)?;
-    let (name, layers, mut sent) = (image.name.clone(), image.diff_ids.len(), Vec::new());
+    let name = image.name.clone();
+    let layers = image.diff_ids.len();
+    let mut sent = Vec::new();
     let mut config = None;
     if missing.config {
         let wanted = missing.layers.iter().filter_map(|id| Digest::parse(id)).collect();

@@ -63,7 +63,8 @@ pub(super) fn show_rollouts(client: &Client, mut rollouts: Vec<RolloutRow>) {
         return;
     }
     show(client, move |client| {
-        let (mut current, past) = (fetch_current(client), fetch_past(client));
+        let mut current = fetch_current(client);
+        let past = fetch_past(client);
         current.retain(|row| rollouts.iter().any(|rollout| rollout.service == row.service));
         let find = |failure: &FailureRow| {
             let wanted = (&failure.replica, &failure.revision, &failure.node);
@@ -111,7 +112,8 @@ fn find_failed(client: &Client, rows: &[AllocationRow]) -> Vec<Source> {
 
 /// Prints the last lines of the allocations that `find` returns. The requests run on a detached thread.
 fn show(client: &Client, find: impl FnOnce(&Client) -> Vec<Source> + Send + 'static) {
-    let (client, (to, excerpts)) = (client.clone(), mpsc::channel());
+    let client = client.clone();
+    let (to, excerpts) = mpsc::channel();
     std::thread::spawn(move || {
         let mut services = BTreeSet::new();
         let is_first = |row: &Source| services.insert(row.replica.rsplit_once('.').map(|(it, _)| it.to_owned()));

@@ -26,14 +26,16 @@ const MAX_INLINE: usize = MAX_SPEC / 2;
 /// # Errors
 /// A path cannot be inspected.
 pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeMap<String, LocalPath>, Failure> {
-    let (mut mounted, mut written) = (BTreeSet::new(), BTreeSet::new());
+    let mut mounted = BTreeSet::new();
+    let mut written = BTreeSet::new();
     for mount in project.services.values().flat_map(|service| service.spec.workload.mounts()) {
         if let MountSource::Host(host) = &mount.source {
             mounted.insert(normalize(&host.path));
             written.extend((!mount.read_only).then(|| normalize(&host.path)));
         }
     }
-    let (mut paths, mut room) = (BTreeMap::new(), MAX_CONTENT);
+    let mut paths = BTreeMap::new();
+    let mut room = MAX_CONTENT;
     for (path, usage) in project.paths.iter().filter(|(path, _)| mounted.contains(*path)) {
         let may_travel = usage.is_beside && !usage.is_shared;
         let seen = match if may_travel { disk::inspect(Path::new(path)) } else { Ok(None) } {

@@ -107,7 +107,8 @@ fn print_all(client: &Client, outputs: Vec<Output>, follow: bool) -> CommandResu
 /// Fetches the selected allocations, including replicas that wait for a node. With `--follow`, waits until there is at
 /// least one.
 fn fetch_selected(client: &Client, args: &Logs) -> Result<Vec<AllocationRow>, Failure> {
-    let (is_all, mut is_reported) = (args.what.is_empty(), false);
+    let is_all = args.what.is_empty();
+    let mut is_reported = false;
     let is_selected = |row: &AllocationRow, what: &str| matches(&row.replica, what);
     let mut rows: Vec<AllocationRow> = client.get(&with_at_least("allocations", args.at_least))?;
     let mut watch = Watch::new(client, &[Topic::Allocations], None);
@@ -166,7 +167,10 @@ fn read_all(client: &Client, outputs: Vec<Output>, follow: bool) -> mpsc::Receiv
     let cache = Arc::new(AllocationCache::new(client, outputs.iter().map(|output| output.replica.clone()).collect()));
     let left = Arc::new(Mutex::new(outputs.into_iter()));
     for _ in 0..at_once {
-        let (client, left, cache, lines) = (client.clone(), Arc::clone(&left), Arc::clone(&cache), lines.clone());
+        let client = client.clone();
+        let left = Arc::clone(&left);
+        let cache = Arc::clone(&cache);
+        let lines = lines.clone();
         std::thread::spawn(move || {
             let next = || left.lock().unwrap_or_else(PoisonError::into_inner).next();
             while let Some(mut output) = next() {
@@ -253,7 +257,8 @@ impl Output {
 
     /// Forwards the stream to the printer. Returns false if the printer has stopped.
     fn forward(&mut self, mut stream: ResponseBody, lines: &mpsc::SyncSender<ReaderEvent>) -> Result<bool, Failure> {
-        let (mut marker, mut piece) = (Marker::new(&self.mark), vec![0; CHUNK_SIZE]);
+        let mut marker = Marker::new(&self.mark);
+        let mut piece = vec![0; CHUNK_SIZE];
         let send = |bytes: Vec<u8>| bytes.is_empty() || lines.send(ReaderEvent::Output(bytes)).is_ok();
         loop {
             match stream.read(&mut piece) {
@@ -287,7 +292,9 @@ impl Output {
                 _ if has_ended(row) && is_whole && id == self.id => return Ok(false),
                 _ => {
                     if id != self.id {
-                        (self.id, self.tail, self.read) = (id, None, 0);
+                        self.id = id;
+                        self.tail = None;
+                        self.read = 0;
                     }
                     self.had_ended = has_ended(row);
                     return Ok(true);
@@ -306,7 +313,9 @@ mod tests {
     use crate::command::tests::agent;
 
     fn output(replica: &str, mark: &str) -> Output {
-        let (replica, mark, id) = (replica.to_owned(), mark.to_owned(), "1".to_owned());
+        let replica = replica.to_owned();
+        let mark = mark.to_owned();
+        let id = "1".to_owned();
         Output { replica, mark, tail: None, id, had_ended: false, read: 0 }
     }
 
@@ -345,7 +354,8 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("dunlin-follow-{}", std::process::id()));
         // The allocation id, phase and output at each poll. The second allocation is still pulling its image at first.
         let polls = [("1", "running", "one\n"), ("2", "starting", ""), ("2", "running", "two\n"), ("2", "exited", "")];
-        let (mut polls, mut current) = (polls.into_iter(), "");
+        let mut polls = polls.into_iter();
+        let mut current = "";
         let _requests = agent(&dir, move |request| {
             if request.contains("logs?") {
                 return Some(current.to_owned());

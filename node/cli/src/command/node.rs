@@ -82,7 +82,8 @@ pub(super) fn rotate(client: &Client, json: bool) -> CommandResult {
 
 fn print_rotation(rotation: &Rotation, tokens: &[String]) -> Result<(), Failure> {
     let short = |fingerprint: &str| fingerprint.get(..16).unwrap_or(fingerprint).to_owned();
-    let (from, to) = (short(&rotation.from), short(&rotation.to));
+    let from = short(&rotation.from);
+    let to = short(&rotation.to);
     render::print_line(&format!("CA {from} is replaced by {to}; `dunlin events` shows the progress"))?;
     match tokens {
         [] => render::print_line("no join tokens to revoke"),

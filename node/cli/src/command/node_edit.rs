@@ -123,7 +123,8 @@ fn report(ordered: &OrderedNode, word: &str, json: bool) -> CommandResult {
 fn wait_until_empty(client: &Client, node: &OrderedNode, started: Instant, within: Duration) -> Result<(), Failure> {
     let line = Mutex::new(String::new());
     let progress_text = || line.lock().map(|line| line.clone()).unwrap_or_default();
-    let (id, watch) = (node.id.clone(), Watch::new(client, &[Topic::Allocations], Some(node.written.hlc)));
+    let id = node.id.clone();
+    let watch = Watch::new(client, &[Topic::Allocations], Some(node.written.hlc));
     let mut watch = watch.with_filter(move |row| row["node_id"] == *id);
     progress::with_progress(progress_text, || {
         loop {

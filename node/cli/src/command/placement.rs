@@ -120,7 +120,8 @@ fn print_changes(changes: &[Move]) -> Result<(), Failure> {
 }
 
 fn print_headroom(left: &Headroom) -> Result<(), Failure> {
-    let (cpus, memory) = (left.cpu_milli as f64 / 1_000.0, bytes(left.memory_bytes));
+    let cpus = left.cpu_milli as f64 / 1_000.0;
+    let memory = bytes(left.memory_bytes);
     render::print_line(&format!("remaining capacity: {cpus:.1} CPUs, {memory} of memory on {} nodes", left.nodes))
 }
 

@@ -114,7 +114,8 @@ impl Input {
     pub(super) fn parse(&self, variables: Variables<'_>, proxies: Option<&Proxies>) -> Result<Project, Failure> {
         let (first, rest) = self.files.split_first().ok_or_else(|| Failure::failed("there is no Compose file"))?;
         let over: Vec<String> = rest.iter().map(|file| file.name.clone()).collect();
-        let (stack, folder) = (self.folder_name(), self.folder.as_ref().map(|folder| folder.display().to_string()));
+        let stack = self.folder_name();
+        let folder = self.folder.as_ref().map(|folder| folder.display().to_string());
         let beside = ParseOptions { stack: stack.as_deref(), overrides: &over, folder: folder.as_deref(), proxies };
         // Standard input cannot be read a second time.
         let reader = |path: &str| match rest.iter().find(|file| file.name == path) {
@@ -246,7 +247,8 @@ mod tests {
     #[test]
     fn later_file_in_utf16_is_merged_with_paths_of_project_directory() {
         let dir = tempfile::tempdir().expect("a folder");
-        let (folder, files) = (dir.path().join("shop"), ["a.yaml", "b.yaml"].map(|name| dir.path().join(name)));
+        let folder = dir.path().join("shop");
+        let files = ["a.yaml", "b.yaml"].map(|name| dir.path().join(name));
         let over = "\u{feff}services: {web: {env_file: web.env}}\r\n".encode_utf16().flat_map(u16::to_le_bytes);
         std::fs::create_dir(&folder).expect("a folder");
         std::fs::write(&files[0], "services: {web: {command: x}}").expect("a file");
@@ -282,7 +284,8 @@ mod tests {
         let real = std::env::current_dir().expect("a folder");
         let link = std::env::temp_dir().join(format!("dunlin-link-{}", std::process::id()));
         std::os::unix::fs::symlink(&real, &link).expect("a link");
-        let (real, link) = (real.to_str().expect("text"), link.to_str().expect("text"));
+        let real = real.to_str().expect("text");
+        let link = link.to_str().expect("text");
         let found = [Some(link), Some("/"), Some("."), None].map(|pwd| working_folder(pwd.map(str::to_owned)));
         std::fs::remove_file(link).expect("cleanup");
         assert_eq!(found.each_ref().map(Option::as_deref), [link, real, real, real].map(Some));

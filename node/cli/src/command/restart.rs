@@ -11,14 +11,16 @@ use crate::client::Client;
 use crate::render;
 
 pub(super) fn run(client: &Client, args: &Restart) -> CommandResult {
-    let (started, within) = (Instant::now(), write::timeout(&args.durability));
+    let started = Instant::now();
+    let within = write::timeout(&args.durability);
     let body = RestartBody {
         services: args.services.clone(),
         ack: write::ack(&args.durability)?,
         timeout_ms: write::timeout_ms(&args.durability),
     };
     let restarted: Restarted = client.post("restart", &body, within)?;
-    let (services, written) = (&restarted.services, &restarted.written);
+    let services = &restarted.services;
+    let written = &restarted.written;
     let code = if args.json {
         render::json(&restarted)?;
         write::code(written)

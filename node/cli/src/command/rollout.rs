@@ -60,14 +60,16 @@ fn send_action(
 
 fn status(client: &Client, args: &RolloutStatus) -> CommandResult {
     let until = Instant::now() + Duration::from_secs(args.timeout.into());
-    let (mut shown, mut over_at) = (String::new(), None);
+    let mut shown = String::new();
+    let mut over_at = None;
     let mut watch = Watch::new(client, &[Topic::Rollouts], args.listing.at_least);
     // The first request is not retried: an agent that has never answered is not restarting.
     let mut all = fetch(client, "rollouts", &args.listing)?;
     let (value, rows) = loop {
         let value = select(all, args)?;
         let rows = Vec::<RolloutRow>::from_json(&value);
-        let (is_over, monitor) = (rows.iter().all(|row| is_over(&row.state)), longest_monitor(&rows));
+        let is_over = rows.iter().all(|row| is_over(&row.state));
+        let monitor = longest_monitor(&rows);
         over_at = over_at.filter(|_| is_over).or_else(|| is_over.then(Instant::now));
         if !args.wait || over_at.is_some_and(|at| at.elapsed() >= monitor) {
             break (value, rows);
@@ -152,8 +154,10 @@ fn print(rows: &[RolloutRow]) -> Result<(), Failure> {
     }
     table.print("no services; deploy some with: dunlin deploy -f compose.yaml")?;
     for failure in rows.iter().flat_map(|row| &row.failures) {
-        let (replica, node) = (cell(&failure.replica), cell(&failure.node));
-        let (reason, when) = (cell(&failure.reason), age(failure.at_ms));
+        let replica = cell(&failure.replica);
+        let node = cell(&failure.node);
+        let reason = cell(&failure.reason);
+        let when = age(failure.at_ms);
         render::print_line(&format!("{replica} failed on {node} {when} ago: {reason}"))?;
     }
     Ok(())

@@ -224,7 +224,8 @@ impl<'a> JobFollower<'a> {
         let first = format!("allocations?service={}&at_least={hlc}", percent_encode(&self.service));
         let mut rows: Vec<AllocationRow> = get_with_retry(self.client, &first)?;
         let mut watch = Watch::for_service(self.client, &self.service);
-        let (mut pause, mut last) = (POLL_INTERVAL, AllocationRow::default());
+        let mut pause = POLL_INTERVAL;
+        let mut last = AllocationRow::default();
         loop {
             let Some(row) = newest(&rows, &self.replica) else {
                 return Err(Failure::failed(format!("{} was removed before it finished", self.replica)));
@@ -247,7 +248,8 @@ impl<'a> JobFollower<'a> {
 
     /// Starts reading the allocation's output if it is running, or prints why the job is waiting.
     fn update(&mut self, row: &AllocationRow) {
-        let (id, phase) = (row.id.clone(), row.phase.as_str());
+        let id = row.id.clone();
+        let phase = row.phase.as_str();
         // Do not read a stopping allocation: it has lost the replica to another claim, whose output has the same path.
         if matches!(phase, "waiting" | "pending" | "starting" | "stopping" | "lost") || id.is_empty() {
             let why = format!("{} is {phase}: {}", self.replica, row.detail);
@@ -264,7 +266,9 @@ impl<'a> JobFollower<'a> {
             None => (0, false),
         };
         self.reading = Some(ReadProgress { id: id.clone(), printed, is_over: false, was_interrupted });
-        let (client, replica, to) = (self.client.clone(), self.replica.clone(), self.pieces.0.clone());
+        let client = self.client.clone();
+        let replica = self.replica.clone();
+        let to = self.pieces.0.clone();
         // The thread is detached, because a followed log never ends by itself.
         let _reader = std::thread::spawn(move || {
             let mut stream = follow_from(&client, &replica, printed as u64).ok();
@@ -395,7 +399,10 @@ mod tests {
         ));
         assert_eq!(follower.reading, None);
         follower.update(&AllocationRow::from_json(&json!({"id": "2", "phase": "running", "detail": ""})));
-        let (id, printed, is_over, was_interrupted) = ("2".to_owned(), 0, false, false);
+        let id = "2".to_owned();
+        let printed = 0;
+        let is_over = false;
+        let was_interrupted = false;
         assert_eq!(follower.reading, Some(ReadProgress { id, printed, is_over, was_interrupted }));
     }
 

@@ -27,7 +27,8 @@ struct Row {
 pub(super) fn run(args: &Secret) -> CommandResult {
     match args {
         Secret::Create { name, file, config } => {
-            let (path, value) = (path_of(kind(*config), name)?, read_value(file)?);
+            let path = path_of(kind(*config), name)?;
+            let value = read_value(file)?;
             store(&path, &value)
                 .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
             eprintln!(
@@ -45,7 +46,8 @@ pub(super) fn run(args: &Secret) -> CommandResult {
             table.print("no secrets on this machine; `dunlin secret create NAME FILE` stores one")?;
         }
         Secret::Rm { name, config } => {
-            let (path, kind) = (path_of(kind(*config), name)?, kind(*config).as_str());
+            let path = path_of(kind(*config), name)?;
+            let kind = kind(*config).as_str();
             fs::remove_file(&path).map_err(|error| match error.kind() {
                 ErrorKind::NotFound => Failure::usage(format!("this machine has no {kind} {name}"), "dunlin secret ls"),
                 _ => Failure::failed(format!("cannot remove {}: {error}", path.display())),

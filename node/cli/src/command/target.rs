@@ -41,7 +41,8 @@ fn choose(
     load_contexts: impl Fn() -> Result<Contexts, Failure>,
 ) -> Result<Vec<Address>, Failure> {
     let of_context = |name: &str| if name == DEFAULT { Ok(Vec::new()) } else { load_contexts()?.addresses(name) };
-    let (hosts, context) = (cli.remote.agent_addresses.as_slice(), cli.remote.agent_context.as_deref());
+    let hosts = cli.remote.agent_addresses.as_slice();
+    let context = cli.remote.agent_context.as_deref();
     if is_local(&cli.command) {
         if hosts.is_empty() && context.is_none_or(|name| name == DEFAULT) {
             return Ok(Vec::new());
@@ -162,7 +163,9 @@ mod tests {
     #[test]
     fn agent_of_root_is_used_only_by_a_user_without_a_node() {
         let home = tempfile::tempdir().expect("a folder");
-        let (own, roots, named) = (home.path(), Path::new("/"), Path::new("/srv/named"));
+        let own = home.path();
+        let roots = Path::new("/");
+        let named = Path::new("/srv/named");
         assert_eq!(choose_agent_dir(own, own, Path::new("/none")), own, "root has no node");
         assert_eq!(choose_agent_dir(own, own, roots), roots);
         assert_eq!(choose_agent_dir(named, own, roots), named);

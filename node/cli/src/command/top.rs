@@ -74,10 +74,12 @@ impl Session {
     fn start(client: &Client, first_command: Option<String>) -> io::Result<Self> {
         let screen = Screen::enter()?;
         let (sender, inputs) = mpsc::sync_channel(BACKLOG);
-        let (mut changes, to_loop) = (Changes::new(client, &Topic::ALL), sender.clone());
+        let mut changes = Changes::new(client, &Topic::ALL);
+        let to_loop = sender.clone();
         thread::spawn(move || while to_loop.send(Input::Change(changes.next_message())).is_ok() {});
         let app = App::new(screen.area()?.as_size(), first_command);
-        let (painter, logs) = (Painter::default(), LogFollower::new(client));
+        let painter = Painter::default();
+        let logs = LogFollower::new(client);
         Ok(Self { app, painter, screen, client: client.clone(), sender, inputs, logs })
     }
 
@@ -110,7 +112,8 @@ impl Session {
     /// Handles the queued messages, replies and log lines. Returns true if there were any.
     fn receive(&mut self) -> bool {
         let lines = self.logs.1.try_iter().take(LINES_PER_TURN).map(Input::Log);
-        let (wall_ms, mut is_busy) = (now_ms(), false);
+        let wall_ms = now_ms();
+        let mut is_busy = false;
         for input in self.inputs.try_iter().take(BACKLOG + 1).chain(lines) {
             self.app.handle(wall_ms, input);
             is_busy = true;
@@ -124,7 +127,8 @@ impl Session {
             Effect::Quit => return Ok(Some(Ok(ExitCode::SUCCESS))),
             Effect::Fail(failure) => return Ok(Some(Err(failure))),
             Effect::Send(request) => {
-                let (client, to_loop) = (self.client.clone(), self.sender.clone());
+                let client = self.client.clone();
+                let to_loop = self.sender.clone();
                 // The send fails only if the loop has ended.
                 thread::spawn(move || to_loop.send(Input::Reply(requests::send(&client, request))).is_ok());
             }

@@ -77,8 +77,10 @@ impl StackWait {
         within: Duration,
     ) -> Result<(), Failure> {
         let show = std::io::stderr().is_terminal();
-        let (mut shown, mut ready_at) = (String::new(), None);
-        let (mut images, mut images_at) = (Vec::new(), Instant::now());
+        let mut shown = String::new();
+        let mut ready_at = None;
+        let mut images = Vec::new();
+        let mut images_at = Instant::now();
         let mut watch = Watch::new(client, &[Topic::Stacks, Topic::Services, Topic::Rollouts], Some(written.hlc));
         loop {
             let (open, monitor) = self.check(&mut watch, written)?;
@@ -88,7 +90,8 @@ impl StackWait {
                 return Ok(());
             }
             if (show && images_at.elapsed() >= IMAGE_POLL_INTERVAL) || started.elapsed() > within {
-                (images, images_at) = (self.describe_transfers(client), Instant::now());
+                images = self.describe_transfers(client);
+                images_at = Instant::now();
             }
             let texts: Vec<&str> = open.iter().map(|open| &open.text).chain(&images).map(String::as_str).collect();
             let line = if open.is_empty() { format!("{monitor:?} without a failure") } else { texts.join(", ") };
@@ -118,7 +121,8 @@ impl StackWait {
         let services: Vec<ServiceRow> = watch.rows(Topic::Services)?;
         let services: BTreeMap<&String, &ServiceRow> = services.iter().map(|row| (&row.service, row)).collect();
         let rollouts = rollouts_by_service(watch)?;
-        let (mut open, mut longest) = (Vec::new(), Duration::ZERO);
+        let mut open = Vec::new();
+        let mut longest = Duration::ZERO;
         for (service, monitor) in &self.services {
             // An older agent does not report which revisions it wrote.
             let is_in_force = match written.revisions.get(service) {
@@ -195,8 +199,11 @@ fn pending_condition(row: &ServiceRow, rollout: &RolloutRow) -> Result<Option<Pe
 
 /// Returns the progress of a job that is not complete.
 fn pending_job(row: &ServiceRow) -> Result<Option<Pending>, Failure> {
-    let (service, state) = (&row.service, &row.state);
-    let (wanted, done, failed) = (row.replicas_wanted, row.succeeded, row.failed);
+    let service = &row.service;
+    let state = &row.state;
+    let wanted = row.replicas_wanted;
+    let done = row.succeeded;
+    let failed = row.failed;
     if state == "failed" {
         let what = format!("{service} has failed: {failed} of {wanted} slots failed, {done} finished");
         let remedy = format!("dunlin ps and dunlin logs {service} show why; deploy again to retry");

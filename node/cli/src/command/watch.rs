@@ -120,7 +120,8 @@ impl Watch {
             Some(shared) => Arc::clone(shared),
             None => Arc::clone(self.shared.insert(self.open())),
         };
-        let (began, mut mirror) = (Instant::now(), lock(&shared));
+        let began = Instant::now();
+        let mut mirror = lock(&shared);
         loop {
             let left = longest.saturating_sub(began.elapsed());
             let is_overdue = mirror.synced_at.elapsed() > RESTART_TIMEOUT;
@@ -152,7 +153,8 @@ impl Watch {
             Mirror { tables: BTreeMap::new(), link: Link::Opening, has_changed: true, synced_at: Instant::now() };
         let shared = Arc::new((Mutex::new(mirror), Condvar::new()));
         let changes = Changes::new(&self.client, self.topics).at_least(self.at_least);
-        let (weak, filter) = (Arc::downgrade(&shared), Arc::clone(&self.filter));
+        let weak = Arc::downgrade(&shared);
+        let filter = Arc::clone(&self.filter);
         std::thread::spawn(move || follow(changes, &weak, &filter));
         shared
     }
@@ -160,11 +162,13 @@ impl Watch {
 
 /// Applies the stream to the mirror, until the watch is dropped or the agent refuses the stream.
 fn follow(mut changes: Changes, shared: &Weak<Shared>, filter: &Filter) {
-    let (mut is_reset, mut edits) = (false, Vec::new());
+    let mut is_reset = false;
+    let mut edits = Vec::new();
     loop {
         let link = match changes.next_message() {
             Message::Reset => {
-                (is_reset, edits) = (true, Vec::new());
+                is_reset = true;
+                edits = Vec::new();
                 continue;
             }
             Message::Rows { topic, put, delete } => {
@@ -260,7 +264,8 @@ mod tests {
             format!("event: rows\ndata: {{\"topic\":\"nodes\",\"put\":{{\"{name}\":{{\"name\":\"{name}\"}}}}}}\n\n")
         };
         let agent = std::thread::spawn(move || {
-            let (reset, synced) = ("event: reset\ndata: {}\n\n", "event: synced\nid: a-1\ndata: {}\n\n");
+            let reset = "event: reset\ndata: {}\n\n";
+            let synced = "event: synced\nid: a-1\ndata: {}\n\n";
             drop(serve(&socket, &[reset, &put("oslo"), synced].concat()));
             let (second, _) = serve(&socket, &put("half"));
             (second, serve(&socket, &[reset, &put("rome"), synced].concat()))

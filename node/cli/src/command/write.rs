@@ -54,7 +54,8 @@ pub(super) fn report(written: &WrittenBody, what: &str, json: bool) -> CommandRe
 
 /// Lists the nodes that have stored a write.
 pub(super) fn describe_durability(written: &WrittenBody) -> String {
-    let (have, names) = (written.durable_on.len(), written.durable_on.join(", "));
+    let have = written.durable_on.len();
+    let names = written.durable_on.join(", ");
     format!("durable on {have} of {}: {names}", have + written.missing())
 }
 
@@ -83,7 +84,8 @@ pub(super) fn rm(client: &Client, args: &Rm) -> CommandResult {
             let what = "--volumes works only for a whole stack, because its other services may mount them";
             return Err(Failure::usage(what, "dunlin volume rm NAME, once nothing mounts it"));
         }
-        let (service, ack) = (args.stack.clone(), ack(&args.durability)?);
+        let service = args.stack.clone();
+        let ack = ack(&args.durability)?;
         let body = DropBody { service, ack, timeout_ms: timeout_ms(&args.durability) };
         let written: WrittenBody = client.post("services/remove", &body, timeout(&args.durability))?;
         return report(&written, &format!("{} removed", args.stack), args.json);

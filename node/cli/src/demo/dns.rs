@@ -68,7 +68,8 @@ fn parse(reply: &[u8]) -> Option<Found> {
     let mut found = Found::default();
     for _ in 0..records {
         at = skip_name(reply, at)?;
-        let (kind, length) = (word(at)?, usize::from(word(at + 8)?));
+        let kind = word(at)?;
+        let length = usize::from(word(at + 8)?);
         let data = at + 10;
         match kind {
             A => {

@@ -114,7 +114,8 @@ fn kill_and_recover(
     before: &BTreeMap<String, String>,
 ) -> Result<Report, Failure> {
     let victim = victim(cluster, before)?;
-    let (name, address) = (cluster.nodes[victim].name.clone(), cluster.nodes[victim].address);
+    let name = cluster.nodes[victim].name.clone();
+    let address = cluster.nodes[victim].address;
     let killed = before.values().filter(|node| **node == name).count();
     let processes = cluster.kill(victim);
     let death = Instant::now();
@@ -122,7 +123,9 @@ fn kill_and_recover(
         "kill -9 of {name}: agent, keepers and workloads, {processes} processes, {killed} replica(s)"
     ));
 
-    let (mut dead, mut whole, mut full) = (None, None, None);
+    let mut dead = None;
+    let mut whole = None;
+    let mut full = None;
     let watcher = usize::from(victim == 0);
     wait("the cluster to recover", TIMEOUT, || {
         if dead.is_none() && gone_everywhere(cluster, victim, address) {
@@ -142,7 +145,9 @@ fn kill_and_recover(
         }
     })?;
     let seconds = |d: Option<Duration>| d.map_or(0.0, |d| d.as_secs_f64());
-    let (failover_s, dns_dead_s, dns_full_s) = (seconds(whole), seconds(dead), seconds(full));
+    let failover_s = seconds(whole);
+    let dns_dead_s = seconds(dead);
+    let dns_full_s = seconds(full);
     narrator.print_step(&format!(
         "failover {failover_s:.2} s; dead address out of DNS {dns_dead_s:.2} s; DNS complete {dns_full_s:.2} s"
     ));

@@ -166,7 +166,8 @@ impl Login {
     }
 
     fn explain(&self, error: OpenError) -> HostError {
-        let (address, wire::Greeting { user, socket }) = (&self.address, &self.greeting);
+        let address = &self.address;
+        let wire::Greeting { user, socket } = &self.greeting;
         match error {
             OpenError::Lost => HostError::new(format!("lost the connection to {address}"), "run the command again"),
             OpenError::Local(error) => HostError::new(format!("cannot open a stream to {address}: {error}"), ""),

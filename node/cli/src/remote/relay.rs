@@ -21,7 +21,8 @@ const MAX_STREAMS: usize = 640;
 /// The link fails, or the command breaks the protocol.
 pub(crate) fn run(socket: &Path) -> io::Result<()> {
     let as_file = |fd: BorrowedFd<'_>| fd.try_clone_to_owned().map(|fd| tokio::fs::File::from_std(fd.into()));
-    let (input, output) = (as_file(io::stdin().as_fd())?, as_file(io::stdout().as_fd())?);
+    let input = as_file(io::stdin().as_fd())?;
+    let output = as_file(io::stdout().as_fd())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
     let ended = runtime.block_on(serve(input, output, socket));
     // Dropping the runtime would wait for a read of standard input.

@@ -135,7 +135,8 @@ fn spawn(
 
 /// Reads standard error to its end, even if nobody listens, so that `ssh` never blocks on it.
 fn read_messages(errors: ChildStderr, messages: &mpsc::SyncSender<String>, is_shown: &AtomicBool) {
-    let (mut errors, mut line) = (BufReader::new(errors), Vec::new());
+    let mut errors = BufReader::new(errors);
+    let mut line = Vec::new();
     while errors.by_ref().take(MAX_LINE as u64).read_until(b'\n', &mut line).is_ok_and(|count| count > 0) {
         let text = String::from_utf8_lossy(&line).replace(char::is_control, "");
         // `ssh` repeats its prompt right after this message, which would arrive too late to stand before it.
@@ -152,7 +153,8 @@ fn read_messages(errors: ChildStderr, messages: &mpsc::SyncSender<String>, is_sh
 /// Skips lines up to the greeting, and returns it without its first word.
 pub(super) fn read_greeting(mut link: &UnixStream, timeout: Duration) -> io::Result<String> {
     link.set_read_timeout(Some(timeout))?;
-    let (started, mut line) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut line = Vec::new();
     while started.elapsed() < timeout {
         // Reading single bytes leaves the first frame in the socket.
         let mut byte = [0];

@@ -77,7 +77,8 @@ fn fill(mut socket: &UnixStream) -> usize {
 fn stalled_streams_are_bounded_and_block_no_other() {
     let fixture = Fixture::start();
     let (command, agent) = fixture.open();
-    let (response, request) = (fill(&agent), fill(&command));
+    let response = fill(&agent);
+    let request = fill(&command);
     // The kernel buffers some bytes at each socket.
     assert!(response < RESPONSE_WINDOW + (4 << 20) && request < REQUEST_WINDOW + (4 << 20), "{response} {request}");
 

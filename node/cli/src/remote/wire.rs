@@ -67,8 +67,9 @@ impl Frame {
     }
 
     pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
-        let (kind, stream, length) =
-            (input.read_u8().await?, input.read_u32().await?, input.read_u32().await? as usize);
+        let kind = input.read_u8().await?;
+        let stream = input.read_u32().await?;
+        let length = input.read_u32().await? as usize;
         if length > MAX_PAYLOAD {
             return Err(violation("a frame is too long"));
         }

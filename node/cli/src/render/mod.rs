@@ -65,7 +65,8 @@ pub(crate) fn span(seconds: u64) -> String {
 
 /// Formats a Unix timestamp in milliseconds as `2026-01-31T12:00:00.000Z`, using Hinnant's `civil_from_days`.
 pub(crate) fn clock(ms: u64) -> String {
-    let (days, rest) = (ms / 86_400_000, ms % 86_400_000);
+    let days = ms / 86_400_000;
+    let rest = ms % 86_400_000;
     let z = days + 719_468;
     let era = z / 146_097;
     let doe = z % 146_097;
@@ -75,7 +76,10 @@ pub(crate) fn clock(ms: u64) -> String {
     let day = doy - (153 * mp + 2) / 5 + 1;
     let month = if mp < 10 { mp + 3 } else { mp - 9 };
     let year = yoe + era * 400 + u64::from(month <= 2);
-    let (h, m, s, milli) = (rest / 3_600_000, rest / 60_000 % 60, rest / 1_000 % 60, rest % 1_000);
+    let h = rest / 3_600_000;
+    let m = rest / 60_000 % 60;
+    let s = rest / 1_000 % 60;
+    let milli = rest % 1_000;
     format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{milli:03}Z")
 }
 

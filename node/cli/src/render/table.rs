@@ -69,7 +69,8 @@ impl Table {
         let is_optional = |c: usize| self.optional.contains(&name(c));
         let needed = columns.iter().filter(|(c, _)| !is_optional(*c) && *c + 1 < self.head.len());
         let needed = needed.map(|(_, wide)| wide + 2).sum::<usize>();
-        let (mut room, mut kept) = (max.saturating_add(2).saturating_sub(needed), Vec::new());
+        let mut room = max.saturating_add(2).saturating_sub(needed);
+        let mut kept = Vec::new();
         for optional in self.optional {
             let column = columns.iter().find(|(c, _)| name(*c) == *optional);
             if let Some((c, wide)) = column.filter(|(_, wide)| wide + 2 <= room) {

@@ -13,7 +13,8 @@ pub(crate) fn size() -> Option<Size> {
     let stty = Command::new("stty").arg("size").stdin(Stdio::inherit()).output().ok()?;
     let text = String::from_utf8(stty.stdout).ok()?;
     let mut numbers = text.split_whitespace().map_while(|word| word.parse().ok());
-    let (rows, columns) = (numbers.next()?, numbers.next()?);
+    let rows = numbers.next()?;
+    let columns = numbers.next()?;
     Some(Size { columns, rows })
 }
 

@@ -437,7 +437,8 @@ mod tests {
     fn unknown_fields_values_and_types_of_a_newer_agent_do_not_fail() {
         let sent = r#"[{"name": "oslo", "state": "asleep", "rack": {"row": 3}, "zone": ["a"], "cpu_milli": 500}]"#;
         let rows: Vec<NodeRow> = serde_json::from_str(sent).expect("a list");
-        let (name, state) = ("oslo".to_owned(), "asleep".to_owned());
+        let name = "oslo".to_owned();
+        let state = "asleep".to_owned();
         assert!(rows == [NodeRow { name, state, cpu_milli: 500, ..NodeRow::default() }]);
     }
 

@@ -60,11 +60,13 @@ pub(crate) fn builds(merged: &MergedProject, log: &mut Log<'_>) -> BTreeMap<Serv
         active.iter().chain(&merged.inactive_entries).filter(|service| service.value.get("build").is_some());
     let buildable: BTreeMap<&str, &Entry> = buildable.map(|service| (service.key.as_str(), service)).collect();
     let reader = Reader { merged, buildable };
-    let (mut found, mut seen) = (BTreeMap::new(), BTreeSet::new());
+    let mut found = BTreeMap::new();
+    let mut seen = BTreeSet::new();
     let mut queue: Vec<&Entry> = active.iter().collect();
     while let Some(service) = queue.pop() {
         let Some(node) = service.value.get("build").filter(|_| seen.insert(&service.key)) else { continue };
-        let (at, before) = (Value::new(format!("services.{}.build", service.key), node), log.error_count());
+        let at = Value::new(format!("services.{}.build", service.key), node);
+        let before = log.error_count();
         let build = reader.build(service, &at, log);
         if log.error_count() == before {
             let Some((name, build)) = ServiceName::new(&service.key).ok().zip(build) else { continue };
@@ -149,7 +151,8 @@ impl Reader<'_> {
 
     /// True if `service` is `base`, or its build needs the image of `base` directly or through others.
     fn needs(&self, service: &str, base: &str) -> bool {
-        let (mut queue, mut seen) = (Vec::from([service]), BTreeSet::new());
+        let mut queue = Vec::from([service]);
+        let mut seen = BTreeSet::new();
         while let Some(name) = queue.pop() {
             if seen.insert(name) {
                 let contexts =

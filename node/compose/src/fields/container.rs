@@ -420,7 +420,8 @@ fn device(item: &Value<'_>, log: &mut Log<'_>) -> Option<HostDevice> {
         (Some(access), None) if is_access(access) => (None, Some(access)),
         both => both,
     };
-    let (target, permissions) = (target.unwrap_or(source), permissions.unwrap_or("rwm"));
+    let target = target.unwrap_or(source);
+    let permissions = permissions.unwrap_or("rwm");
     let is_good = [source, target].iter().all(|path| path.starts_with('/')) && is_access(permissions);
     if !is_good {
         let text = format!("{source}:{target}:{permissions}");

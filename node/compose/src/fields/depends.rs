@@ -172,7 +172,8 @@ fn read_links<'t>(service: &'t Entry, log: &mut Log<'_>) -> Vec<DependencyEntry<
 
 /// Makes a required dependency with the condition `service_started`.
 fn started_dependency<'t>(name: &'t str, at: &Value<'t>) -> DependencyEntry<'t> {
-    let (place, condition) = (at.place(), at.place());
+    let place = at.place();
+    let condition = at.place();
     DependencyEntry { name, place, until: StartCondition::Started, condition, is_required: true, restart: false }
 }
 

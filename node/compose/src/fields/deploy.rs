@@ -207,7 +207,8 @@ fn resources(
         cpu_milli: amount(cpu_limit).unwrap_or_default(),
         memory_bytes: amount(memory_limit).unwrap_or_default(),
     };
-    let (cpu, memory) = (amount(cpu.or(cpu_limit)), amount(memory.or(memory_limit)));
+    let cpu = amount(cpu.or(cpu_limit));
+    let memory = amount(memory.or(memory_limit));
     let default = Resources::DEFAULT_REQUEST;
     let reservation =
         Resources { cpu_milli: cpu.unwrap_or(default.cpu_milli), memory_bytes: memory.unwrap_or(default.memory_bytes) };
@@ -255,7 +256,8 @@ pub(super) fn constraint(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constra
         value.error(log, format!("{} is not a valid constraint", quoted(text)), CONSTRAINT);
         return None;
     };
-    let (attribute, operand) = (attribute.trim(), operand.trim());
+    let attribute = attribute.trim();
+    let operand = operand.trim();
     if attribute == "node.role" && matches!(operand.to_ascii_lowercase().as_str(), "manager" | "worker") {
         let what = "constraints on node.role are ignored: every node is both manager and worker";
         value.warn_once(log, what, "use node.labels.NAME to choose nodes");

@@ -27,7 +27,8 @@ const FILE_REFERENCE: Table = Table {
 /// Reads a service's `configs` or `secrets`, whose items are `[item, content]` pairs at this point. A relative target
 /// is placed in `folder`. Returns `None` for an empty list.
 pub(super) fn files(value: &Value<'_>, folder: &str, log: &mut Log<'_>) -> Option<Vec<ContainerFile>> {
-    let (mut found, mut taken) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut taken = BTreeSet::new();
     for both in value.list(log, "write '- NAME' items")? {
         let Kind::List(parts) = &both.node.kind else { continue };
         let [item, Node { kind: Kind::Scalar(text), .. }] = parts.as_slice() else { continue };
@@ -58,7 +59,8 @@ fn file(item: &Value<'_>, folder: &str, text: &str, log: &mut Log<'_>) -> Option
         return None;
     }
     let id = |key: &str, log: &mut Log<'_>| get(key).and_then(|at| at.number(log, 0, u32::MAX)).unwrap_or(0);
-    let (uid, gid) = (id("uid", log), id("gid", log));
+    let uid = id("uid", log);
+    let gid = id("gid", log);
     let mode = get("mode").map_or(Some(DEFAULT_MODE), |at| mode(at, log))?;
     Some(ContainerFile { target, content: Content(text.to_string()), uid, gid, mode })
 }

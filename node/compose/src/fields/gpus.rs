@@ -35,11 +35,13 @@ pub(super) fn gpus(service: &Fields<'_>, workload: Option<&mut Workload>, log: &
     let resources = deploy.and_then(|fields| Fields::read_quietly(&schema::RESOURCES, fields.get("resources")?));
     let reservations =
         resources.and_then(|fields| Fields::read_quietly(&schema::RESERVATIONS, fields.get("reservations")?));
-    let (short, long) = (service.get("gpus"), reservations.as_ref().and_then(|fields| fields.get("devices")));
+    let short = service.get("gpus");
+    let long = reservations.as_ref().and_then(|fields| fields.get("devices"));
     let mut requests = short.map(|value| short_form(value, log)).unwrap_or_default();
     requests.extend(long.map(|value| rules(value, log, long_form)).unwrap_or_default());
 
-    let (mut for_placement, mut for_engine) = (Vec::new(), Vec::new());
+    let mut for_placement = Vec::new();
+    let mut for_engine = Vec::new();
     for request in requests {
         match request {
             Request::Reserved(count) => for_placement.push(on_node(count, WHOLE_DEVICE)),

@@ -34,7 +34,8 @@ fn hook(item: &Value<'_>, log: &mut Log<'_>) -> Option<Hook> {
     let mut text = |key: &str, remedy: &str| {
         fields.get(key)?.scalar(log, "a string", remedy).filter(|text| !text.is_empty()).map(ToString::to_string)
     };
-    let (user, working_dir) = (text("user", "write USER or USER:GROUP"), text("working_dir", "write an absolute path"));
+    let user = text("user", "write USER or USER:GROUP");
+    let working_dir = text("working_dir", "write an absolute path");
     let privileged = fields.get("privileged").and_then(|value| value.boolean(log)).unwrap_or(false);
     let mut hook = Hook { command, user, privileged, working_dir, ..Hook::default() };
     if let Some(variables) = fields.get("environment") {

@@ -218,7 +218,8 @@ fn copy_mounts_of_jobs(user: &ServiceName, services: &mut Services, written: &Va
         Peer::Service(name) => services.get(name).map(|(service, _)| service).filter(ends),
         Peer::Container(_) => None,
     };
-    let (mut mounts, mut data) = (service.spec.workload.mounts().to_vec(), Vec::new());
+    let mut mounts = service.spec.workload.mounts().to_vec();
+    let mut data = Vec::new();
     let Some(options) = options_mut(&mut service) else { return };
     let mut has_copied = false;
     for option in options.iter_mut() {

@@ -88,8 +88,10 @@ impl Item {
     fn drafts(self, value: &Value<'_>, log: &mut Log<'_>) -> Vec<Draft> {
         let Self { name, app_protocol, target, published, host_ip, protocol } = self;
         let draft = |target, published, range| {
-            let (mark, path) = (value.mark(), value.path.clone());
-            let (name, app_protocol) = (name.clone(), app_protocol.clone());
+            let mark = value.mark();
+            let path = value.path.clone();
+            let name = name.clone();
+            let app_protocol = app_protocol.clone();
             Draft {
                 name,
                 app_protocol,
@@ -103,7 +105,8 @@ impl Item {
             }
         };
         let inner = target.map_or(1, Span::len);
-        let (single, outer) = (published.and_then(Span::single), published.map_or(inner, Span::len));
+        let single = published.and_then(Span::single);
+        let outer = published.map_or(inner, Span::len);
         if inner == 1 {
             return Vec::from([draft(target.map(|span| span.first), single, published.filter(|_| single.is_none()))]);
         }
@@ -363,7 +366,8 @@ fn report_duplicates(drafts: &[Draft], log: &mut Log<'_>) {
     for draft in drafts {
         let Some(published) = draft.published else { continue };
         if let Some(first) = seen.insert((published, draft.protocol), draft.mark) {
-            let (protocol, first) = (draft.protocol.as_str(), log.format_mark(first));
+            let protocol = draft.protocol.as_str();
+            let first = log.format_mark(first);
             let what = format!("port {published}/{protocol} is published twice, first at {first}");
             log.error(draft.mark, &draft.path, what, "publish another one, or leave the published port out");
         }
@@ -465,7 +469,8 @@ pub(super) fn service_range(value: &Value<'_>, ports: &mut [Port], log: &mut Log
     let Some(range) = text.and_then(|text| span(text, "range of ports", value, log)) else { return };
     let mut is_used = false;
     for port in ports.iter_mut().filter(|port| port.spec.published.is_none() && port.range.is_none()) {
-        (port.range, is_used) = (Some(range), true);
+        port.range = Some(range);
+        is_used = true;
     }
     if !is_used {
         value.error(log, "no port uses this range", "remove it, or add a port without a published number");

@@ -33,7 +33,8 @@ fn policy(service: &Entry, log: &mut Log<'_>) -> Option<PullPolicy> {
         let node = service.value.get(key).filter(|node| !node.is_null())?;
         Some(Value::new(format!("services.{}.{key}", service.key), node))
     };
-    let (value, after) = (get("pull_policy"), get("pull_refresh_after"));
+    let value = get("pull_policy");
+    let after = get("pull_refresh_after");
     let text = value.as_ref().and_then(|value| value.text(log, POLICIES));
     if let Some(after) = after.as_ref().filter(|_| text != Some("refresh")) {
         log.warn(after.mark(), &after.path, "this key needs pull_policy: refresh", "add that, or remove the key");

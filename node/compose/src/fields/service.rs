@@ -83,7 +83,8 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));
     let labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
     let constraints = deploy.constraints.into_iter().chain(more).chain(on_volume).chain(address_constraints(&ports));
-    let (constraints, depends_on) = (places.note_constraints(constraints), order.depends_on(member.name));
+    let constraints = places.note_constraints(constraints);
+    let depends_on = order.depends_on(member.name);
     let rollout = rollout::rollout(deploy_fields.as_ref(), dunlin_fields.as_ref(), deploy.mode, log);
     let stop = workload::stop(&fields, context.is_exec, log);
     let spec = ServiceSpec {
@@ -144,7 +145,8 @@ fn reserve_pids(reserved: &mut u64, limit: u64, dunlin: Option<&Fields<'_>>, log
 
 /// The port ranges, and the indexes of the ports that are open to their own host only.
 fn ranges_and_local_ports(ports: &[Port]) -> (Vec<PortRange>, Vec<u32>) {
-    let (mut ranges, mut local) = (Vec::new(), Vec::new());
+    let mut ranges = Vec::new();
+    let mut local = Vec::new();
     for (number, port) in (0..).zip(ports) {
         let range = |Span { first, last }| PortRange { port: number, first, last };
         ranges.extend(port.range.map(range));

@@ -164,7 +164,8 @@ pub(super) fn volumes(
     }
     let files: BTreeSet<&str> =
         workload.as_deref().into_iter().flat_map(Workload::files).map(|file| &*file.target).collect();
-    let (mut found, mut positions): (Vec<(MountItem, Place)>, _) = (Vec::new(), BTreeMap::new());
+    let mut found: Vec<(MountItem, Place)> = Vec::new();
+    let mut positions = BTreeMap::new();
     for item in member.value.list(log, "write '- SOURCE:/PATH' items").unwrap_or_default() {
         let Some(written) = mount(&item, declared, log) else { continue };
         let target = written.mount.target.trim_end_matches('/');
@@ -178,7 +179,9 @@ pub(super) fn volumes(
             None => found.push((written, item.place())),
         }
     }
-    let (mut mounts, mut subpaths, mut data) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let mut mounts = Vec::new();
+    let mut subpaths = BTreeMap::new();
+    let mut data = BTreeMap::new();
     for (MountItem { mount, subpath, has_home }, place) in found {
         if let (true, MountSource::Volume(Volume { name: Some(name), .. })) = (has_home, &mount.source) {
             data.entry(name.clone()).or_insert(place);
@@ -270,11 +273,14 @@ fn subpath(item: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
 fn short<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t str>)> {
     let text = item.text(log, MOUNT)?;
     let mut parts = text.splitn(3, ':');
-    let (first, second, options) = (parts.next().unwrap_or_default(), parts.next(), parts.next().unwrap_or_default());
+    let first = parts.next().unwrap_or_default();
+    let second = parts.next();
+    let options = parts.next().unwrap_or_default();
     let (source, target) = second.map_or((None, first), |target| (Some(first), target));
     let is_path = source.is_some_and(|source| source.starts_with('/'));
     let mut path = HostPath { path: source.unwrap_or_default().to_string(), ..HostPath::default() };
-    let (mut volume, mut read_only) = (Volume::default(), false);
+    let mut volume = Volume::default();
+    let mut read_only = false;
     // An option for the other type of mount has no effect, as in Compose.
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option {
@@ -303,7 +309,8 @@ fn is_propagation(word: &str) -> bool {
 fn long<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t str>)> {
     let fields = Fields::read(&LONG, item, log)?;
     let text = |key: &str, log: &mut Log<'_>| fields.get(key).and_then(|v| v.text(log, MOUNT));
-    let (kind, source) = (text("type", log), text("source", log));
+    let kind = text("type", log);
+    let source = text("source", log);
     let Some(target) = fields.get("target") else {
         item.error(log, "'target' is missing", MOUNT);
         return None;
@@ -311,7 +318,9 @@ fn long<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t st
     let target = target.text(log, MOUNT)?.to_string();
     let read_only = fields.get("read_only").and_then(|v| v.boolean(log)).unwrap_or_default();
     let of = |key: &str, table: &Table, log: &mut Log<'_>| fields.get(key).and_then(|v| Fields::read(table, v, log));
-    let (bind, volume, memory) = (of("bind", &BIND, log), of("volume", &OF_VOLUME, log), of("tmpfs", &TMPFS, log));
+    let bind = of("bind", &BIND, log);
+    let volume = of("volume", &OF_VOLUME, log);
+    let memory = of("tmpfs", &TMPFS, log);
     let shared = of("x-dunlin", &DUNLIN, log).and_then(|fields| fields.get("shared")?.boolean(log));
     if let Some(at) = fields.get("x-dunlin").filter(|_| shared.is_some() && kind != Some("bind")) {
         at.error(log, "only a bind mount can be marked as shared here", "set x-dunlin.shared on the top-level volume");

@@ -135,7 +135,8 @@ impl Files<'_> {
         };
         // An invalid declaration is empty, and has been reported.
         let origin = declared.value.entries().first()?;
-        let (mark, path) = (origin.value.mark, format!("{key}.{name}.{}", origin.key));
+        let mark = origin.value.mark;
+        let path = format!("{key}.{name}.{}", origin.key);
         let text = origin.value.text();
         match origin.key.as_str() {
             "content" => {
@@ -143,11 +144,13 @@ impl Files<'_> {
                 Some(text.to_string())
             }
             "file" | "external" => {
-                let (file, is_external) = (text.to_string(), origin.key == "external");
+                let file = text.to_string();
+                let is_external = origin.key == "external";
                 let found = self.load_counted(&file, Format::Plain);
                 // Only warn: a plan or simulation needs no value. A deploy fails on this warning's key.
                 if is_external && matches!(found, Ok(None)) {
-                    let (kind, name) = (kind_of(key), file.rsplit('/').next().unwrap_or_default());
+                    let kind = kind_of(key);
+                    let name = file.rsplit('/').next().unwrap_or_default();
                     let what = format!("the external {} {name} has no value on this machine", kind.as_str());
                     log.warn(mark, &path, what, format!("run: {}", kind.create_command(name)));
                     return None;

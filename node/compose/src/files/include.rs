@@ -119,7 +119,8 @@ fn add(service: Entry, services: &mut Vec<Entry>, at: &Value<'_>, log: &mut Log<
         None => services.push(service),
         Some(known) if merge::is_same(&known.value, &service.value) => {}
         Some(known) => {
-            let (first, second) = (log.format_mark(known.mark), log.format_mark(service.mark));
+            let first = log.format_mark(known.mark);
+            let second = log.format_mark(service.mark);
             let what = format!("there are two services named {}, at {first} and at {second}", quoted(&service.key));
             let remedy = "rename one, or override the included one with another file in its 'path' list";
             at.error(log, what, remedy);

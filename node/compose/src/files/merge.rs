@@ -132,7 +132,8 @@ fn lists(key: &str, mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
 
 /// Removes the duplicates from a list. A later item replaces the matching earlier one.
 pub(super) fn unique(key: &str, items: Vec<Node>) -> Vec<Node> {
-    let (mut kept, mut places): (Vec<Node>, BTreeMap<String, usize>) = (Vec::new(), BTreeMap::new());
+    let mut kept: Vec<Node> = Vec::new();
+    let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for item in items {
         // Two ports without a published number may differ only in their names, so both are kept.
         let is_named = key == "ports" && !item.entries().is_empty() && item.get("published").is_none();
@@ -154,7 +155,9 @@ fn identity(key: &str, item: &Node) -> Option<String> {
         ("ports", Kind::Scalar(scalar)) => {
             let (address, protocol) = scalar.text.split_once('/').unwrap_or((scalar.text.as_str(), "tcp"));
             let mut parts = address.rsplitn(3, ':');
-            let (target, published, ip) = (part(parts.next()), part(parts.next()), part(parts.next()));
+            let target = part(parts.next());
+            let published = part(parts.next());
+            let ip = part(parts.next());
             Some(format!("{ip} {published} {target} {}", protocol.to_ascii_lowercase()))
         }
         ("ports", Kind::Map(_)) => {

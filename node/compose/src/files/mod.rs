@@ -125,7 +125,8 @@ pub(crate) fn read(
     let profiles = variables("COMPOSE_PROFILES").unwrap_or_default();
     let profiles = profiles.split(',').map(|name| name.trim().to_string()).collect();
     let (texts, budget, declared, paths) = Default::default();
-    let (references, expansion_budget) = (0, MAX_EXPANDED);
+    let references = 0;
+    let expansion_budget = MAX_EXPANDED;
     let mut files = Files { reader, texts, references, budget, expansion_budget, profiles, declared, paths };
     let mut documents = files.documents(source, options.overrides, log)?;
     let name = files.take_name(&mut documents, variables, log);
@@ -239,7 +240,8 @@ impl Files<'_> {
                 // Two declarations of one network are not an error. The first one applies.
                 Some(other) if key == "networks" || merge::is_same(&other.value, &entry.value) => {}
                 Some(other) => {
-                    let (path, one) = (format!("{key}.{}", entry.key), key.trim_end_matches('s'));
+                    let path = format!("{key}.{}", entry.key);
+                    let one = key.trim_end_matches('s');
                     let what = format!(
                         "the {one} {} is defined differently at {}",
                         quoted(&entry.key),

@@ -57,7 +57,8 @@ impl Files<'_> {
 
 /// JSON without the white space between its tokens, which is more than half of a usual profile.
 fn compact(json: &str) -> String {
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut in_string = false;
+    let mut is_escaped = false;
     let is_kept = |c: &char| {
         let was_in_string = in_string;
         in_string ^= *c == '"' && !is_escaped;

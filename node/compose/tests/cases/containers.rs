@@ -40,7 +40,8 @@ fn container_keys_become_options() {
         }),
         ("shm_size: 128mb", ContainerOption::ShmSize(128 << 20)),
         ("ulimits: {nproc: 65535, nofile: {soft: 20000, hard: -1}}", {
-            let (nproc, nofile) = (Ulimit { soft: 65_535, hard: 65_535 }, Ulimit { soft: 20_000, hard: -1 });
+            let nproc = Ulimit { soft: 65_535, hard: 65_535 };
+            let nofile = Ulimit { soft: 20_000, hard: -1 };
             ContainerOption::Ulimits([("nproc".to_owned(), nproc), ("nofile".to_owned(), nofile)].into())
         }),
         ("sysctls: [net.ipv4.conf.all.src_valid_mark=1]", {
@@ -134,7 +135,8 @@ fn invalid_container_options_are_refused() {
 
 #[test]
 fn image_references_follow_engine_grammar() {
-    let (hash, long) = ("0123456789abcdef".repeat(4), "x".repeat(129));
+    let hash = "0123456789abcdef".repeat(4);
+    let long = "x".repeat(129);
     for fine in [
         "nginx",
         "nginx:1.29-alpine_3.x",

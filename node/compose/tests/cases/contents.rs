@@ -24,7 +24,8 @@ fn configs_and_secrets_become_files_with_deploy_time_content() {
     let project = read_named(text).unwrap_or_else(|problems| panic!("{problems:?}"));
     let service = project.services.into_values().next().expect("one service");
     let file = |target: &str, content: &str, uid, gid, mode| {
-        let (target, content) = (target.to_string(), Content(content.to_string()));
+        let target = target.to_string();
+        let content = Content(content.to_string());
         ContainerFile { target, content, uid, gid, mode }
     };
     let expect = [

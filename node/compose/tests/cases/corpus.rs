@@ -51,7 +51,8 @@ fn read_project(folder: &Path, extra: &BTreeMap<String, String>) -> Result<Proje
     let given = |key: &str| BTreeMap::from(given).get(key).map(ToString::to_string);
     let dotenv = dunlin_compose::dotenv(&[Source { file: ".env", text: &text_of("/project/.env") }], &given)?.variables;
     let files = compose_files(folder);
-    let (source, options) = (Source { file: &files[0], text: &text_of(&files[0]) }, ParseOptions::default());
+    let source = Source { file: &files[0], text: &text_of(&files[0]) };
+    let options = ParseOptions::default();
     parse_with(
         source,
         ParseOptions { overrides: &files[1..], ..options },
@@ -172,7 +173,8 @@ fn pairs(value: &Value) -> Vec<String> {
 fn expected_mount(mount: &Value, model: &Value) -> String {
     let source = text(&mount["source"]);
     let source = if mount["type"] == "volume" { text(&model["volumes"][&source]["name"]) } else { source };
-    let (source, target) = (source.trim_end_matches('/'), text(&mount["target"]));
+    let source = source.trim_end_matches('/');
+    let target = text(&mount["target"]);
     format!("{} {source}:{} ro={}", text(&mount["type"]), target.trim_end_matches('/'), mount["read_only"] == true)
 }
 
@@ -328,7 +330,8 @@ fn compare(folder: &Path) -> (Vec<String>, bool) {
 }
 
 fn differences_of(project: &Project, model: &Value) -> Vec<String> {
-    let (mut expected, mut actual) = (Facts::new(), Facts::new());
+    let mut expected = Facts::new();
+    let mut actual = Facts::new();
     for (name, service) in members(&model["services"]) {
         expected.extend(expected_facts(service, model).iter().map(|fact| format!("{name}: {fact}")));
     }
@@ -349,7 +352,8 @@ fn projects_that_compose_accepts_have_same_meaning() {
         return dunlin_test_host::skip_test("corpus", "DUNLIN_DATA names no folder with real Compose files");
     };
     assert!(folders.len() >= 50, "only {} projects", folders.len());
-    let (mut differences, mut with_build) = (Vec::new(), 0);
+    let mut differences = Vec::new();
+    let mut with_build = 0;
     for folder in &folders {
         let (found, has_build) = compare(folder);
         differences.extend(found.iter().map(|difference| format!("{}: {difference}", folder.display())));

@@ -152,7 +152,8 @@ fn restart_true_propagates_new_revision_to_dependents() {
         let next = |name: &str, restart: bool| {
             format!("depends_on: {{{name}: {{condition: service_started, restart: {restart}}}}}")
         };
-        let (b, c) = (next("b", restart), next("c", true));
+        let b = next("b", restart);
+        let c = next("c", true);
         parse_ok(&format!("services:\n  a: {{image: a, {b}}}\n  b: {{image: b, {c}}}\n  c: {{image: 'c:{tag}'}}\n"))
     };
     let one = project(1, true);

@@ -59,8 +59,8 @@ fn override_file_merges_all_top_level_sections() {
     let over = "name: above\nx-dunlin: {waves: {first: 5}}\nvolumes: {a: {name: b}}\nservices:\n  \
                 web: {environment: {B: 2}}\n  db: {image: db}\n";
     let read = |over: &str| {
-        let (source, options) =
-            (Source { file: "x/f", text }, ParseOptions { overrides: &["x/over".into()], ..ParseOptions::default() });
+        let source = Source { file: "x/f", text };
+        let options = ParseOptions { overrides: &["x/over".into()], ..ParseOptions::default() };
         parse_with(source, options, &variables, &|path| Ok((path == "x/over").then(|| over.to_string())))
     };
     let project = read(over).expect("both are good");
@@ -137,7 +137,8 @@ fn extends_merges_service_over_its_base() {
     let envs = [("own.env", "OWN=1\nE=own"), ("sub/base.env", "BASE=1\nE=base"), ("sub/deep.env", "DEEP=1")];
     let services = read_services(&[&files[..], &envs[..]].concat());
     assert_eq!(services.keys().collect::<Vec<_>>(), ["two", "web"]);
-    let (web, two) = (&services["web"], &services["two"]);
+    let web = &services["web"];
+    let two = &services["two"];
     assert_eq!(environment(web), ["A=1", "B=3", "BASE=1", "C=4", "DEEP=1", "E=own", "OWN=1"]);
     assert_eq!((argv(web), argv(two)), (vec!["c"], vec![]));
     let ports: Vec<(Option<u16>, Option<u16>)> = web.spec.ports.iter().map(|p| (p.published, p.target)).collect();

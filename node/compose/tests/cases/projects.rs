@@ -63,8 +63,10 @@ fn reset_removes_whole_service() {
 
 #[test]
 fn included_service_can_be_changed_and_extended() {
-    let (include, db) = ("include: [db]\n", ("db", &b"services: {s: {image: i, environment: [A=1]}}"[..]));
-    let (change, changed) = ("services: {s: {environment: [B=2]}}", image("environment: [A=1, B=2]"));
+    let include = "include: [db]\n";
+    let db = ("db", &b"services: {s: {image: i, environment: [A=1]}}"[..]);
+    let change = "services: {s: {environment: [B=2]}}";
+    let changed = image("environment: [A=1, B=2]");
     assert_eq!(only_service(include, &[db, ("over", change.as_bytes())]), changed);
     assert_eq!(only_service(&format!("{include}{change}"), &[db]), changed);
     let project =
@@ -97,7 +99,8 @@ fn non_breaking_space_is_named_as_cause_of_syntax_error() {
 
 /// Returns the environments of a container `web`, which sets these variables, and of a process `job`.
 fn with_proxies(except: &str, environment: &str) -> [Vec<String>; 2] {
-    let (http, zone) = ("http://proxy".to_owned(), "dunlin.internal".to_owned());
+    let http = "http://proxy".to_owned();
+    let zone = "dunlin.internal".to_owned();
     let proxies = Proxies { http, except: except.to_owned(), zone, ..Proxies::default() };
     let text = format!("services: {{web: {{image: i, environment: [{environment}]}}, job: {{command: c}}}}");
     let services = read_project(&text, &[], Some(&proxies)).expect("a project").services;
@@ -110,7 +113,8 @@ fn with_proxies(except: &str, environment: &str) -> [Vec<String>; 2] {
 fn proxy_settings_reach_containers_and_exclude_cluster_names() {
     let [web, job] = with_proxies(".corp,localhost", "");
     let except = ".corp,localhost,127.0.0.1,.dunlin.internal,job,web";
-    let (upper, lower) = (format!("NO_PROXY={except}"), format!("no_proxy={except}"));
+    let upper = format!("NO_PROXY={except}");
+    let lower = format!("no_proxy={except}");
     assert_eq!(web, ["HTTP_PROXY=http://proxy", &upper, "http_proxy=http://proxy", &lower]);
     assert_eq!(job, [""; 0]);
 }

@@ -97,7 +97,8 @@ impl Cluster {
         let mut node = self.boot_first_node(GENERATION, &self.base(), &mut out);
         out.list.clear();
         let stack = StackName::new("bench").expect("a name");
-        let (policies, timeout) = (BTreeMap::new(), Duration::from_secs(1));
+        let policies = BTreeMap::new();
+        let timeout = Duration::from_secs(1);
         let deploy = Request::Deploy {
             stack,
             services,
@@ -143,7 +144,9 @@ impl Cluster {
             let force = &base.view().services()[&waiting.replica.service];
             let epoch = Epoch(Hlc::from_wall(WALL).0);
             let (id, mut claim) = rules::new_claim(node, waiting.replica, force, Vec::new(), Vec::new(), epoch, WALL);
-            (claim.phase, claim.ready, claim.ready_once) = (Phase::Healthy, true, true);
+            claim.phase = Phase::Healthy;
+            claim.ready = true;
+            claim.ready_once = true;
             claim.endpoint = Some(Endpoint { instance: None, node: Ipv4Addr::LOCALHOST.into(), ports: Vec::new() });
             let stamp = Stamp::Sequence { generation: GENERATION, sequence: 2 + at as u64 };
             let id = RecordId::allocation(node, id);
@@ -183,11 +186,14 @@ impl Cluster {
         let own: Vec<RecordId> = self.state.of_writer(me, Kind::ALLOCATION).map(|(id, _)| id.clone()).collect();
         let stamp = Stamp::Sequence { generation: GENERATION, sequence: u64::MAX };
         own.into_iter().for_each(|id| self.state.restore(Record::write(id, stamp.clone(), Hlc::from_wall(WALL), None)));
-        let (base, mut out, came) = (self.base(), Outputs::default(), WALL.plus(Duration::from_secs(7_200)));
+        let base = self.base();
+        let mut out = Outputs::default();
+        let came = WALL.plus(Duration::from_secs(7_200));
         let mut node = self.boot_first_node(Generation(came.0), &base, &mut out);
         // Its former replicas have no owner, and are placed in the first calls.
         Self::run_until(&mut node, SOON, &mut out, &mut |work| work());
-        let (before, begin) = (claims(&node), Instant::ZERO + CALM);
+        let before = claims(&node);
+        let begin = Instant::ZERO + CALM;
         for slice in 0..SLICES {
             let now = begin + Duration::from_millis(100) * slice;
             timed(&mut || node.handle(now, came.plus(now.since(Instant::ZERO)), Input::Deadline, &mut out));
@@ -214,7 +220,8 @@ impl Observer {
     pub(crate) fn lose(&mut self, victim: NodeId, timed: &mut impl FnMut(&mut dyn FnMut())) -> usize {
         let Self { node, out } = self;
         out.list.clear();
-        let (now, wall) = (Instant::ZERO + SOON, WALL.plus(SOON));
+        let now = Instant::ZERO + SOON;
+        let wall = WALL.plus(SOON);
         timed(&mut || node.handle(now, wall, Input::Gossip(GossipInput::Refused { node: victim }), out));
         Cluster::run_until(node, TAKEN_OVER, out, timed)
     }

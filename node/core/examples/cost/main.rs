@@ -44,7 +44,8 @@ fn timed<T>(mut work: impl FnMut() -> T) -> (T, Duration) {
 const LONG: Duration = Duration::from_millis(200);
 
 fn row(what: &str, nodes: u32, replicas: u32, took: Duration) {
-    let (ms, rate) = (took.as_secs_f64() * 1e3, f64::from(replicas) / took.as_secs_f64().max(1e-9));
+    let ms = took.as_secs_f64() * 1e3;
+    let rate = f64::from(replicas) / took.as_secs_f64().max(1e-9);
     println!("| {what} | {nodes} | {replicas} | {ms:.1} | {rate:.0} |");
 }
 
@@ -52,10 +53,13 @@ fn row(what: &str, nodes: u32, replicas: u32, took: Duration) {
 fn clusters() {
     for (nodes, replicas) in [(1_000, 50_000), (1_000, 100_000), (10_000, 1_000_000)] {
         let mut cluster = running(nodes, replicas);
-        let (mut took, mut claimed) = (Duration::MAX, 0);
-        let (base, victim) = (cluster.base(), cluster.victim());
+        let mut took = Duration::MAX;
+        let mut claimed = 0;
+        let base = cluster.base();
+        let victim = cluster.victim();
         for _ in 0..if nodes > 1_000 { 3 } else { 10 } {
-            let (mut once, mut observer) = (Duration::ZERO, cluster.observer(&base));
+            let mut once = Duration::ZERO;
+            let mut observer = cluster.observer(&base);
             observer.react(&mut |work| work());
             claimed = observer.lose(victim, &mut |work| once += measure(work));
             took = took.min(once);
@@ -84,7 +88,9 @@ fn deploys() {
     assert_eq!(planned.changes.len(), nodes as usize, "there is room for all");
     row("`plan` of a deploy, 50000 replicas run", nodes, nodes, took);
     cluster.deploy(wanted);
-    let (base, mut took, mut claimed) = (cluster.base(), Duration::MAX, 0);
+    let base = cluster.base();
+    let mut took = Duration::MAX;
+    let mut claimed = 0;
     for _ in 0..20 {
         let mut once = Duration::ZERO;
         claimed = cluster.observer(&base).react(&mut |work| once = measure(work));
@@ -97,7 +103,9 @@ fn deploys() {
 /// Counts the replicas that move when one of 1,000 nodes leaves or joins. Each node runs 50, which fill four fifths of
 /// it.
 fn moves(sizes: [u64; 2], what: &str) {
-    let (nodes, of_each, services) = (1_000, 100, 500);
+    let nodes = 1_000;
+    let of_each = 100;
+    let services = 500;
     let header = |n: u32| (host(n, 0).id, host(n, 0).header);
     let mut cluster = Cluster::new((0..nodes).map(header).collect());
     let of = |n: u32| {
@@ -109,7 +117,10 @@ fn moves(sizes: [u64; 2], what: &str) {
     cluster.settle();
     let base = cluster.base();
     let asked = |changes: &[Change]| suppose(base.view(), &[], changes).expect("there are such nodes");
-    let (mut left, mut least, mut taken, mut lost) = (0, 0, 0, 0);
+    let mut left = 0;
+    let mut least = 0;
+    let mut taken = 0;
+    let mut lost = 0;
     let trials = 10;
     for trial in 0..trials {
         let (id, header) = header(trial * 97);

@@ -34,7 +34,8 @@ impl OwnAllocation {
     pub(crate) fn note_address_change(&mut self, header: &NodeHeader) {
         let has_moved = self.record.endpoint.as_ref().is_some_and(|endpoint| endpoint.node != header.service_address);
         if has_moved && self.cluster_ports().next().is_some() {
-            (self.address, self.record.ready) = (AddressState::Changed, false);
+            self.address = AddressState::Changed;
+            self.record.ready = false;
         }
     }
 
@@ -106,7 +107,8 @@ impl Node {
         own.record.ready = state == AddressState::Usable && is_well;
         own.record.detail = event.as_ref().map(ToString::to_string).unwrap_or_default();
         if state == AddressState::Restarting {
-            (own.killing, own.resends) = (true, 0);
+            own.killing = true;
+            own.resends = 0;
         }
         if let Some(event) = event {
             self.log.replica(self.me, &own.record.replica, event);

@@ -83,7 +83,8 @@ impl Node {
         }
         self.owned.tokens += 1;
         let (ports, address) = own.probe_target(&check.probe, &self.config.header);
-        let (probe, timeout) = (check.probe.clone(), check.timeout);
+        let probe = check.probe.clone();
+        let timeout = check.timeout;
         let trial = Box::new(ProbeRequest { probe, ports, address, timeout });
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
     }

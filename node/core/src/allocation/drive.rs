@@ -75,7 +75,8 @@ impl Node {
         }
         own.started = now;
         own.start_job_timer(now, Duration::ZERO);
-        (own.resend, own.resends) = (None, 0);
+        own.resend = None;
+        own.resends = 0;
         if own.engine_lost_at.take().is_some() {
             own.record.detail = super::outage::ENGINE_WAS_AWAY.to_string();
         }
@@ -149,7 +150,8 @@ impl Node {
         // A run that this node stopped has not finished its work. Even a clean exit counts as SIGTERM.
         let exit = if own.killing && exit.is_success() { Exit::Signal(15) } else { exit };
         own.uptime.end(now);
-        let (ran, well) = (now.since(own.started), own.well);
+        let ran = now.since(own.started);
+        let well = own.well;
         let policy = own.service.as_ref().map(|s| s.spec.restart.clone());
         let verdict = policy.map_or(Verdict::Exhausted, |policy| own.restarts.on_exit(&policy, exit, ran, well));
         let verdict = match own.job_verdict(verdict, exit) {
@@ -380,7 +382,8 @@ impl Node {
                 own.record.phase = phase;
                 own.record.ready = false;
                 own.record.detail = String::from(why);
-                (own.health, own.resends) = (None, 0);
+                own.health = None;
+                own.resends = 0;
                 self.on_own_changed(id, now, true);
                 self.send_stop_after(id, linger, now, out);
             }
@@ -447,8 +450,12 @@ impl OwnAllocation {
     pub(super) fn reset_run(&mut self, detail: String) {
         self.record.ready = false;
         self.record.detail = detail;
-        (self.health, self.unhealthy_since, self.resend) = (None, None, None);
-        (self.killing, self.well, self.address) = (false, false, AddressState::Usable);
+        self.health = None;
+        self.unhealthy_since = None;
+        self.resend = None;
+        self.killing = false;
+        self.well = false;
+        self.address = AddressState::Usable;
     }
 }
 

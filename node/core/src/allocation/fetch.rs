@@ -49,7 +49,8 @@ impl Node {
         };
         let of = target(&self.view, &own.record.replica.service, force);
         let requests = own.fetch.as_ref().filter(|fetch| fetch.of == of).map_or(0, |fetch| fetch.requests) + 1;
-        let (image, may_pull) = (image.image.clone(), image.may_pull());
+        let may_pull = image.may_pull();
+        let image = image.image.clone();
         own.fetch =
             Some(Box::new(Fetch { of, image: image.clone(), is_here: false, requests, until: Some(now + RESEND) }));
         out.push(Output::Driver(DriverCommand::Fetch { alloc: id, image, may_pull }));
@@ -62,7 +63,8 @@ impl Node {
         fetch.requests = 0;
         let reason = match outcome {
             FetchOutcome::Here => {
-                (fetch.is_here, fetch.until) = (true, Some(now + IMAGE_FRESH_FOR));
+                fetch.is_here = true;
+                fetch.until = Some(now + IMAGE_FRESH_FOR);
                 return self.scheduler.mark(own.record.replica.clone());
             }
             FetchOutcome::Coming => {

@@ -109,7 +109,8 @@ impl OwnAllocation {
     pub(crate) fn reserve(&mut self, amount: Resources) -> bool {
         let stated = self.spec().map_or(amount, |spec| spec.reservation);
         let before = (self.record.reservation, self.record.learnt);
-        (self.record.reservation, self.record.learnt) = (amount, amount.minus(&stated));
+        self.record.reservation = amount;
+        self.record.learnt = amount.minus(&stated);
         before != (self.record.reservation, self.record.learnt)
     }
 }

@@ -48,7 +48,8 @@ impl Node {
             return self.send_stop(id, now, out);
         }
         let Some(own) = self.owned.map.get_mut(&id) else { return };
-        (own.lingers, own.resend) = (true, Some(now + linger));
+        own.lingers = true;
+        own.resend = Some(now + linger);
     }
 
     /// Stops an allocation that an earlier agent had given up. No record stores the reason, the time waited, or whether

@@ -32,7 +32,8 @@ impl Node {
         if now.since(*own.engine_lost_at.get_or_insert(now)) >= MOVE_AFTER || !own.step(Trigger::Restart) {
             return false;
         }
-        (own.start_at, own.resend) = (now + RETRY, None);
+        own.start_at = now + RETRY;
+        own.resend = None;
         if is_first {
             let event = AllocationEvent::EngineLost { patience: MOVE_AFTER };
             own.record.detail = event.to_string();
@@ -47,7 +48,8 @@ impl Node {
         let must_wait = self.owned.map.get(&id).is_some_and(|own| self.has_unpublished_home(own));
         let Some(own) = self.owned.map.get_mut(&id).filter(|_| must_wait) else { return false };
         own.step(Trigger::Restart);
-        (own.start_at, own.resend) = (now + MOVE_AFTER, None);
+        own.start_at = now + MOVE_AFTER;
+        own.resend = None;
         self.on_own_changed(id, now, false);
         true
     }

@@ -105,7 +105,8 @@ impl OwnAllocations {
             return self.map.get(&run.alloc);
         }
         // After an agent restart it is unknown which run an allocation has joined.
-        let (ours, running) = (&own.record, self.of_peer(own, peer).map(|(_, other)| other).filter(|it| it.may_run()));
+        let ours = &own.record;
+        let running = self.of_peer(own, peer).map(|(_, other)| other).filter(|it| it.may_run());
         running
             .max_by_key(|other| (other.record.address == ours.address, other.record.replica.slot == ours.replica.slot))
     }

@@ -30,7 +30,8 @@ impl Node {
             return false;
         }
         own.record.ports = ports;
-        (own.start_at, own.resend) = (now, None);
+        own.start_at = now;
+        own.resend = None;
         self.on_own_changed(id, now, true);
         true
     }

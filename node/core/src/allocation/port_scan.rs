@@ -73,7 +73,8 @@ impl PortScan {
         let is_tried =
             |port: &&PublishedPort| listens_there && port.protocol == Protocol::Tcp && port.reach == Reach::Cluster;
         let ports: Vec<PublishedPort> = own.record.ports.iter().filter(is_tried).take(MAX_PORTS).cloned().collect();
-        let (open, accepted) = (Vec::new(), Vec::new());
+        let open = Vec::new();
+        let accepted = Vec::new();
         let begun =
             Self { addresses, ports, open, accepted, pending: None, next: now, pause: FIRST_PAUSE, before: None };
         (!begun.ports.is_empty()).then(|| Box::new(begun))
@@ -155,7 +156,8 @@ impl OwnAllocation {
         self.port_scan = PortScan::begin(self, header, now).filter(|_| instance.is_none());
         let before = self.record.endpoint.take();
         let assumed = self.port_scan.as_ref().and_then(|port_scan| port_scan.assumed(before));
-        let (node, mut ports) = (header.service_address, self.record.ports.clone());
+        let node = header.service_address;
+        let mut ports = self.record.ports.clone();
         let mut instance = instance.or(assumed);
         let covers = |port: &PublishedPort, at| self.spec().is_none_or(|spec| spec.host_ips.covers(&port.name, at));
         let all_cover = |at| ports.iter().filter(|port| port.reach == Reach::Cluster).all(|port| covers(port, at));
@@ -252,7 +254,8 @@ mod tests {
 
     #[test]
     fn first_address_or_earlier_result_applies_until_a_scan_is_certain() {
-        let (port_scan, elsewhere) = (of_two_ports(), IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)));
+        let port_scan = of_two_ports();
+        let elsewhere = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
         let known = |instance| Some(Endpoint { instance, node: FOUR, ports: Vec::new() });
         let cases = [
             (None, Some(FOUR)),

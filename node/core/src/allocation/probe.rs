@@ -114,7 +114,8 @@ impl Health {
             Some(true) => HealthChange::Unchanged,
             Some(false) if self.passes < PASSES => HealthChange::Unchanged,
             Some(false) | None => {
-                (self.well, self.next) = (Some(true), next);
+                self.well = Some(true);
+                self.next = next;
                 HealthChange::Healthy
             }
         }
@@ -127,11 +128,13 @@ impl Health {
         if starting || !counts {
             return HealthChange::Unchanged;
         }
-        (self.failures, self.counted) = (self.failures.saturating_add(1), now);
+        self.failures = self.failures.saturating_add(1);
+        self.counted = now;
         if self.failures < check.retries.max(1) || self.well == Some(false) {
             return HealthChange::Unchanged;
         }
-        (self.well, self.pause) = (Some(false), interval.min(Duration::from_secs(1)));
+        self.well = Some(false);
+        self.pause = interval.min(Duration::from_secs(1));
         self.next = now + self.pause;
         HealthChange::Unhealthy
     }

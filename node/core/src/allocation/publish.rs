@@ -77,7 +77,9 @@ impl Node {
         if let Some(fault) = self.fault_of_own(id) {
             return self.log.replica(self.me, &own.record.replica, ClaimEvent::GivenUp { detail: fault.to_string() });
         }
-        let (replica, revision, why) = (own.record.replica.clone(), own.record.revision, revision_fault(&reason));
+        let replica = own.record.replica.clone();
+        let revision = own.record.revision;
+        let why = revision_fault(&reason);
         self.refuse_revision(replica, revision, (reason, None), now, wall);
         if let Some(why) = why {
             self.count_rollout_failure(id, &why, now, wall);
@@ -87,7 +89,8 @@ impl Node {
     /// Refuses an allocation whose fixed port is taken. The refusal does not blame the revision.
     pub(super) fn refuse_port(&mut self, id: AllocId, port: u16, holder: Option<PortHolder>, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id) else { return };
-        let (replica, revision) = (own.record.replica.clone(), own.record.revision);
+        let replica = own.record.replica.clone();
+        let revision = own.record.revision;
         self.refuse_revision(replica, revision, (RefusalReason::PortTaken(port), holder), now, wall);
     }
 
@@ -133,8 +136,9 @@ impl Node {
         out: &mut Outputs,
     ) {
         let Some(own) = self.owned.map.get(&id) else { return };
-        let (replica, revision, reason) =
-            (own.record.replica.clone(), own.record.revision, RefusalReason::Preempted(by.clone()));
+        let replica = own.record.replica.clone();
+        let revision = own.record.revision;
+        let reason = RefusalReason::Preempted(by.clone());
         let until = now + rules::REFUSAL_FIRST;
         self.view.set_refusal(
             self.me,
@@ -180,7 +184,8 @@ impl Node {
     /// Lifts the failed-start refusals of a service's revision, because one of its replicas has started here.
     pub(super) fn lift_refusals_after_start(&mut self, id: AllocId, now: Instant) {
         let Some(own) = self.owned.map.get(&id).filter(|_| !self.owned.refusals.is_empty()) else { return };
-        let (service, revision) = (own.record.replica.service.clone(), own.record.revision);
+        let service = own.record.replica.service.clone();
+        let revision = own.record.revision;
         self.lift_failed_starts(now, |replica, refusal| refusal.revision == revision && replica.service == service);
     }
 

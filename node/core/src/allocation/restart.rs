@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn first_restart_is_immediate_and_later_delays_double() {
-        let (mut restarts, policy) = (Restarts::default(), policy(RestartCondition::Any, None));
+        let mut restarts = Restarts::default();
+        let policy = policy(RestartCondition::Any, None);
         let mut crash = || restarts.on_exit(&policy, Exit::Code(1), Duration::from_secs(2), true);
         assert_eq!(crash(), Verdict::Restart(Duration::ZERO));
         assert_eq!(crash(), Verdict::Restart(Duration::from_secs(1)));
@@ -76,7 +77,8 @@ mod tests {
 
     #[test]
     fn restarts_are_exhausted_after_max_attempts() {
-        let (mut restarts, policy) = (Restarts::default(), policy(RestartCondition::Any, Some(2)));
+        let mut restarts = Restarts::default();
+        let policy = policy(RestartCondition::Any, Some(2));
         let mut crash = || restarts.on_exit(&policy, Exit::Code(1), Duration::ZERO, false);
         assert_eq!(crash(), Verdict::Restart(Duration::from_secs(1)));
         assert_eq!(crash(), Verdict::Restart(Duration::from_secs(1)));

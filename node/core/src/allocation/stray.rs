@@ -26,7 +26,8 @@ impl OwnAllocations {
 impl Node {
     /// Stops a stray. The command is repeated until the driver confirms the exit.
     pub(crate) fn stop_stray(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let (stop, stays) = (OwnAllocation::default_stop(), self.owned.strays.contains_key(&id));
+        let stop = OwnAllocation::default_stop();
+        let stays = self.owned.strays.contains_key(&id);
         self.owned.strays.insert(id, Stray { again: now + stop.grace + RESEND, stays });
         out.push(Output::Driver(DriverCommand::Stop { alloc: id, stop }));
     }

@@ -52,13 +52,15 @@ pub(crate) enum Rejection {
 impl NewClaim<'_> {
     /// Admits the claim if it fits.
     pub(crate) fn admit(self, cluster: Snapshot<'_>, wall: Wall) -> Result<Grant, Rejection> {
-        let (Self { replica, force, replaces }, Snapshot { me, config, view, .. }) = (self, cluster);
+        let Self { replica, force, replaces } = self;
+        let Snapshot { me, config, view, .. } = cluster;
         config.at_hand.take(force.record);
         poison::panic_if_poisoned_for_tests(&force.service, "act");
         if self.is_excluded(cluster) {
             return Err(Rejection::Excluded);
         }
-        let (spec, mine) = (&force.service.spec, view.nodes().get(&me));
+        let spec = &force.service.spec;
+        let mine = view.nodes().get(&me);
         let replaced = || replaces.iter().filter_map(|id| view.allocation(me, *id));
         let freed = replaced().fold(Room::default(), |sum, alloc| sum.plus(&held(alloc)));
         let reserved = mine.map_or_else(Room::default, |known| known.reserved).minus(&freed);

@@ -64,7 +64,8 @@ impl Scheduler {
         now: Instant,
     ) -> Judgement {
         let Some(own) = cluster.owned.map.get(&id) else { return Judgement::Keep };
-        let (record, replica) = (&own.record, &own.record.replica);
+        let record = &own.record;
+        let replica = &own.record.replica;
         if let Some(peer) = cluster.owned.lost_peer(own) {
             return Judgement::Stop(format!("its peer {peer} has ended on this node"));
         }
@@ -190,7 +191,8 @@ pub(super) const fn has_ended(record: &Allocation) -> bool {
 /// Applies the rules for jobs. None if the ordinary rules decide.
 fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Option<Judgement> {
     force.service.mode.job()?;
-    let (view, service) = (cluster.view, &record.replica.service);
+    let view = cluster.view;
+    let service = &record.replica.service;
     let finished =
         || view.finish(&record.replica).map(|end| Judgement::Stop(format!("{:?} has finished it", end.node)));
     let Slot::Run(due, _) = record.replica.slot else {
@@ -212,7 +214,8 @@ fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Opt
 
 /// Compares an own allocation with the other live claims on its replica.
 fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &OwnAllocation), force: &InForce, now: Instant) -> Rivals {
-    let (view, record) = (cluster.view, &own.record);
+    let view = cluster.view;
+    let record = &own.record;
     // This node itself can have a second claim, if it booted from a disk that was slightly behind its peers.
     let others = view.of_replica(&record.replica).filter(|(node, other_id, other)| {
         (*node, *other_id) != (cluster.me, id) && other.phase.is_live() && view.counts(*node, &record.replica, force)
@@ -221,7 +224,8 @@ fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &OwnAllocation), forc
         let ready_once = if planted(Bug::LiveHealthDecides) { alloc.ready } else { alloc.ready_once };
         ClaimView { epoch: alloc.epoch, node, ready_once }
     };
-    let (mine, prefer) = (claim(cluster.me, record), preference(&force.service));
+    let mine = claim(cluster.me, record);
+    let prefer = preference(&force.service);
     let is_old = record.revision != force.revision;
     let is_leaving = view.is_leaving(cluster.me, record);
     let mut found = Rivals::None;
@@ -271,8 +275,8 @@ fn wait_for_image(
     force: &InForce,
     has_successor: bool,
 ) -> Option<Judgement> {
-    let (replica, is_container) =
-        (&own.record.replica, |spec: &ServiceSpec| matches!(spec.workload, Workload::Docker(_)));
+    let replica = &own.record.replica;
+    let is_container = |spec: &ServiceSpec| matches!(spec.workload, Workload::Docker(_));
     if !own.record.ready_once || !is_container(&force.service.spec) {
         return None;
     }
@@ -305,13 +309,16 @@ fn successor_may_be_pulling(cluster: Snapshot<'_>, replica: &ReplicaKey, force: 
 
 /// True if the affinities of a new revision let it start where the old revision runs.
 fn affinities_allow(cluster: Snapshot<'_>, old: &Allocation, force: &InForce) -> bool {
-    let (replica, spec, avoided) = (&old.replica, &force.service.spec, cluster.view.anti_affinities());
+    let replica = &old.replica;
+    let spec = &force.service.spec;
+    let avoided = cluster.view.anti_affinities();
     if !old.phase.is_live()
         || (!placement::has_hard_rules(&spec.placing) && avoided.against(&replica.service).is_empty())
     {
         return true;
     }
-    let (candidates, mix) = (cluster.view.candidates(), WorkloadMix::default().with_anti_affinities(avoided));
+    let candidates = cluster.view.candidates();
+    let mix = WorkloadMix::default().with_anti_affinities(avoided);
     let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let mine = candidates.iter().position(|candidate| candidate.node == cluster.me);
     mine.is_none_or(|mine| ledger.rules_allow_restart(mine, &WaitingReplica { replica, spec, refused_by: &[] }))

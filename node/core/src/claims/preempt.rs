@@ -75,7 +75,8 @@ fn tenants(cluster: Snapshot<'_>, node: NodeId, wall: Wall) -> Vec<Tenant<'_>> {
     let mut tenants = cluster.view.tenants(node);
     for tenant in tenants.iter_mut().filter(|tenant| tenant.is_stopping) {
         if tenant.id.is_some_and(|id| is_overdue(cluster, node, id, wall)) {
-            (tenant.is_stopping, tenant.spec) = (false, None);
+            tenant.is_stopping = false;
+            tenant.spec = None;
         }
     }
     tenants
@@ -101,7 +102,9 @@ pub(super) fn prospects(
     input: PlanInput<'_>,
     wall: Wall,
 ) -> BTreeMap<usize, Prospect> {
-    let (view, mut prospects, mut has_victims) = (cluster.view, BTreeMap::new(), BTreeMap::new());
+    let view = cluster.view;
+    let mut prospects = BTreeMap::new();
+    let mut has_victims = BTreeMap::new();
     let mut may_preempt = |w: &WaitingReplica<'_>| {
         let revision = view.wanted(w.replica).map(|force| force.revision);
         // A replica that still runs somewhere, as during a drain or an update, preempts nothing.
@@ -119,7 +122,8 @@ pub(super) fn prospects(
         // Only some replicas get a search. Those whose last search failed go last.
         preempting.sort_by_key(|(_, waiting)| schedule.last_failed_search(waiting.replica));
     }
-    let (mut ledger, mut plan) = (PlanLedger::new(input), Preemption::new(|node| tenants(cluster, node, wall)));
+    let mut ledger = PlanLedger::new(input);
+    let mut plan = Preemption::new(|node| tenants(cluster, node, wall));
     let mut search = SearchBudget::default();
     for (index, waiting) in preempting {
         if search.is_hopeless(waiting) {
@@ -184,11 +188,11 @@ pub(super) fn choose_victims(
     waiting: &WaitingReplica<'_>,
     wall: Wall,
 ) -> Option<(Vec<AllocId>, Vec<AllocId>)> {
-    let (candidates, mix) =
-        (cluster.view.candidates(), WorkloadMix::default().with_anti_affinities(cluster.view.anti_affinities()));
+    let candidates = cluster.view.candidates();
+    let mix = WorkloadMix::default().with_anti_affinities(cluster.view.anti_affinities());
     let mine = candidates.iter().position(|candidate| candidate.node == cluster.me)?;
-    let (mut ledger, tenants) =
-        (PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix }), tenants(cluster, cluster.me, wall));
+    let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
+    let tenants = tenants(cluster, cluster.me, wall);
     let cost = find_victims(waiting, (mine, &mut ledger), &tenants)?;
     let victims: Vec<AllocId> = cost.victims.into_iter().filter_map(|(id, _)| id).collect();
     let stopping = tenants.iter().filter(|tenant| tenant.is_stopping).filter_map(|tenant| tenant.id);

@@ -115,7 +115,8 @@ impl Scheduler {
         let cost = (waiting.len() * cluster.view.count_candidates()) as u64 / 50 + 1;
         let (plan, prospects) = plan(cluster, &self.schedule, &waiting, step, now, wall);
         self.schedule.record_plan(&waiting, &plan, now + step);
-        let (rest, nowhere) = (unowned.into_iter().zip(plan.places).enumerate(), plan.nowhere);
+        let rest = unowned.into_iter().zip(plan.places).enumerate();
+        let nowhere = plan.nowhere;
         Some(Round { rest, nowhere, prospects, is_as_planned: true, step, free_since, isolated_until, now, wall, cost })
     }
 
@@ -202,7 +203,9 @@ impl Scheduler {
         has_majority: bool,
         now: Instant,
     ) -> Vec<Unowned> {
-        let (view, mut unowned, mut revisions) = (cluster.view, Vec::with_capacity(due.len()), BTreeMap::new());
+        let view = cluster.view;
+        let mut unowned = Vec::with_capacity(due.len());
+        let mut revisions = BTreeMap::new();
         for replica in due {
             let Some(force) = self.revision_to_claim(cluster, &replica, now) else {
                 self.schedule.cancel_wait(&replica, now);

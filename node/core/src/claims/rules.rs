@@ -154,7 +154,8 @@ mod tests {
     #[test]
     fn running_claim_beats_pending_claim_of_the_same_node() {
         let claim = |epoch| ClaimView { epoch: Epoch(epoch), node: NodeId([1; 16]), ready_once: true };
-        let (runs, waits) = ((&claim(5), Phase::Running), (&claim(6), Phase::Pending));
+        let runs = (&claim(5), Phase::Running);
+        let waits = (&claim(6), Phase::Pending);
         for prefer in [Prefer::Ready, Prefer::Old] {
             assert_eq!((yields(runs, waits, prefer), yields(waits, runs, prefer)), (false, true));
         }

@@ -293,7 +293,8 @@ impl Schedule {
         if self.sweep_at.is_none_or(|at| at > now) {
             return;
         }
-        (self.sweep_at, self.swept_at) = (None, now);
+        self.sweep_at = None;
+        self.swept_at = now;
         self.due.clear();
         for (replica, wait) in &mut self.waiting {
             // An overdue replica keeps its earlier time. Otherwise every sweep would put the same replicas first.
@@ -352,7 +353,8 @@ mod tests {
 
     #[test]
     fn empty_ladder_restarts_at_most_once_per_round() {
-        let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
+        let mut schedule = Schedule::default();
+        let at = Instant::from_millis;
         schedule.begin_wait(&replica(1), at(1_000));
         let mut placed =
             |has_no_node, now| schedule.record_placement(&replica(1), has_no_node, rules::MIN_STEP, at(now));
@@ -371,7 +373,8 @@ mod tests {
 
     #[test]
     fn preemption_ladder_restarts_independently() {
-        let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
+        let mut schedule = Schedule::default();
+        let at = Instant::from_millis;
         schedule.begin_wait(&replica(1), at(1_000));
         let mut ends =
             |has_no_node, now| schedule.record_preemptors(&replica(1), has_no_node, Duration::from_secs(5), at(now));
@@ -388,7 +391,8 @@ mod tests {
 
     #[test]
     fn replica_that_found_no_node_chooses_before_newer_ones() {
-        let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
+        let mut schedule = Schedule::default();
+        let at = Instant::from_millis;
         (1..=3).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         for (n, has_no_node) in [(1, false), (2, true), (3, true), (3, false)] {
             schedule.record_placement(&replica(n), has_no_node, rules::MIN_STEP, at(1_000));
@@ -400,7 +404,8 @@ mod tests {
 
     #[test]
     fn long_waiting_replicas_are_planned_with_new_ones() {
-        let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
+        let mut schedule = Schedule::default();
+        let at = Instant::from_millis;
         // The plan puts the first of two replicas on this node.
         let look = |schedule: &mut Schedule, has_no_node, now| {
             for n in 1..=2 {
@@ -431,7 +436,8 @@ mod tests {
 
     #[test]
     fn repeated_sweeps_starve_no_replica() {
-        let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
+        let mut schedule = Schedule::default();
+        let at = Instant::from_millis;
         (1..=3).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         for (n, now) in (1..=3).zip((1_000..).step_by(300)) {
             schedule.run_sweep(at(now));
@@ -443,7 +449,8 @@ mod tests {
 
     #[test]
     fn sweep_after_claims_waits_for_the_claims_of_other_nodes() {
-        let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
+        let mut schedule = Schedule::default();
+        let at = Instant::from_millis;
         schedule.begin_wait(&replica(1), at(1_000));
         let plan = |places: &[Option<usize>], nowhere: &[usize]| Plan {
             places: places.into(),
@@ -466,8 +473,10 @@ mod tests {
 
     #[test]
     fn losing_an_expected_replica_triggers_a_sweep() {
-        let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
-        let (replicas, spec) = ([1, 2, 3].map(replica), ServiceSpec::bare(Workload::program("server")));
+        let mut schedule = Schedule::default();
+        let at = Instant::from_millis;
+        let replicas = [1, 2, 3].map(replica);
+        let spec = ServiceSpec::bare(Workload::program("server"));
         let waiting = replicas.each_ref().map(|replica| WaitingReplica { replica, spec: &spec, refused_by: &[] });
         replicas.iter().for_each(|replica| schedule.begin_wait(replica, at(1_000)));
         let plan = |places: &[Option<usize>], here: &[usize]| Plan {
@@ -485,7 +494,8 @@ mod tests {
 
     #[test]
     fn replicas_arriving_during_the_pause_are_planned_together() {
-        let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
+        let mut schedule = Schedule::default();
+        let at = Instant::from_millis;
         (1..=2).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         assert_eq!(schedule.take_due(at(1_000), 1), [replica(1)]);
         schedule.pause_planning(1_000, at(1_000));

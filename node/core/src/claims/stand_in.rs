@@ -33,7 +33,8 @@ impl StandIns {
 /// True if the failing wanted slots outnumber the ready surplus slots that come before `surplus`.
 fn is_needed(view: &View, surplus: &Allocation, mode: Mode) -> bool {
     let (Mode::Replicated(_), Slot::Number(_)) = (mode, surplus.replica.slot) else { return false };
-    let (mut ready, mut failing) = (BTreeSet::new(), BTreeSet::new());
+    let mut ready = BTreeSet::new();
+    let mut failing = BTreeSet::new();
     let claims = view.of_service(&surplus.replica.service);
     for (node, _, alloc) in claims.take_while(|(.., alloc)| alloc.replica.slot < surplus.replica.slot) {
         let is_current = view.is_up(node) && alloc.revision == surplus.revision;

@@ -77,7 +77,8 @@ impl Node {
 
     /// Makes a claim if it fits. The replica starts once the claim is on disk.
     fn claim(&mut self, claim: NewClaim<'_>, now: Instant, wall: Wall) -> Option<AllocId> {
-        let (replica, spec) = (claim.replica, &claim.force.service.spec);
+        let replica = claim.replica;
+        let spec = &claim.force.service.spec;
         let mut admitted = claim.admit(self.snapshot(), wall);
         if matches!(admitted, Err(Rejection::NoRoom)) {
             // Learnt reservations must not make a replica wait.
@@ -136,7 +137,9 @@ impl Node {
         let Some(id) = self.claim(NewClaim { replica, force, replaces: &[] }, now, wall) else { return };
         let epoch = self.rebalancer.record_move(self.config.rebalance, now);
         self.announce_rebalance(epoch);
-        let (name, full, mean) = (node_name(&self.view, from.node), from.full, from.mean);
+        let name = node_name(&self.view, from.node);
+        let full = from.full;
+        let mean = from.mean;
         let detail = format!("from {name}, for this node's share: it is {full} % full, others {mean} %");
         if let Some(own) = self.owned.map.get_mut(&id) {
             own.record.relieves = Some(Box::new(*from));

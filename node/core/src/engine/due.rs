@@ -71,7 +71,8 @@ impl Node {
         self.answer(now, wall, out);
         self.names.flush(&self.view, now, out);
         self.log.flush(self.me, wall, out);
-        (self.own_wake, self.wake) = (self.allocation_deadline(), self.subsystem_deadline(now, wall));
+        self.own_wake = self.allocation_deadline();
+        self.wake = self.subsystem_deadline(now, wall);
     }
 
     fn allocation_deadline(&self) -> Option<Instant> {

@@ -129,7 +129,8 @@ mod tests {
     /// Two concurrent, conflicting orders for one node, written by two other nodes.
     fn conflict(about: u8) -> [Record; 2] {
         [2_u8, 3].map(|by| {
-            let (author, hlc) = (Actor { node: NodeId([by; 16]), generation: Generation(1) }, Hlc::from_wall(WALL));
+            let author = Actor { node: NodeId([by; 16]), generation: Generation(1) };
+            let hlc = Hlc::from_wall(WALL);
             let labels = BTreeMap::from([("rack".to_string(), by.to_string())]);
             let payload = codec::encode(&NodeOrders { labels, ..NodeOrders::default() });
             let stamp = Context { author, asker: Requester::default(), seen: Vec::from([(author, hlc.0)]), below: 0 };

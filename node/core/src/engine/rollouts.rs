@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn waiting_service_is_marked_when_its_rollout_record_arrives() {
-        let (author, hlc) = (Actor { node: NodeId([2; 16]), generation: Generation(1) }, Hlc::from_wall(WALL));
+        let author = Actor { node: NodeId([2; 16]), generation: Generation(1) };
+        let hlc = Hlc::from_wall(WALL);
         let write = |id: RecordId, payload: Vec<u8>| {
             let stamp = Context { author, asker: Requester::default(), seen: Vec::from([(author, hlc.0)]), below: 0 };
             Record::write(id, stamp.into(), hlc, Some(&payload))

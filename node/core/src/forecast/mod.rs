@@ -96,7 +96,8 @@ pub(crate) fn keep_old_revisions(
     open: &mut BTreeMap<ReplicaKey, InForce>,
     is_lost: impl Fn(&ReplicaKey) -> bool,
 ) {
-    let (mut turns, mut old) = (BTreeMap::<&ServiceKey, u32>::new(), BTreeMap::new());
+    let mut turns = BTreeMap::<&ServiceKey, u32>::new();
+    let mut old = BTreeMap::new();
     for (replica, force) in open {
         let (service, Slot::Number(slot)) = (&replica.service, replica.slot) else { continue };
         if force.service.mode.job().is_some() || !is_lost(replica) {
@@ -238,8 +239,10 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     for service in rolling.services() {
         queued.extend(rolling.stop_next(service, (ledger, view, nodes), preemption, &mut moves));
     }
-    let (mut unplaced, mut ended) = (UnplacedCache::default(), BTreeSet::<&ReplicaKey>::new());
-    let (mut open, mut count) = (BTreeMap::new(), 0_usize);
+    let mut unplaced = UnplacedCache::default();
+    let mut ended = BTreeSet::<&ReplicaKey>::new();
+    let mut open = BTreeMap::new();
+    let mut count = 0_usize;
     loop {
         for queued in queued.drain(..) {
             open.insert((turn(&queued), count), queued);
@@ -392,9 +395,11 @@ pub(crate) fn refusal_text(words: &str) -> String {
 /// The nodes that recently refused each replica. Unlike [`refusals_of`], it scans a service's refusals only once.
 pub(crate) fn refusals<'a>(view: &View, open: &'a BTreeMap<ReplicaKey, InForce>) -> Vec<Arc<[NodeId]>> {
     // Include expired refusals, because expiry depends on each node's clock.
-    let (mut not_starting, ever) = (BTreeMap::new(), Instant::ZERO);
+    let mut not_starting = BTreeMap::new();
+    let ever = Instant::ZERO;
     let by = |(replica, force): (&'a ReplicaKey, &'a InForce)| {
-        let (service, revision) = (&replica.service, force.revision);
+        let service = &replica.service;
+        let revision = force.revision;
         let of_service = not_starting.entry(service).or_insert_with(|| view.start_refusals(service, revision, ever));
         view.active_refusals(replica, revision, of_service, ever).by
     };

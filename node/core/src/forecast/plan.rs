@@ -62,7 +62,8 @@ pub fn plan(
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
 ) -> Result<Planned, Problem> {
     validate::check(stack, services)?;
-    let (nodes, mut warnings) = (view.candidates(), Vec::new());
+    let nodes = view.candidates();
+    let mut warnings = Vec::new();
     for (name, service) in services {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
         warnings.extend(validate::warnings(&key, service, &nodes));
@@ -89,8 +90,10 @@ pub fn plan(
         changes.extend(take_leaseless(&after, voters, open, is_others, from));
     }
     let [refused, refused_beside, refused_old] = [&open, &beside, &old].map(|open| refusals(&after, open));
-    let (candidates, mix) = (after.candidates(), after.mix());
-    let (mut ledger, mut preemption) = (empty_ledger(&candidates, &mix), Preemption::new(|node| after.tenants(node)));
+    let candidates = after.candidates();
+    let mix = after.mix();
+    let mut ledger = empty_ledger(&candidates, &mix);
+    let mut preemption = Preemption::new(|node| after.tenants(node));
     let together = |key: &ServiceKey| max_parallel_moves(&update(key));
     let mut queued = queue_kept(&waiting(&beside, &refused_beside), together, from);
     let rolling = StopFirstQueue::new(&waiting(&old, &refused_old), &open, together, from);
@@ -126,7 +129,8 @@ pub(crate) fn warnings_of(
 ) -> Result<Vec<String>, Problem> {
     let mut changes = plan(view, voters, &key.stack, services, &BTreeMap::new())?.changes;
     let Some(service) = services.get(&key.service) else { return Ok(Vec::new()) };
-    let (name, only) = (key.to_string(), BTreeMap::from([(key.service.clone(), service.clone())]));
+    let name = key.to_string();
+    let only = BTreeMap::from([(key.service.clone(), service.clone())]);
     changes.retain(|change| service_of(change) == name);
     let mut warnings = validate::warnings(key, service, &view.candidates());
     warnings.extend(unplaced_warnings(&changes, &key.stack, &only));
@@ -199,7 +203,8 @@ fn classify_claims<'a>(
                 }
                 None => {
                     after.set_allocation(node, id, None);
-                    let (replica, from) = (replica_text(view, &replica), node_name(view, node));
+                    let replica = replica_text(view, &replica);
+                    let from = node_name(view, node);
                     held.changes.push(Move { replica, action: "stop", from, to: String::new(), why: Vec::new() });
                 }
             }

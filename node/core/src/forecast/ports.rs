@@ -49,7 +49,8 @@ pub(super) fn closed_warning(
     let public = Some(public_addresses(view)).filter(|public| !public.is_empty())?;
     services.iter().filter(|(_, service)| service.mode.count() != Some(0)).find_map(|(name, service)| {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-        let (port, nodes) = (default_port(&service.spec)?, planned_nodes(view, &key, changes));
+        let port = default_port(&service.spec)?;
+        let nodes = planned_nodes(view, &key, changes);
         closed_port(port, &nodes.into_iter().filter_map(|node| Some((node.clone(), *public.get(&node)?))).collect())
     })
 }

@@ -44,14 +44,16 @@ pub(super) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     waiting: &WaitingReplica<'a>,
     from: Option<NodeId>,
 ) -> Option<Move> {
-    let (node, request) = (from?, ledger.prepare(waiting));
+    let node = from?;
+    let request = ledger.prepare(waiting);
     let is_job = view.wanted(waiting.replica).is_some_and(|force| force.service.mode.job().is_some());
     let has_room = |index: &usize| {
         if is_job { ledger.can_place(&request, *index) } else { ledger.can_update(&request, *index) }
     };
     let index = index_of(nodes, node).filter(has_room)?;
     preemption.assign(index, &request, ledger);
-    let (replica, at) = (replica_text(view, waiting.replica), node_name(view, node));
+    let replica = replica_text(view, waiting.replica);
+    let at = node_name(view, node);
     Some(Move { replica, action: "replace", from: at.clone(), to: at, why: Vec::new() })
 }
 

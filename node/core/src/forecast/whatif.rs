@@ -83,7 +83,9 @@ pub struct Supposed {
 /// A change names no valid nodes, or adds too many.
 pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Supposed, Problem> {
     let mut after = view.clone();
-    let (mut gone, mut drained, mut added) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    let mut gone = BTreeSet::new();
+    let mut drained = BTreeSet::new();
+    let mut added = Vec::new();
     for change in changes {
         match change {
             Change::Lose(which) => gone.extend(select_nodes(view, which)?),
@@ -138,13 +140,15 @@ fn predict_moves(
     added: Vec<NodeId>,
 ) -> (Vec<Move>, Headroom) {
     let leaving: BTreeSet<&ReplicaKey> = leaving.iter().map(|(.., alloc)| &alloc.replica).collect();
-    let (waited, mut open) = (untaken(view), untaken(after));
+    let waited = untaken(view);
+    let mut open = untaken(after);
     let has_waited = |replica: &ReplicaKey| waited.contains_key(replica);
     keep_old_revisions(view, &mut open, |replica| !has_waited(replica) && !leaving.contains(replica));
     let from = |replica: &ReplicaKey| owner(view, replica);
     let mut moves = take_leaseless(after, voters, &mut open, has_waited, from);
     let refused = refusals(after, &open);
-    let (candidates, mix) = (after.candidates(), after.mix());
+    let candidates = after.candidates();
+    let mix = after.mix();
     let mut ledger = empty_ledger(&candidates, &mix);
     let (kept, lost): (Vec<WaitingReplica<'_>>, Vec<WaitingReplica<'_>>) =
         waiting(&open, &refused).into_iter().partition(|waiting| leaving.contains(waiting.replica));
@@ -153,7 +157,8 @@ fn predict_moves(
         has_waited: has_waited(waiting.replica),
         ..QueuedReplica::open(waiting, from(waiting.replica))
     }));
-    let (mut preemption, nothing) = (Preemption::new(|node| after.tenants(node)), StopFirstQueue::default());
+    let mut preemption = Preemption::new(|node| after.tenants(node));
+    let nothing = StopFirstQueue::default();
     let placed = place_all(&mut ledger, &mut preemption, after, &candidates, queued, nothing, BTreeMap::new());
     moves.extend(placed.into_values());
     for (relief, to) in plan_moves(after, &candidates, &mut ledger, added.into_iter()) {

@@ -61,9 +61,11 @@ impl CachePlan {
             return Self::default();
         }
         let is_alike = |node: NodeId| view.is_up(node) && platform_of(node) == platform;
-        let (mut eligible, mut receivers) = (BTreeSet::new(), BTreeSet::new());
+        let mut eligible = BTreeSet::new();
+        let mut receivers = BTreeSet::new();
         for (key, force) in users {
-            let (spec, constraints) = (&force.service.spec, ConstraintSet::of(&force.service.spec));
+            let spec = &force.service.spec;
+            let constraints = ConstraintSet::of(&force.service.spec);
             let may_run = |candidate: &Candidate<'_>| {
                 candidate.header.drivers.contains(&DriverKind::Docker)
                     && constraints.violated(candidate.node, candidate.header).is_none()

@@ -58,7 +58,8 @@ pub(super) fn split(reference: &str) -> Option<(&str, &str)> {
 /// The text is not an image name, or has a digest.
 pub fn store_name(written: &str) -> Result<String, ImageProblem> {
     let Reference { repository, tag, digest } = Reference::parse(written);
-    let (repository, tag) = (short_name(repository).replace(':', "_"), tag.unwrap_or("latest"));
+    let repository = short_name(repository).replace(':', "_");
+    let tag = tag.unwrap_or("latest");
     let is_word = |word: &str| {
         word.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '_')
             && word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
@@ -305,7 +306,9 @@ mod tests {
     #[test]
     fn deploy_pushes_only_where_that_breaks_no_node() {
         let answer = |in_store, in_engine| Some(Presence { in_store, in_engine });
-        let (has, lacks, stores) = (answer(false, true), answer(false, false), answer(true, true));
+        let has = answer(false, true);
+        let lacks = answer(false, false);
+        let stores = answer(true, true);
         for (third, answers, expected) in [
             (Some("amd64"), [has, has, has], false),
             (Some("amd64"), [has, has, stores], true),

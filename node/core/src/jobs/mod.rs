@@ -132,7 +132,8 @@ impl Node {
         }
         match own.record.phase {
             Phase::Running | Phase::Healthy | Phase::Unhealthy => {
-                (own.overdue, own.killing) = (true, true);
+                own.overdue = true;
+                own.killing = true;
                 self.send_stop(id, now, out);
             }
             Phase::Pending if own.attempt > 0 => {

@@ -54,7 +54,8 @@ impl Node {
     /// A warning if removing this node leaves too few voters to ever form a majority again.
     pub(crate) fn majority_loss_warning(&self, node: NodeId) -> Option<String> {
         let deciders = self.voters().deciders();
-        let (left, of) = (self.count_left(deciders, Some(node)), deciders.len());
+        let left = self.count_left(deciders, Some(node));
+        let of = deciders.len();
         (deciders.contains(&node) && left < VoterList::majority(of)).then(|| {
             format!(
                 "no majority of the voters is left ({left} of {of}): services with partition: majority \

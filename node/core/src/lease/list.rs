@@ -55,7 +55,8 @@ pub(crate) fn next_change(
     let of = |wanted: Fitness| list.voters.iter().copied().find(|node| fitness(*node) == wanted);
     let size = list.voters.len();
     let mut spares = fit.filter(|node| !list.voters.contains(node));
-    let (spare, second) = (spares.next(), spares.next());
+    let spare = spares.next();
+    let second = spares.next();
     if let Some(gone) = of(Fitness::Gone).filter(|_| size > 1) {
         return Some(gone);
     }
@@ -213,7 +214,8 @@ impl Proposer {
 
     /// Abandons the change.
     pub(crate) fn stop(&mut self) {
-        (self.stage, self.stuck) = (Stage::Idle, None);
+        self.stage = Stage::Idle;
+        self.stuck = None;
     }
 
     /// Stops collecting promises. A proposal stays open, because slow disks may still accept it.
@@ -279,7 +281,8 @@ impl Proposer {
         // A sole voter may drop a list that it accepted: only it can publish the list, so no node knows it as chosen.
         let begun = begun.filter(|begun| list.voters.len() > 1 || can_be_chosen(begun));
         let next = begun.or_else(next).filter(can_be_chosen)?;
-        let (deciders, accepts) = (list.deciders().to_vec(), BTreeSet::new());
+        let deciders = list.deciders().to_vec();
+        let accepts = BTreeSet::new();
         self.stage = Stage::Proposing { ballot, list: next.clone(), deciders, accepts, until: now + LEASE };
         Some(Step::Propose(ballot, next))
     }
@@ -432,7 +435,9 @@ mod tests {
                     }
                 }
                 Envelope::Promise(n, ballot, accepted) => {
-                    let (mut base, now, which) = (self.base.clone(), self.now, of(&ballot));
+                    let mut base = self.base.clone();
+                    let now = self.now;
+                    let which = of(&ballot);
                     if which == 2 {
                         // This proposer runs an earlier build, which needs a majority of all voters.
                         base.previous.clear();
@@ -457,7 +462,8 @@ mod tests {
                     0 => {
                         let which = usize::try_from(self.rng.below(3)).unwrap_or(0);
                         self.ballots[which] += 1;
-                        let (number, author) = (self.ballots[which], node(self.proposers[which].0));
+                        let number = self.ballots[which];
+                        let author = node(self.proposers[which].0);
                         let ballot = Ballot { number, node: author, generation: Generation(1) };
                         let step = self.proposers[which].1.prepare(ballot, self.now);
                         self.step(which, step);
@@ -528,7 +534,9 @@ mod tests {
         ms: u64,
     ) -> Result<(VoterList, bool), RefuseReason> {
         let ballot = Ballot { number, node: node(author), generation: Generation(1) };
-        let (base, mut proposer, now) = (four(), Proposer::new(), Instant::from_millis(ms));
+        let base = four();
+        let mut proposer = Proposer::new();
+        let now = Instant::from_millis(ms);
         let mut step = proposer.prepare(ballot, now);
         for n in (0..4).filter(|n| *n != out) {
             let accepted = answer(&mut voters[usize::from(n)], ballot, now)?;
@@ -550,7 +558,8 @@ mod tests {
         let mut propose = |author, number, out, accepting: &[u8], ms| {
             attempt(&mut voters, (author, number), out, accepting, ms).map(|(list, _)| list)
         };
-        let (first, second) = (four().toggled(node(1)), four().toggled(node(0)));
+        let first = four().toggled(node(1));
+        let second = four().toggled(node(0));
         assert_eq!(propose(0, 1_000, 1, &[0], 1_000), Ok(first));
         assert_eq!(propose(1, 5, 0, &[1, 2, 3], 12_000), Err(RefuseReason::Ballot(1_000)));
         assert_eq!(propose(1, 1_001, 0, &[1, 2, 3], 14_000), Ok(second.clone()));
@@ -559,7 +568,8 @@ mod tests {
 
     #[test]
     fn one_list_is_chosen_when_all_voters_reboot_between_proposers() {
-        let (mut voters, mut chosen) = (alloc::vec![Acceptor::default(); 4], Vec::new());
+        let mut voters = alloc::vec![Acceptor::default(); 4];
+        let mut chosen = Vec::new();
         let mut decide = |author, mut number, out, accepting: &[u8], ms| {
             // A proposer that learns of a higher ballot retries above it.
             let (list, is_chosen) = loop {
@@ -594,7 +604,8 @@ mod tests {
 
     #[test]
     fn proposer_without_promises_or_accepts_is_stuck_after_two_rounds() {
-        let (base, mut proposer) = (list(&[1, 2, 3]), Proposer::new());
+        let base = list(&[1, 2, 3]);
+        let mut proposer = Proposer::new();
         let mut was_stuck = |number, ms, promise: &[u8]| {
             let ballot = Ballot { number, node: node(1), generation: Generation(1) };
             let now = Instant::from_millis(ms);
@@ -618,7 +629,8 @@ mod tests {
     fn accepts_after_backoff_count_until_promises_expire() {
         let base = VoterList { version: 1, previous: Vec::new(), ..list(&[1, 2, 3]) };
         let ballot = Ballot { number: 1, node: node(1), generation: Generation(1) };
-        let (next, now) = (base.toggled(node(9)), Instant::from_millis(1_000));
+        let next = base.toggled(node(9));
+        let now = Instant::from_millis(1_000);
         for (ms, is_chosen) in [(10_999, true), (11_000, false)] {
             let mut proposer = Proposer::new();
             let _prepare = proposer.prepare(ballot, now);
@@ -634,7 +646,8 @@ mod tests {
     /// The list that node 1 proposes after these promises. Its earlier change was about `begun`, its new one `wanted`.
     fn proposed(base: &VoterList, (begun, wanted): (u8, u8), promises: &[u8]) -> Option<VoterList> {
         let ballot = |number| Ballot { number, node: node(1), generation: Generation(1) };
-        let (mut proposer, now) = (Proposer::new(), Instant::from_millis(1_000));
+        let mut proposer = Proposer::new();
+        let now = Instant::from_millis(1_000);
         let _prepare = proposer.prepare(ballot(2), now);
         promises.iter().find_map(|n| {
             let accepted = Accepted { ballot: ballot(1), list: base.toggled(node(begun)) };
@@ -674,7 +687,8 @@ mod tests {
     #[test]
     fn acceptor_that_knows_the_next_list_refuses_the_previous_version() {
         let ballot = |number| Ballot { number, node: node(1), generation: Generation(1) };
-        let (mut acceptor, now) = (Acceptor::default(), Instant::from_millis(1_000));
+        let mut acceptor = Acceptor::default();
+        let now = Instant::from_millis(1_000);
         assert_eq!(acceptor.prepare(4, ballot(1), now), Ok(None));
         assert!(acceptor.propose(ballot(1), &list(&[1, 2, 3]).toggled(node(9)), now));
         assert!(acceptor.learn(5), "it forgets the accepted list");
@@ -706,13 +720,15 @@ mod tests {
     fn no_list_is_proposed_while_the_previous_list_could_still_grant() {
         let mut halves = 0;
         for seed in 0..500 {
-            let (mut rng, mut now) = (Seed(seed).split("lists").rng(), Instant::from_millis(100_000));
+            let mut rng = Seed(seed).split("lists").rng();
+            let mut now = Instant::from_millis(100_000);
             let mut peers = alloc::vec![Peer { is_silent: false, known: Vec::from([(1, now)]) }; 7];
             let mut last = VoterList { version: 1, previous: Vec::new(), ..list(&[0, 1, 2, 3]) };
             let mut proposer = Proposer::new();
             for number in 1..300_u64 {
                 now += Duration::from_millis(rng.below(1_000));
-                let (n, kind) = (u8::try_from(rng.below(7)).unwrap_or(0), rng.below(8));
+                let n = u8::try_from(rng.below(7)).unwrap_or(0);
+                let kind = rng.below(8);
                 let peer = &mut peers[usize::from(n)];
                 peer.is_silent |= number.is_multiple_of(100);
                 if kind < 3 && !peer.is_silent {
@@ -730,7 +746,8 @@ mod tests {
                 };
                 let step = (0_u8..).zip(&peers).filter(|(_, peer)| !peer.is_silent).find_map(promise);
                 let Some(Step::Propose(_, list)) = step else { continue };
-                let (may_grant, of) = (grantors(&last, &peers, now), last.previous.len());
+                let may_grant = grantors(&last, &peers, now);
+                let of = last.previous.len();
                 assert!(may_grant < VoterList::majority(of), "seed {seed}: {may_grant} may grant under {last:?}");
                 halves += usize::from(of > 0 && 2 * may_grant == of);
                 let both = VoterList::majority(list.voters.len()) + VoterList::majority(list.previous.len());

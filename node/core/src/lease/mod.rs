@@ -205,7 +205,8 @@ impl Node {
     /// The reason why no node can get a lease, if too few voters are up.
     pub(crate) fn majority_wait_reason(&self) -> Option<WaitReason> {
         let voters = &self.voters().voters;
-        let (present, of) = (self.count_up(voters), voters.len());
+        let present = self.count_up(voters);
+        let of = voters.len();
         match of {
             0 => Some(WaitReason::NoVoters),
             _ if self.has_majority() => None,

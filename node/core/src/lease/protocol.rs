@@ -230,7 +230,10 @@ impl Lease {
         if !self.is_held(now) {
             self.next = self.next.min(now + RENEW);
         }
-        (self.until, self.tries, self.refused, self.lost_to) = (until, 0, None, None);
+        self.until = until;
+        self.tries = 0;
+        self.refused = None;
+        self.lost_to = None;
         true
     }
 
@@ -282,7 +285,8 @@ mod tests {
 
     #[test]
     fn a_lease_counts_from_its_request_and_needs_a_majority() {
-        let (list, mut lease) = (list(), Lease::new(Key(7), at(1_000)));
+        let list = list();
+        let mut lease = Lease::new(Key(7), at(1_000));
         let VoteRequest::Prepare(first) = lease.next_request(&list, ballot(1, 9), 50, at(1_000)) else {
             panic!("a promise comes first")
         };
@@ -309,7 +313,8 @@ mod tests {
 
     #[test]
     fn promise_that_is_older_than_a_lease_does_not_count() {
-        let (list, mut lease) = (list(), Lease::new(Key(7), at(1_000)));
+        let list = list();
+        let mut lease = Lease::new(Key(7), at(1_000));
         let _promise = lease.next_request(&list, ballot(1, 9), 50, at(1_000));
         assert_eq!(lease.on_promise(&list, (node(1), ballot(1, 9)), 0, 50, at(1_001)), None);
         assert_eq!(lease.on_promise(&list, (node(2), ballot(1, 9)), 0, 50, at(1_000) + HELD), None);
@@ -317,7 +322,8 @@ mod tests {
 
     #[test]
     fn lease_is_lost_when_a_granting_voter_reports_another_holder() {
-        let (mut list, mut lease) = (list(), Lease::new(Key(7), at(1_000)));
+        let mut list = list();
+        let mut lease = Lease::new(Key(7), at(1_000));
         let _promise = lease.next_request(&list, ballot(1, 9), 50, at(1_000));
         assert_eq!(lease.on_promise(&list, (node(1), ballot(1, 9)), 0, 50, at(1_000)), None);
         assert!(lease.on_promise(&list, (node(2), ballot(1, 9)), 0, 50, at(1_000)).is_some());

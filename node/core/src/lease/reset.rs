@@ -42,7 +42,8 @@ impl Node {
         if let Some(first) = self.gossip.roster().founder().filter(|_| list.version == 0) {
             return Err(NodeProblem::FounderNotLost { founder: node_name(&self.view, first) }.into());
         }
-        let (left, of) = (self.count_left(&list.voters, None), list.voters.len());
+        let left = self.count_left(&list.voters, None);
+        let of = list.voters.len();
         if left >= VoterList::majority(of) {
             return Err(NodeProblem::MajorityNotLost { left, of }.into());
         }

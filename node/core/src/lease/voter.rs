@@ -114,7 +114,8 @@ impl Voter {
         let Some(grant) = self.grants.get_mut(&key) else { return };
         // Ignore a stale release that a later request has overtaken.
         if grant.holder.is_some_and(|(node, _)| node == ballot.node) && ballot >= grant.ballot {
-            (grant.ballot, grant.holder) = (ballot, None);
+            grant.ballot = ballot;
+            grant.holder = None;
         }
     }
 }

@@ -108,7 +108,8 @@ impl Node {
         // A write in progress may cover this ballot already.
         let has_room = |promising: &&mut PendingPromise| ballot.number <= promising.promised.up_to;
         if let Some(promising) = self.majority.promising.as_mut().filter(has_room) {
-            (promising.ballot, promising.version) = (ballot, version);
+            promising.ballot = ballot;
+            promising.version = version;
             return true;
         }
         self.owned.staged.insert(RecordId::promised(self.me), Some(codec::encode(&promised)));
@@ -310,7 +311,8 @@ mod tests {
 
     /// The record of a list of voters.
     fn list_record(list: &VoterList) -> Record {
-        let (author, hlc) = (Actor { node: AUTHOR, generation: Generation(1) }, Hlc::from_wall(WALL));
+        let author = Actor { node: AUTHOR, generation: Generation(1) };
+        let hlc = Hlc::from_wall(WALL);
         let stamp = Context { author, asker: Requester::default(), seen: Vec::from([(author, hlc.0)]), below: 0 };
         Record::write(RecordId::voters(), stamp.into(), hlc, Some(&codec::encode(list)))
     }
@@ -318,10 +320,12 @@ mod tests {
     /// Boots a voter with the list and this promise on its disk, and lets it publish for the first time.
     fn booted(before: Option<Promised>) -> (Node, Outputs) {
         let mut records = Vec::from([list_record(&VoterList::first(ME).toggled(AUTHOR))]);
-        let (stamp, hlc) = (Stamp::Sequence { generation: Generation(1), sequence: 1 }, Hlc::from_wall(WALL));
+        let stamp = Stamp::Sequence { generation: Generation(1), sequence: 1 };
+        let hlc = Hlc::from_wall(WALL);
         let payload = before.map(|promised| codec::encode(&promised));
         records.extend(payload.map(|payload| Record::write(RecordId::promised(ME), stamp, hlc, Some(&payload))));
-        let (mut node, mut out) = (single_node(records), Outputs::default());
+        let mut node = single_node(records);
+        let mut out = Outputs::default();
         let adopted = Input::Driver(DriverEvent::Adopted(Vec::new()));
         node.handle(Instant::from_millis(1_001), WALL, adopted, &mut out);
         (node, out)

@@ -270,7 +270,8 @@ impl Network {
         containers: &BTreeMap<AllocId, Container>,
         effects: &mut Vec<Effect>,
     ) {
-        let (view, now) = (context.view, context.now);
+        let view = context.view;
+        let now = context.now;
         let runs = |alloc, attempt| containers.get(&alloc).is_some_and(|it| it.is_movable && it.attempt == attempt);
         self.moves.prune(runs, |address| is_in_own_subnet(view, address), now);
         let mut used: BTreeSet<Ipv4Addr> = self.moves.addresses().collect();
@@ -292,7 +293,8 @@ impl Network {
         containers: &BTreeMap<AllocId, Container>,
         effects: &mut Vec<Effect>,
     ) {
-        let (view, now) = (context.view, context.now);
+        let view = context.view;
+        let now = context.now;
         let retry_at = self.retry_at.take().filter(|at| *at > now);
         for (alloc, container) in containers.iter().filter(|(_, container)| container.is_movable) {
             if container.address.is_some_and(|address| is_in_own_subnet(view, address)) || self.moves.contains(*alloc) {
@@ -308,7 +310,8 @@ impl Network {
     }
 
     fn do_chores(&mut self, context: &Context<'_>, effects: &mut Vec<Effect>) {
-        let (view, now) = (context.view, context.now);
+        let view = context.view;
+        let now = context.now;
         let version = view.addressing().claims_version;
         if core::mem::replace(&mut self.seen_claims, version) != version {
             self.chores_at = earliest(self.chores_at, Some(now + CHORES_DELAY));

@@ -82,7 +82,8 @@ impl Moves {
     pub(super) fn retry(&mut self, alloc: AllocId, now: Instant) -> Duration {
         let Some(of) = self.all.get_mut(&alloc) else { return Duration::ZERO };
         let wait = FIRST_RETRY.saturating_mul(2_u32.saturating_pow(of.failures)).min(LONGEST_RETRY);
-        (of.due, of.failures) = (now + wait, of.failures.saturating_add(1));
+        of.due = now + wait;
+        of.failures = of.failures.saturating_add(1);
         wait
     }
 }

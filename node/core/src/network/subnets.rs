@@ -81,7 +81,8 @@ impl Subnets {
 
     /// Settles new claims, reports lost claims, and drops lost subnets that no container uses.
     pub(super) fn review(&mut self, context: &Context<'_>, address_book: &AddressBook, effects: &mut Vec<Effect>) {
-        let (addressing, me) = (context.view.addressing(), context.view.me());
+        let addressing = context.view.addressing();
+        let me = context.view.me();
         self.unsettled.retain(|_, settles| *settles > context.now);
         let Some(pools) = addressing.pools else { return };
         self.claims.retain(|&SubnetClaim { subnet, .. }| {

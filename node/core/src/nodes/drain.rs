@@ -110,7 +110,8 @@ impl Draining {
 
     /// Records which replicas have left drained nodes, and starts the update delay after a move.
     fn watch_moves(&mut self, view: &View, service: &ServiceKey, now: Instant) {
-        let (policy, known) = (view.update_policy(service), self.moves.get(service));
+        let policy = view.update_policy(service);
+        let known = self.moves.get(service);
         // With unlimited parallelism there is no delay.
         let delay = if policy.parallelism == 0 { Duration::ZERO } else { policy.delay };
         if (delay.is_zero() && known.is_none()) || !self.is_tracking {

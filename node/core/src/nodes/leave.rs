@@ -80,7 +80,8 @@ impl Node {
         }
         let token = self.token_of(node);
         let removal = Removal { node, kind: RemovalKind::Revoked, by: self.me, at: wall, token };
-        let (record, payload) = (RecordId::removal(node), codec::encode(&removal));
+        let record = RecordId::removal(node);
+        let payload = codec::encode(&removal);
         let (hlc, seq) = self.gossip.write_fact(now, wall, record, payload, &mut self.gossip_out);
         // The removed node does not count towards the nodes that must store the write.
         let others = self.gossip.members().filter(|(other, state)| {

@@ -224,7 +224,8 @@ impl<'a> AffinityState<'a> {
         let place = name.and_then(|name| Some((name, label(candidate, name)?)));
         match place.filter(|(name, value)| self.at(service, name, value) > here(service)) {
             Some((label, value)) => {
-                let (label, value) = (label.clone(), value.to_string());
+                let label = label.clone();
+                let value = value.to_string();
                 Misfit::AntiAffinityInDomain { service: service.clone(), label, value }
             }
             None => Misfit::AntiAffinity(service.clone()),
@@ -250,7 +251,8 @@ impl<'a> AffinityState<'a> {
             let least = values.into_iter().flatten().map(|v| self.at(&self.own, &skew.label, v)).min().unwrap_or(0);
             let there = self.at(&self.own, &skew.label, value);
             if there + 1 - least.min(there) > skew.most {
-                let (label, value) = (skew.label.clone(), value.to_string());
+                let label = skew.label.clone();
+                let value = value.to_string();
                 return Err(Misfit::SkewExceeded { label, value, there, least, most: skew.most });
             }
         }

@@ -27,14 +27,17 @@ pub(crate) fn bystander_plan<'a>(
     avoided: &AntiAffinities,
 ) -> Option<Plan> {
     let all = waiting.iter().fold(Room::default(), |sum, w| sum.plus(&Room::needed(w.spec)));
-    let (mut roomy, mut plan) = (Vec::with_capacity(EXPECTED_NODES), Plan::default());
+    let mut roomy = Vec::with_capacity(EXPECTED_NODES);
+    let mut plan = Plan::default();
     for w in waiting {
         if !is_plain(w, avoided) {
             return None;
         }
         let replica = replica_hash(w.replica);
         let mine = pair_hash(replica, me.hash);
-        let (my_rank, mut before, mut at) = (rank_of(mine, me.weight), 0, 0);
+        let my_rank = rank_of(mine, me.weight);
+        let mut before = 0;
+        let mut at = 0;
         while before < K {
             if at == roomy.len() {
                 roomy.push(others.find_map(|other| other.room.holds(&all).then(|| NodeWithRoom::of(&other)))?);
@@ -78,7 +81,8 @@ impl<'a> NodeWithRoom<'a> {
 
 /// True if any eligible node with room for all waiting replicas can take this one, whatever the plan assigned before.
 fn is_plain(waiting: &WaitingReplica<'_>, avoided: &AntiAffinities) -> bool {
-    let (spec, replica) = (waiting.spec, waiting.replica);
+    let spec = waiting.spec;
+    let replica = waiting.replica;
     !matches!(replica.slot, Slot::Node(_))
         && spec.constraints.is_empty()
         && spec.placing.devices.is_empty()

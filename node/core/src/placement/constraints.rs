@@ -181,7 +181,8 @@ fn compare(a: &str, b: &str) -> Ordering {
         }
         (numbers, rest.map(ToString::to_string))
     };
-    let ((a, pre_a), (b, pre_b)) = (split(a), split(b));
+    let (a, pre_a) = split(a);
+    let (b, pre_b) = split(b);
     a.cmp(&b).then_with(|| match (pre_a, pre_b) {
         (None, None) => Ordering::Equal,
         (None, Some(_)) => Ordering::Greater,

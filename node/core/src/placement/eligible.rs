@@ -116,8 +116,8 @@ impl WeightClass {
 
     /// Appends the hash and row of each node whose pair hash is at least `floor`. This is most of a decision's cost.
     fn collect_above(&self, replica: u64, floor: u64, high: &mut Vec<(u64, usize)>) {
-        let (of_replica, least) =
-            (prefix_parts(replica), u16::try_from(floor >> (64 - PREFIX_BITS)).unwrap_or(u16::MAX));
+        let of_replica = prefix_parts(replica);
+        let least = u16::try_from(floor >> (64 - PREFIX_BITS)).unwrap_or(u16::MAX);
         for (stride, held) in self.strides.iter().enumerate() {
             let (over, is_any) = prefix_excess(of_replica, held, least);
             if !is_any && least > 0 {
@@ -141,7 +141,9 @@ impl WeightClass {
 /// For each node of a batch, the amount by which its hash prefix exceeds `least - 1`, and whether any does. The loop
 /// has no branch, so that the compiler vectorizes it.
 fn prefix_excess(replica: [u16; 3], [a, b, c]: &Stride, least: u16) -> ([u16; STRIDE], bool) {
-    let (below, mut over, mut any) = (least.saturating_sub(1), [0; STRIDE], 0);
+    let below = least.saturating_sub(1);
+    let mut over = [0; STRIDE];
+    let mut any = 0;
     #[allow(clippy::needless_range_loop, reason = "chained iterators are not inlined here and are five times slower")]
     for at in 0..STRIDE {
         over[at] = hash_prefix(replica, [a[at], b[at], c[at]]).saturating_sub(below);
@@ -221,7 +223,8 @@ impl<'a> EligibleSet<'a> {
     /// Finds and indexes the eligible nodes of a specification.
     pub(super) fn new(spec: &'a ServiceSpec, nodes: &[Candidate<'_>], order: &ByWeight) -> Self {
         let terms = ConstraintSet::of(spec);
-        let (taints, ends) = (&spec.placing.tolerations, Some(TaintEffect::NoExecute));
+        let taints = &spec.placing.tolerations;
+        let ends = Some(TaintEffect::NoExecute);
         let suits = |candidate: &Candidate<'_>| match eligibility_misfit(&terms, spec, candidate) {
             None => Eligibility::Always,
             Some(Misfit::Cordoned | Misfit::Tainted(_))
@@ -306,7 +309,9 @@ impl RankIndex {
         };
         let mut is_sparse = false;
         for class in &self.0 {
-            let (count, mut tried, mut ceiling) = (class.nodes.len(), first_guess(most), None);
+            let count = class.nodes.len();
+            let mut tried = first_guess(most);
+            let mut ceiling = None;
             loop {
                 // A guessed floor leaves few nodes to examine. If it yields too few, the next pass lowers it.
                 let is_all = tried.saturating_mul(2) >= count;
@@ -318,7 +323,8 @@ impl RankIndex {
                 if is_all || first.worst().is_some_and(is_beyond) {
                     break;
                 }
-                (ceiling, tried) = (Some(floor), tried.saturating_mul(WIDEN_BY));
+                ceiling = Some(floor);
+                tried = tried.saturating_mul(WIDEN_BY);
                 is_sparse = true;
             }
         }
@@ -335,7 +341,8 @@ impl RankIndex {
     ) -> Vec<(Rank, usize)> {
         let mut best: Vec<((W, Rank), usize)> = Vec::with_capacity(most + 1);
         for (hash, weight, index) in self.0.iter().flat_map(WeightClass::nodes) {
-            let (index, worst) = (index as usize, best.get(most.saturating_sub(1)).map(|(key, _)| *key));
+            let index = index as usize;
+            let worst = best.get(most.saturating_sub(1)).map(|(key, _)| *key);
             let wish = wished(index);
             // This rejects most nodes without computing a rank.
             if worst.is_some_and(|(worst, _)| worst < wish) {
@@ -360,13 +367,15 @@ impl RankIndex {
         node: impl Fn(usize) -> Option<NodeId>,
         admits: impl Fn(usize) -> bool,
     ) -> usize {
-        let (mut count, mut high) = (0, Vec::new());
+        let mut count = 0;
+        let mut high = Vec::new();
         for class in &self.0 {
             let floor = first_below(Rank(my_rank.0.saturating_add(1)), class.heaviest);
             class.collect_above(replica, floor, &mut high);
             for (hash, at) in high.drain(..) {
                 let Some((_, weight, index)) = class.nodes.get(at) else { break };
-                let (index, rank) = (*index as usize, rank_of(hash, *weight));
+                let index = *index as usize;
+                let rank = rank_of(hash, *weight);
                 let is_before = rank < my_rank || (rank == my_rank && node(index) < me);
                 count += usize::from(is_before && admits(index));
             }

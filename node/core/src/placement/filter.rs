@@ -236,7 +236,8 @@ pub(super) fn exhausted_range(
     (given, freed): (&[Port], &[Port]),
 ) -> Option<Misfit> {
     let lacking = |(protocol, range): &(Protocol, &PortRange)| {
-        let (protocol, numbers) = (*protocol, range.first..=range.last);
+        let protocol = *protocol;
+        let numbers = range.first..=range.last;
         let is_same =
             |(other, same): &(Protocol, &PortRange)| *other == protocol && (same.first..=same.last) == numbers;
         let of_range = |ports: &[Port]| {

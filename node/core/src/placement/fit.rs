@@ -66,17 +66,21 @@ pub(super) fn score(
     penalty: Penalty,
     same_service: u32,
 ) -> Score {
-    let (room, all) = (capacity.left.minus(&Room::needed(spec)), capacity.all);
+    let room = capacity.left.minus(&Room::needed(spec));
+    let all = capacity.all;
     let cpu = share(room.base.cpu_milli, all.cpu_milli);
     let memory = share(room.base.memory_bytes, all.memory_bytes);
-    let (mut left, mut uneven, mut fragments) = (cpu + memory, cpu.abs_diff(memory) / 100, 0);
+    let mut left = cpu + memory;
+    let mut uneven = cpu.abs_diff(memory) / 100;
+    let mut fragments = 0;
     if let Some((supply, units)) = &capacity.devices {
         let mut after = units.to_vec();
         let holds = device::choose(&spec.placing.devices, supply, &after).unwrap_or_default();
         device::take(&mut after, &holds);
         fragments = growth(mix.fragments(&capacity.left, supply, units), mix.fragments(&room, supply, &after));
         let idle: u64 = after.iter().copied().map(u64::from).sum();
-        (left, uneven) = (cpu + share(idle, after.len() as u64 * 1_000), 0);
+        left = cpu + share(idle, after.len() as u64 * 1_000);
+        uneven = 0;
     }
     let idle_devices = u32::from(spec.placing.devices.is_empty() && capacity.devices.is_some());
     let packed =

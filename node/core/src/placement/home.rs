@@ -144,7 +144,9 @@ mod tests {
         let name = |volume: &str| VolumeName::resolve(volume, &service_key("web").stack);
         let tied = [["d", "e"], ["b", "a"], ["c", "b"]].map(|pair| pair.map(name).to_vec()).to_vec();
         let mut homes = Homes::new(BTreeMap::from([(name("c"), other)]), tied);
-        let (first, a, e) = (replica(Slot::Number(1)), mounts(&["a"]), mounts(&["e"]));
+        let first = replica(Slot::Number(1));
+        let a = mounts(&["a"]);
+        let e = mounts(&["e"]);
         assert_eq!(
             homes.elsewhere((&first, &a), one),
             Some(Misfit::DataElsewhere(name("a"), other)),

@@ -278,7 +278,9 @@ impl<'a> PlanLedger<'a> {
         if let Some(spec_id) = self.by_address.get(&address) {
             return *spec_id;
         }
-        let (spec, key, at) = (waiting.spec, &waiting.replica.service, self.specs.len());
+        let spec = waiting.spec;
+        let key = &waiting.replica.service;
+        let at = self.specs.len();
         let requirements = NodeRequirements::of(spec);
         let eligible =
             self.eligible_sets.iter().position(|set| set.requirements == requirements).unwrap_or_else(|| {
@@ -300,7 +302,8 @@ impl<'a> PlanLedger<'a> {
 
     /// Builds the replica counts for a specification that has affinity rules or is the target of some.
     fn build_rules(&mut self, waiting: &WaitingReplica<'a>, eligible: usize, spec_id: usize) -> AffinityState<'a> {
-        let (placing, own) = (&waiting.spec.placing, &waiting.replica.service);
+        let placing = &waiting.spec.placing;
+        let own = &waiting.replica.service;
         let suits = |index| self.eligible_sets.get(eligible).is_some_and(|set| set.suits(index));
         let avoided_by = self.input.mix.avoided.against(own);
         let mut rules = AffinityState::new(placing, (own, avoided_by), self.input.nodes, suits);
@@ -390,7 +393,8 @@ impl<'a> PlanLedger<'a> {
             return (only.and_then(|index| Some((self.rank(prepared, index)?, index))).into_iter().collect(), false);
         }
         let Some(rows) = self.rows(prepared) else { return (Vec::new(), false) };
-        let (node, has_all) = (|index| self.node(index), |index| self.can_take(prepared, index));
+        let node = |index| self.node(index);
+        let has_all = |index| self.can_take(prepared, index);
         match self.soft_rules(prepared) {
             Some(rules) => {
                 (rows.top_by_preference((prepared.hash, most), |index| rules.penalty(index), node, has_all), false)
@@ -404,7 +408,8 @@ impl<'a> PlanLedger<'a> {
         if matches!(prepared.waiting.replica.slot, Slot::Node(_)) {
             return Some(0);
         }
-        let (rank, rows) = (self.rank(prepared, mine)?, self.rows(prepared)?);
+        let rank = self.rank(prepared, mine)?;
+        let rows = self.rows(prepared)?;
         let has_all = |index| self.can_take(prepared, index);
         if self.soft_rules(prepared).is_some() {
             let me = self.ladder_key(prepared, (mine, rank));

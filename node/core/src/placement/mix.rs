@@ -98,7 +98,9 @@ impl RequestClass {
     /// small.
     fn unusable(&self, room: &Room, supply: &ExtraCapacity, units: &Units) -> u64 {
         let DeviceRequest { kind, models, count, milli } = &self.request;
-        let (mut idle, mut small, mut able) = (0_u64, 0_u64, 0_u32);
+        let mut idle = 0_u64;
+        let mut small = 0_u64;
+        let mut able = 0_u32;
         for (group, left) in supply.units().zip(units) {
             if group.kind != *kind {
                 continue;

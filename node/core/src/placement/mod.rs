@@ -96,7 +96,9 @@ pub fn plan(
 }
 
 fn plan_all(me: NodeId, waiting: &[WaitingReplica<'_>], input: PlanInput<'_>, old: impl Fn(usize) -> bool) -> Plan {
-    let (mut ledger, me, mut plan) = (PlanLedger::new(input), index_of(me, input.nodes), Plan::default());
+    let mut ledger = PlanLedger::new(input);
+    let me = index_of(me, input.nodes);
+    let mut plan = Plan::default();
     for (index, w) in waiting.iter().enumerate() {
         let (place, fits) = place_one(me, w, old(index), &mut ledger);
         plan.places.push(place);
@@ -139,7 +141,9 @@ pub fn plan_without(
     let held: Vec<NodeId> = held.iter().copied().collect();
     let merged = |w: &WaitingReplica<'_>| (!w.refused_by.is_empty()).then(|| merge_refusals(&held, w.refused_by));
     let merged: Vec<Option<Vec<NodeId>>> = waiting.iter().map(merged).collect();
-    let (mut ledger, me, mut plan) = (PlanLedger::new(input), index_of(me, input.nodes), Plan::default());
+    let mut ledger = PlanLedger::new(input);
+    let me = index_of(me, input.nodes);
+    let mut plan = Plan::default();
     let mut unplaced = Vec::new();
     for ((index, w), merged) in waiting.iter().enumerate().zip(&merged) {
         let barred = WaitingReplica { refused_by: merged.as_ref().unwrap_or(&held), ..*w };

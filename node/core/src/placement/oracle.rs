@@ -61,9 +61,11 @@ struct World {
 
 /// The sort key of a waiting replica.
 fn sort_key(replica: &ReplicaKey, spec: &ServiceSpec) -> impl Ord + use<> {
-    let (own, placing) = (&replica.service, &spec.placing);
+    let own = &replica.service;
+    let placing = &spec.placing;
     let hard: Vec<_> = placing.affinities.iter().filter(|rule| rule.weight.is_none()).collect();
-    let (is_first, flees) = (replica.slot == Slot::Number(1), |rule: &Affinity| rule.target(&own.stack) != *own);
+    let is_first = replica.slot == Slot::Number(1);
+    let flees = |rule: &Affinity| rule.target(&own.stack) != *own;
     let follows = hard.iter().any(|rule| if rule.anti { !is_first && flees(rule) } else { true });
     let ports = spec.ports.iter().filter(|port| port.published.is_some()).count();
     let models = placing.devices.iter().filter(|request| !request.models.is_empty()).count();
@@ -137,8 +139,9 @@ impl World {
 
     /// The free room, the free share of each device, and the taken ports of a node, counting only the selected claims.
     fn left(&self, node: &Node, counts: impl Fn(&Allocation) -> bool) -> (Room, Vec<u32>, BTreeSet<(Protocol, u16)>) {
-        let (mut room, mut units, mut ports) =
-            (offered(&node.header), device::whole(&node.header.supply), BTreeSet::new());
+        let mut room = offered(&node.header);
+        let mut units = device::whole(&node.header.supply);
+        let mut ports = BTreeSet::new();
         for Claim { alloc, .. } in self.claims.iter().filter(|claim| claim.node == node.id && counts(&claim.alloc)) {
             room = room.minus(&held(alloc));
             device::take(&mut units, alloc.held.as_ref().map_or(&[], |held| &held.devices));
@@ -219,8 +222,11 @@ impl World {
         if is_elsewhere || !suits(spec, node) || self.is_refused(replica, node) {
             return None;
         }
-        let ((room, units, ports), own, placing) = (self.left(node, |_| true), &replica.service, &spec.placing);
-        let (all, supply) = (node.header.allocatable, &node.header.supply);
+        let (room, units, ports) = self.left(node, |_| true);
+        let own = &replica.service;
+        let placing = &spec.placing;
+        let all = node.header.allocatable;
+        let supply = &node.header.supply;
         device::choose(&placing.devices, supply, &units)?;
         numbers(spec, ports)?;
         let unmet = self.check_rules(own, spec, node).filter(|_| room.holds(&Room::needed(spec)))?;
@@ -238,7 +244,8 @@ impl World {
         let cpu = after.base.cpu_milli * 10_000 / all.cpu_milli;
         let memory = (u128::from(after.base.memory_bytes) * 10_000 / u128::from(all.memory_bytes)) as u64;
         let mut score = Score { unmet, crowd, same_service: here, ..Score::default() };
-        (score.uneven, score.left) = (cpu.abs_diff(memory) / 100, cpu + memory);
+        score.uneven = cpu.abs_diff(memory) / 100;
+        score.left = cpu + memory;
         if !units.is_empty() {
             let mut rest = units.clone();
             device::take(&mut rest, &holds);
@@ -246,11 +253,14 @@ impl World {
             let grown =
                 i128::from(mix.fragments(&after, supply, &rest)) - i128::from(mix.fragments(&room, supply, &units));
             score.fragments = (grown + (20 << 16)).div_euclid(40 << 16) as i64;
-            (score.uneven, score.left) = (0, cpu + idle);
+            score.uneven = 0;
+            score.left = cpu + idle;
             score.idle_devices = u32::from(placing.devices.is_empty());
         }
         if placing.strategy == Strategy::Spread {
-            (score.fragments, score.uneven, score.left) = (0, 0, 20_000 - score.left);
+            score.fragments = 0;
+            score.uneven = 0;
+            score.left = 20_000 - score.left;
         }
         Some(score)
     }
@@ -277,7 +287,8 @@ impl World {
     /// Computes the ladder of each replica in turn, and claims it on the first node. The nodes in `held` get only the
     /// replicas that fit nowhere else.
     fn plan(&mut self, waiting: &[WaitingReplica<'_>], mix: &WorkloadMix, held: &BTreeSet<NodeId>) -> Vec<Vec<NodeId>> {
-        let (mut ladders, nobody) = (vec![Vec::new(); waiting.len()], BTreeSet::new());
+        let mut ladders = vec![Vec::new(); waiting.len()];
+        let nobody = BTreeSet::new();
         let passes = if held.is_empty() { vec![held] } else { vec![held, &nobody] };
         for without in passes {
             for (ladder, WaitingReplica { replica, spec, .. }) in ladders.iter_mut().zip(waiting) {
@@ -294,7 +305,8 @@ impl World {
         let at = self.node(node).expect("the node exists");
         let (_, units, ports) = self.left(at, |_| true);
         let devices = device::choose(&spec.placing.devices, &at.header.supply, &units).expect("it fits");
-        let (ports, force) = (numbers(spec, ports).expect("they are free"), &self.services[&replica.service]);
+        let ports = numbers(spec, ports).expect("they are free");
+        let force = &self.services[&replica.service];
         let epoch = Epoch(self.claimed);
         let (id, mut alloc) = rules::new_claim(node, replica, force, ports, devices, epoch, Wall(0));
         alloc.phase = Phase::Running;

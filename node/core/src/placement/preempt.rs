@@ -76,8 +76,10 @@ pub fn find_victims<'g>(
     (index, ledger): (usize, &mut PlanLedger<'g>),
     tenants: &[Tenant<'_>],
 ) -> Option<VictimSet> {
-    let (candidate, prepared) = (ledger.candidate(index)?, ledger.prepare(waiting));
-    let (spec, own) = (waiting.spec, &waiting.replica.service);
+    let candidate = ledger.candidate(index)?;
+    let prepared = ledger.prepare(waiting);
+    let spec = waiting.spec;
+    let own = &waiting.replica.service;
     // Preempting the target of a required affinity would not help.
     let is_required = |tenant: &Tenant<'_>| requires_near(own, &spec.placing, &tenant.replica.service);
     let eligible = tenants.iter().filter(|tenant| tenant.is_preemptible_by(spec.priority) && !is_required(tenant));
@@ -269,7 +271,9 @@ impl<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>> Preemption<'a, F> {
             let devices = device::choose(&spec.placing.devices, &candidate.header.supply, &kept.units);
             (numbers(spec, |port| kept.ports.contains(port)), devices.unwrap_or_default())
         };
-        let (id, room, spec) = (None, Room::needed(spec), Some(spec));
+        let id = None;
+        let room = Room::needed(spec);
+        let spec = Some(spec);
         self.given.entry(index).or_default().push(Tenant {
             id,
             replica,

@@ -79,8 +79,10 @@ pub(super) const fn prefix_parts(hash: u64) -> [u16; 3] {
 /// of each input is mixed in to make the result uniform.
 #[inline]
 pub(super) const fn hash_prefix(replica: [u16; 3], node: [u16; 3]) -> u16 {
-    let ([a, b, c], [d, e, f]) = (replica, node);
-    let (one, other) = (b ^ e, c ^ f);
+    let [a, b, c] = replica;
+    let [d, e, f] = node;
+    let one = b ^ e;
+    let other = c ^ f;
     // Two 16-bit multiplications vectorize well. One wide multiplication would be slower.
     let high = (one as u32 * other as u32) >> 16;
     #[allow(clippy::cast_possible_truncation, reason = "the shift leaves 16 bits")]
@@ -245,7 +247,8 @@ mod tests {
 
     #[test]
     fn a_replica_is_hashed_by_its_name() {
-        let (stack, service) = (StackName::new(&"s".repeat(63)), ServiceName::new(&"w".repeat(63)));
+        let stack = StackName::new(&"s".repeat(63));
+        let service = ServiceName::new(&"w".repeat(63));
         let service = ServiceKey { stack: stack.expect("a name"), service: service.expect("a name") };
         for slot in [Slot::Number(u32::MAX), Slot::Node(NodeId([7; 16])), Slot::Run(u64::MAX, u32::MAX)] {
             let replica = ReplicaKey { service: service.clone(), slot };
@@ -262,7 +265,8 @@ mod tests {
 
     /// Finds the result of `first_below` by binary search.
     fn searched(rank: Rank, weight: u64) -> u64 {
-        let (mut low, mut high) = (0, u64::MAX);
+        let mut low = 0;
+        let mut high = u64::MAX;
         while low < high {
             let middle = low + (high - low) / 2;
             if rank_of(middle, weight) < rank { high = middle } else { low = middle + 1 }
@@ -274,7 +278,8 @@ mod tests {
     fn hash_floor_matches_binary_search_over_ranks() {
         let mut rng = Seed(3).rng();
         for round in 0..20_000 {
-            let (hash, weight) = (rng.next_u64() >> rng.below(64), 1 + (rng.below(1 << 30) >> rng.below(30)));
+            let hash = rng.next_u64() >> rng.below(64);
+            let weight = 1 + (rng.below(1 << 30) >> rng.below(30));
             let other = if round % 3 == 0 { weight } else { 1 + (rng.below(1 << 30) >> rng.below(30)) };
             let rank = Rank((rank_of(hash, weight).0 + rng.below(3)).saturating_sub(1));
             let edge = first_below(rank, other);

@@ -100,7 +100,8 @@ fn mixed_hosts(n: u8) -> Vec<Host> {
 fn every_node_computes_the_same_ladder_and_its_own_place_on_it() {
     let hosts = mixed_hosts(20);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let (spec, replica) = (spec(), replica(1));
+    let spec = spec();
+    let replica = replica(1);
     let waiting = WaitingReplica { replica: &replica, spec: &spec, refused_by: &[] };
     let ladder = ladder(&waiting, PlanInput::of(&nodes));
     assert_eq!(ladder.len(), 20);
@@ -140,7 +141,9 @@ fn preferences_reach_nodes_outside_the_first_k_by_rank() {
         let waiting: Vec<_> = replicas.iter().map(|r| WaitingReplica { replica: r, spec, refused_by: &[] }).collect();
         planned_owners(&waiting, PlanInput::of(&nodes)).into_iter().flatten().collect()
     };
-    let (mut near, mut even, service) = (spec(), spec(), ServiceName::new("db").unwrap());
+    let mut near = spec();
+    let mut even = spec();
+    let service = ServiceName::new("db").unwrap();
     near.placing.affinities.push(Affinity { stack: None, service, label: None, anti: false, weight: Some(1) });
     assert_eq!(owners(&near), [hosts[70].node; 30]);
     even.placing.spread.push("zone".to_string());
@@ -172,9 +175,11 @@ fn racks_with_one_name_in_two_zones_are_two_domains() {
 
 #[test]
 fn learnt_reservations_are_released_only_when_a_replica_needs_their_room() {
-    let (mut hosts, small) = (hosts(2), spec());
+    let mut hosts = hosts(2);
+    let small = spec();
     let large = ServiceSpec { reservation: Resources { cpu_milli: 9_000, memory_bytes: 1 }, ..spec() };
-    (hosts[0].room, hosts[0].learnt) = (Resources::default(), hosts[0].room);
+    hosts[0].learnt = hosts[0].room;
+    hosts[0].room = Resources::default();
     hosts[1].room = small.reservation;
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let replicas: Vec<_> = (1..=3).map(replica).collect();
@@ -240,7 +245,8 @@ fn misfit_names_the_reason_why_a_node_is_rejected() {
 fn positions_beyond_k_are_exact_only_for_old_replicas() {
     let hosts = mixed_hosts(30);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let (spec, replicas) = (spec(), (1..=40).map(replica).collect::<Vec<_>>());
+    let spec = spec();
+    let replicas = (1..=40).map(replica).collect::<Vec<_>>();
     let waiting: Vec<_> =
         replicas.iter().map(|r| WaitingReplica { replica: r, spec: &spec, refused_by: &[] }).collect();
     for host in &hosts {
@@ -273,7 +279,10 @@ fn losing_one_node_changes_the_rank_of_no_other() {
 
 #[test]
 fn replicas_are_ordered_by_priority_then_constraints_then_size() {
-    let (mut urgent, mut picky, mut big, plain) = (spec(), spec(), spec(), spec());
+    let mut urgent = spec();
+    let mut picky = spec();
+    let mut big = spec();
+    let plain = spec();
     urgent.priority = 1;
     picky.constraints.push(Constraint {
         attribute: "node.id".to_string(),
@@ -296,12 +305,14 @@ fn replicas_are_ordered_by_priority_then_constraints_then_size() {
 fn anti_affinity_also_binds_its_target_and_follows_moves() {
     let hosts = hosts(3);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let (plain, mut anti_affine) = (spec(), spec());
+    let plain = spec();
+    let mut anti_affine = spec();
     let service = ServiceName::new("db").unwrap();
     // Nodes 1 and 3 have the same `disk` label, so they form one domain.
     let label = Some("disk".to_string());
     anti_affine.placing.affinities.push(Affinity { stack: None, service, label, anti: true, weight: None });
-    let (web, db) = (replica(1), ReplicaKey { service: service_key("db"), slot: Slot::Number(1) });
+    let web = replica(1);
+    let db = ReplicaKey { service: service_key("db"), slot: Slot::Number(1) };
     let mix = WorkloadMix::default()
         .with_anti_affinities(AntiAffinities::of([(&web.service, &anti_affine.placing)].into_iter()));
     let [web, db] =
@@ -309,10 +320,15 @@ fn anti_affinity_also_binds_its_target_and_follows_moves() {
     let mut ledger = PlanLedger::new(PlanInput { nodes: &nodes, mix: &mix });
     ledger.assign(0, &web);
     let near = Some(Misfit::AntiAffinity(web.replica.service.clone()));
-    let (service, label, value) = (web.replica.service.clone(), "disk".to_string(), "hdd".to_string());
+    let service = web.replica.service.clone();
+    let label = "disk".to_string();
+    let value = "hdd".to_string();
     let around = Some(Misfit::AntiAffinityInDomain { service, label, value });
     assert_eq!(ledger.misfits(&db), [near.clone(), None, around]);
-    let (id, replica, room, spec) = (None, web.replica, Room::needed(web.spec), Some(web.spec));
+    let id = None;
+    let replica = web.replica;
+    let room = Room::needed(web.spec);
+    let spec = Some(web.spec);
     let there = preempt::Tenant { id, replica, room, ports: vec![], devices: vec![], spec, is_stopping: false };
     ledger.remove_tenant(0, &there);
     ledger.assign(1, &web);
@@ -329,7 +345,8 @@ fn anti_affinity_also_binds_its_target_and_follows_moves() {
 fn anti_affine_services_leave_nodes_for_each_other() {
     let hosts = hosts(3);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let (plain, mut anti_affine) = (spec(), spec());
+    let plain = spec();
+    let mut anti_affine = spec();
     let service = ServiceName::new("db").unwrap();
     anti_affine.placing.affinities.push(Affinity { stack: None, service, label: None, anti: true, weight: None });
     let key = replica(1).service;
@@ -356,7 +373,8 @@ fn anti_affine_services_leave_nodes_for_each_other() {
 fn preemption_skips_nodes_blocked_by_own_anti_affinity() {
     let hosts = hosts(3);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let ([one, two], mut anti_affine) = ([1, 2].map(replica), spec());
+    let [one, two] = [1, 2].map(replica);
+    let mut anti_affine = spec();
     let service = one.service.service.clone();
     anti_affine.placing.affinities.push(Affinity { stack: None, service, label: None, anti: true, weight: None });
     let mix = WorkloadMix::default()
@@ -390,7 +408,8 @@ fn replicas_on_held_down_nodes_count_for_anti_affinity() {
     hosts[2].services.push((service_key("db"), 1));
     let held = BTreeSet::from([hosts[2].node]);
     let mut anti_affine = spec();
-    let (service, label) = (ServiceName::new("db").unwrap(), Some("disk".to_string()));
+    let service = ServiceName::new("db").unwrap();
+    let label = Some("disk".to_string());
     anti_affine.placing.affinities.push(Affinity { stack: None, service, label, anti: true, weight: None });
     let replica = replica(1);
     let waiting = [WaitingReplica { replica: &replica, spec: &anti_affine, refused_by: &[] }];
@@ -403,7 +422,9 @@ fn replicas_on_held_down_nodes_count_for_anti_affinity() {
 fn held_down_node_gets_replica_that_fits_nowhere_else() {
     let mut hosts = hosts(2);
     hosts[0].room = Resources { cpu_milli: 150, memory_bytes: 1 << 30 };
-    let (spec, replicas, held) = (spec(), [replica(1), replica(2)], BTreeSet::from([hosts[1].node]));
+    let spec = spec();
+    let replicas = [replica(1), replica(2)];
+    let held = BTreeSet::from([hosts[1].node]);
     let waiting = replicas.each_ref().map(|replica| WaitingReplica { replica, spec: &spec, refused_by: &[] });
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let places = |n: usize| plan_without(hosts[n].node, &waiting, PlanInput::of(&nodes), &held, |_| true).places;
@@ -415,15 +436,18 @@ fn bystander_plan_matches_full_plan_and_applies_to_many_nodes() {
     let mut hosts = mixed_hosts(200);
     hosts.iter_mut().step_by(3).for_each(|host| host.room.cpu_milli = 250);
     hosts[7].header.drivers.clear();
-    let (held, refused) = (BTreeSet::from([hosts[4].node, hosts[5].node]), [hosts[8].node]);
-    let (mut big, small) = (spec(), spec());
+    let held = BTreeSet::from([hosts[4].node, hosts[5].node]);
+    let refused = [hosts[8].node];
+    let mut big = spec();
+    let small = spec();
     big.reservation.cpu_milli = 900;
     let replicas: Vec<_> = (1..=6).map(replica).collect();
     let waiting = |(replica, spec)| WaitingReplica { replica, spec, refused_by: &refused };
     let waiting: Vec<_> = replicas.iter().zip([&big, &small].into_iter().cycle()).map(waiting).collect();
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let is_free = |candidate: &Candidate<'_>| !held.contains(&candidate.node);
-    let (mut known, mut unfit) = (0, 0);
+    let mut known = 0;
+    let mut unfit = 0;
     for me in nodes.iter().copied().filter(is_free) {
         let others = nodes.iter().copied().filter(is_free);
         let Some(short) = bystander_plan(&me, others, &waiting, &AntiAffinities::NONE) else { continue };

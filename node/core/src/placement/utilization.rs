@@ -55,7 +55,8 @@ impl<'a> Utilization<'a> {
             let terms = ConstraintSet::of(spec);
             let suits: Vec<bool> =
                 self.nodes.iter().map(|node| eligibility_misfit(&terms, spec, node).is_none()).collect();
-            let (mut taken, mut all) = (0_u64, 0_u64);
+            let mut taken = 0_u64;
+            let mut all = 0_u64;
             for ((candidate, reserved), _) in
                 self.nodes.iter().zip(&self.taken).zip(&suits).filter(|(_, suits)| **suits)
             {

@@ -111,7 +111,8 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     let refused_by: Vec<NodeId> = refusals.keys().copied().collect();
     let spec = &force.service.spec;
     let waiting = WaitingReplica { replica: &replica, spec, refused_by: &refused_by };
-    let (candidates, mix) = (without.candidates(), without.mix());
+    let candidates = without.candidates();
+    let mix = without.mix();
     let mut ground = empty_ledger(&candidates, &mix);
     let ladder = ground.ladder(&waiting);
     let places: BTreeMap<NodeId, usize> = ladder.iter().enumerate().map(|(at, (node, ..))| (*node, at)).collect();
@@ -188,7 +189,8 @@ fn has_begun(view: &View, replica: &ReplicaKey, node: NodeId, force: &InForce) -
 /// The rebalancing move that created this allocation, if any.
 fn taken(view: &View, node: NodeId, id: AllocId) -> Option<Taken> {
     let relieved = view.allocation(node, id)?.relieves.as_deref()?;
-    let (by, from) = (node_name(view, node), node_name(view, relieved.node));
+    let by = node_name(view, node);
+    let from = node_name(view, relieved.node);
     Some(Taken { by, from, full_pct: relieved.full, mean_pct: relieved.mean })
 }
 
@@ -199,7 +201,8 @@ fn describe_exclusion<'a>(
     (index, candidate, ground): (usize, &Candidate<'_>, &mut PlanLedger<'a>),
     why: &Misfit,
 ) -> String {
-    let (node, spec) = (candidate.node, waiting.spec);
+    let node = candidate.node;
+    let spec = waiting.spec;
     let more = match why {
         // For a constraint, show the node's actual value.
         Misfit::Constraint(_) => Some(actual_value(candidate, spec)),
@@ -248,14 +251,17 @@ fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<St
         Some(kept) if kept != default => alloc::format!(" by default ({} learnt)", text(kept)),
         Some(_) | None => String::new(),
     };
-    let (cpu, memory) = (spec.reservation.cpu_milli, spec.reservation.memory_bytes);
+    let cpu = spec.reservation.cpu_milli;
+    let memory = spec.reservation.memory_bytes;
     let mut words = Vec::from([
         alloc::format!("{} cpu{}", cpus(cpu), kept(cpu, learnt.map(|l| l.cpu_milli), cpus)),
         alloc::format!("{} of memory{}", bytes(memory), kept(memory, learnt.map(|l| l.memory_bytes), bytes)),
     ]);
     if let Some(cron) = force.service.mode.cron() {
-        let (calendar, zone) = (cron.calendar, cron.zone);
-        let (overlap, missed) = (cron.overlap.as_str(), cron.missed.as_str());
+        let calendar = cron.calendar;
+        let zone = cron.zone;
+        let overlap = cron.overlap.as_str();
+        let missed = cron.missed.as_str();
         words.push(alloc::format!("runs at '{calendar}' {zone} (overlap {overlap}, missed {missed})"));
     }
     if spec.prefer == Prefer::Majority {

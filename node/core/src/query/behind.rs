@@ -48,7 +48,8 @@ pub(super) fn blocking_replica(node: &Node, key: &ServiceKey, force: &InForce) -
         let waits = has_turn
             && view.update_policy(key).order == UpdateOrder::StopFirst
             && view.is_superseded(&next.replica, force.revision);
-        let (next, at) = (replica_text(node.view(), &next.replica), node_name(node.view(), at));
+        let next = replica_text(node.view(), &next.replica);
+        let at = node_name(node.view(), at);
         waits.then(|| format!("{next} is next, once {at} has image {}", images::as_written(&force.service.spec, image)))
     })
 }

@@ -146,7 +146,8 @@ fn of_service(node: &Node, key: &ServiceKey) -> Option<ExportedService> {
     service.spec.workload = Workload::Exec(Exec { argv: Vec::new(), working_dir: None, user: None });
     let running = view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live());
     let place = |owner: NodeId| published_name(view, owner).map(ToString::to_string);
-    let (mut on, mut nodes) = (BTreeMap::new(), Vec::new());
+    let mut on = BTreeMap::new();
+    let mut nodes = Vec::new();
     for (owner, _, alloc) in running {
         match (alloc.replica.slot, place(owner)) {
             (Slot::Number(number), Some(name)) => drop(on.insert(number, name)),

@@ -189,7 +189,8 @@ impl Feed {
         };
         self.counts.insert(key.clone(), count_replicas(node, core::iter::once((key, force))));
         let wait = miss::waits(node, [(key, force)]).remove(key).unwrap_or_default();
-        let (service, rollout) = (service_row(node, key, force, wait), rollouts::row(node, key, force));
+        let service = service_row(node, key, force, wait);
+        let rollout = rollouts::row(node, key, force);
         let waiting = waiting_replicas(node, [(key, force)]);
         let problems = problems::of_service(node, (key, force), &waiting, &rollout, wall);
         let has_dependent_rows = self.refresh_dependent_allocations(node, key);

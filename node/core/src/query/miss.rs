@@ -36,7 +36,9 @@ pub(super) fn waits<'a>(
     node: &Node,
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
 ) -> BTreeMap<ServiceKey, Wait> {
-    let (mut open, mut beside, mut later) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut open = BTreeMap::new();
+    let mut beside = BTreeMap::new();
+    let mut later = BTreeMap::new();
     for (key, force) in services {
         if let Some(first) = unclaimed(node, key, force).into_iter().next() {
             open.insert(first, force.clone());
@@ -59,8 +61,10 @@ pub(super) fn waits<'a>(
 /// For each leaving allocation, why it is still there. `only` limits the result to one service.
 pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeId, AllocId), String> {
     let view = node.view();
-    let (mut told, mut turns) = (BTreeMap::new(), BTreeMap::new());
-    let (mut claims, mut seeking) = (Vec::new(), BTreeMap::new());
+    let mut told = BTreeMap::new();
+    let mut turns = BTreeMap::new();
+    let mut claims = Vec::new();
+    let mut seeking = BTreeMap::new();
     for at in view.vacating() {
         let Some(known) = view.nodes().get(at) else { continue };
         for (id, alloc) in &known.allocations {
@@ -122,9 +126,11 @@ pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> 
     let view = node.view();
     // Include expired refusals: they explain why a replica has waited so long.
     let refused = forecast::refusals(view, open);
-    let (candidates, mix) = (view.candidates(), view.mix());
+    let candidates = view.candidates();
+    let mix = view.mix();
     let mut ground = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
-    let (mut told, mut all) = (ReasonCache::default(), Vec::with_capacity(open.len()));
+    let mut told = ReasonCache::default();
+    let mut all = Vec::with_capacity(open.len());
     for (waiting, force) in forecast::waiting(open, &refused).iter().zip(open.values()) {
         let needs_majority = waiting.spec.prefer == Prefer::Majority;
         let silence = || if needs_majority { node.majority_wait_reason() } else { None };
@@ -206,13 +212,16 @@ mod tests {
     #[test]
     fn reasons_are_reused_after_limit_of_waiting_replicas() {
         let replica = |service: &str, slot| {
-            let (stack, service) = (StackName::new("shop"), ServiceName::new(service));
+            let stack = StackName::new("shop");
+            let service = ServiceName::new(service);
             let service = ServiceKey { stack: stack.expect("a name"), service: service.expect("a name") };
             ReplicaKey { service, slot }
         };
         let many: Vec<ReplicaKey> = (1..=1_000).map(|slot| replica("a", Slot::Number(slot))).collect();
-        let (other, own) = (replica("b", Slot::Number(1)), replica("b", Slot::Node(NodeId([1; 16]))));
-        let (mut told, mut looks) = (ReasonCache::default(), 0_usize);
+        let other = replica("b", Slot::Number(1));
+        let own = replica("b", Slot::Node(NodeId([1; 16])));
+        let mut told = ReasonCache::default();
+        let mut looks = 0_usize;
         let mut tell = |replica, revision| {
             let look = || {
                 looks += 1;

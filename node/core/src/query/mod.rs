@@ -150,9 +150,11 @@ fn live<'a>(view: &'a View, key: &ServiceKey) -> Vec<&'a Allocation> {
 }
 
 fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> ServiceRow {
-    let (view, live) = (node.view(), live(node.view(), key));
+    let view = node.view();
+    let live = live(node.view(), key);
     let wanted = rollouts::count_wanted(node, key, force, &live);
-    let (ready, updated) = (ready_replicas(&live), live.iter().filter(|a| a.revision == force.revision).count());
+    let ready = ready_replicas(&live);
+    let updated = live.iter().filter(|a| a.revision == force.revision).count();
     let cron = force.service.mode.cron();
     let done = done(node, key, force, wanted).filter(|_| cron.is_none());
     let state = match () {
@@ -274,7 +276,8 @@ pub fn stacks(node: &Node) -> Vec<StackRow> {
 /// The row of a stack with these numbers of wanted and ready replicas, if the stack exists.
 fn stack_row(node: &Node, name: &StackName, (replicas_wanted, ready): (usize, usize)) -> Option<StackRow> {
     let view = node.view();
-    let (manifest, wave) = (view.stacks().get(name).map(|(_, manifest)| manifest), wave_row(node, name));
+    let manifest = view.stacks().get(name).map(|(_, manifest)| manifest);
+    let wave = wave_row(node, name);
     (manifest.is_some() || wave.is_some()).then(|| StackRow {
         stack: name.to_string(),
         services: manifest.iter().flat_map(|manifest| manifest.services.keys()).map(ToString::to_string).collect(),

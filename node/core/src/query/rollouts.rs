@@ -191,7 +191,8 @@ fn failed_replica(node: &Node, key: &ServiceKey, force: &InForce) -> Option<Stri
         let has_fallen = alloc.ready_once || alloc.restarts > 0;
         alloc.phase == Phase::Failed || (has_fallen && !alloc.ready && alloc.phase.is_live())
     })?;
-    let (replica, why) = (replica_text(node.view(), &down.replica), &down.detail);
+    let replica = replica_text(node.view(), &down.replica);
+    let why = &down.detail;
     Some(if down.phase == Phase::Failed {
         let remedy = alloc::format!("deploy a fix, or restart the service: dunlin restart {key}");
         alloc::format!("{replica} failed and will not restart: {why}; {remedy}")
@@ -297,7 +298,8 @@ pub(super) fn describe_unplaced(
     force: &InForce,
     reasons: &[String],
 ) -> Option<String> {
-    let (text, reasons) = (replica_text(node.view(), first), reasons.join("; "));
+    let text = replica_text(node.view(), first);
+    let reasons = reasons.join("; ");
     let why = if node.view().is_taken(first, force.revision) {
         alloc::format!("{text} has no room beside the old one: {reasons}; make room, or let the old one stop first")
     } else {

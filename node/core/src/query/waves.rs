@@ -51,7 +51,8 @@ pub(super) fn wave_text(node: &Node, stack: &StackName) -> String {
 
 /// Why an allocation keeps its revision, if a wave or another service is the reason.
 pub(super) fn why_not_updated(node: &Node, at: NodeId, alloc: &Allocation) -> String {
-    let (view, service) = (node.view(), &alloc.replica.service);
+    let view = node.view();
+    let service = &alloc.replica.service;
     if view.wave(&service.stack).is_some_and(|wave| !wave.nodes.contains(&at)) {
         return "its node follows once the stack's first wave has succeeded".to_string();
     }

@@ -107,7 +107,8 @@ impl Acks {
         let durable = planted(Bug::AcknowledgedAtOnce);
         let wanted = if durable { 1 } else { asked.wanted };
         let asked = WriteWait { wanted, ..asked };
-        let (stored, awaited) = (BTreeSet::new(), BTreeSet::new());
+        let stored = BTreeSet::new();
+        let awaited = BTreeSet::new();
         let wait = Wait::Write(Write { asked, ack: Ack::Nodes(wanted), durable, stored, awaited });
         self.list.push(Pending { request, deadline, wait });
     }
@@ -115,7 +116,8 @@ impl Acks {
     /// Sets the acknowledgement mode of the last write and, for `Ack::All`, the nodes to wait for.
     pub(crate) fn set_mode(&mut self, ack: Ack, there: BTreeSet<NodeId>) {
         if let Some(Pending { wait: Wait::Write(write), .. }) = self.list.last_mut() {
-            (write.ack, write.awaited) = (ack, there);
+            write.ack = ack;
+            write.awaited = there;
         }
     }
 

@@ -194,7 +194,8 @@ impl<'a> Stack<'a> {
 
     /// The services that hard affinities with this label put in the same place as a service, including itself.
     fn together(self, name: &'a ServiceName, label: Option<&String>) -> BTreeSet<&'a ServiceName> {
-        let (mut seen, mut open) = (BTreeSet::new(), Vec::from([name]));
+        let mut seen = BTreeSet::new();
+        let mut open = Vec::from([name]);
         while let Some(next) = open.pop() {
             if seen.insert(next) {
                 let near = self.rules(next, false).filter(|(_, affinity)| affinity.label.as_ref() == label);
@@ -237,7 +238,8 @@ fn affinities(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<
 
 /// True if a chain of hard affinities leads from one service to another.
 fn reaches(stack: Stack<'_>, from: &ServiceName, to: &ServiceName) -> bool {
-    let (mut seen, mut open) = (BTreeSet::new(), Vec::from([from]));
+    let mut seen = BTreeSet::new();
+    let mut open = Vec::from([from]);
     while let Some(next) = open.pop() {
         if next == to {
             return true;

@@ -79,7 +79,8 @@ impl<'a> Race<'a> {
         let edit = siblings.iter().max_by_key(rank)?;
         let others = || siblings.iter().filter(|record| specification(record) != specification(edit));
         let update = others().max_by_key(rank)?;
-        let (edited, updated): (Service, Service) = (edit.read_as()?, update.read_as()?);
+        let edited: Service = edit.read_as()?;
+        let updated: Service = update.read_as()?;
         let is_later_restart =
             is_same_but_restarted(&edited.spec, &updated.spec) && edited.spec.restarted_ms >= updated.spec.restarted_ms;
         let has_third_version = others().any(|record| specification(record) != specification(update));

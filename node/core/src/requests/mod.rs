@@ -81,7 +81,8 @@ impl Node {
     /// Dispatches a request by its kind.
     fn request(&mut self, id: RequestId, asker: &Requester, request: Request, now: Instant, wall: Wall) -> Started {
         let asked = |warnings| WriteRequest { id, asker, warnings };
-        let (quiet, policy) = (asked(Vec::new()), |ack, timeout| AckPolicy { ack, timeout });
+        let quiet = asked(Vec::new());
+        let policy = |ack, timeout| AckPolicy { ack, timeout };
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
                 let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
@@ -404,7 +405,8 @@ impl Node {
         if self.acks.is_empty() {
             return;
         }
-        let (view, gossip) = (&self.view, &self.gossip);
+        let view = &self.view;
+        let gossip = &self.gossip;
         let synced = gossip.is_synced();
         let newest = gossip.state().clock().wall();
         // Stamps can be ahead of real time and our own clock can be wrong, so check both.

@@ -52,7 +52,8 @@ impl Node {
         all.insert(key.service.clone(), service.clone());
         let warnings = forecast::warnings_of(&self.view, &self.voters().voters, key, &all)?;
         lease::admit::check(stack, &all)?;
-        let (stamp, only) = (self.snapshot().stamp(wall), BTreeMap::from([(key.service.clone(), service.clone())]));
+        let stamp = self.snapshot().stamp(wall);
+        let only = BTreeMap::from([(key.service.clone(), service.clone())]);
         validate::naming(stack, &only)?;
         validate::order(stack, &all, |name| only.contains_key(name))?;
         let begun = self.begin_jobs(stack, &only, stamp);
@@ -71,7 +72,8 @@ impl Node {
     pub(crate) fn plan_drop(&self, key: &ServiceKey) -> Result<Batch, Reply> {
         let stack = &key.stack;
         self.rollout_editor().refuse_during_wave(stack, ANOTHER_STACK)?;
-        let (mut manifest, mut batch) = (self.snapshot().manifest(stack), Batch::new());
+        let mut manifest = self.snapshot().manifest(stack);
+        let mut batch = Batch::new();
         let is_held = self.view.held(stack).any(|(held, ..)| held == key);
         if !self.delete_service(key, &mut manifest, &mut batch) && !is_held {
             return Err(ServiceProblem::NoSuchService { name: key.to_string() }.into());

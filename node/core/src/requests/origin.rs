@@ -44,7 +44,8 @@ impl Node {
         let mut warnings = Vec::from([format!("stack {stack}: not in the file, so stopped and removed: {names}")]);
         if let Some((last, new)) = self.last_origin(stack).zip(self.new_origin(options)).filter(|(a, b)| a != b) {
             let place = |origin: Origin| format!("{} on {}", origin.folder, node_name(&self.view, origin.node));
-            let (last, new) = (place(last), place(new));
+            let last = place(last);
+            let new = place(new);
             if removes_all && !options.replace {
                 return Err(StackProblem::OtherProject { stack: stack.clone(), last, new, services: names }.into());
             }

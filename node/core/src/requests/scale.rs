@@ -32,9 +32,11 @@ impl Node {
         self.view.services().get(key).ok_or_else(|| unknown(key))?;
         self.rollout_editor().refuse_during_wave(&key.stack, "deploy with --activate")?;
         // The last write counts, even if it is not on disk yet or was rolled back.
-        let (state, register) = (self.gossip.state(), RecordId::service(key));
+        let state = self.gossip.state();
+        let register = RecordId::service(key);
         let held = state.upcoming_value(&register).ok_or_else(|| unknown(key))?;
-        let (stamp, mut manifest) = (self.snapshot().stamp(wall), self.snapshot().manifest(&key.stack));
+        let stamp = self.snapshot().stamp(wall);
+        let mut manifest = self.snapshot().manifest(&key.stack);
         let payload = self.scale_value(key, &held, replicas, stamp)?;
         let is_rival = |other: &Record| specification(other).is_some_and(|spec| Some(spec) != specification(&held));
         let has_conflict = conflicts::of_register(self.snapshot(), &register).is_some()

@@ -143,7 +143,8 @@ pub(crate) fn order(
     for (name, service) in services.iter().filter(|(name, _)| is_new(name)) {
         for Dependency { service: first, until, .. } in &service.spec.depends_on {
             let mode = services.get(first).map(|service| service.mode);
-            let (key, first) = (key_of(stack, name), first.clone());
+            let key = key_of(stack, name);
+            let first = first.clone();
             faults.push(match mode {
                 _ if first == *name => StackProblem::DependsOnItself { key },
                 None => StackProblem::DependsOnUnknown { key, first },
@@ -165,7 +166,8 @@ fn needs(
     services: &BTreeMap<ServiceName, Service>,
     (service, other): (&ServiceName, &ServiceName),
 ) -> bool {
-    let (mut seen, mut open) = (BTreeSet::new(), Vec::from([service]));
+    let mut seen = BTreeSet::new();
+    let mut open = Vec::from([service]);
     while let Some(next) = open.pop() {
         if next == other {
             return true;
@@ -197,7 +199,8 @@ fn check_command_and_ports(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Ve
     {
         faults.push(StackProblem::EmptyCommand { key: key.clone() });
     }
-    let (mut fixed, mut names) = (BTreeSet::new(), BTreeSet::new());
+    let mut fixed = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for port in &spec.ports {
         if let Some(number) = port.published
             && !fixed.insert((port.protocol, number))
@@ -269,7 +272,8 @@ fn warn_if_unplaceable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<
 
 /// Why a service could not run on a node even if the node were empty.
 fn misfit_on(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'_>) -> Option<Misfit> {
-    let (free, units) = (BTreeSet::new(), device::whole(&node.header.supply));
+    let free = BTreeSet::new();
+    let units = device::whole(&node.header.supply);
     let empty = Candidate { room: view::offered(node.header), units: &units, taken: &free, services: &[], ..*node };
     let replica = ReplicaKey { service: key.clone(), slot: Slot::Node(node.node) };
     placement::misfit(&WaitingReplica { replica: &replica, spec, refused_by: &[] }, &empty)

@@ -91,7 +91,8 @@ impl<'a> RolloutEditor<'a> {
 
     /// The latest rollout record of a service, on disk or not.
     pub(super) fn latest_rollout(self, key: &ServiceKey) -> Option<Rollout> {
-        let (state, service) = (self.cluster.gossip.state(), self.latest_service(key).map(|(_, record)| record));
+        let state = self.cluster.gossip.state();
+        let service = self.latest_service(key).map(|(_, record)| record);
         merged_rollout(&state.upcoming(&RecordId::rollout(key)), service.as_ref()).map(|(_, rollout)| rollout)
     }
 
@@ -319,9 +320,11 @@ impl<'a> RolloutEditor<'a> {
             return Err(ServiceProblem::RevisionNotKept { key: key.clone(), revision: to }.into());
         };
         // Keep the latest number of replicas.
-        let (stamp, mut mode) = (self.cluster.stamp(wall), upcoming.mode);
+        let stamp = self.cluster.stamp(wall);
+        let mut mode = upcoming.mode;
         if let Some(job) = mode.job_mut() {
-            (job.since, job.again) = (stamp, stamp);
+            job.since = stamp;
+            job.again = stamp;
         }
         let mut payload = codec::encode(&mode);
         payload.extend_from_slice(specification);

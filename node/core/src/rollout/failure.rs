@@ -32,7 +32,8 @@ pub(crate) fn is_monitored(
     now: Instant,
     wall: Wall,
 ) -> bool {
-    let (replica, revision) = (&own.record.replica, own.record.revision);
+    let replica = &own.record.replica;
+    let revision = own.record.revision;
     let Some((_, rollout)) = cluster.view.rollout(&replica.service) else { return false };
     let policy = cluster.view.update_policy(&replica.service);
     let doubted_until = rollout.attempt.wall().plus(policy.monitor).plus(MONITOR_MARGIN);
@@ -53,7 +54,8 @@ pub(crate) fn new_failure(
     let Snapshot { me, view, gossip, .. } = cluster;
     let in_force = view.services().get(&replica.service).map(|force| force.revision);
     let (_, rollout) = view.rollout(&replica.service)?;
-    let (attempt, is_target) = (rollout.attempt, in_force == Some(revision) && rollout.from.is_some());
+    let attempt = rollout.attempt;
+    let is_target = in_force == Some(revision) && rollout.from.is_some();
     let is_tolerated = view.update_policy(&replica.service).on_failure == FailureAction::Retry;
     let is_recorded = || view.failures(&replica.service, revision).any(|failure| failure.replica == replica);
     if !is_target || is_tolerated || is_recorded() || has_joined_late(cluster, attempt, &replica, revision) {

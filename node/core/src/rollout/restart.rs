@@ -32,7 +32,9 @@ impl RolloutEditor<'_> {
             return Err(ServiceProblem::NoneNamed.into());
         }
         let stamp = self.cluster.stamp(wall);
-        let (mut batch, mut warnings, mut manifests) = (Batch::new(), Vec::new(), BTreeMap::new());
+        let mut batch = Batch::new();
+        let mut warnings = Vec::new();
+        let mut manifests = BTreeMap::new();
         for key in services {
             let manifest = manifests.entry(&key.stack).or_insert_with(|| self.cluster.manifest(&key.stack));
             batch.extend(self.restart(key, stamp, manifest, &mut warnings)?);
@@ -59,7 +61,8 @@ impl RolloutEditor<'_> {
         }
         if let Some(job) = service.mode.job_mut() {
             let begun = self.cluster.stamp_after_claims(key, stamp);
-            (job.since, job.again) = (begun, begun);
+            job.since = begun;
+            job.again = begun;
             // Keep the original bytes of the specification: other bytes would be another revision.
             let mut payload = codec::encode(&service.mode);
             payload.extend_from_slice(held.payload().and_then(wire::specification).unwrap_or_default());

@@ -113,8 +113,10 @@ impl RolloutEditor<'_> {
     /// on its way to disk, or a staged service is missing.
     pub(super) fn activate(self, stack: &StackName, wave: &Wave, wall: Wall) -> Option<(Requester, Batch)> {
         self.cluster.upcoming_wave(stack).filter(|upcoming| upcoming.deployed == wave.deployed)?;
-        let (state, stamp) = (self.cluster.gossip.state(), self.cluster.stamp(wall));
-        let (mut batch, mut targets) = (Batch::new(), BTreeMap::new());
+        let state = self.cluster.gossip.state();
+        let stamp = self.cluster.stamp(wall);
+        let mut batch = Batch::new();
+        let mut targets = BTreeMap::new();
         for service in wave.services.keys() {
             let key = ServiceKey { stack: stack.clone(), service: service.clone() };
             let staged = state.value(&RecordId::staged(&key)).and_then(Record::payload)?;
@@ -145,7 +147,8 @@ impl RolloutEditor<'_> {
         let is_ours = |record: &Record| {
             record.hlc() == written && record.author().is_some_and(|author| author.node == self.cluster.me)
         };
-        let (state, register) = (self.cluster.gossip.state(), RecordId::stack(stack));
+        let state = self.cluster.gossip.state();
+        let register = RecordId::stack(stack);
         let siblings = state.upcoming(&register);
         let manifests = view::manifests(&siblings)?;
         // Compare by `deployed`: scaling or adding a service rewrites the manifest with another stamp.
@@ -166,11 +169,14 @@ impl RolloutEditor<'_> {
             let values = others.filter(|record| record.payload().is_some());
             values.min_by_key(|record| record.hlc()).and_then(Record::payload).map(Vec::from)
         };
-        let (stamp, mut manifest) = (self.cluster.stamp(wall), self.cluster.manifest(stack));
-        let (mut batch, mut rollouts) = (Batch::new(), BTreeMap::new());
+        let stamp = self.cluster.stamp(wall);
+        let mut manifest = self.cluster.manifest(stack);
+        let mut batch = Batch::new();
+        let mut rollouts = BTreeMap::new();
         for (name, at) in &mut manifest.services {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-            let (service, rollout) = (RecordId::service(&key), RecordId::rollout(&key));
+            let service = RecordId::service(&key);
+            let rollout = RecordId::rollout(&key);
             let value = named(&service, *at)?;
             batch.push((service, Some(value)));
             *at = stamp;

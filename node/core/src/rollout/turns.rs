@@ -99,7 +99,8 @@ impl Turns {
         revision: RevisionId,
         now: Instant,
     ) -> bool {
-        let (service, policy) = (&replica.service, view.update_policy(&replica.service));
+        let service = &replica.service;
+        let policy = view.update_policy(&replica.service);
         let attempt = view.rollout(service).map(|(_, rollout)| rollout.attempt);
         let progress = self.services.entry(service.clone()).or_insert_with(|| Progress::new(revision, attempt));
         if (progress.revision, progress.attempt) != (revision, attempt) {
@@ -121,7 +122,8 @@ impl Turns {
         if view.unmet_dependency(service).is_some() {
             return 0;
         }
-        let (mut turns, rested) = (Self::default(), Instant::ZERO + view.update_policy(service).delay);
+        let mut turns = Self::default();
+        let rested = Instant::ZERO + view.update_policy(service).delay;
         turns.advance(view, service, Instant::ZERO);
         turns.advance(view, service, rested);
         turns.services.get(service).map_or(0, |progress| progress.open)
@@ -252,7 +254,8 @@ impl Progress {
         {
             return;
         }
-        let (mut updated, mut last) = (BTreeSet::new(), self.open);
+        let mut updated = BTreeSet::new();
+        let mut last = self.open;
         for (node, _, alloc) in view.of_service(service) {
             let Slot::Number(slot) = alloc.replica.slot else { continue };
             if is_older(view, node, alloc, self.revision) {
@@ -266,7 +269,8 @@ impl Progress {
         let waited_for = self.canary_limit(view, service, now).unwrap_or(0);
         if u32::try_from(updated.len()).is_ok_and(|count| count > waited_for) {
             self.last_updated.get_or_insert(last);
-            (self.front, self.open) = (all, all);
+            self.front = all;
+            self.open = all;
         }
     }
 
@@ -277,7 +281,8 @@ impl Progress {
         let done = view.of_service(service).filter(|(node, _, alloc)| is_done((*node, *alloc))).count();
         let done = u32::try_from(done).unwrap_or(u32::MAX);
         if done > self.front {
-            (self.front, self.done_at) = (done, Some(now));
+            self.front = done;
+            self.done_at = Some(now);
         }
         self.done_at
     }
@@ -285,13 +290,15 @@ impl Progress {
     /// True if few enough lower slots of a global service are in progress: those that run the old revision or are not
     /// ready.
     fn lower_slots_allow(&mut self, view: &View, replica: &ReplicaKey, policy: &UpdatePolicy, now: Instant) -> bool {
-        let (service, revision) = (&replica.service, self.revision);
+        let service = &replica.service;
+        let revision = self.revision;
         let order = view.rollout(service).map(|(_, order)| order);
         if is_halted(view, service, order, revision, policy) {
             return false;
         }
         let failed = skipped_slots(view, service, revision, policy);
-        let (mut lower, mut done) = (BTreeSet::new(), BTreeMap::new());
+        let mut lower = BTreeSet::new();
+        let mut done = BTreeMap::new();
         // Nodes outside the first wave do not update yet.
         let wave = view.active_wave(&service.stack);
         let acts = |node: NodeId| wave.is_none_or(|wave| wave.nodes.contains(&node));
@@ -508,12 +515,14 @@ mod tests {
     const LOST: NodeId = NodeId([2; 16]);
 
     fn replica(slot: u32) -> ReplicaKey {
-        let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
+        let stack = StackName::new("shop").expect("a name");
+        let service = ServiceName::new("web").expect("a name");
         ReplicaKey { service: ServiceKey { stack, service }, slot: Slot::Number(slot) }
     }
 
     fn deploy(view: &mut View, program: &str) -> InForce {
-        let (service, spec) = (replica(1).service, ServiceSpec::bare(Workload::program(program)));
+        let service = replica(1).service;
+        let spec = ServiceSpec::bare(Workload::program(program));
         view.suppose(&service, Some(Service { mode: Mode::Replicated(3), spec }));
         view.services()[&service].clone()
     }
@@ -526,7 +535,9 @@ mod tests {
 
     #[test]
     fn open_slots_are_cached_per_pass_and_unowned_slot_is_reported_on_its_turn() {
-        let (mut view, mut turns, now) = (View::empty(HERE), Turns::default(), Instant::ZERO);
+        let mut view = View::empty(HERE);
+        let mut turns = Turns::default();
+        let now = Instant::ZERO;
         view.set_member(HERE, MemberState::Alive);
         view.set_member(LOST, MemberState::Down);
         let old = deploy(&mut view, "old");
@@ -550,7 +561,8 @@ mod tests {
 
     #[test]
     fn slot_that_crashes_after_it_was_done_blocks_rollout_until_stable() {
-        let (mut view, mut turns) = (View::empty(HERE), Turns::default());
+        let mut view = View::empty(HERE);
+        let mut turns = Turns::default();
         view.set_member(HERE, MemberState::Alive);
         let old = deploy(&mut view, "old");
         (1..=3).for_each(|slot| runs(&mut view, HERE, slot, &old));

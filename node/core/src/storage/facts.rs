@@ -54,7 +54,8 @@ impl Cluster {
     /// Reads the cluster's state from a node's view.
     #[must_use]
     pub fn of(view: &View, stack: Option<&StackName>) -> Self {
-        let (mut nodes, mut down) = (BTreeMap::new(), BTreeSet::new());
+        let mut nodes = BTreeMap::new();
+        let mut down = BTreeSet::new();
         for (node, known) in view.nodes().iter() {
             let Some(header) = known.header.as_ref().filter(|header| header.drivers.contains(&DriverKind::Docker))
             else {

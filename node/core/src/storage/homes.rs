@@ -154,7 +154,8 @@ impl VolumeHomes {
         let is_vacant =
             |volume: &&VolumeName| !cluster.owned.map.values().filter(has_run).any(|own| mounts(own, volume));
         let vacant: BTreeSet<VolumeName> = new.iter().filter(is_vacant).cloned().collect();
-        let (since, name) = (home_stamp(cluster, wall), Some(cluster.config.header.name.clone()));
+        let since = home_stamp(cluster, wall);
+        let name = Some(cluster.config.header.name.clone());
         let home = |volume: &VolumeName| {
             let home = spec.home(&replica.service.stack, volume, since, me);
             Home { vacant: vacant.contains(volume), name: name.clone(), ..home }
@@ -191,7 +192,8 @@ impl VolumeHomes {
         let is_needed = |volume: &VolumeName| {
             cluster.owned.map.values().any(|own| own.record.phase.is_live() && mounts(own, volume))
         };
-        let (mut released, mut homes) = (BTreeSet::new(), Vec::new());
+        let mut released = BTreeSet::new();
+        let mut homes = Vec::new();
         for volume in self.vacant.iter().filter(|volume| !is_needed(volume)) {
             let (own, others): (Vec<Home>, Vec<Home>) =
                 all_homes(cluster, volume).into_iter().partition(|home| home.node == cluster.me);

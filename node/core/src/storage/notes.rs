@@ -228,7 +228,8 @@ pub(super) fn about_compose(
     cluster: &Cluster,
     survey: &Survey,
 ) -> (Vec<Note>, Vec<Obstacle>) {
-    let (mut notes, mut obstacles) = (Vec::new(), Vec::new());
+    let mut notes = Vec::new();
+    let mut obstacles = Vec::new();
     let mut reported: Vec<Vec<String>> = Vec::new();
     let mut reports: Vec<(&NodeId, &Report)> = survey.iter().collect();
     // Nodes that share an engine report the same containers. Prefer the report of the node with the data.

@@ -54,7 +54,9 @@ impl Obstacle {
                 format!("choose one with `dunlin volume home {} NODE` and deploy again", quoted(&volume.0)),
             ),
             Self::CannotTravel { path, target, here } => {
-                let (most, stored, word) = (MAX_SPEC / 1_024, MAX_STORED_FILES >> 20, quoted(path));
+                let most = MAX_SPEC / 1_024;
+                let stored = MAX_STORED_FILES >> 20;
+                let word = quoted(path);
                 let stay = here.as_ref().map(|here| format!(", or stay here with `dunlin volume home {word} {here}`"));
                 let copy = format!("copy it with `rsync -aR {word} {target}:/` to each node that may run it");
                 (

@@ -79,19 +79,23 @@ mod tests {
 
     #[test]
     fn lookup_by_replica_and_by_node_find_same_claims() {
-        let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
+        let stack = StackName::new("shop").expect("a name");
+        let service = ServiceName::new("web").expect("a name");
         let service = ServiceKey { stack, service };
         let run = |due| ReplicaKey { service: service.clone(), slot: Slot::Run(due, 1) };
-        let (mut view, spec) = (View::empty(NodeId([9; 16])), ServiceSpec::bare(Workload::program("web")));
+        let mut view = View::empty(NodeId([9; 16]));
+        let spec = ServiceSpec::bare(Workload::program("web"));
         view.suppose(&service, Some(Service { mode: Mode::Replicated(1), spec }));
         let force = view.services()[&service].clone();
         let (_, claim) = rules::new_claim(view.me(), &run(0), &force, Vec::new(), Vec::new(), Epoch(0), Wall(0));
-        let (mut oracle, mut rng) = (BTreeMap::new(), Seed(1).rng());
+        let mut oracle = BTreeMap::new();
+        let mut rng = Seed(1).rng();
         for step in 0..1_500 {
             // First overwrite a few ids repeatedly, then give each node too many claims for a linear scan.
             let ids = if step < 500 { 3 } else { 200 };
             let [node, id, due] = [3, ids, 4].map(|bound| rng.below(bound));
-            let (node, id) = (NodeId(u128::from(node).to_be_bytes()), AllocId(id));
+            let node = NodeId(u128::from(node).to_be_bytes());
+            let id = AllocId(id);
             let new = Allocation { replica: run(due), epoch: Epoch(step), ..claim.clone() };
             let new = Some(Arc::new(new)).filter(|_| due > 0);
             let before = match &new {

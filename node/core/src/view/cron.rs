@@ -136,7 +136,8 @@ impl View {
             Some(runs) if runs.cron.has_same_schedule(&cron) => runs.cron = cron,
             Some(runs) => (runs.cron, runs.dates) = (cron, Dates::of(&cron)),
             None => {
-                let (begun, open) = (BTreeSet::new(), BTreeSet::new());
+                let begun = BTreeSet::new();
+                let open = BTreeSet::new();
                 let runs = Runs { cron, dates: Dates::of(&cron), begun, open, replaced: 0, floor: 0, next: None };
                 self.crons.0.insert(service.clone(), runs);
             }
@@ -235,7 +236,8 @@ mod tests {
     const HOUR: u64 = 3_600;
 
     fn runs(cron: Cron) -> Runs {
-        let (begun, open) = (BTreeSet::new(), BTreeSet::new());
+        let begun = BTreeSet::new();
+        let open = BTreeSet::new();
         Runs { cron, dates: Dates::of(&cron), begun, open, replaced: 0, floor: 0, next: None }
     }
 

@@ -213,7 +213,8 @@ pub(crate) mod tests {
         let first =
             |(name, until): &(&str, StartCondition)| Dependency { service: named(name), until: *until, revision: None };
         let depends_on = after.iter().map(first).collect();
-        let (probe, second) = (Probe::Command(Vec::new()), Duration::from_secs(1));
+        let probe = Probe::Command(Vec::new());
+        let second = Duration::from_secs(1);
         let health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 1, start_period: second });
         let spec = ServiceSpec { depends_on, health, ..ServiceSpec::bare(Workload::program(program)) };
         let before = view.services().get(&key(name)).map(|force| force.revision);

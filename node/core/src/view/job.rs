@@ -78,7 +78,9 @@ impl Ledger {
 
     fn count(&mut self, counts: Option<(RevisionId, Mode)>) {
         self.counts = counts;
-        let (mut succeeded, mut failed, mut reached) = (0, 0, BTreeMap::new());
+        let mut succeeded = 0;
+        let mut failed = 0;
+        let mut reached = BTreeMap::new();
         for (slot, (_, finish)) in self.ends.iter().filter(|(_, (_, finish))| self.is_valid(finish)) {
             *(if finish.succeeded { &mut succeeded } else { &mut failed }) += 1;
             if let Some((run, _)) = place(*slot) {
@@ -86,7 +88,9 @@ impl Ledger {
                 reached.entry(run).or_insert_with(begin).has_failed |= !finish.succeeded;
             }
         }
-        (self.succeeded, self.failed, self.reached) = (succeeded, failed, reached);
+        self.succeeded = succeeded;
+        self.failed = failed;
+        self.reached = reached;
     }
 
     fn parallelism(&self) -> u32 {
@@ -344,7 +348,8 @@ mod tests {
     use crate::jobs::cron::parse;
 
     fn end(slot: Slot, succeeded: bool) -> SlotResult {
-        let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new("sum").expect("a name"));
+        let stack = StackName::new("shop").expect("a name");
+        let service = ServiceName::new("sum").expect("a name");
         SlotResult {
             replica: ReplicaKey { service: ServiceKey { stack, service }, slot },
             revision: RevisionId(1),

@@ -17,7 +17,8 @@ pub(crate) fn merged(
     let mut added = BTreeMap::new();
     for (other, manifest) in same {
         let mut theirs = manifest.services;
-        let (mut both, mut extra) = (BTreeMap::new(), core::mem::take(&mut added));
+        let mut both = BTreeMap::new();
+        let mut extra = core::mem::take(&mut added);
         for (name, stamp) in core::mem::take(&mut base.services) {
             match theirs.remove(&name) {
                 Some(stamp_there) => both.insert(name, stamp.max(stamp_there)),
@@ -28,9 +29,11 @@ pub(crate) fn merged(
             let known: &mut Hlc = extra.entry(name).or_insert(stamp);
             *known = stamp.max(*known);
         }
-        (base.services, added) = (both, extra);
+        base.services = both;
+        added = extra;
         if other > hlc {
-            (hlc, base.rollouts) = (other, manifest.rollouts);
+            hlc = other;
+            base.rollouts = manifest.rollouts;
         }
     }
     Some(((hlc, base), added))

@@ -167,7 +167,8 @@ impl Addressing {
             None => None,
         };
         self.count_change(pools != self.pools);
-        (self.choice, self.pools) = (choice, pools);
+        self.choice = choice;
+        self.pools = pools;
         Some(Change::Nothing)
     }
 

@@ -109,7 +109,8 @@ impl NodeView {
         self.services.clear();
         let skipped = usize::from(planted(Bug::RoomOffByOne));
         for alloc in self.allocations.values().filter(|a| a.holds_resources()).skip(skipped) {
-            let (room, devices) = (held(alloc), alloc.held.as_ref().map(|held| &*held.devices).unwrap_or_default());
+            let room = held(alloc);
+            let devices = alloc.held.as_ref().map(|held| &*held.devices).unwrap_or_default();
             self.reserved = self.reserved.plus(&room);
             self.learnt = self.learnt.plus(&alloc.learnt);
             device::take(&mut self.units, devices);
@@ -181,7 +182,8 @@ impl View {
     /// Sets a node's member state, and returns the previous one.
     pub(crate) fn set_member(&mut self, node: NodeId, state: MemberState) -> Option<MemberState> {
         let known = self.known_mut(node);
-        let (before, has_allocations) = (known.state.replace(state), !known.allocations.is_empty());
+        let before = known.state.replace(state);
+        let has_allocations = !known.allocations.is_empty();
         self.addressing.note_member(before, state, has_allocations);
         match state {
             MemberState::Alive | MemberState::Suspect => self.absent.remove(&node),
@@ -246,11 +248,14 @@ mod tests {
 
     #[test]
     fn claim_is_valid_while_node_is_alive_or_suspect() {
-        let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
+        let stack = StackName::new("shop").expect("a name");
+        let service = ServiceName::new("web").expect("a name");
         let replica = ReplicaKey { service: ServiceKey { stack, service }, slot: Slot::Number(1) };
-        let (mut view, spec) = (View::empty(NodeId([1; 16])), ServiceSpec::bare(Workload::program("web")));
+        let mut view = View::empty(NodeId([1; 16]));
+        let spec = ServiceSpec::bare(Workload::program("web"));
         view.suppose(&replica.service, Some(Service { mode: Mode::Replicated(1), spec }));
-        let (force, node) = (view.services()[&replica.service].clone(), NodeId([2; 16]));
+        let force = view.services()[&replica.service].clone();
+        let node = NodeId([2; 16]);
         let (id, claim) = rules::new_claim(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
         view.set_allocation(node, id, Some(Arc::new(claim)));
         assert!(view.is_taken(&replica, force.revision), "an unknown node is presumed up after boot");

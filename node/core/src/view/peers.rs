@@ -30,7 +30,8 @@ impl View {
 
     /// The peers of a service that have one replica, and their peers in turn.
     pub(crate) fn single_peers(&self, user: &ServiceKey) -> BTreeSet<ServiceKey> {
-        let (mut found, mut open) = (BTreeSet::new(), Vec::from([user.clone()]));
+        let mut found = BTreeSet::new();
+        let mut open = Vec::from([user.clone()]);
         while let Some(next) = open.pop() {
             for (name, _) in self.services.get(&next).into_iter().flat_map(|force| force.service.spec.workload.peers())
             {

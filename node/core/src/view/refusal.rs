@@ -51,7 +51,8 @@ pub(crate) struct ActiveRefusals {
 
 impl ActiveRefusals {
     fn of<'a>(refusals: impl Iterator<Item = (NodeId, &'a RefusalView)>, now: Instant) -> Self {
-        let (mut by, mut ends) = (Vec::new(), None);
+        let mut by = Vec::new();
+        let mut ends = None;
         for (node, refusal) in refusals.filter(|(_, r)| r.until > now || planted(Bug::RefusalNeverEnds)) {
             by.push(node);
             ends = [ends, Some(refusal.until).filter(|at| *at > now)].into_iter().flatten().min();

@@ -345,9 +345,13 @@ mod tests {
 
     #[test]
     fn global_service_failure_limit_uses_node_count() {
-        let (stack, name) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
+        let stack = StackName::new("shop").expect("a name");
+        let name = ServiceName::new("web").expect("a name");
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-        let (node, at, old, new) = (|n| NodeId([n; 16]), Hlc(9), RevisionId(1), RevisionId(2));
+        let node = |n| NodeId([n; 16]);
+        let at = Hlc(9);
+        let old = RevisionId(1);
+        let new = RevisionId(2);
         let of = |program: &str| {
             Arc::new(Service { mode: Mode::Global, spec: ServiceSpec::bare(Workload::program(program)) })
         };
@@ -391,7 +395,9 @@ mod tests {
     #[test]
     fn manual_rollback_skips_dependencies_when_its_record_arrives_last() {
         let (mut view, web) = waiting();
-        let (policy, of, attempt) = (RolloutPolicy::default(), view.services()[&web].revision, Hlc(9));
+        let policy = RolloutPolicy::default();
+        let of = view.services()[&web].revision;
+        let attempt = Hlc(9);
         let way = Rollout { policy, of, from: None, attempt, paused: false, promoted: false, undo: true };
         view.rollouts.orders.insert(web.clone(), (attempt, way));
         assert_eq!(view.unmet_dependency(&web), None);

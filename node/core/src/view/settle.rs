@@ -130,7 +130,8 @@ mod tests {
     #[test]
     fn record_of_one_service_leaves_the_others_of_its_stack_unvisited() {
         let (mut view, web) = waiting();
-        let (hlc, stack) = (Hlc(1), web.stack.clone());
+        let hlc = Hlc(1);
+        let stack = web.stack.clone();
         let force = view.services[&web].clone();
         let register = crate::view::Register { hlc, value: force.service, revision: force.revision, record: 0 };
         let key = |name| ServiceKey { stack: stack.clone(), service: ServiceName::new(name).expect("a name") };

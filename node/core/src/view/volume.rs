@@ -113,7 +113,8 @@ impl View {
         let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
         let homes: Option<Vec<Home>> = live.map(Record::read_as).collect();
         let Some(homes) = homes else { return Change::Unreadable };
-        let (volume, home) = (VolumeName(name.to_string()), homes.into_iter().min());
+        let volume = VolumeName(name.to_string());
+        let home = homes.into_iter().min();
         let before = self.volumes.get(&volume).filter(|before| !before.vacant);
         // Only operators change a home that has data. Report such a change even if the node stays the same.
         let had_data = before.is_some() && before != home.as_ref();

@@ -160,7 +160,8 @@ impl View {
         let wave = self.wave(stack);
         if let Some(wave) = wave.filter(|wave| self.is_first_in(wave)) {
             if self.is_staged(stack, &wave.services) {
-                let (deployed, due) = (wave.deployed, of(stack, wave.services.keys(), &self.waves.staged));
+                let deployed = wave.deployed;
+                let due = of(stack, wave.services.keys(), &self.waves.staged);
                 self.waves.acting.insert(stack.clone(), deployed);
                 return Some(due);
             }

@@ -186,7 +186,8 @@ fn node_with_clock_ahead_does_not_confirm_write_that_it_lacks() {
 
 #[test]
 fn at_least_is_satisfied_by_write_that_lost_a_conflict() {
-    let (mut cluster, timeout) = (Cluster::new(2), Duration::from_secs(5));
+    let mut cluster = Cluster::new(2);
+    let timeout = Duration::from_secs(5);
     deploy(&mut cluster, 0, Ack::All, timeout);
     cluster.cut.insert((0, 1));
     let [lost, won] = [(0, 2), (1, 3)].map(|(n, replicas)| {
@@ -240,7 +241,8 @@ fn heal(cluster: &mut Cluster) {
 
 #[test]
 fn every_node_warns_once_of_lost_write() {
-    let (mut cluster, timeout) = (Cluster::new(3), Duration::from_secs(5));
+    let mut cluster = Cluster::new(3);
+    let timeout = Duration::from_secs(5);
     deploy(&mut cluster, 0, Ack::All, timeout);
     cluster.kill_agent(1);
     cluster.cut.insert((0, 2));
@@ -272,7 +274,8 @@ fn every_node_warns_once_of_lost_write() {
 
 #[test]
 fn concurrent_orders_warn_only_if_one_is_lost() {
-    let (mut cluster, timeout) = (Cluster::new(2), Duration::from_secs(5));
+    let mut cluster = Cluster::new(2);
+    let timeout = Duration::from_secs(5);
     let label =
         |value: &str| OrderEdit::Label { set: [("rack".to_string(), value.to_string())].into(), remove: Vec::new() };
     let drain = |seconds: Option<u64>| OrderEdit::Drain { deadline: seconds.map(Duration::from_secs) };
@@ -293,8 +296,10 @@ fn concurrent_orders_warn_only_if_one_is_lost() {
 #[test]
 fn token_events_name_the_node_that_created_or_removed_it() {
     let mut cluster = Cluster::new(3);
-    let (created, expires) = (cluster.wall(), Wall(u64::MAX));
-    let (secret_hash, label) = ([7; 32], String::new());
+    let created = cluster.wall();
+    let expires = Wall(u64::MAX);
+    let secret_hash = [7; 32];
+    let label = String::new();
     let token = Token { id: TokenId(1), secret_hash, issuer: id(1), label, created, expires, uses: None };
     write(&mut cluster, 1, Request::CreateToken(token));
     cluster.run(Duration::from_secs(1));

@@ -107,7 +107,8 @@ fn cold_start_keeps_running_replicas_and_delays_takeover_ten_seconds() {
     cluster.deploy(0, &[("web", service(3))]);
     cluster.until("three are up", 2, |f| f.is_up("web", 3));
     let starts = |f: &Cluster| f.hosts.iter().map(|h| h.starts.len()).sum::<usize>();
-    let (before, kept) = (starts(&cluster), cluster.placed("web"));
+    let before = starts(&cluster);
+    let kept = cluster.placed("web");
     cluster.kill(2);
     (0..2).for_each(|n| cluster.kill_agent(n));
     (0..2).for_each(|n| cluster.boot(n));
@@ -173,7 +174,8 @@ fn node_claims_nothing_before_full_sync() {
     cluster.boot(2);
     cluster.run(Duration::from_secs(1));
     // Node 2 learns the desired state long before it learns which nodes run the replicas.
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let id = cluster.request(0, Request::Scale { service: key("web"), replicas: 2, ack, timeout });
     written(&cluster.reply(id));
     cluster.run(Duration::from_secs(10));
@@ -200,7 +202,8 @@ fn node_that_booted_isolated_claims_nothing_during_full_copy() {
     cluster.until("it comes up alone", 11, has_come_up);
     cluster.cut.clear();
     cluster.until("it starts the full copy", 10, |f| !has_come_up(f));
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let request = cluster.request(0, Request::Scale { service: key("web"), replicas: 2, ack, timeout });
     written(&cluster.reply(request));
     cluster.until("it holds everything", 15, has_come_up);
@@ -212,7 +215,8 @@ fn node_that_booted_isolated_claims_nothing_during_full_copy() {
 fn leased_replica_can_restart_after_its_node_dropped_its_state() {
     let mut cluster = Cluster::new(2);
     let mut db = service(2);
-    (db.spec.prefer, db.spec.reservation.cpu_milli) = (Prefer::Majority, 600);
+    db.spec.prefer = Prefer::Majority;
+    db.spec.reservation.cpu_milli = 600;
     cluster.deploy(0, &[("db", db)]);
     cluster.until("one is up on each node", 60, |f| f.is_up("db", 2));
     cluster.kill_agent(1);

@@ -212,7 +212,8 @@ fn conflict_lists_both_versions_and_resolve_keeps_one() {
 #[test]
 fn conflict_shows_that_secrets_differ_without_their_content() {
     let of_secret = |text: &str| {
-        let (target, content) = ("/run/secrets/db".to_string(), Content(text.to_string()));
+        let target = "/run/secrets/db".to_string();
+        let content = Content(text.to_string());
         let file = ContainerFile { target, content, uid: 0, gid: 0, mode: 0o400 };
         let options = vec![ContainerOption::Secrets(vec![file])];
         let mut service = service(1);
@@ -280,7 +281,8 @@ fn later_deploy_ends_conflict_and_stale_resolve_is_refused() {
 /// The new write is not on disk yet when the resolve request chooses an earlier version.
 #[test]
 fn resolve_does_not_undo_pending_write() {
-    let (ack, timeout) = (Ack::Default, TIMEOUT);
+    let ack = Ack::Default;
+    let timeout = TIMEOUT;
     let added = Request::Add { service: key("job"), specification: Box::new(service(1)), ack, timeout };
     let scaled = Request::Scale { service: key("web"), replicas: 3, ack, timeout };
     for (what, write) in [("shop", added), ("shop/web", scaled)] {

@@ -274,7 +274,8 @@ fn invalid_cron_is_refused() {
     leased.mode = Mode::Job(Job::default());
     assert!(refused(&cluster.deploy(0, &[("tidy", leased)])).1.contains("DUNLIN_EPOCH"));
     let mut never = each_minute();
-    (never.calendar.days, never.calendar.months) = (1 << 30, 1 << 2);
+    never.calendar.days = 1 << 30;
+    never.calendar.months = 1 << 2;
     let (_, text) = refused(&cluster.deploy(0, &[("tidy", cron(never))]));
     assert!(text.contains("'* * 30 2 *' never comes due"), "{text}");
     let zone = dunlin_gossip::model::ZoneName::new("Europe/Atlantis").expect("it could be one");

@@ -243,7 +243,8 @@ fn undo_does_not_wait_for_dependencies() {
     }
     set_unhealthy(&mut cluster, true);
     cluster.until("the database is unhealthy", 30, |f| !is_db_ready(f, 0));
-    let (order, timeout) = (RolloutOrder::Undo { to: None }, Duration::from_secs(5));
+    let order = RolloutOrder::Undo { to: None };
+    let timeout = Duration::from_secs(5);
     let undo = cluster.request(1, Request::Rollout { service: key("web"), order, ack: Ack::Default, timeout });
     written(&cluster.reply(undo));
     cluster.until("it is back", 30, |f| (web(f, "1"), web(f, "2")) == (1, 0));
@@ -273,8 +274,10 @@ fn waiting_dependent_takes_no_capacity_from_its_dependency() {
     let mut cluster = Cluster::new(1);
     // The larger service would be placed first, and the host has no room for both.
     let of = |cpu_milli| {
-        let (mut db, mut web) = (db(), with_deps(service(1), "1", &[("db", StartCondition::Healthy)]));
-        (db.spec.reservation.cpu_milli, web.spec.reservation.cpu_milli) = (400, cpu_milli);
+        let mut db = db();
+        let mut web = with_deps(service(1), "1", &[("db", StartCondition::Healthy)]);
+        db.spec.reservation.cpu_milli = 400;
+        web.spec.reservation.cpu_milli = cpu_milli;
         [("db", db), ("web", web)]
     };
     written(&cluster.deploy(0, &of(700)));
@@ -288,11 +291,9 @@ fn waiting_dependent_takes_no_capacity_from_its_dependency() {
 fn unsatisfiable_dependency_is_refused() {
     let mut cluster = Cluster::new(1);
     let of = |after: &[(&str, StartCondition)]| with_deps(service(1), "1", after);
-    let (on_web, on_db, on_its_end) = (
-        of(&[("web", StartCondition::Started)]),
-        of(&[("db", StartCondition::Started)]),
-        of(&[("db", StartCondition::Finished)]),
-    );
+    let on_web = of(&[("web", StartCondition::Started)]);
+    let on_db = of(&[("db", StartCondition::Started)]);
+    let on_its_end = of(&[("db", StartCondition::Finished)]);
     for (services, words) in [
         (vec![("web", on_web.clone())], "shop/web depends on itself"),
         (vec![("web", on_db.clone())], "shop/web depends on db, which is not in the stack"),

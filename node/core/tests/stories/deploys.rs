@@ -30,7 +30,9 @@ fn nothing_starts_before_its_claim_is_on_disk() {
     let services =
         services.into_iter().map(|(n, s)| (dunlin_gossip::model::ServiceName::new(&n).expect("a name"), s)).collect();
     let timeout = Duration::from_secs(1);
-    let (policies, waves, ack) = (BTreeMap::new(), None, Ack::Default);
+    let policies = BTreeMap::new();
+    let waves = None;
+    let ack = Ack::Default;
     let id = cluster.request(
         0,
         Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
@@ -66,7 +68,10 @@ fn simultaneous_requests_to_one_agent_all_apply() {
     let mut new = service(1);
     new.spec.environment.insert("VERSION".to_string(), "2".to_string());
     let services = [(named("web"), new), (named("db"), service(1))].into();
-    let (policies, waves, ack, timeout) = (BTreeMap::new(), None, Ack::Default, Duration::from_secs(5));
+    let policies = BTreeMap::new();
+    let waves = None;
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let add = |name: &str| Request::Add { service: key(name), specification: Box::new(service(1)), ack, timeout };
     let requests = [
         Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },

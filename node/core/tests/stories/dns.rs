@@ -17,7 +17,8 @@ use crate::{refused, written};
 #[test]
 fn deploy_warns_of_service_without_reachable_port() {
     let mut cluster = Cluster::new(1);
-    let (mut silent, mut local) = (service(1), service(1));
+    let mut silent = service(1);
+    let mut local = service(1);
     silent.spec.ports.clear();
     local.spec.local_ports.push(0);
     let reply = cluster.deploy(0, &[("web", service(1)), ("silent", silent), ("local", local)]);
@@ -48,7 +49,8 @@ fn service_name_that_differs_only_in_case_is_refused() {
 fn invalid_dns_weight_label_is_refused() {
     let mut cluster = Cluster::new(1);
     let set = [("dns-weight".to_string(), "70000".to_string())].into();
-    let (edit, timeout) = (OrderEdit::Label { set, remove: Vec::new() }, Duration::from_secs(5));
+    let edit = OrderEdit::Label { set, remove: Vec::new() };
+    let timeout = Duration::from_secs(5);
     let request = cluster.request(0, Request::Order { node: id(0), edit, ack: Ack::Default, timeout });
     let (kind, text) = refused(&cluster.reply(request));
     assert!(kind == ProblemKind::BadRequest && text.contains("write a number from 0 to 65535"), "{text}");
@@ -128,7 +130,8 @@ fn addresses(cluster: &Cluster, name: &str) -> Vec<IpAddr> {
 #[test]
 fn process_resolves_only_to_addresses_where_it_listens() {
     let mut cluster = Cluster::new(1);
-    let (mut datagrams, mut checked) = (service(1), service(1));
+    let mut datagrams = service(1);
+    let mut checked = service(1);
     datagrams.spec.ports[0].protocol = Protocol::Udp;
     cluster.deploy(0, &[("web", service(1)), ("log", datagrams)]);
     cluster.until("both are up", 5, |f| f.is_up("web", 1) && f.is_up("log", 1));

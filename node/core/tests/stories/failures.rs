@@ -28,7 +28,8 @@ pub(super) fn container() -> Service {
 #[test]
 fn replica_stopped_for_its_health_names_the_failed_check() {
     let mut cluster = Cluster::new(1);
-    let (mut web, second) = (service(1), Duration::from_secs(1));
+    let mut web = service(1);
+    let second = Duration::from_secs(1);
     let probe = Probe::Tcp { port: "http".to_string() };
     web.spec.health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 3, start_period: second });
     cluster.deploy(0, &[("web", web)]);
@@ -54,7 +55,8 @@ fn replica_out_of_memory_names_its_limit() {
 #[test]
 fn command_check_of_a_container_waits_for_a_slow_engine() {
     let mut cluster = with_engines(1);
-    let (mut web, second) = (container(), Duration::from_secs(1));
+    let mut web = container();
+    let second = Duration::from_secs(1);
     let probe = Probe::Command(vec!["check".to_string()]);
     web.spec.health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 1, start_period: second });
     cluster.deploy(0, &[("web", web)]);

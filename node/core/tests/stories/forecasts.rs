@@ -28,7 +28,8 @@ fn file(services: &[(&str, Service)]) -> BTreeMap<ServiceName, Service> {
 
 fn sized(replicas: u32, priority: i32, cpu_milli: u64) -> Service {
     let mut service = service(replicas);
-    (service.spec.priority, service.spec.reservation.cpu_milli) = (priority, cpu_milli);
+    service.spec.priority = priority;
+    service.spec.reservation.cpu_milli = cpu_milli;
     service
 }
 
@@ -124,7 +125,8 @@ fn replica_totals_match_service_rows_and_waiting_services_give_reasons() {
     let mut cluster = Cluster::new(3);
     let with_mode = |mode| {
         let mut service = service(1);
-        (service.mode, service.spec.restart.condition) = (mode, RestartCondition::OnFailure);
+        service.mode = mode;
+        service.spec.restart.condition = RestartCondition::OnFailure;
         service
     };
     let each_minute = Cron::of(parse("* * * * *").expect("a calendar"), Job::default());
@@ -170,7 +172,8 @@ fn replicas_left_on_drained_node_give_reason() {
 #[test]
 fn supposed_loss_ignores_names_without_addresses() {
     let mut cluster = Cluster::new(2);
-    let (mut portless, mut own) = (service(2), service(2));
+    let mut portless = service(2);
+    let mut own = service(2);
     portless.spec.ports.clear();
     own.spec.local_ports.push(0);
     cluster.deploy(0, &[("own", own), ("silent", portless), ("web", service(2))]);
@@ -178,7 +181,8 @@ fn supposed_loss_ignores_names_without_addresses() {
     cluster.run(Duration::from_secs(5));
     let view = cluster.hosts[0].node.as_ref().expect("it runs").view();
     let lose = |which: &str| ask::suppose(view, &[], &[Change::Lose(which.into())]).expect("an answer");
-    let (one, all) = (lose("node=n0"), lose("node=n0,n1"));
+    let one = lose("node=n0");
+    let all = lose("node=n0,n1");
     assert_eq!((one.moves, one.names_empty.len(), one.names_change.join(" ").as_str()), (3, 0, "shop/web"), "{one:#?}");
     assert_eq!((all.unplaceable, all.names_empty.join(" ").as_str()), (6, "shop/web"), "{all:#?}");
 }
@@ -210,7 +214,8 @@ fn supposed_new_nodes_show_rebalancing_moves() {
 fn explain_names_constraint_and_suppose_tries_labels() {
     let mut cluster = Cluster::new(3);
     let mut constrained = service(1);
-    let (attribute, op) = ("node.labels.zone".to_string(), ConstraintOp::In);
+    let attribute = "node.labels.zone".to_string();
+    let op = ConstraintOp::In;
     constrained.spec.constraints = vec![Constraint { attribute, op, value: "z1, z9".into() }];
     cluster.deploy(0, &[("web", constrained)]);
     cluster.until("web is up", 3, |f| f.is_up("web", 1));
@@ -298,7 +303,9 @@ fn devices_are_not_overcommitted_and_are_passed_by_index() {
 fn affinity_rules_hold_or_replica_waits_with_reason() {
     let mut cluster = Cluster::new(3);
     let near = |anti| Affinity { stack: None, service: name("db"), label: None, anti, weight: None };
-    let (mut cache, mut web, mut even) = (service(1), service(3), service(4));
+    let mut cache = service(1);
+    let mut web = service(3);
+    let mut even = service(4);
     cache.spec.placing.affinities = vec![near(false)];
     web.spec.placing.affinities = vec![near(true)];
     web.spec.placing.max_per_node = Some(1);
@@ -381,7 +388,8 @@ fn every_node_reports_preemption_before_and_after() {
     let made: Vec<(&str, bool)> =
         planned.changes.iter().map(|c| (c.action, c.why.iter().any(|why| why.starts_with("pre-empted by")))).collect();
     assert_eq!(made, [("wait", true), ("start", false)], "{planned:#?}");
-    let (waits, starts) = (planned.changes[0].replica.clone(), planned.changes[1].to.clone());
+    let waits = planned.changes[0].replica.clone();
+    let starts = planned.changes[1].to.clone();
     cluster.deploy(1, &wanted);
     cluster.until("the high-priority replica is up", 20, |f| f.is_up("web", 1));
     cluster.run(Duration::from_secs(5));
@@ -471,11 +479,13 @@ fn plan_lists_replica_preempted_before_its_update_once() {
     let mut cluster = Cluster::new(2);
     let bound = |priority, zone: &str| {
         let mut service = sized(1, priority, 700);
-        let (attribute, op) = ("node.labels.zone".to_string(), ConstraintOp::Equal);
+        let attribute = "node.labels.zone".to_string();
+        let op = ConstraintOp::Equal;
         service.spec.constraints = vec![Constraint { attribute, op, value: zone.into() }];
         service
     };
-    let (mut low, mid) = (bound(0, "z1"), sized(1, 5, 700));
+    let mut low = bound(0, "z1");
+    let mid = sized(1, 5, 700);
     cluster.deploy(0, &[("low", low.clone())]);
     cluster.until("one host has no room", 5, |f| f.is_up("low", 1));
     cluster.deploy(0, &[("low", low.clone()), ("mid", mid.clone())]);
@@ -504,8 +514,10 @@ fn plan_counts_replica_in_mid_update_once() {
     };
     cluster.deploy_with(0, &version("1"), policy);
     cluster.until("the first is up", 5, |f| f.is_up("web", 1));
-    let (services, policies) = (file(&version("2")), BTreeMap::from([(name("web"), policy)]));
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let services = file(&version("2"));
+    let policies = BTreeMap::from([(name("web"), policy)]);
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let both = policies.clone();
     cluster.request(
         0,
@@ -541,7 +553,8 @@ fn suppose_uses_old_revision_for_slots_not_yet_updated() {
         service.spec.constraints = vec![Constraint { attribute, op, value: "z0".into() }];
         [("web", service)]
     };
-    let (order, delay) = (UpdateOrder::StartFirst, Duration::from_secs(1));
+    let order = UpdateOrder::StartFirst;
+    let delay = Duration::from_secs(1);
     let update = UpdatePolicy { order, delay, ..UpdatePolicy::default() };
     let policy = RolloutPolicy { update, ..RolloutPolicy::default() };
     written(&cluster.deploy_with(0, &version(100, ConstraintOp::NotEqual), policy));
@@ -560,7 +573,8 @@ fn suppose_uses_old_revision_for_slots_not_yet_updated() {
     let add = suppose(Change::Add { like: "n1".into(), count: 1 });
     assert!(add.changes.is_empty() && add.names_change.is_empty(), "{add:#?}");
     let lose = |slot: usize| suppose(Change::Lose(format!("node=n{}", before[slot - 1].1)));
-    let (second, third) = (lose(2), lose(3));
+    let second = lose(2);
+    let third = lose(3);
     assert_eq!((second.moves, second.unplaceable), (0, 1), "slot 2 is due for its update: {second:#?}");
     assert_eq!((third.moves, third.unplaceable), (1, 0), "slot 3 is not due yet: {third:#?}");
     cluster.kill(before[2].1);
@@ -655,8 +669,11 @@ fn capacity_freed_by_deploy_goes_to_higher_priority_in_other_stack() {
     let mut cluster = Cluster::new(2);
     cluster.deploy(0, &[("old", sized(4, 5, 500))]);
     cluster.until("both hosts are full", 5, |f| f.is_up("old", 4));
-    let (lab, services) = (StackName::new("lab").expect("a name"), file(&[("db", sized(2, 5, 500))]));
-    let (policies, ack, timeout) = (BTreeMap::new(), Ack::Default, Duration::from_secs(5));
+    let lab = StackName::new("lab").expect("a name");
+    let services = file(&[("db", sized(2, 5, 500))]);
+    let policies = BTreeMap::new();
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let request =
         Request::Deploy { stack: lab, services, policies, waves: None, options: Default::default(), ack, timeout };
     let request = cluster.request(0, request);
@@ -738,7 +755,8 @@ fn suppose_predicts_lease_loss_without_voter_majority() {
 /// Deploys another version and asserts that each replica lands where the plan predicted.
 fn assert_update_as_planned(cluster: &mut Cluster, number: &str, mut wanted: Service, order: UpdateOrder) {
     wanted.spec.environment.insert("A".into(), number.into());
-    let (wanted, update) = ([("web", wanted)], UpdatePolicy { order, ..UpdatePolicy::default() });
+    let wanted = [("web", wanted)];
+    let update = UpdatePolicy { order, ..UpdatePolicy::default() };
     let policy = RolloutPolicy { update, ..RolloutPolicy::default() };
     cluster.run(Duration::from_secs(10));
     let policies = BTreeMap::from([(name("web"), policy)]);
@@ -771,7 +789,8 @@ fn moves_forced_by_new_constraint_match_plan() {
     cluster.deploy(0, &[("web", service(14))]);
     cluster.until("all are up", 5, |f| f.is_up("web", 14));
     let mut constrained = service(14);
-    let (attribute, op) = ("node.labels.zone".to_string(), ConstraintOp::NotEqual);
+    let attribute = "node.labels.zone".to_string();
+    let op = ConstraintOp::NotEqual;
     constrained.spec.constraints = vec![Constraint { attribute, op, value: "z3".into() }];
     assert_update_as_planned(&mut cluster, "1", constrained, UpdateOrder::StopFirst);
 }
@@ -798,7 +817,8 @@ fn cordoned_or_tainted_node_updates_in_place_as_planned() {
     order(&mut cluster, 0, OrderEdit::Cordon);
     for (number, order) in [("1", UpdateOrder::StopFirst), ("2", UpdateOrder::StartFirst)] {
         agent.spec.environment.insert("A".into(), number.into());
-        let (wanted, update) = ([("agent", agent.clone())], UpdatePolicy { order, ..UpdatePolicy::default() });
+        let wanted = [("agent", agent.clone())];
+        let update = UpdatePolicy { order, ..UpdatePolicy::default() };
         let policy = RolloutPolicy { update, ..RolloutPolicy::default() };
         let policies = BTreeMap::from([(name("agent"), policy)]);
         let view = cluster.hosts[0].node.as_ref().expect("it runs").view();
@@ -832,7 +852,8 @@ fn update_that_needs_more_room_stops_one_replica_and_warns() {
     cluster.deploy(0, &[("web", sized(4, 0, 450))]);
     cluster.until("each host has two", 5, |f| f.is_up("web", 4));
     cluster.run(Duration::from_secs(5));
-    let (wanted, stay) = ([("web", sized(4, 0, 750))], cluster.placed("web").split_off(1));
+    let wanted = [("web", sized(4, 0, 750))];
+    let stay = cluster.placed("web").split_off(1);
     let end = ["shop/web.1 wait", "shop/web.2 stay", "shop/web.3 stay", "shop/web.4 stay"];
     assert_eq!(planned_actions(&cluster, &wanted), end);
     let warnings = written(&cluster.deploy(1, &wanted)).warnings.join("\n");
@@ -859,7 +880,8 @@ fn replica_without_room_blocks_update_of_higher_slots() {
     cluster.run(Duration::from_secs(30));
     let mut newer = sized(3, 0, 600);
     newer.spec.environment.insert("A".into(), "1".into());
-    let (wanted, survivor) = ([("web", newer)], (second + 1) % 3);
+    let wanted = [("web", newer)];
+    let survivor = (second + 1) % 3;
     let view = cluster.hosts[survivor].node.as_ref().expect("it runs").view();
     let planned = ask::plan(view, &[], &stack(), &file(&wanted), &BTreeMap::new()).expect("it can be deployed");
     let changes: Vec<_> = planned.changes.iter().map(|change| (change.replica.as_str(), change.action)).collect();

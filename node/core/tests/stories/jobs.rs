@@ -103,7 +103,8 @@ fn scaled_down_job_ignores_completions_of_removed_slots() {
     cluster.until("both are running", 5, |f| slots(f) == ["1", "2"]);
     exit_slot(&mut cluster, "2", Exit::Code(0));
     cluster.until("it is known", 5, |f| (0..3).all(|n| row(f, n).succeeded == 1));
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let fewer = cluster.request(1, Request::Scale { service: key("sum"), replicas: 1, ack, timeout });
     written(&cluster.reply(fewer));
     cluster.until("the first is still to be done", 5, |f| {
@@ -124,7 +125,8 @@ fn identical_deploy_retries_failed_job_after_scale_to_zero() {
     cluster.until("it is running", 5, |f| slots(f) == ["1"]);
     exit_slot(&mut cluster, "1", Exit::Code(1));
     cluster.until("it has failed", 5, all_report("failed"));
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let none = cluster.request(1, Request::Scale { service: key("sum"), replicas: 0, ack, timeout });
     written(&cluster.reply(none));
     cluster.run(Duration::from_secs(1));
@@ -314,7 +316,8 @@ fn node_with_skewed_clock_reports_finished_slot() {
     cluster.hosts[1].clock_ahead = Duration::from_secs(600);
     cluster.run(Duration::from_secs(10));
     let mut two = job(Job { completions: 2, parallelism: 1, ..Job::default() });
-    let (attribute, value) = ("node.labels.zone".to_string(), "z1".to_string());
+    let attribute = "node.labels.zone".to_string();
+    let value = "z1".to_string();
     two.spec.constraints.push(Constraint { attribute, op: ConstraintOp::Equal, value });
     written(&cluster.deploy(0, &[("sum", two)]));
     cluster.until("the first slot runs", 5, |f| f.placed("sum") == [("1".to_string(), 1)]);
@@ -328,7 +331,8 @@ fn node_with_skewed_clock_reports_finished_slot() {
 fn thousand_stale_slot_results_are_all_deleted() {
     let mut cluster = Cluster::new(1);
     cluster.kill_agent(0);
-    let (author, hlc) = (Actor { node: id(0), generation: Generation(1) }, Hlc::from_wall(cluster.wall()));
+    let author = Actor { node: id(0), generation: Generation(1) };
+    let hlc = Hlc::from_wall(cluster.wall());
     for n in 1..=1_000 {
         let end = SlotResult {
             replica: ReplicaKey { service: key("gone"), slot: Slot::Number(n) },
@@ -356,7 +360,9 @@ fn thousand_stale_slot_results_are_all_deleted() {
 
 /// Adds a job of one slot as `dunlin run` does.
 fn run(cluster: &mut Cluster, name: &str) {
-    let (specification, ack, timeout) = (Box::new(job(Job::default())), Ack::Default, Duration::from_secs(5));
+    let specification = Box::new(job(Job::default()));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let request = cluster.request(0, Request::Add { service: key(name), specification, ack, timeout });
     written(&cluster.reply(request));
     cluster.until("it runs", 5, |f| f.placed(name).len() == 1);
@@ -417,7 +423,8 @@ fn invalid_job_is_refused() {
 
 #[test]
 fn new_job_revision_is_placed_as_new_work_as_planned() {
-    let (mut cluster, mut sum) = (Cluster::new(2), job(Job::default()));
+    let mut cluster = Cluster::new(2);
+    let mut sum = job(Job::default());
     written(&cluster.deploy(0, &[("sum", sum.clone())]));
     cluster.until("it runs", 5, |f| slots(f) == ["1"]);
     let on = cluster.placed("sum")[0].1;

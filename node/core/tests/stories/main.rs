@@ -63,7 +63,8 @@ fn refused(reply: &Reply) -> (ProblemKind, String) {
 }
 
 fn order(cluster: &mut Cluster, n: usize, edit: OrderEdit) {
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let request = cluster.request(0, Request::Order { node: id(n), edit, ack, timeout });
     written(&cluster.reply(request));
 }

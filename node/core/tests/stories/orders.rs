@@ -40,7 +40,8 @@ fn constrained_replica_follows_its_label() {
     };
     let mut cluster = Cluster::new(3);
     let mut bound = service(1);
-    let (attribute, value) = ("node.labels.zone".to_string(), "z1".to_string());
+    let attribute = "node.labels.zone".to_string();
+    let value = "z1".to_string();
     bound.spec.constraints.push(Constraint { attribute, op: ConstraintOp::Equal, value });
     cluster.deploy(0, &[("db", bound)]);
     cluster.until("it is where its label is", 10, |f| on(f, "db") == [1] && f.is_up("db", 1));
@@ -57,7 +58,8 @@ fn simultaneous_orders_to_one_agent_all_apply() {
     let mut cluster = Cluster::new(2);
     let set = [("disk".to_string(), "ssd".to_string())].into();
     let edits = [OrderEdit::Label { set, remove: Vec::new() }, OrderEdit::Cordon];
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let requests = edits.map(|edit| cluster.request(0, Request::Order { node: id(1), edit, ack, timeout }));
     for request in requests {
         written(&cluster.reply(request));

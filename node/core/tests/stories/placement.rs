@@ -111,7 +111,8 @@ fn claims_from_lower_rank_respect_anti_affinity() {
 
 #[test]
 fn claims_from_lower_rank_respect_max_per_node_and_skew() {
-    let (mut few, mut even) = (service(6), service(6));
+    let mut few = service(6);
+    let mut even = service(6);
     few.spec.placing.max_per_node = Some(4);
     even.spec.placing.skews = vec![Skew { label: "zone".into(), most: 4 }];
     for bounded in [few, even] {
@@ -121,7 +122,10 @@ fn claims_from_lower_rank_respect_max_per_node_and_skew() {
         // are not yet declared down.
         cluster.cut = [(0, 1), (0, 2), (1, 0), (2, 0)].into();
         let services = [(key("web").service, bounded)].into();
-        let (policies, waves, ack, timeout) = (BTreeMap::new(), None, Ack::Default, Duration::from_millis(800));
+        let policies = BTreeMap::new();
+        let waves = None;
+        let ack = Ack::Default;
+        let timeout = Duration::from_millis(800);
         let request = cluster.request(
             0,
             Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
@@ -134,7 +138,8 @@ fn claims_from_lower_rank_respect_max_per_node_and_skew() {
 #[test]
 fn deploy_with_affinity_starts_each_replica_once() {
     let mut cluster = Cluster::new(3);
-    let (db, mut web) = (service(3), service(6));
+    let db = service(3);
+    let mut web = service(6);
     let other = ServiceName::new("db").expect("a name");
     web.spec.placing.affinities =
         vec![Affinity { stack: None, service: other, label: None, anti: false, weight: None }];
@@ -149,7 +154,8 @@ fn deploy_with_affinity_starts_each_replica_once() {
 #[test]
 fn anti_affinity_of_lower_priority_replica_gets_it_preempted() {
     let mut cluster = Cluster::new(2);
-    let (mut shy, mut db) = (service(2), service(0));
+    let mut shy = service(2);
+    let mut db = service(0);
     let other = ServiceName::new("db").expect("a name");
     shy.spec.placing.affinities = vec![Affinity { stack: None, service: other, label: None, anti: true, weight: None }];
     shy.spec.placing.max_per_node = Some(1);
@@ -175,8 +181,11 @@ fn lease_is_granted_before_preemption() {
     let mut cluster = Cluster::new(4);
     let voters = |f: &Cluster, n: usize| f.hosts[n].node.as_ref().map_or(0, |node| node.voters().voters.len());
     cluster.until("three of them vote", 120, |f| (0..4).all(|n| voters(f, n) == 3));
-    let (mut db, mut bulk) = (service(1), service(3));
-    (db.spec.prefer, db.spec.priority, db.spec.reservation.cpu_milli) = (Prefer::Majority, 10, 500);
+    let mut db = service(1);
+    let mut bulk = service(3);
+    db.spec.prefer = Prefer::Majority;
+    db.spec.priority = 10;
+    db.spec.reservation.cpu_milli = 500;
     bulk.spec.reservation.cpu_milli = 900;
     cluster.deploy(0, &[("db", db), ("bulk", bulk)]);
     cluster.until("all nodes are full", 60, |f| f.is_up("db", 1) && f.is_up("bulk", 3));
@@ -193,8 +202,10 @@ fn preemption_does_not_span_nodes_and_reason_says_so() {
     let mut cluster = Cluster::new(2);
     let set = [("zone".to_string(), "z0".to_string())].into();
     order(&mut cluster, 1, OrderEdit::Label { set, remove: Vec::new() });
-    let (mut bulk, mut db) = (service(2), service(0));
-    let (other, label) = (ServiceName::new("bulk").expect("a name"), Some("zone".to_string()));
+    let mut bulk = service(2);
+    let mut db = service(0);
+    let other = ServiceName::new("bulk").expect("a name");
+    let label = Some("zone".to_string());
     db.spec.placing.affinities = vec![Affinity { stack: None, service: other, label, anti: true, weight: None }];
     db.spec.priority = 5;
     bulk.spec.placing.max_per_node = Some(1);
@@ -222,7 +233,8 @@ fn replica_that_cannot_start_backs_off_from_preempting() {
     // The high-priority replica fails to start on all nodes, or only on the first node that preempts for it.
     for everywhere in [true, false] {
         let mut cluster = Cluster::new(6);
-        let (mut shy, mut db) = (service(6), service(1));
+        let mut shy = service(6);
+        let mut db = service(1);
         let other = ServiceName::new("db").expect("a name");
         shy.spec.placing.affinities =
             vec![Affinity { stack: None, service: other, label: None, anti: true, weight: None }];
@@ -351,7 +363,8 @@ fn replica_waits_when_port_range_is_exhausted() {
 #[test]
 fn explain_gives_reason_for_each_node() {
     let mut cluster = Cluster::new(2);
-    let (mut large, mut picky) = (service(1), service(1));
+    let mut large = service(1);
+    let mut picky = service(1);
     large.spec.reservation.cpu_milli = 64_000;
     picky.spec.constraints = vec![zone(ConstraintOp::Equal, "mars")];
     cluster.deploy(0, &[("large", large), ("picky", picky), ("web", ranged(3, 500, 500))]);
@@ -377,7 +390,9 @@ fn explain_gives_reason_for_each_node() {
 #[test]
 fn explain_gives_port_holder_and_skew_figures() {
     let mut cluster = Cluster::new(2);
-    let (mut fills, mut even, mut fixed) = (service(1), service(2), service(3));
+    let mut fills = service(1);
+    let mut even = service(2);
+    let mut fixed = service(3);
     fills.spec.constraints = vec![zone(ConstraintOp::Equal, "z1")];
     fills.spec.reservation.cpu_milli = 850;
     even.spec.placing.skews = vec![Skew { label: "zone".into(), most: 1 }];

@@ -22,7 +22,8 @@ const MOMENT: Duration = Duration::from_secs(3);
 fn web() -> Service {
     let image = Image { image: "web".into(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
     let mut web = service(1);
-    (web.spec.ports[0].target, web.spec.ports[0].published) = (Some(80), Some(80));
+    web.spec.ports[0].target = Some(80);
+    web.spec.ports[0].published = Some(80);
     web.spec.workload = Workload::Docker(image);
     web.spec.restart.condition = RestartCondition::None;
     web

@@ -47,8 +47,8 @@ fn reference_page_lists_exactly_the_codes_of_the_enums() {
         let listed: BTreeSet<String> =
             section.lines().filter(|line| line.starts_with("| `")).map(str::to_owned).collect();
         let expected: BTreeSet<String> = rows.iter().map(|(code, cells)| format!("| `{code}` | {cells} |")).collect();
-        let (missing, stale): (Vec<_>, Vec<_>) =
-            (expected.difference(&listed).collect(), listed.difference(&expected).collect());
+        let missing: Vec<_> = expected.difference(&listed).collect();
+        let stale: Vec<_> = listed.difference(&expected).collect();
         assert!(missing.is_empty(), "add to reasons.md, section {title}: {missing:#?}");
         assert!(stale.is_empty(), "reasons.md lists codes that no enum has; a released code must stay: {stale:#?}");
     }

@@ -13,7 +13,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn deployment(names: &[&str], options: DeployOptions) -> Request {
     let services = names.iter().map(|name| (key(name).service, service(1))).collect();
-    let (policies, waves, ack) = (BTreeMap::new(), None, Ack::All);
+    let policies = BTreeMap::new();
+    let waves = None;
+    let ack = Ack::All;
     Request::Deploy { stack: stack(), services, policies, waves, options, ack, timeout: TIMEOUT }
 }
 

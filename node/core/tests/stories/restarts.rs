@@ -99,7 +99,8 @@ fn simultaneous_restarts_get_increasing_times() {
     cluster.deploy(0, &[("web", service(1))]);
     cluster.until("it is up", 5, |f| f.is_up("web", 1));
     let order = || Request::Restart { services: [key("web")].into(), ack: Ack::Default, timeout: TIMEOUT };
-    let (at, orders) = (cluster.wall().0, [order(), order()].map(|order| cluster.request(0, order)));
+    let at = cluster.wall().0;
+    let orders = [order(), order()].map(|order| cluster.request(0, order));
     written(&cluster.deploy(0, &[("web", service(1))]));
     for order in orders {
         written(&cluster.reply(order));
@@ -272,7 +273,9 @@ fn restart_includes_dependents_bound_to_a_revision() {
         service
     };
     let bound = Some(RevisionId(1));
-    let (api, web, log) = (after("db", bound), after("api", bound), after("db", None));
+    let api = after("db", bound);
+    let web = after("api", bound);
+    let log = after("db", None);
     written(&cluster.deploy(0, &[("db", service(1)), ("api", api), ("web", web), ("log", log)]));
     let node = cluster.hosts[0].node.as_ref().expect("it is up");
     let all = |name: &str| query::with_followers(node, [key(name)].into());

@@ -30,7 +30,8 @@ fn order_rollout(cluster: &mut Cluster, n: usize, order: RolloutOrder) -> Reply 
 }
 
 fn scale(cluster: &mut Cluster, n: usize, replicas: u32) {
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let id = cluster.request(n, Request::Scale { service: key("web"), replicas, ack, timeout });
     written(&cluster.reply(id));
 }
@@ -309,7 +310,8 @@ fn node_that_refuses_old_version_leaves_it_to_another() {
         cluster.deploy(0, &[("web", next)]);
         cluster.until("the first slot has changed", 10, |f| (running(f, "1"), running(f, "2")) == (1, 1));
         let lost = cluster.placed("web")[1].1;
-        let (busy, successor) = ((lost + busy) % 3, (lost + successor) % 3);
+        let busy = (lost + busy) % 3;
+        let successor = (lost + successor) % 3;
         cluster.hosts[busy].busy_ports.insert(8080);
         cluster.hosts[busy].starts.clear();
         cluster.kill(lost);
@@ -361,7 +363,8 @@ fn unplaceable_replica_starts_at_smaller_revision_when_its_update_is_due() {
     cluster.deploy(0, &[("web", of("1", 700))]);
     cluster.until("each host has one", 5, |f| f.is_up("web", 3));
     let placed = cluster.placed("web");
-    let (second, third) = (placed[1].1, placed[2].1);
+    let second = placed[1].1;
+    let third = placed[2].1;
     cluster.kill(third);
     cluster.run(Duration::from_secs(20));
     // Slot 2 becomes ready long after its host has gained room.
@@ -473,7 +476,8 @@ fn promotion_holds_on_all_nodes_once_one_replica_has_followed() {
 fn tolerated_failures_block_nothing_and_one_more_triggers_failure_action() {
     let outcomes =
         [(FailureAction::Pause, (2, 2)), (FailureAction::Rollback, (4, 0)), (FailureAction::Continue, (0, 4))];
-    let (numbered, own) = ([1, 2].map(Slot::Number), [0, 1].map(|n| Slot::Node(id(n))));
+    let numbered = [1, 2].map(Slot::Number);
+    let own = [0, 1].map(|n| Slot::Node(id(n)));
     let modes = [(Mode::Replicated(4), numbered), (Mode::Global, own)];
     for ((mode, slots), (on_failure, left)) in modes.iter().flat_map(|mode| outcomes.map(|outcome| (*mode, outcome))) {
         let mut cluster = Cluster::new(4);
@@ -530,7 +534,8 @@ fn pause_applies_to_simultaneous_deploy() {
     let policy = update(UpdatePolicy { parallelism: 2, ..UpdatePolicy::default() });
     cluster.deploy_with(0, &[("web", version(2, "1"))], policy);
     cluster.until("both are up", 5, |f| f.is_up("web", 2));
-    let (order, timeout) = (RolloutOrder::Pause, Duration::from_secs(5));
+    let order = RolloutOrder::Pause;
+    let timeout = Duration::from_secs(5);
     let pause = cluster.request(0, Request::Rollout { service: key("web"), order, ack: Ack::Default, timeout });
     written(&cluster.deploy_with(0, &[("web", version(2, "2"))], policy));
     written(&cluster.reply(pause));
@@ -541,8 +546,11 @@ fn pause_applies_to_simultaneous_deploy() {
 /// Sends a deploy without waiting for the reply.
 fn send_deploy(cluster: &mut Cluster, wanted: Service, policy: RolloutPolicy) -> RequestId {
     let ServiceKey { stack, service } = key("web");
-    let (services, policies) = ([(service.clone(), wanted)].into(), [(service, policy)].into());
-    let (waves, ack, timeout) = (None, Ack::Default, Duration::from_secs(5));
+    let services = [(service.clone(), wanted)].into();
+    let policies = [(service, policy)].into();
+    let waves = None;
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     cluster.request(0, Request::Deploy { stack, services, policies, waves, options: Default::default(), ack, timeout })
 }
 
@@ -668,7 +676,8 @@ fn undo_keeps_count_of_simultaneous_scale() {
         cluster.deploy(0, &[("web", version(1, number))]);
         cluster.until("it is there", 20, |f| running(f, number) == 1 && f.is_up("web", 1));
     }
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let scaling = cluster.request(0, Request::Scale { service: key("web"), replicas: 4, ack, timeout });
     written(&order_rollout(&mut cluster, 0, RolloutOrder::Undo { to: None }));
     written(&cluster.reply(scaling));
@@ -685,7 +694,10 @@ fn undo_reverts_only_simultaneous_deploy_and_keeps_its_revision() {
     }
     let ServiceKey { stack, service } = key("web");
     let services = [(service, version(1, "3"))].into();
-    let (policies, waves, ack, timeout) = (BTreeMap::new(), None, Ack::Default, Duration::from_secs(5));
+    let policies = BTreeMap::new();
+    let waves = None;
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let deploy = cluster
         .request(0, Request::Deploy { stack, services, policies, waves, options: Default::default(), ack, timeout });
     written(&order_rollout(&mut cluster, 0, RolloutOrder::Undo { to: None }));
@@ -825,7 +837,8 @@ fn early_exit_on_new_node_long_after_rollout_causes_no_rollback() {
 fn monitor_period_survives_agent_restart_and_failover() {
     for dies in [true, false] {
         let mut cluster = Cluster::new(3);
-        let (on_failure, monitor) = (FailureAction::Rollback, Duration::from_secs(20));
+        let on_failure = FailureAction::Rollback;
+        let monitor = Duration::from_secs(20);
         let policy = update(UpdatePolicy { on_failure, monitor, ..UpdatePolicy::default() });
         cluster.deploy_with(0, &[("web", version(1, "1"))], policy);
         cluster.until("it is up", 5, |f| f.is_up("web", 1));
@@ -900,7 +913,8 @@ fn failure_on_node_that_joined_after_global_rollout_causes_no_rollback() {
     cluster.deploy_with(0, &[("web", global("2"))], policy);
     cluster.until("three are new", 60, |f| running(f, "2") == 3 && f.is_up("web", 3));
     // The fourth node is admitted after the rollout.
-    let (author, hlc) = (Actor { node: id(0), generation: Generation(1) }, Hlc::from_wall(cluster.wall()));
+    let author = Actor { node: id(0), generation: Generation(1) };
+    let hlc = Hlc::from_wall(cluster.wall());
     let payload = codec::encode(&entry(3));
     let admission = Record::write(RecordId::roster(id(3)), Stamp::Fact { author }, hlc, Some(&payload));
     cluster.enqueue(0, Duration::ZERO, Input::Gossip(GossipInput::Facts(vec![admission])));
@@ -913,7 +927,8 @@ fn failure_on_node_that_joined_after_global_rollout_causes_no_rollback() {
 
 /// Runs for `time`, and makes each process of version 2 exit one second after its start.
 fn run_with_early_exits(cluster: &mut Cluster, code: i32, time: Duration) {
-    let (end, mut begun) = (cluster.now + time, BTreeMap::new());
+    let end = cluster.now + time;
+    let mut begun = BTreeMap::new();
     while cluster.now < end {
         cluster.run(Duration::from_millis(50));
         for n in 0..cluster.hosts.len() {
@@ -986,7 +1001,8 @@ fn replica_without_restart_blocks_update_only_if_it_failed() {
 #[test]
 fn late_crash_of_updated_slot_only_delays_next_slot() {
     let mut cluster = Cluster::new(3);
-    let (delay, monitor) = (Duration::from_secs(60), Duration::from_secs(20));
+    let delay = Duration::from_secs(60);
+    let monitor = Duration::from_secs(20);
     let policy = update(UpdatePolicy { delay, monitor, ..UpdatePolicy::default() });
     cluster.deploy_with(0, &[("web", version(3, "1"))], policy);
     cluster.until("three are up", 5, |f| f.is_up("web", 3));

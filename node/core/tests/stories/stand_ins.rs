@@ -10,8 +10,10 @@ use crate::written;
 /// Returns three replicas on three nodes. Slot 1 has crashed twice and waits a minute to restart, or has failed
 /// permanently.
 fn first_slot_fails(condition: RestartCondition) -> Cluster {
-    let (mut cluster, mut api) = (Cluster::new(3), service(3));
-    (api.spec.restart.condition, api.spec.restart.delay) = (condition, Duration::from_secs(60));
+    let mut cluster = Cluster::new(3);
+    let mut api = service(3);
+    api.spec.restart.condition = condition;
+    api.spec.restart.delay = Duration::from_secs(60);
     cluster.deploy(0, &[("api", api)]);
     cluster.until("all run", 20, |f| f.is_up("api", 3));
     let host = cluster.placed("api")[0].1;
@@ -27,7 +29,8 @@ fn first_slot_fails(condition: RestartCondition) -> Cluster {
 }
 
 fn scale(cluster: &mut Cluster, replicas: u32) {
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let id = cluster.request(0, Request::Scale { service: key("api"), replicas, ack, timeout });
     written(&cluster.reply(id));
     cluster.run(Duration::from_secs(10));

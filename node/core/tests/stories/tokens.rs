@@ -108,7 +108,9 @@ fn own_removal_record_does_not_restore_a_use() {
     assert!(matches!(admit(&mut cluster, 0, 2), Reply::Admitted(_)));
     cluster.until("all know", 5, |f| (0..3).all(|n| used(f, n) == 1));
     cluster.cut.insert((0, 1));
-    let (node, ack, timeout) = (cluster::id(2), Ack::Nodes(1), Duration::from_secs(5));
+    let node = cluster::id(2);
+    let ack = Ack::Nodes(1);
+    let timeout = Duration::from_secs(5);
     let id = cluster.request(0, Request::RemoveNode { node, ack, timeout });
     written(&cluster.reply(id));
     let removal = |f: &Cluster, n: usize| f.hosts[n].node.as_ref().and_then(|agent| agent.removal_of(node));
@@ -173,7 +175,9 @@ fn many_tokens_are_removed_in_one_request() {
     let mut cluster = Cluster::new(2);
     let created = cluster.wall();
     for id in (0..200).map(TokenId) {
-        let (secret_hash, issuer, expires) = ([7; 32], cluster::id(0), Wall(u64::MAX));
+        let secret_hash = [7; 32];
+        let issuer = cluster::id(0);
+        let expires = Wall(u64::MAX);
         let token = Token { id, secret_hash, issuer, label: String::new(), created, expires, uses: None };
         let id = cluster.request(0, Request::CreateToken(token));
         written(&cluster.reply(id));

@@ -59,7 +59,8 @@ fn removed_node_waits_for_lingering_replica_before_exit() {
     cluster.deploy(0, &[("web", with_ttl(3, DnsPolicy::MAX_TTL))]);
     cluster.until("three are up", 5, |f| f.is_up("web", 3));
     cluster.hosts[2].ignores_stops = true;
-    let (node, timeout) = (cluster::id(2), Duration::from_secs(5));
+    let node = cluster::id(2);
+    let timeout = Duration::from_secs(5);
     let request = cluster.request(0, Request::RemoveNode { node, ack: Ack::All, timeout });
     written(&cluster.reply(request));
     // The replica received its stop a few seconds ago, and is slow to exit.
@@ -104,7 +105,8 @@ fn agent_restart_restarts_ttl_wait() {
 fn drain_deadline_overrides_long_ttl() {
     let mut cluster = Cluster::new(2);
     let mut bound = with_ttl(1, DnsPolicy::MAX_TTL);
-    let (attribute, value) = ("node.labels.zone".to_string(), "z1".to_string());
+    let attribute = "node.labels.zone".to_string();
+    let value = "z1".to_string();
     bound.spec.constraints.push(Constraint { attribute, op: ConstraintOp::Equal, value });
     order(&mut cluster, 0, OrderEdit::Cordon);
     cluster.deploy(0, &[("web", with_ttl(1, DnsPolicy::MAX_TTL)), ("bound", bound)]);

@@ -27,7 +27,8 @@ fn start_as(cluster: &mut Cluster, n: usize, wire: WireVersion) {
 }
 
 fn scale(cluster: &mut Cluster, n: usize, replicas: u32) -> Reply {
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let request = cluster.request(n, Request::Scale { service: key("web"), replicas, ack, timeout });
     cluster.reply(request)
 }
@@ -91,7 +92,9 @@ fn refused_order_names_its_target_node() {
     let mut cluster = Cluster::new(3);
     start_as(&mut cluster, 1, WireVersion::NEXT);
     let cordon = |cluster: &mut Cluster, n: usize| {
-        let (edit, ack, timeout) = (OrderEdit::Cordon, Ack::All, Duration::from_secs(5));
+        let edit = OrderEdit::Cordon;
+        let ack = Ack::All;
+        let timeout = Duration::from_secs(5);
         let request = cluster.request(n, Request::Order { node: id(2), edit, ack, timeout });
         cluster.reply(request)
     };

@@ -276,7 +276,8 @@ fn unused_home_is_released_after_lowest_member_leaves() {
     let (mut cluster, on) = pulling();
     let first = (0..3).find(|n| *n != on).expect("two others");
     let mut web = service(1);
-    let (attribute, value) = ("node.labels.zone".to_string(), format!("z{first}"));
+    let attribute = "node.labels.zone".to_string();
+    let value = format!("z{first}");
     web.spec.constraints.push(Constraint { attribute, op: ConstraintOp::Equal, value });
     cluster.deploy(first, &[("db", with_data(1)), ("web", web)]);
     cluster.until("the lowest member runs a replica", 10, |f| f.placed("web").len() == 1);
@@ -317,7 +318,8 @@ fn replica_waits_for_home_that_cluster_has_forgotten() {
     cluster.until("it is up", 10, |f| f.is_up("db", 1));
     let on = db_host(&cluster);
     let others = [(on + 1) % 3, (on + 2) % 3];
-    (cluster.timing.forget, cluster.timing.hours_period) = (Duration::from_secs(60), Duration::from_secs(10));
+    cluster.timing.forget = Duration::from_secs(60);
+    cluster.timing.hours_period = Duration::from_secs(10);
     cluster.kill(on);
     others.into_iter().for_each(|n| cluster.kill_agent(n));
     others.into_iter().for_each(|n| cluster.boot(n));
@@ -457,14 +459,17 @@ fn other_workloads_on_home_do_not_mark_volume_as_used() {
     cluster.until("both run", 10, |f| f.is_up("web", 1) && f.placed("backup").len() == 1);
     end_backup(&mut cluster);
     assert!(matches!(forget(&mut cluster, 0), Reply::Written(_)));
-    (cluster.hosts[0].ignores_stops, cluster.hosts[0].pulling) = (true, true);
+    cluster.hosts[0].ignores_stops = true;
+    cluster.hosts[0].pulling = true;
     let web = Request::Drop { service: key("web"), ack: Ack::Default, timeout: TIMEOUT };
     assert!(matches!(call(&mut cluster, 0, web), Reply::Written(_)));
     cluster.deploy(0, &[("db", with_data(1)), ("backup", backup())]);
     cluster.until("its image is being pulled", 10, |f| f.hosts[0].starts.len() == 3 && home(f, 0).is_some());
     cluster.run(Duration::from_secs(1));
     cluster.kill(0);
-    (cluster.hosts[0].ignores_stops, cluster.hosts[0].pulling, cluster.hosts[0].lost_volumes) = (false, false, true);
+    cluster.hosts[0].ignores_stops = false;
+    cluster.hosts[0].pulling = false;
+    cluster.hosts[0].lost_volumes = true;
     cluster.boot(0);
     cluster.until("it begins", 30, |f| f.is_up("db", 1));
 }

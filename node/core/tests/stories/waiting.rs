@@ -21,8 +21,10 @@ fn starts(cluster: &Cluster) -> usize {
 /// Returns three nodes that `bulk` fills, with `replicas` waiting replicas of `web`.
 fn full(replicas: u32) -> (Cluster, Service, Service) {
     let mut cluster = Cluster::new(3);
-    let (mut bulk, mut web) = (service(3), service(replicas));
-    (bulk.spec.reservation.cpu_milli, web.spec.reservation.cpu_milli) = (900, 300);
+    let mut bulk = service(3);
+    let mut web = service(replicas);
+    bulk.spec.reservation.cpu_milli = 900;
+    web.spec.reservation.cpu_milli = 300;
     written(&cluster.deploy(0, &[("bulk", bulk.clone())]));
     cluster.until("each node has one", 5, |f| f.is_up("bulk", 3));
     written(&cluster.deploy(0, &[("bulk", bulk.clone()), ("web", web.clone())]));
@@ -43,7 +45,8 @@ fn long_job(parallelism: u32) -> Service {
 /// Returns three nodes that each run a slot of a long job, with `replicas` waiting replicas of `web`.
 fn beside_a_job(replicas: u32, cpu_milli: u64) -> Cluster {
     let mut cluster = Cluster::new(3);
-    let (job, mut web) = (long_job(3), service(replicas));
+    let job = long_job(3);
+    let mut web = service(replicas);
     web.spec.reservation.cpu_milli = cpu_milli;
     written(&cluster.deploy(0, &[("job", job.clone())]));
     cluster.until("each node has a slot", 5, |f| f.placed("job").len() == 3);
@@ -81,7 +84,8 @@ fn job_with_corrected_constraint_is_claimed_once() {
     let mut sum = service(1);
     sum.mode = Mode::Job(Job::default());
     sum.spec.restart.condition = RestartCondition::OnFailure;
-    let (attribute, value) = ("node.labels.zone".to_string(), "mars".to_string());
+    let attribute = "node.labels.zone".to_string();
+    let value = "mars".to_string();
     sum.spec.constraints.push(Constraint { attribute, op: ConstraintOp::Equal, value });
     written(&cluster.deploy(0, &[("sum", sum.clone())]));
     cluster.run(Duration::from_secs(10));
@@ -119,9 +123,11 @@ fn replicas_without_preemption_victims_block_no_others() {
     for (services, replicas) in [(1, 70), (70, 1)] {
         let (mut cluster, bulk, mut web) = full(1);
         let mut stuck = service(replicas);
-        let (attribute, value) = ("node.labels.gpu".to_string(), "yes".to_string());
+        let attribute = "node.labels.gpu".to_string();
+        let value = "yes".to_string();
         stuck.spec.constraints.push(Constraint { attribute, op: ConstraintOp::Equal, value });
-        (web.spec.priority, stuck.spec.priority) = (5, 6);
+        web.spec.priority = 5;
+        stuck.spec.priority = 6;
         let names: Vec<String> = (0..services).map(|n| format!("stuck-{n}")).collect();
         let mut all = vec![("bulk", bulk), ("web", web)];
         all.extend(names.iter().map(|name| (name.as_str(), stuck.clone())));
@@ -135,7 +141,8 @@ fn replica_preempts_after_stopping_replica_never_frees_its_room() {
     let (mut cluster, mut bulk, mut web) = full(1);
     let last = cluster.placed("bulk")[2].1;
     cluster.hosts[last].ignores_stops = true;
-    (bulk.mode, web.spec.priority) = (Mode::Replicated(2), 5);
+    bulk.mode = Mode::Replicated(2);
+    web.spec.priority = 5;
     written(&cluster.deploy(0, &[("bulk", bulk), ("web", web)]));
     cluster.run(Duration::from_secs(60));
     assert!(cluster.placed("web").is_empty(), "the stopping replica may still exit: {}", cluster.describe());
@@ -180,8 +187,11 @@ fn held_down_node_gives_first_room_to_waiting_replica() {
     cluster.hosts[1].crashed = true;
     cluster.boot(1);
     cluster.run(Duration::from_secs(15));
-    let (mut bulk, job, mut web) = (service(2), long_job(1), service(1));
-    (bulk.spec.reservation.cpu_milli, web.spec.reservation.cpu_milli) = (900, 300);
+    let mut bulk = service(2);
+    let job = long_job(1);
+    let mut web = service(1);
+    bulk.spec.reservation.cpu_milli = 900;
+    web.spec.reservation.cpu_milli = 300;
     written(&cluster.deploy(0, &[("bulk", bulk.clone())]));
     cluster.until("the others are full", 5, |f| f.is_up("bulk", 2));
     written(&cluster.deploy(0, &[("bulk", bulk.clone()), ("job", job.clone())]));
@@ -195,8 +205,11 @@ fn held_down_node_gives_first_room_to_waiting_replica() {
 #[test]
 fn replica_that_lost_expected_room_preempts_on_one_node_only() {
     let mut cluster = Cluster::new(3);
-    let (mut bulk, mut web) = (service(3), service(2));
-    (bulk.spec.reservation.cpu_milli, web.spec.reservation.cpu_milli, web.spec.priority) = (900, 900, 5);
+    let mut bulk = service(3);
+    let mut web = service(2);
+    bulk.spec.reservation.cpu_milli = 900;
+    web.spec.reservation.cpu_milli = 900;
+    web.spec.priority = 5;
     written(&cluster.deploy(0, &[("bulk", bulk.clone())]));
     cluster.until("each node has one", 5, |f| f.is_up("bulk", 3));
     // The last replica of `bulk` is slow to stop. Either replica of `web` could get its room.

@@ -135,7 +135,8 @@ fn agent_restart_holds_wave_and_all_nodes_agree() {
 }
 
 fn scale(cluster: &mut Cluster, n: usize) -> Reply {
-    let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
     let request = cluster.request(n, Request::Scale { service: key("extra"), replicas: 3, ack, timeout });
     cluster.reply(request)
 }
@@ -153,7 +154,8 @@ fn new_stack_starts_one_replica_and_plain_deploy_cancels_wave() {
     });
     // Removing the stack cancels a wave too.
     written(&in_waves(&mut cluster, 0, WaveSize::Nodes(1), &[("web", newer(6))]));
-    let (ack, timeout) = (Ack::All, Duration::from_secs(5));
+    let ack = Ack::All;
+    let timeout = Duration::from_secs(5);
     let remove = cluster.request(2, Request::Remove { stack: stack(), ack, timeout });
     written(&cluster.reply(remove));
     cluster.until("nothing runs", 30, |f| f.hosts.iter().all(|host| host.running.is_empty()));
@@ -178,7 +180,8 @@ fn stack_of_350_services_completes_wave_and_removal() {
     written(&cluster.deploy(0, &all_at(&names, "3")));
     // Nodes do not accept that many records from one node at once.
     cluster.run(Duration::from_secs(10));
-    let (ack, timeout) = (Ack::All, Duration::from_secs(5));
+    let ack = Ack::All;
+    let timeout = Duration::from_secs(5);
     let remove = cluster.request(0, Request::Remove { stack: stack(), ack, timeout });
     written(&cluster.reply(remove));
 }
@@ -193,7 +196,8 @@ fn undo_is_refused_during_wave() {
         cluster.run(Duration::from_secs(20));
     }
     written(&in_waves(&mut cluster, 0, WaveSize::Nodes(1), &[("web", newer(3))]));
-    let (order, ack) = (RolloutOrder::Undo { to: None }, Ack::Default);
+    let order = RolloutOrder::Undo { to: None };
+    let ack = Ack::Default;
     let undo = cluster.request(0, Request::Rollout { service: key("web"), order, ack, timeout: WAIT });
     let text = refused(&cluster.reply(undo)).1;
     assert!(text.contains("first wave"), "{text}");
@@ -242,7 +246,10 @@ fn end_of_wave_does_not_undo_simultaneous_deploy() {
     assert!(!would_end(&cluster), "the deploy comes before the end");
     cluster.hosts[one].disk_latency = WAIT * 2;
     let services = [(key("web").service, service(3))].into();
-    let (policies, waves, ack, timeout) = (BTreeMap::new(), None, Ack::Default, WAIT * 3);
+    let policies = BTreeMap::new();
+    let waves = None;
+    let ack = Ack::Default;
+    let timeout = WAIT * 3;
     let deploy = cluster.request(
         one,
         Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },

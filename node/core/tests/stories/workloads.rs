@@ -59,7 +59,8 @@ fn start_spec_tells_driver_whether_exit_code_0_is_final() {
     };
     let mut job = with_restart(RestartCondition::OnFailure);
     job.mode = Mode::Job(Job::default());
-    let (any, once) = (with_restart(RestartCondition::Any), with_restart(RestartCondition::None));
+    let any = with_restart(RestartCondition::Any);
+    let once = with_restart(RestartCondition::None);
     let retried = with_restart(RestartCondition::OnFailure);
     written(&cluster.deploy(0, &[("any", any), ("job", job), ("once", once), ("retried", retried)]));
     cluster.until("all are started", 5, |f| f.hosts[0].starts.len() == 4);
@@ -105,7 +106,8 @@ fn late_health_check_does_not_make_stopping_replica_ready() {
         retries: 2,
         start_period: Duration::ZERO,
     });
-    (cluster.hosts[0].withholds_probes, cluster.hosts[0].ignores_stops) = (true, true);
+    cluster.hosts[0].withholds_probes = true;
+    cluster.hosts[0].ignores_stops = true;
     written(&cluster.deploy(0, &[("web", short)]));
     cluster.run(Duration::from_secs(10));
     // The job has timed out and received its stop. The check result arrives only after that.
@@ -160,10 +162,12 @@ fn unhealthy_replica_that_exits_with_code_0_is_restarted() {
     });
     cluster.deploy(0, &[("web", checked)]);
     cluster.until("it is healthy", 3, |f| f.is_up("web", 1));
-    (cluster.hosts[0].unhealthy, cluster.hosts[0].ignores_stops) = (true, true);
+    cluster.hosts[0].unhealthy = true;
+    cluster.hosts[0].ignores_stops = true;
     // The replica receives its stop within this time.
     cluster.run(Duration::from_secs(20));
-    (cluster.hosts[0].unhealthy, cluster.hosts[0].ignores_stops) = (false, false);
+    cluster.hosts[0].unhealthy = false;
+    cluster.hosts[0].ignores_stops = false;
     let alloc = *cluster.hosts[0].running.keys().next().expect("it runs");
     cluster.exit(0, alloc, Exit::Code(0));
     cluster.until("it is up again", 5, |f| f.is_up("web", 1));
@@ -177,7 +181,8 @@ fn unkillable_replica_is_replaced_on_another_node() {
         cluster.deploy(0, &[("web", checked(service(1)))]);
         cluster.until("it is healthy", 5, |f| f.is_up("web", 1));
         let (_, n) = cluster.placed("web")[0];
-        (cluster.hosts[n].unhealthy, cluster.hosts[n].ignores_stops) = (is_unhealthy, true);
+        cluster.hosts[n].unhealthy = is_unhealthy;
+        cluster.hosts[n].ignores_stops = true;
         if !is_unhealthy {
             let mut newer = checked(service(1));
             newer.spec.environment.insert("VERSION".into(), "2".into());
@@ -194,7 +199,8 @@ fn unkillable_replica_is_replaced_on_another_node() {
 
 #[test]
 fn unkillable_job_or_replica_with_volume_is_not_started_twice() {
-    let (mut job, mut db) = (service(1), service(1));
+    let mut job = service(1);
+    let mut db = service(1);
     job.mode = Mode::Job(Job::default());
     job.spec.restart.condition = RestartCondition::OnFailure;
     db.spec.constraints.push(Constraint::on_volume("_data"));

@@ -29,7 +29,8 @@ pub(crate) struct Ports {
 
 impl Ports {
     pub(crate) fn open() -> io::Result<Self> {
-        let (requests, notifications) = (route::open()?, route::watch_links()?);
+        let requests = route::open()?;
+        let notifications = route::watch_links()?;
         Ok(Self {
             requests,
             notifications,

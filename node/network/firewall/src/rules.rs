@@ -237,7 +237,8 @@ impl Builder<'_> {
 
     fn add_forward(&mut self, segment_size: u16) {
         let Self { bridges, tunnel, subnets, .. } = self;
-        let (pool, services) = (self.plan.pools.containers, self.plan.pools.services);
+        let pool = self.plan.pools.containers;
+        let services = self.plan.pools.services;
         let forward = rules![
             "oifname {tunnel} tcp flags & syn == syn tcp option maxseg size set {segment_size}",
             "iifname {tunnel} tcp flags & syn == syn tcp option maxseg size set {segment_size}",

@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn freed_addresses_are_reused_oldest_first_after_a_minute() {
-        let (mut book, subnet) = (AddressBook::default(), [subnet_of(address(0))]);
+        let mut book = AddressBook::default();
+        let subnet = [subnet_of(address(0))];
         let all: Vec<Ipv4Addr> = core::iter::from_fn(|| book.take(subnet, Instant::ZERO)).collect();
         assert_eq!(all, (2..=254).map(address).collect::<Vec<_>>());
         let mut used: BTreeSet<Ipv4Addr> = all.into_iter().collect();
@@ -138,7 +139,8 @@ mod tests {
 
     #[test]
     fn allocation_without_history_continues_after_the_newest_address() {
-        let (mut book, subnet) = (AddressBook::default(), [subnet_of(address(0))]);
+        let mut book = AddressBook::default();
+        let subnet = [subnet_of(address(0))];
         book.continue_after(address(253));
         assert_eq!([(); 2].map(|()| book.take(subnet, Instant::ZERO)), [Some(address(254)), Some(address(2))]);
     }

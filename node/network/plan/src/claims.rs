@@ -108,7 +108,8 @@ mod tests {
     #[test]
     fn subnet_goes_to_used_then_older_then_lower_id() {
         let claim = |since, was_used| [SubnetClaim { subnet: subnet_of(ADDRESS), since: Wall(since), was_used }];
-        let (mut table, node) = (SubnetTable::default(), |id| NodeId([id; 16]));
+        let mut table = SubnetTable::default();
+        let node = |id| NodeId([id; 16]);
         for (id, claims, winner) in
             [(2, claim(5, false), 2), (1, claim(5, false), 1), (3, claim(4, false), 3), (4, claim(9, true), 4)]
         {

@@ -78,7 +78,8 @@ impl NetworkNames {
     /// Indexes a map for the DNS server of node `me`.
     #[must_use]
     pub fn new(map: Arc<NetworkMap>, me: NodeId) -> Self {
-        let (mut containers, mut on_host) = (BTreeMap::new(), BTreeMap::new());
+        let mut containers = BTreeMap::new();
+        let mut on_host = BTreeMap::new();
         let mut names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>> = BTreeMap::new();
         let mut allocations = BTreeMap::new();
         // A host without a subnet has no route to the pools.

@@ -183,7 +183,8 @@ pub fn overlapping_route(range: Ipv4Net, routes: &[Ipv4Net]) -> Option<Ipv4Net> 
 /// step size visits every number.
 fn shuffled(count: u32, hash: u64) -> impl Iterator<Item = u32> {
     let [a, b, c, d, e, f, g, h] = hash.to_le_bytes();
-    let (start, step) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]) | 1);
+    let start = u32::from_le_bytes([a, b, c, d]);
+    let step = u32::from_le_bytes([e, f, g, h]) | 1;
     (0..count).map(move |index| start.wrapping_add(index.wrapping_mul(step)) % count)
 }
 

@@ -83,7 +83,10 @@ impl Host {
 
     fn start_wireguard_go(&self, other: &Self) -> Result<Child> {
         self.enter()?;
-        let (name, own, far, key) = (self.go_device(), self.number, other.number, other.key.public_key());
+        let name = self.go_device();
+        let own = self.number;
+        let far = other.number;
+        let key = other.key.public_key();
         let child = Command::new("wireguard-go")
             .args(["--foreground", &name])
             .stdout(Stdio::null())

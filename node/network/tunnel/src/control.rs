@@ -101,7 +101,8 @@ impl Summary {
     /// Parses the reply to `describe`. Returns `None` if the process serves no device.
     pub(crate) fn parse(reply: &str) -> io::Result<Option<Self>> {
         let Some(line) = lines(reply, "device").next() else { return Ok(None) };
-        let (device, key) = (field(line, "name")?, field(line, "key")?);
+        let device = field(line, "name")?;
+        let key = field(line, "key")?;
         Ok(Some(Self { device, key, port: field(line, "port")?, packets: field(line, "packets")? }))
     }
 }

@@ -163,7 +163,8 @@ fn parse_endpoint(bytes: &[u8]) -> Option<SocketAddr> {
     if i32::from(u16::from_ne_bytes(array(bytes, 0)?)) == libc::AF_INET {
         return Some(SocketAddr::from((array::<4>(bytes, 4)?, port)));
     }
-    let (address, scope) = (Ipv6Addr::from(array::<16>(bytes, 8)?), u32::from_ne_bytes(array(bytes, 24)?));
+    let address = Ipv6Addr::from(array::<16>(bytes, 8)?);
+    let scope = u32::from_ne_bytes(array(bytes, 24)?);
     Some(to_canonical(SocketAddrV6::new(address, port, 0, scope).into()))
 }
 

@@ -167,7 +167,8 @@ pub(super) const ROWS: &[Row] = &[
         scenario: idle,
         // The goal applies to each direction, so report the larger one.
         read: |o| {
-            let (out, back) = (o.bytes_per_node_s, o.bytes_received_per_node_s);
+            let out = o.bytes_per_node_s;
+            let back = o.bytes_received_per_node_s;
             vec![
                 count("p50 B/s", out.p50.max(back.p50), Some(2_048.0)),
                 count("p99 B/s", out.p99.max(back.p99), Some(2_048.0)),

@@ -65,7 +65,8 @@ impl<'a> Cluster<'a> {
     /// Places all tasks in order. Each batch of `in_flight` decisions uses the same view, so a node may refuse a task,
     /// which is then retried.
     pub(super) fn offer_all(&mut self, in_flight: usize) {
-        let (none, left) = (BTreeSet::new(), self.left.clone());
+        let none = BTreeSet::new();
+        let left = self.left.clone();
         let candidates: Vec<Candidate<'_>> =
             (0..self.hosts.len()).map(|at| candidate(self.hosts, &left, at, &none)).collect();
         let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: self.mix }).with_k(self.ranking.k);
@@ -217,7 +218,8 @@ fn candidate<'t>(
     at: usize,
     none: &'t BTreeSet<(dunlin_gossip::model::Protocol, u16)>,
 ) -> Candidate<'t> {
-    let (host, left) = (&hosts[at], &left[at]);
+    let host = &hosts[at];
+    let left = &left[at];
     Candidate {
         node: host.node,
         header: &host.header,

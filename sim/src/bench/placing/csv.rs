@@ -51,7 +51,8 @@ impl<'t> Table<'t> {
             let fields = split(file, line, text)?;
             if fields.len() != columns.len() {
                 let column = fields.get(columns.len()).map_or_else(|| text.chars().count() + 1, |extra| extra.column);
-                let (has, wants) = (fields.len(), columns.len());
+                let has = fields.len();
+                let wants = columns.len();
                 return Err(format!("{file}:{line}:{column}: {has} fields where the first line names {wants} columns"));
             }
             if rows.len() == MAX_ROWS {
@@ -110,7 +111,8 @@ impl<'t> Row<'t> {
 fn split(file: &str, line: usize, text: &str) -> Result<Vec<Field>, String> {
     let mut fields = Vec::new();
     let mut field = Field { text: String::new(), column: 1 };
-    let (mut quoted, mut chars) = (None, text.chars().enumerate().peekable());
+    let mut quoted = None;
+    let mut chars = text.chars().enumerate().peekable();
     while let Some((at, c)) = chars.next() {
         match (c, quoted) {
             ('"', Some(_)) if chars.peek().is_some_and(|(_, next)| *next == '"') => {

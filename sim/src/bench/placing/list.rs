@@ -133,7 +133,8 @@ pub(crate) fn stays(file: &str, text: &str) -> Result<Vec<Stay>, String> {
 pub(crate) fn tasks(file: &str, text: &str, strategy: Strategy) -> Result<Tasks, String> {
     let table = Table::read(file, text, &["cpu_milli", "memory_mib"])?;
     let mut known: BTreeMap<(u64, u64, u32, u32, Vec<String>), usize> = BTreeMap::new();
-    let (mut specs, mut tasks) = (Vec::new(), Vec::new());
+    let mut specs = Vec::new();
+    let mut tasks = Vec::new();
     for row in table.rows() {
         let reservation = resources(&row)?;
         let request = request(&row)?;

@@ -62,7 +62,8 @@ fn full_node_refuses_decisions_made_on_a_stale_view() {
 #[test]
 fn omitting_a_criterion_leaves_tasks_unplaced() {
     let without = |key| Ranking { without: Some(key), ..Ranking::default() };
-    let (small, large) = ("1500,1,1,300\n".repeat(3), "100,1,2,1000\n");
+    let small = "1500,1,1,300\n".repeat(3);
+    let large = "100,1,2,1000\n";
     let parts = ("4000,9,2\n100000,9,1\n", format!("{small}{large}"));
     for (ranking, name, (nodes, tasks)) in [
         (

@@ -27,7 +27,8 @@ fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
 
 /// A constraint to hosts with an SSD.
 fn on_ssd() -> Vec<Constraint> {
-    let (attribute, value) = ("node.labels.disk".to_owned(), "ssd".to_owned());
+    let attribute = "node.labels.disk".to_owned();
+    let value = "ssd".to_owned();
     vec![Constraint { attribute, op: ConstraintOp::Equal, value }]
 }
 
@@ -55,7 +56,8 @@ pub(super) fn vary_hosts(scenario: &mut Scenario, mut rng: Rng) {
         1 => service.spec.placing.spread = vec!["zone".to_owned()],
         _ => service.spec.placing.max_per_node = Some(1),
     }
-    let (replicas, behaviour) = (line.replicas, line.behaviour);
+    let replicas = line.replicas;
+    let behaviour = line.behaviour;
     *line = ServiceLine { replicas, behaviour, ..service_from_model(&line.name, service, line.rollout) };
 }
 
@@ -71,7 +73,8 @@ pub(super) fn add_placement_rule(scenario: &mut Scenario, mut rng: Rng) {
     let other = scenario.services.iter().enumerate().find(|(at, _)| *at != index).map(|(_, line)| line.name.clone());
     let Some(line) = scenario.services.get_mut(index) else { return };
     let mut service = crate::operators::service(line, 0, 1);
-    let (spec, mut devices) = (&mut service.spec, Vec::new());
+    let spec = &mut service.spec;
+    let mut devices = Vec::new();
     let other = other.and_then(|name| ServiceName::new(&name).ok());
     let by = |anti, weight| {
         let service = other.clone()?;
@@ -98,15 +101,20 @@ pub(super) fn add_placement_rule(scenario: &mut Scenario, mut rng: Rng) {
             (line.rollout.update.on_failure, line.rollout.update.max_failure_ppm) = (FailureAction::Continue, 250_000)
         }
         _ => {
-            (service.mode, line.replicas, line.rollout.canary) = (Mode::Global, Count::Fixed(0), None);
+            service.mode = Mode::Global;
+            line.replicas = Count::Fixed(0);
+            line.rollout.canary = None;
         }
     }
     let supply = ExtraCapacity { devices, ..ExtraCapacity::default() };
     // All hosts are of one kind. Listing them gives each a zone label.
-    let (count, capacity) = (scenario.hosts, scenario.capacity);
-    let (labels, ordered) = (BTreeMap::new(), InitialOrders::default());
+    let count = scenario.hosts;
+    let capacity = scenario.capacity;
+    let labels = BTreeMap::new();
+    let ordered = InitialOrders::default();
     scenario.nodes = vec![NodeLine { count, name: None, capacity, supply, labels, zone: None, ordered }];
-    let (replicas, behaviour) = (line.replicas, line.behaviour);
+    let replicas = line.replicas;
+    let behaviour = line.behaviour;
     *line = ServiceLine { replicas, behaviour, ..service_from_model(&line.name, service, line.rollout) };
 }
 
@@ -274,7 +282,9 @@ mod tests {
 
     #[test]
     fn rare_features_occur_among_gate_seeds() {
-        let (mut chores, mut canaries, mut undone) = (0, 0, 0);
+        let mut chores = 0;
+        let mut canaries = 0;
+        let mut undone = 0;
         for Scenario { services, timeline, .. } in drawn() {
             let has_several = |line: &ServiceLine| line.rollout.canary.is_some_and(|canary| canary.count > 1);
             let names_a_version = |step: &Step| {

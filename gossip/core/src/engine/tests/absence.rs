@@ -33,7 +33,8 @@ impl World {
 
     /// Runs for `time`, restarting node `n` with a higher generation after each wipe. Returns the number of restarts.
     fn run_with_restarts(&mut self, n: u8, time: Duration) -> u32 {
-        let (end, mut times) = (self.now + time, 0);
+        let end = self.now + time;
+        let mut times = 0;
         while self.now < end {
             self.run(Duration::from_millis(100));
             let host = self.hosts.get_mut(&n).expect("a host");
@@ -345,7 +346,11 @@ fn records_after_wipe_are_not_persisted() {
     let newest = world.gossip(2).generation();
     let earlier = Stamp::Sequence { generation: Generation(newest.0 - 1), sequence: 0 };
     // This record proves that the disk is stale: an earlier boot published hours that the disk has no record of.
-    let (roster, remembers, from, below, digests) = (7_u64, 0_u64, 0_u64, 5_u64, Vec::<(u64, u64)>::new());
+    let roster = 7_u64;
+    let remembers = 0_u64;
+    let from = 0_u64;
+    let below = 5_u64;
+    let digests = Vec::<(u64, u64)>::new();
     let hours = codec::encode(&(roster, remembers, from, below, digests));
     let proof = Record::write(RecordId::new(Class::OneWriter, Kind::HOURS, &node(2).0), earlier, Hlc(7), Some(&hours));
     let other = Record::write(

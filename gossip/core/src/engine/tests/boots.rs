@@ -8,7 +8,8 @@ fn stale_disk_is_detected_wiped_and_refilled() {
     let mut world = World::running(3, 8);
     world.put(3, "old", b"1");
     world.run(Duration::from_secs(1));
-    let (disk, generation) = (world.hosts[&3].disk.clone(), world.hosts[&3].generation);
+    let disk = world.hosts[&3].disk.clone();
+    let generation = world.hosts[&3].generation;
     world.kill(3);
     world.run(Duration::from_secs(5));
     world.boot(3);
@@ -39,7 +40,8 @@ fn stale_disk_is_detected_wiped_and_refilled() {
 #[test]
 fn pending_write_is_not_acknowledged_after_wipe() {
     let mut world = World::running(2, 8);
-    let (since, newest) = (world.now, world.hosts[&2].generation.expect("booted"));
+    let since = world.now;
+    let newest = world.hosts[&2].generation.expect("booted");
     world.put(2, "web", b"1");
     world.act(2, |gossip, _, _, out| gossip.wipe_and_restart(newest, out));
     world.run(Duration::from_secs(1));
@@ -51,7 +53,8 @@ fn pending_write_is_not_acknowledged_after_wipe() {
 impl World {
     /// Boots a host with the given generation, regardless of the clock.
     fn boot_at(&mut self, n: u8, generation: Generation) {
-        let (now, wall) = (self.now, Wall(generation.0));
+        let now = self.now;
+        let wall = Wall(generation.0);
         let host = self.hosts.get_mut(&n).expect("a host");
         host.generation = Some(generation);
         host.boot += 1;
@@ -78,7 +81,8 @@ fn handover_process_knows_all_members_at_once() {
     let generation = Generation(EPOCH);
     let alive: Vec<_> = (1..=12).map(|n| (node(n), generation)).collect();
     for n in 1..=12 {
-        let (now, wall) = (world.now, world.wall());
+        let now = world.now;
+        let wall = world.wall();
         let host = world.hosts.get_mut(&n).expect("a host");
         host.boot += 1;
         host.generation = Some(generation);
@@ -187,7 +191,8 @@ fn first_writes_of_a_boot_survive_voiding_the_previous_boot() {
     let mut world = World::running(2, 13);
     let id = |kind| RecordId::new(Class::OneWriter, kind, &node(2).0);
     // `late` sorts after the header. `later` is written before the first batch is on disk.
-    let (late, later) = (id(Kind(98)), id(Kind(99)));
+    let late = id(Kind(98));
+    let later = id(Kind(99));
     let header = codec::encode(&NodeHeader {
         service_address: core::net::IpAddr::V4(core::net::Ipv4Addr::LOCALHOST),
         labels: Default::default(),
@@ -220,7 +225,8 @@ fn first_writes_of_a_boot_survive_voiding_the_previous_boot() {
 #[test]
 fn duplicate_node_with_the_same_generation_causes_a_restart() {
     let mut world = World::running(2, 13);
-    let (id, generation) = (RecordId::header(node(2)), world.hosts[&2].generation.expect("booted"));
+    let id = RecordId::header(node(2));
+    let generation = world.hosts[&2].generation.expect("booted");
     let header_at = |last: u8| {
         let addresses = vec![core::net::SocketAddr::from(([192, 0, 2, last], 7400))];
         codec::encode(&NodeHeader { addresses, ..NodeHeader::named(NodeName::new("n2").expect("a valid name")) })

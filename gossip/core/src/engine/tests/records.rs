@@ -179,7 +179,8 @@ fn fast_clock_does_not_close_future_hours() {
         let ahead = Wall(wall.0 + day.unsigned_abs());
         // Run once before the node knows the peers' clock offsets, and once after.
         for _ in 0..2 {
-            (gossip.upkeep_at, gossip.hours_at) = (now, now);
+            gossip.upkeep_at = now;
+            gossip.hours_at = now;
             gossip.handle(now, ahead, GossipInput::Deadline, out);
             gossip.membership.set_offset(node(2), -day);
             gossip.membership.set_offset(node(3), -day);

@@ -255,7 +255,9 @@ fn acknowledgement_links_are_dialled_in_batches_and_start_lazy() {
 #[test]
 fn late_digest_during_a_burst_triggers_no_graft() {
     let (mut gossip, _) = single_engine(9);
-    let (mut now, eager, late) = (Instant::from_millis(10), LinkId(1), LinkId(2));
+    let mut now = Instant::from_millis(10);
+    let eager = LinkId(1);
+    let late = LinkId(2);
     connect(&mut gossip, now, eager, node(2), true);
     connect(&mut gossip, now, late, node(3), true);
     deliver(&mut gossip, now, GossipInput::Frame { link: late, frame: frame(Head::Prune) });

@@ -21,7 +21,8 @@ fn node(n: u8) -> NodeId {
 
 /// Creates a member that considers `others` alive.
 fn member(n: u8, others: &[u8]) -> Membership {
-    let (now, generation) = (Instant::from_millis(1), Generation(7));
+    let now = Instant::from_millis(1);
+    let generation = Generation(7);
     let mut member = Membership::new(node(n), generation, Timing::default(), Seed(u64::from(n)), now);
     let alive: Vec<(NodeId, Generation)> = others.iter().map(|other| (node(*other), generation)).collect();
     member.add_initial(now, others.iter().map(|other| node(*other)), &alive);
@@ -40,7 +41,8 @@ fn packets_to(by: &mut Membership, to: u8) -> Vec<Vec<u8>> {
 #[test]
 fn renewed_node_that_hears_nothing_marks_others_down() {
     let now = Instant::from_millis(2);
-    let (mut two, mut three) = (member(2, &[1, 3]), member(3, &[1, 2]));
+    let mut two = member(2, &[1, 3]);
+    let mut three = member(3, &[1, 2]);
     let down = Update { id: SwimId::new(node(2), Generation(7)), incarnation: 0, status: Status::Down };
     three.apply(now, down, MemberReason::Silence, true);
     two.announce(node(3));
@@ -67,7 +69,9 @@ fn states(of: &Membership) -> Vec<MemberState> {
 
 #[test]
 fn isolated_node_reverts_local_verdicts_on_contact_without_renewals() {
-    let (mut one, mut two, mut three) = (member(1, &[2, 3]), member(2, &[1, 3]), member(3, &[1, 2]));
+    let mut one = member(1, &[2, 3]);
+    let mut two = member(2, &[1, 3]);
+    let mut three = member(3, &[1, 2]);
     for (n, other) in [(2, &mut two), (3, &mut three)] {
         other.gossip();
         packets_to(other, 1).iter().for_each(|packet| one.on_packet(Instant::from_millis(2), node(n), packet, None));
@@ -132,7 +136,8 @@ fn stall_extends_suspicion_timeouts() {
 
 #[test]
 fn each_agent_crash_gets_its_own_restart_window() {
-    let (mut one, at) = (member(1, &[2, 3]), Instant::from_millis);
+    let mut one = member(1, &[2, 3]);
+    let at = Instant::from_millis;
     one.on_refused(at(100), node(2));
     run_until(&mut one, 400);
     let back = Update { id: SwimId::new(node(2), Generation(8)), incarnation: 0, status: Status::Alive };
@@ -146,7 +151,9 @@ fn each_agent_crash_gets_its_own_restart_window() {
 
 #[test]
 fn refusals_are_ignored_while_only_relays_reach_the_member() {
-    let (mut one, mut two, mut three) = (member(1, &[2, 3]), member(2, &[1, 3]), member(3, &[1, 2]));
+    let mut one = member(1, &[2, 3]);
+    let mut two = member(2, &[1, 3]);
+    let mut three = member(3, &[1, 2]);
     let now = Instant::from_millis(2);
     let refused = |one: &mut Membership| {
         one.on_refused(now, node(2));
@@ -168,7 +175,8 @@ fn refusals_are_ignored_while_only_relays_reach_the_member() {
 #[test]
 fn mutual_loss_does_not_count_as_flap() {
     for generation in [7, 8] {
-        let (mut one, mut two) = (member(1, &[2]), member(2, &[1]));
+        let mut one = member(1, &[2]);
+        let mut two = member(2, &[1]);
         let now = Instant::from_millis(2);
         for (member, other) in [(&mut one, 2), (&mut two, 1)] {
             let down = Update { id: SwimId::new(node(other), Generation(7)), incarnation: 0, status: Status::Down };
@@ -188,7 +196,8 @@ fn mutual_loss_does_not_count_as_flap() {
 /// The suspicion has already expired when the down report arrives, before any ping was sent.
 #[test]
 fn member_reported_down_gets_time_to_reply() {
-    let (mut one, at) = (member(1, &[2, 3, 4]), Instant::from_millis);
+    let mut one = member(1, &[2, 3, 4]);
+    let at = Instant::from_millis;
     let two = SwimId::new(node(2), Generation(7));
     let update = |status| Update { id: two, incarnation: 0, status };
     one.on_update(at(10), node(3).short(), update(Status::Suspect { by: node(3).short() }), true);
@@ -205,7 +214,8 @@ fn member_reported_down_gets_time_to_reply() {
 fn member_list_from_across_a_partition_triggers_no_pings() {
     let all: Vec<u8> = (1..=202).collect();
     for (dead, asked) in [(3, 3), (200, 0)] {
-        let (mut one, mut two) = (member(1, &all), member(2, &all));
+        let mut one = member(1, &all);
+        let mut two = member(2, &all);
         let now = Instant::from_millis(2);
         for n in 3..3 + dead {
             let down = Update { id: SwimId::new(node(n), Generation(7)), incarnation: 0, status: Status::Down };
@@ -222,7 +232,8 @@ fn view_reports_deaths_that_the_receiver_missed() {
     let all: Vec<u8> = (1..=200).collect();
     // Losing 100 members at once suggests a partition, so none is reported.
     for (dead, reported) in [(1, 1), (8, 8), (20, 8), (100, 0)] {
-        let (mut one, mut two) = (member(1, &all), member(2, &all));
+        let mut one = member(1, &all);
+        let mut two = member(2, &all);
         let now = Instant::from_millis(2);
         for n in 3..3 + dead {
             let down = Update { id: SwimId::new(node(n), Generation(7)), incarnation: 0, status: Status::Down };
@@ -250,7 +261,8 @@ fn membership_is_exhausted_after_the_last_identity() {
 fn retry_interval_grows_with_ratio_of_live_to_lost_members() {
     let all: Vec<u8> = (1..=240).collect();
     for (lost, seconds) in [(1, 28), (5, 4), (120, 2)] {
-        let (mut one, at) = (member(1, &all), Instant::from_millis);
+        let mut one = member(1, &all);
+        let at = Instant::from_millis;
         for n in 2..2 + lost {
             let down = Update { id: SwimId::new(node(n), Generation(7)), incarnation: 0, status: Status::Down };
             one.apply(at(2), down, MemberReason::Silence, false);
@@ -266,7 +278,8 @@ fn retry_interval_grows_with_ratio_of_live_to_lost_members() {
 #[test]
 fn being_declared_down_by_a_suspect_is_not_a_flap() {
     for suspect in [None, Some(0)] {
-        let (mut one, mut two) = (member(1, &[2]), member(2, &[1]));
+        let mut one = member(1, &[2]);
+        let mut two = member(2, &[1]);
         let now = Instant::from_millis(2);
         one.apply(now, one.own_suspicion(SwimId::new(node(2), Generation(7)), 0), MemberReason::Silence, true);
         let down = Update { id: SwimId::new(node(1), Generation(7)), incarnation: 0, status: Status::Down };
@@ -280,7 +293,8 @@ fn being_declared_down_by_a_suspect_is_not_a_flap() {
 
 #[test]
 fn two_nodes_that_renewed_unnoticed_accept_each_other() {
-    let (mut one, mut two) = (member(1, &[2]), member(2, &[1]));
+    let mut one = member(1, &[2]);
+    let mut two = member(2, &[1]);
     let now = Instant::from_millis(2);
     one.renew(now);
     two.renew(now);
@@ -297,7 +311,8 @@ fn two_nodes_that_renewed_unnoticed_accept_each_other() {
 #[test]
 fn ping_to_earlier_boot_is_answered_with_current_identity() {
     let now = Instant::from_millis(2);
-    let (mut one, mut two) = (member(1, &[2]), member(2, &[1]));
+    let mut one = member(1, &[2]);
+    let mut two = member(2, &[1]);
     two.boot = SwimId::new(node(2), Generation(8)).boot;
     let suspect = one.own_suspicion(SwimId::new(node(2), Generation(7)), 0);
     one.apply(now, suspect, MemberReason::Gossip, true);
@@ -310,8 +325,10 @@ fn ping_to_earlier_boot_is_answered_with_current_identity() {
 /// Node 2 missed the refutation.
 #[test]
 fn stale_suspicion_is_answered_with_the_refutation() {
-    let (mut one, mut two) = (member(1, &[2, 3]), member(2, &[1, 3]));
-    let (now, three) = (Instant::from_millis(2), SwimId::new(node(3), Generation(7)));
+    let mut one = member(1, &[2, 3]);
+    let mut two = member(2, &[1, 3]);
+    let now = Instant::from_millis(2);
+    let three = SwimId::new(node(3), Generation(7));
     one.apply(now, Update { id: three, incarnation: 1, status: Status::Alive }, MemberReason::Gossip, false);
     two.apply(now, two.own_suspicion(three, 0), MemberReason::Silence, true);
     two.gossip_to(node(1).short());
@@ -322,7 +339,8 @@ fn stale_suspicion_is_answered_with_the_refutation() {
 
 #[test]
 fn truncated_or_corrupted_packets_do_not_panic() {
-    let (mut one, mut two) = (member(1, &[2, 3]), member(2, &[1, 3]));
+    let mut one = member(1, &[2, 3]);
+    let mut two = member(2, &[1, 3]);
     let now = Instant::from_millis(2);
     one.apply(now, one.own_suspicion(SwimId::new(node(3), Generation(7)), 0), MemberReason::Silence, true);
     one.gossip();

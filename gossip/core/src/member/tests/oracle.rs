@@ -55,7 +55,8 @@ fn put(id: Id, buf: &mut impl BufMut) {
 }
 
 fn get(buf: &mut impl Buf) -> Result<Id, DecodeError> {
-    let (short, boot) = (buf.get_u64(), Boot::from_wire(buf.get_u64()));
+    let short = buf.get_u64();
+    let boot = Boot::from_wire(buf.get_u64());
     boot.map(|boot| Id(SwimId { short, boot })).ok_or(DecodeError)
 }
 
@@ -86,8 +87,12 @@ impl Codec<Id> for FixedCodec {
     }
 
     fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Id>, DecodeError> {
-        let (src, src_incarnation, dst) = (get(&mut buf)?, buf.get_u16(), get(&mut buf)?);
-        let (kind, other, probe_number) = (buf.get_u8(), get(&mut buf)?, buf.get_u8());
+        let src = get(&mut buf)?;
+        let src_incarnation = buf.get_u16();
+        let dst = get(&mut buf)?;
+        let kind = buf.get_u8();
+        let other = get(&mut buf)?;
+        let probe_number = buf.get_u8();
         let message = match kind {
             0 => Message::Ping(probe_number),
             1 => Message::Ack(probe_number),
@@ -115,7 +120,8 @@ impl Codec<Id> for FixedCodec {
     }
 
     fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Id>, DecodeError> {
-        let (id, incarnation) = (get(&mut buf)?, buf.get_u16());
+        let id = get(&mut buf)?;
+        let incarnation = buf.get_u16();
         let state = [State::Alive, State::Suspect, State::Down].get(usize::from(buf.get_u8())).copied();
         state.map(|state| Member::new(id, incarnation, state)).ok_or(DecodeError)
     }

@@ -48,7 +48,8 @@ fn no_record_is_stamped_in_published_hour() {
 
 #[test]
 fn node_forgotten_with_future_stamp_is_readmitted_immediately() {
-    let (mut states, id) = (cluster(2), RecordId::roster(node(3)));
+    let mut states = cluster(2);
+    let id = RecordId::roster(node(3));
     let forgotten = states[0].stage_forgetting(Wall(NOW.0 + 24 * HOUR), node(3));
     spread(&mut states, &forgotten);
     let admission = states[1].stage_fact(NOW, id.clone(), b"in");
@@ -376,7 +377,8 @@ fn tombstone_of_forgotten_node_is_kept_for_a_year() {
     spread(&mut states, &entry);
     let gone = states[0].stage_forgetting(NOW, node(3));
     spread(&mut states, &gone);
-    let (mut now, year) = (Instant::from_millis(1), 365 * 24 * HOUR);
+    let mut now = Instant::from_millis(1);
+    let year = 365 * 24 * HOUR;
     settle_and_collect(&mut states, Wall(NOW.0 + year / 2), &mut now);
     assert!(states[0].forgotten(node(3)).is_some());
     settle_and_collect(&mut states, Wall(NOW.0 + year + 2 * HOUR), &mut now);

@@ -55,7 +55,8 @@ fn nodes_converge_when_faulty_writer_reuses_stamp() {
             Record::write(RecordId::roster(node(1)), Stamp::Fact { author: actor(1, 1) }, Hlc(7), Some(text)),
         ]
     };
-    let (mut a, mut b) = (State::new(actor(2, 1)), State::new(actor(3, 1)));
+    let mut a = State::new(actor(2, 1));
+    let mut b = State::new(actor(3, 1));
     merge_all(&mut a, forge(b"one").iter().chain(&forge(b"two")));
     merge_all(&mut b, forge(b"two").iter().chain(&forge(b"one")));
     assert_eq!(contents(&a), contents(&b));

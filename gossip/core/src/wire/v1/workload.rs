@@ -41,15 +41,18 @@ impl Serialize for Workload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let layout = match self {
             Self::Exec(Exec { argv, working_dir, user }) => {
-                let (argv, working_dir) = (argv.into(), working_dir.as_ref().map(Cow::from));
+                let argv = argv.into();
+                let working_dir = working_dir.as_ref().map(Cow::from);
                 match user {
                     None => Layout::Exec { argv, working_dir },
                     Some(user) => Layout::ExecAs { argv, working_dir, user: user.into() },
                 }
             }
             Self::Docker(Image { image, entrypoint, command, working_dir, options }) => {
-                let (image, working_dir) = (image.into(), working_dir.as_ref().map(Cow::from));
-                let (entrypoint, command) = (entrypoint.as_ref().map(Cow::from), command.as_ref().map(Cow::from));
+                let image = image.into();
+                let working_dir = working_dir.as_ref().map(Cow::from);
+                let entrypoint = entrypoint.as_ref().map(Cow::from);
+                let command = command.as_ref().map(Cow::from);
                 if options.is_empty() {
                     Layout::Docker { image, entrypoint, command, working_dir }
                 } else {
@@ -70,7 +73,8 @@ impl<'de> Deserialize<'de> for Workload {
         };
         let docker = |image: Text<'_>, words: [Option<Words<'_>>; 2], working_dir: Option<Text<'_>>, options| {
             let [entrypoint, command] = words.map(|words| words.map(Cow::into_owned));
-            let (image, working_dir) = (image.into_owned(), working_dir.map(Cow::into_owned));
+            let image = image.into_owned();
+            let working_dir = working_dir.map(Cow::into_owned);
             Self::Docker(Image { image, entrypoint, command, working_dir, options })
         };
         Ok(match Layout::deserialize(deserializer)? {

@@ -140,7 +140,8 @@ impl Hub {
             active.feed.mark(node, touched);
             pass.newcomers.append(&mut self.newcomers);
         }
-        let (wall, mut has_more) = (clock::wall(), true);
+        let wall = clock::wall();
+        let mut has_more = true;
         while has_more && clock::now().since(now) < SLICE {
             has_more = active.feed.step(node, wall);
         }
@@ -150,7 +151,8 @@ impl Hub {
         pass.slices += 1;
         pass.spent += end.since(now);
         if has_more {
-            (active.pass, active.paused_until) = (Some(pass), end + end.since(now).min(LONGEST_PAUSE));
+            active.pass = Some(pass);
+            active.paused_until = end + end.since(now).min(LONGEST_PAUSE);
         } else {
             active.copy_events(events);
             active.schedule_after(&pass, end);
@@ -175,7 +177,8 @@ impl Active {
     }
 
     fn begin_pass(&mut self, node: &Node, now: Instant) -> Pass {
-        let (is_sweep, is_recheck) = (self.sweep_at <= now, self.recheck_at <= now);
+        let is_sweep = self.sweep_at <= now;
+        let is_recheck = self.recheck_at <= now;
         if is_sweep {
             self.feed.mark_all(node);
         } else if is_recheck {
@@ -187,7 +190,8 @@ impl Active {
     fn schedule_after(&mut self, pass: &Pass, now: Instant) {
         let rest = pass.spent * REBUILD_FACTOR;
         if pass.is_sweep {
-            (self.sweep_at, self.recheck_at) = (now + rest.max(SWEEP_INTERVAL), now + RECHECK_INTERVAL);
+            self.sweep_at = now + rest.max(SWEEP_INTERVAL);
+            self.recheck_at = now + RECHECK_INTERVAL;
         } else if pass.is_recheck {
             self.recheck_at = now + rest.clamp(RECHECK_INTERVAL, SWEEP_INTERVAL);
         }

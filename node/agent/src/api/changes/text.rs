@@ -25,7 +25,8 @@ pub(super) fn rows(all: &RowsByTopic, wanted: &[Topic]) -> impl Iterator<Item = 
         std::iter::from_fn(move || {
             let part: Vec<_> = table.range((after.clone(), Bound::Unbounded)).take(ROWS_PER_EVENT).collect();
             after = Bound::Excluded(Arc::clone(part.last()?.0));
-            let (mut put, mut delete) = (String::new(), Vec::new());
+            let mut put = String::new();
+            let mut delete = Vec::new();
             for (key, row) in part {
                 match row {
                     Some(row) => {
@@ -35,7 +36,8 @@ pub(super) fn rows(all: &RowsByTopic, wanted: &[Topic]) -> impl Iterator<Item = 
                     None => delete.push(&**key),
                 }
             }
-            let (topic, delete) = (topic.as_str(), json!(delete));
+            let topic = topic.as_str();
+            let delete = json!(delete);
             Some(format!("event: rows\ndata: {{\"topic\":\"{topic}\",\"put\":{{{put}}},\"delete\":{delete}}}\n\n"))
         })
     })

@@ -31,7 +31,9 @@ impl Engine {
         if files.is_empty() {
             return Ok(());
         }
-        let (dirs, alloc, attempt) = (self.dirs.clone(), spec.alloc, spec.attempt);
+        let dirs = self.dirs.clone();
+        let alloc = spec.alloc;
+        let attempt = spec.attempt;
         let write = move || {
             dirs.make(alloc, attempt)?;
             let folder = dirs.work(alloc);
@@ -83,7 +85,8 @@ mod tests {
         let own = fs::metadata(dir.path()).unwrap();
         let path = dir.path().join("0");
         for (text, mode) in [("first and long", 0o400), ("second", 0o440)] {
-            let (target, content) = ("/run/secrets/a".to_owned(), Content(text.to_owned()));
+            let target = "/run/secrets/a".to_owned();
+            let content = Content(text.to_owned());
             let file = ContainerFile { target, content, uid: own.uid(), gid: own.gid(), mode };
             let mount = write(&path, &file).unwrap();
             assert_eq!((mount.target.as_deref(), mount.read_only), (Some("/run/secrets/a"), Some(true)));

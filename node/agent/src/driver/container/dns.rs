@@ -79,7 +79,9 @@ impl Engine {
     ) -> Registration {
         let mut registration = Registration::new();
         if let Some(expected) = expected {
-            let (engine, id, servers) = (Arc::clone(self), id.to_owned(), DnsSettings::of(options).servers.to_vec());
+            let engine = Arc::clone(self);
+            let id = id.to_owned();
+            let servers = DnsSettings::of(options).servers.to_vec();
             registration.spawn(async move {
                 let (address, pid) = engine.locate(&id).await?;
                 // A loopback address means a server in the container itself.

@@ -163,7 +163,9 @@ impl Engine {
         if !host.starts_with("unix://") {
             tracing::warn!(host, "DOCKER_HOST names no unix socket: containers do not run on this node");
         }
-        let (last_ping, pulls, new_volumes) = (Mutex::default(), Pulls::new(), Mutex::default());
+        let last_ping = Mutex::default();
+        let pulls = Pulls::new();
+        let new_volumes = Mutex::default();
         let checks = Semaphore::new(crate::driver::MAX_PROBES);
         Self {
             cluster,
@@ -198,7 +200,8 @@ impl Engine {
 
     /// Pings the engine and returns true if it is available. A known engine stays available after one timeout.
     pub(in crate::driver) async fn ping(&self, time_limit: Duration) -> bool {
-        let (known, until) = (self.client().ok(), Instant::now() + time_limit);
+        let known = self.client().ok();
+        let until = Instant::now() + time_limit;
         let pinged = timeout_at(until, async {
             match &known {
                 Some(known) => known.ping().await.map(|_| known.clone()),
@@ -452,7 +455,8 @@ mod tests {
     #[tokio::test]
     async fn engine_is_unavailable_without_unix_socket() {
         let dir = tempfile::tempdir().unwrap();
-        let (cluster, node) = (ClusterId([1; 16]), NodeId([2; 16]));
+        let cluster = ClusterId([1; 16]);
+        let node = NodeId([2; 16]);
         for host in ["tcp://127.0.0.1:2375", "unix:///nonexistent/docker.sock"] {
             let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
             let dirs = AllocDirs::new(dir.path(), cluster, node).unwrap();

@@ -75,8 +75,10 @@ impl Guards {
         if !self.can_signal_engine().await {
             return Err(cannot_guard());
         }
-        let (dir, keeper) = (self.root.join(container), self.keeper.display());
-        let (made, spec) = (dir.clone(), GuardSpec::new(container.to_owned(), lease.until.as_nanos()));
+        let dir = self.root.join(container);
+        let keeper = self.keeper.display();
+        let made = dir.clone();
+        let spec = GuardSpec::new(container.to_owned(), lease.until.as_nanos());
         let prepared = blocking(move || {
             make_private(&made)?;
             let lock = try_lock(&made)?.ok_or_else(|| io::Error::other("another guard has it"))?;
@@ -226,7 +228,8 @@ mod tests {
             fs::create_dir(guards.root.join(name)).unwrap();
             UnixListener::bind(guards.root.join(name).join(CONTROL)).unwrap()
         };
-        let (running, waiting) = (listen("a"), listen("b"));
+        let running = listen("a");
+        let waiting = listen("b");
         let has_ended = Cell::new(false);
         let agent = async {
             guards.kill_all().await;

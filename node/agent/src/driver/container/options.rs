@@ -108,7 +108,8 @@ fn unset_variables(mut names: Vec<String>, body: &mut ContainerCreateBody) {
 fn set_security(mut options: Vec<String>, host: &mut HostConfig) {
     if options.iter().any(|option| option == UNMASK_SYSTEM_PATHS) {
         options.retain(|option| option != UNMASK_SYSTEM_PATHS);
-        (host.masked_paths, host.readonly_paths) = (Some(Vec::new()), Some(Vec::new()));
+        host.masked_paths = Some(Vec::new());
+        host.readonly_paths = Some(Vec::new());
     }
     host.security_opt.get_or_insert_default().extend(options);
 }
@@ -116,7 +117,8 @@ fn set_security(mut options: Vec<String>, host: &mut HostConfig) {
 /// Selects a network mode in which the engine publishes no ports.
 fn set_network_without_ports(mode: &str, body: &mut ContainerCreateBody, host: &mut HostConfig) {
     host.network_mode = Some(mode.to_owned());
-    (host.port_bindings, body.exposed_ports) = (None, None);
+    host.port_bindings = None;
+    body.exposed_ports = None;
 }
 
 fn set_cpu(cpu: CpuScheduling, host: &mut HostConfig) {

@@ -83,14 +83,18 @@ impl Engine {
             }
             let host = body.host_config.get_or_insert_default();
             let ResolvConf { servers, search, options } = names;
-            (host.dns, host.dns_search, host.dns_options) = (Some(servers), Some(search), Some(options));
+            host.dns = Some(servers);
+            host.dns_search = Some(search);
+            host.dns_options = Some(options);
         }
         create(body).await
     }
 
     /// Writes the `resolv.conf` into the attempt's directory, as for a process, and returns its path.
     async fn write(&self, spec: &StartSpec, text: String) -> io::Result<PathBuf> {
-        let (dirs, alloc, attempt) = (self.dirs.clone(), spec.alloc, spec.attempt);
+        let dirs = self.dirs.clone();
+        let alloc = spec.alloc;
+        let attempt = spec.attempt;
         let write = move || {
             let dir = dirs.make(alloc, attempt)?;
             write_and_remember(&dir, &text)?;
@@ -173,8 +177,10 @@ pub(in crate::driver) fn set_selinux_label(file: &Path) -> io::Result<()> {
     if !Path::new("/sys/fs/selinux/enforce").exists() {
         return Ok(());
     }
-    let (file, label) = (File::open(file)?, SELINUX_LABEL.to_bytes_with_nul());
-    let (name, value) = (c"security.selinux".as_ptr(), label.as_ptr().cast());
+    let file = File::open(file)?;
+    let label = SELINUX_LABEL.to_bytes_with_nul();
+    let name = c"security.selinux".as_ptr();
+    let value = label.as_ptr().cast();
     // SAFETY: the file is open, the name ends in a zero byte, and the value has the given length.
     Errno::result(unsafe { libc::fsetxattr(file.as_raw_fd(), name, value, label.len(), 0) })?;
     Ok(())

@@ -45,7 +45,8 @@ pub(in crate::driver) fn needed_later(spec: &StartSpec) -> Vec<ContainerOption> 
 impl Engine {
     /// Saves [`needed_later`]. Most containers have no such option, and get no file.
     pub(in crate::driver) async fn save_options(&self, spec: &StartSpec) -> Result<(), StartFailure> {
-        let (options, dir) = (needed_later(spec), self.dirs.work(spec.alloc));
+        let options = needed_later(spec);
+        let dir = self.dirs.work(spec.alloc);
         if options.is_empty() {
             return Ok(());
         }
@@ -67,7 +68,8 @@ impl Engine {
     /// Records the container that runs for an allocation, or that none does. The record is valid for this boot of the
     /// host and this data directory only, so it need not survive a power cut.
     pub(in crate::driver) async fn save_running(&self, alloc: AllocId, running: Option<Running>) {
-        let (dir, data) = (self.dirs.work(alloc), self.dirs.data().to_owned());
+        let dir = self.dirs.work(alloc);
+        let data = self.dirs.data().to_owned();
         let save = move || match running {
             Some(running) => write(&dir, RUNNING, &(record::boot_id()?, data, running)),
             None => fs::remove_file(dir.join(RUNNING)),

@@ -28,11 +28,13 @@ use crate::storage::disk;
 impl Engine {
     /// Writes a spec's shipments, and returns the spec with its mounts pointing at them.
     pub(in crate::driver) async fn unpack(&self, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
-        let (dirs, mut spec) = (self.dirs.clone(), spec.clone());
+        let dirs = self.dirs.clone();
+        let mut spec = spec.clone();
         if spec.workload.shipments().is_empty() {
             return Ok(spec);
         }
-        let (store, stored) = (self.image_store().ok(), files_of(&spec.workload).collect::<Vec<_>>());
+        let store = self.image_store().ok();
+        let stored = files_of(&spec.workload).collect::<Vec<_>>();
         let disk = store.as_ref().map(|store| store.disk.clone());
         let watchlist = Arc::clone(&self.implicit.watchlist);
         let unpacked = blocking(move || unpack(&dirs, &watchlist, disk.as_ref(), &mut spec).map(|()| spec)).await;

@@ -75,7 +75,9 @@ impl ContainerTask {
 
     /// Adopts a container of an earlier agent. Includes its exit status if the engine reports one by `until`.
     pub(in crate::driver) async fn adopt(mut self, found: ContainerInfo, until: Instant) -> (Self, Adopted) {
-        let (alloc, attempt, network_address) = (found.alloc, found.attempt, found.interfaces.address());
+        let alloc = found.alloc;
+        let attempt = found.attempt;
+        let network_address = found.interfaces.address();
         // A host shutdown may have stopped the container, so exit code 0 from an earlier boot is not a completion.
         let is_older = !found.boot.is_empty() && record::boot_id().is_ok_and(|boot| boot != found.boot);
         let exit = match found.state {
@@ -103,7 +105,8 @@ impl ContainerTask {
         let is_unguarded = found.is_leased && lease.is_none();
         let ContainerInfo { attempt, id, stack, may_be_done, interfaces, .. } = found;
         if interfaces.needs_routes() {
-            let (engine, id) = (Arc::clone(&self.engine), id.clone());
+            let engine = Arc::clone(&self.engine);
+            let id = id.clone();
             tokio::spawn(async move { engine.restore_routes(&id).await });
         }
         let options = self.engine.load_options(self.alloc).await;
@@ -124,7 +127,8 @@ impl ContainerTask {
                 if retire(self.alloc, &commands) {
                     return;
                 }
-                (self.forget, self.last) = (false, None);
+                self.forget = false;
+                self.last = None;
             }
             let wake = match &mut self.live {
                 None => match commands.recv().await {
@@ -132,7 +136,8 @@ impl ContainerTask {
                     None => return,
                 },
                 Some(live) => {
-                    let (deadline, may_restart) = (live.deadline(), live.may_restart());
+                    let deadline = live.deadline();
+                    let may_restart = live.may_restart();
                     tokio::select! {
                         biased;
                         exit = self.engine.wait_for_final_exit(&live.id, may_restart) => Wake::Exited(exit),
@@ -189,7 +194,8 @@ impl ContainerTask {
     }
 
     async fn start(&mut self, spec: StartSpec, commands: &mut Inbox) {
-        let (alloc, attempt) = (self.alloc, spec.attempt);
+        let alloc = self.alloc;
+        let attempt = spec.attempt;
         self.forget = false;
         let event = match (&self.live, self.last) {
             (Some(live), _) if live.attempt == attempt => DriverEvent::Started { alloc, attempt, instance: None },
@@ -267,7 +273,8 @@ impl ContainerTask {
         }
         if matches!(started, Ok(true)) {
             let stack = Some(spec.replica.service.stack.clone());
-            let (attempt, may_be_done) = (spec.attempt, spec.may_be_done);
+            let attempt = spec.attempt;
+            let may_be_done = spec.may_be_done;
             let process = ProcessWatch::start(&self.engine, self.alloc, &id, may_be_done);
             return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns }));
         }
@@ -318,7 +325,8 @@ impl ContainerTask {
         lease: &mut Option<Lease>,
         commands: &mut Inbox,
     ) -> Result<bool, StartFailure> {
-        let (engine, hooks) = (Arc::clone(&self.engine), hooks::post_start(spec.workload.options()));
+        let engine = Arc::clone(&self.engine);
+        let hooks = hooks::post_start(spec.workload.options());
         if hooks.is_empty() {
             return Ok(true);
         }

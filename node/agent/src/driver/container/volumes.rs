@@ -117,7 +117,8 @@ fn redact(text: &str, value: &str) -> String {
         before.trim_end_matches('.').ends_with(char::is_alphanumeric)
             && after.trim_start_matches('.').starts_with(char::is_alphanumeric)
     };
-    let (mut redacted, mut rest) = (String::new(), text);
+    let mut redacted = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once(value) {
         redacted.push_str(before);
         let is_part = value.len() < SHORT_VALUE_LEN && (is_one(&redacted, value) || is_one(value, after));
@@ -409,7 +410,8 @@ mod tests {
     fn relabel_and_create_use_binds_syntax() {
         let stack = StackName::new("shop").unwrap();
         let path = |create, relabel: &str| {
-            let (path, relabel) = ("/srv".to_owned(), relabel.to_owned());
+            let path = "/srv".to_owned();
+            let relabel = relabel.to_owned();
             MountSource::Host(HostPath { path, create, propagation: "rslave".to_owned(), relabel })
         };
         let mount = |target: &str, source| Mount { target: target.to_owned(), read_only: target == "/b", source };

@@ -135,7 +135,9 @@ mod tests {
     fn directory_is_removed_only_while_no_allocation_links_to_it() {
         let data = tempfile::tempdir().unwrap();
         let dirs = AllocDirs::new(data.path(), ClusterId([1; 16]), NodeId([2; 16])).unwrap();
-        let (old, new, replica) = (AllocId(1), AllocId(2), "shop/web.1");
+        let old = AllocId(1);
+        let new = AllocId(2);
+        let replica = "shop/web.1";
         dirs.make_linked(old, 1, replica).unwrap();
         fs::write(dirs.work(old).join("file"), "kept").unwrap();
         assert!(dirs.idle_directories().is_empty());

@@ -20,7 +20,9 @@ pub(in crate::driver) async fn name_holder(engine: &Engine, spec: &StartSpec, fa
 }
 
 async fn find(engine: &Engine, spec: &StartSpec, port: &PublishedPort) -> Option<PortHolder> {
-    let (addresses, protocol, number) = (required_addresses(spec, port), port.protocol, port.outer);
+    let addresses = required_addresses(spec, port);
+    let protocol = port.protocol;
+    let number = port.outer;
     // Ask the engine first: for a container's port, `/proc` shows only a process of the engine.
     if let Some(holder) = engine.find_publisher(spec, port, &addresses).await {
         return Some(holder);

@@ -152,7 +152,8 @@ mod tests {
     }
 
     fn choose(setting: PublishOn, (own, host): (&str, &str), named: &str, taken: &str) -> String {
-        let (host, taken): (_, Vec<IpAddr>) = (ips(host), ips(taken));
+        let host = ips(host);
+        let taken: Vec<IpAddr> = ips(taken);
         let is_free = |ip| !taken.iter().any(|taken| super::super::overlaps(*taken, ip));
         let chosen = Publisher { setting, own: ips(own), host: &host }.choose(&ips::<Vec<_>>(named), is_free);
         chosen.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")

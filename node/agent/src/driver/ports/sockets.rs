@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn listener_is_found_with_its_address_and_process() {
         let ip = IpAddr::from([127, 3, 2, 1]);
-        let (tcp, udp) = (TcpListener::bind((ip, 0)).unwrap(), UdpSocket::bind((ip, 0)).unwrap());
+        let tcp = TcpListener::bind((ip, 0)).unwrap();
+        let udp = UdpSocket::bind((ip, 0)).unwrap();
         for (protocol, at) in [(Protocol::Tcp, tcp.local_addr()), (Protocol::Udp, udp.local_addr())] {
             let sockets = holding(protocol, at.unwrap().port());
             let socket = sockets.iter().find(|socket| socket.ip == ip).expect("the socket is listed");

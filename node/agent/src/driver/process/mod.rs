@@ -75,7 +75,8 @@ impl ProcessDriver {
             );
         }
         let resolvers = Arc::clone(&engine.resolvers);
-        let (starting, released) = (Semaphore::new(MAX_STARTING), Notify::new());
+        let starting = Semaphore::new(MAX_STARTING);
+        let released = Notify::new();
         Self { dirs, cluster, node, keeper, cgroups, starting, resolvers, released, engine, events }
     }
 

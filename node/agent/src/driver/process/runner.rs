@@ -194,7 +194,8 @@ impl Runner {
                 if retire(self.alloc, &commands) {
                     return;
                 }
-                (self.forget, self.last) = (false, None);
+                self.forget = false;
+                self.last = None;
             }
             let event = match &mut self.live {
                 None => match commands.recv().await {
@@ -247,7 +248,8 @@ impl Runner {
     }
 
     async fn start(&mut self, spec: StartSpec) {
-        let (alloc, attempt) = (self.alloc, spec.attempt);
+        let alloc = self.alloc;
+        let attempt = spec.attempt;
         self.forget = false;
         if self.live.is_none() {
             // A new start uses the current name servers anyway.
@@ -277,7 +279,9 @@ impl Runner {
     async fn launch(&self, spec: StartSpec) -> Result<Live, StartFailure> {
         self.exec.resolvers.wait_for_first_probe().await;
         let _turn = self.exec.starting.acquire().await;
-        let (exec, attempt, is_leased) = (Arc::clone(&self.exec), spec.attempt, spec.lease.is_some());
+        let exec = Arc::clone(&self.exec);
+        let attempt = spec.attempt;
+        let is_leased = spec.lease.is_some();
         let (dir, lock) = blocking(move || Ok(exec.prepare(&spec)))
             .await
             .map_err(|error| StartFailure::Other(error.to_string()))
@@ -343,7 +347,8 @@ impl Runner {
             KeeperEvent::Unresponsive => tracing::warn!(alloc = %self.alloc, "the keeper does not respond"),
             KeeperEvent::Overdue => self.on_overdue().await,
             KeeperEvent::NameServerChanged => {
-                let (exec, dir) = (Arc::clone(&self.exec), live.dir.clone());
+                let exec = Arc::clone(&self.exec);
+                let dir = live.dir.clone();
                 if let Err(error) = blocking(move || exec.update_resolv_conf(&dir)).await {
                     tracing::warn!(alloc = %self.alloc, %error, "cannot add another node's name server to resolv.conf");
                 }
@@ -382,7 +387,8 @@ impl Runner {
     }
 
     async fn remove(&self) {
-        let (dirs, alloc) = (self.exec.dirs.clone(), self.alloc);
+        let dirs = self.exec.dirs.clone();
+        let alloc = self.alloc;
         if let Err(error) = blocking(move || dirs.forget(alloc)).await {
             tracing::warn!(alloc = %self.alloc, %error, "its files could not be removed");
         }

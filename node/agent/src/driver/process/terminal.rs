@@ -33,7 +33,9 @@ pub(in crate::driver) fn open(size: Option<Size>, user: Option<&RunAs>) -> io::R
 }
 
 fn pipes(user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
-    let ((its_input, input), (output, its_output), (errors, its_errors)) = (io::pipe()?, io::pipe()?, io::pipe()?);
+    let (its_input, input) = io::pipe()?;
+    let (output, its_output) = io::pipe()?;
+    let (errors, its_errors) = io::pipe()?;
     if let Some(user) = user {
         for end in [input.as_fd(), output.as_fd(), errors.as_fd()] {
             fchown(end, Some(user.uid), Some(user.gid))?;

@@ -232,9 +232,11 @@ mod tests {
 
     #[test]
     fn remedy_for_a_port_other_than_53_matches_the_how_to_pages() {
-        let (ours, own) = (["127.0.0.1:7453".parse().expect("an address")], "10.1.2.3".parse().expect("an address"));
+        let ours = ["127.0.0.1:7453".parse().expect("an address")];
+        let own = "10.1.2.3".parse().expect("an address");
         let remedy = |text| resolver(&ours, own, "dunlin.internal", text, "", false).remedy;
-        let (other, dnsmasq) = (remedy("nameserver 9.9.9.9"), remedy("nameserver 127.0.0.1"));
+        let other = remedy("nameserver 9.9.9.9");
+        let dnsmasq = remedy("nameserver 127.0.0.1");
         let command = "--dns 127.0.0.1:7453 --dns 127.0.0.53:53";
         assert!(
             include_str!("../../../../../docs/src/howto/dns.md").contains(command) && other.contains(command),

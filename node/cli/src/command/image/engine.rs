@@ -62,7 +62,8 @@ fn get(path: &str, within: Option<Duration>) -> io::Result<Answer> {
     let mut stream = UnixStream::connect(socket).map_err(|error| io::Error::other(format!("{socket}: {error}")))?;
     stream.set_read_timeout(within)?;
     stream.write_all(format!("GET /{path} HTTP/1.0\r\nhost: docker\r\n\r\n").as_bytes())?;
-    let (mut answer, mut status) = (BufReader::new(stream), String::new());
+    let mut answer = BufReader::new(stream);
+    let mut status = String::new();
     answer.read_line(&mut status)?;
     let mut headers = String::new();
     while answer.read_line(&mut headers)? > "\r\n".len() {}

@@ -36,7 +36,8 @@ pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Opt
 }
 
 fn push(client: &Client, name: String, packed: &Packed) -> Result<String, Failure> {
-    let (id, diff_ids) = (Digest::of(packed.config.as_bytes()).to_string(), vec![packed.diff_id.to_string()]);
+    let id = Digest::of(packed.config.as_bytes()).to_string();
+    let diff_ids = vec![packed.diff_id.to_string()];
     let image = LocalImageBody { name, id, architecture: String::new(), diff_ids, unverified_digests: Vec::new() };
     let missing: MissingParts = client.post("images/prepare", &image, QUERY_TIMEOUT)?;
     if !missing.layers.is_empty() {

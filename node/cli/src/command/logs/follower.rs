@@ -62,7 +62,8 @@ impl LogFollower {
     pub(crate) fn set_sources(&mut self, sources: Vec<LogSource>) {
         let mut old = std::mem::take(&mut self.readers);
         for source in sources.into_iter().take(MAX_SOURCES) {
-            let (client, lines) = (&self.client, &self.lines);
+            let client = &self.client;
+            let lines = &self.lines;
             self.readers.entry(source.allocation.clone()).or_insert_with(|| {
                 old.remove(&source.allocation).unwrap_or_else(|| Reader::spawn(client, source, lines))
             });
@@ -181,7 +182,8 @@ impl Reader {
         if !self.signal.watch(Some(response.closer().map_err(interrupted)?)) {
             return Ok(());
         }
-        let (mut response, mut line) = (BufReader::new(response), Vec::new());
+        let mut response = BufReader::new(response);
+        let mut line = Vec::new();
         loop {
             line.clear();
             let count = response.by_ref().take(MAX_LINE).read_until(b'\n', &mut line).map_err(interrupted)?;

@@ -76,7 +76,8 @@ pub(in crate::command) fn run(a: &str, b: &str, fail_on_worse: Option<f64>, json
     if fail_on_worse.is_some_and(|limit| !limit.is_finite() || limit < 0.0) {
         return Err(Failure::usage("--fail-on-worse: expected a percentage", "--fail-on-worse 10"));
     }
-    let (runs_a, runs_b) = (runs(a)?, runs(b)?);
+    let runs_a = runs(a)?;
+    let runs_b = runs(b)?;
     let limit = fail_on_worse.unwrap_or(DEFAULT_THRESHOLD_PCT);
     let rows = compare_runs(&runs_a, &runs_b, limit);
     let worse: Vec<String> = rows.iter().filter(|row| row.worse).map(|row| row.figure.clone()).collect();
@@ -122,7 +123,8 @@ fn compare_runs(a: &[Value], b: &[Value], limit: f64) -> Vec<Row> {
     let is_as_many = a.len() == b.len();
     let row = |(field, part, is_judged): &(&str, &str, bool)| {
         let figure = format!("{field} {part}").trim_end().to_owned();
-        let (was, now) = (value(a, field, part, is_as_many), value(b, field, part, is_as_many));
+        let was = value(a, field, part, is_as_many);
+        let now = value(b, field, part, is_as_many);
         let change_pct = was.zip(now).filter(|(was, _)| *was != 0.0).map(|(was, now)| (now - was) / was * 100.0);
         let from_nothing = was.is_none_or(|was| was == 0.0) && now.is_some_and(|now| now > 0.0);
         // A figure that the baseline lacks is not a regression.
@@ -218,7 +220,8 @@ mod tests {
             let others = (1..20).map(|seed| run_of(seed, 2.0, 5));
             others.chain([of_last.clone()]).collect::<Vec<_>>()
         };
-        let (good, mut bad) = (run_of(20, 2.0, 5), run_of(20, 2.0, 25));
+        let good = run_of(20, 2.0, 5);
+        let mut bad = run_of(20, 2.0, 25);
         bad["violations"] = json!([{"invariant": "P3"}]);
         bad["false_positives"] = json!(1);
         let worse = |before: &[Value], after: &[Value]| {

@@ -27,7 +27,8 @@ pub(in crate::command) fn run(
     large_pages::enable_if_useful(nodes.unwrap_or(NODES), 1);
     let baseline = baseline.map(read).transpose()?;
     let nodes = nodes.unwrap_or_else(|| baseline.as_ref().map_or(NODES, |stored| stored.nodes));
-    let (watch, begin) = (ProgressCounters::default(), Instant::now());
+    let watch = ProgressCounters::default();
+    let begin = Instant::now();
     let all = if rows.is_empty() { dunlin_sim::bench::figures::list().len() } else { rows.len() };
     let progress_text = || progress_line(&watch, all, begin.elapsed().as_secs_f64());
     let figures = progress::with_progress(progress_text, || measure(rows, nodes, baseline.as_ref(), &watch))
@@ -48,7 +49,8 @@ pub(in crate::command) fn run(
 fn progress_line(watch: &ProgressCounters, all: usize, passed: f64) -> String {
     let (at, end) = watch.time_ms();
     let share = (watch.done() as f64 + at as f64 / end.max(1) as f64) / all.max(1) as f64;
-    let (pace, left) = (sim::pace(watch.past_ms(), passed), sim::format_remaining(share, passed));
+    let pace = sim::pace(watch.past_ms(), passed);
+    let left = sim::format_remaining(share, passed);
     format!("{} of {all} rows done, the next at {} of {} s, {pace}, {left}", watch.done(), at / 1_000, end / 1_000)
 }
 
@@ -116,7 +118,8 @@ mod tests {
     fn second_run_matches_saved_baseline() {
         let dir = std::env::temp_dir().join(format!("dunlin-figures-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
-        let (file, rows) = (dir.join("saved.json"), ["spread".to_owned(), "cold-start".to_owned()]);
+        let file = dir.join("saved.json");
+        let rows = ["spread".to_owned(), "cold-start".to_owned()];
         run(&rows, Some(5), None, Some(&file), true).expect("it runs");
         let saved = read(&file).expect("it was written");
         // Without `--nodes`, the run uses the baseline's size.

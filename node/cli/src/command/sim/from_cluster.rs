@@ -42,7 +42,8 @@ pub(in crate::command) fn run(client: &Client, args: &SimFromCluster) -> Command
         if args.json {
             render::json(&row)?;
         } else {
-            let (nodes, services) = (row.nodes, row.services.len());
+            let nodes = row.nodes;
+            let services = row.services.len();
             render::print_line(&format!(
                 "{name}: {nodes} nodes, {services} services; review it, then run\n  dunlin sim run {name} --report out"
             ))?;
@@ -163,7 +164,8 @@ impl Draft {
             all.sort_unstable();
             all
         };
-        let (far, near) = (all(true), all(false));
+        let far = all(true);
+        let near = all(false);
         let last = self.zones.values().max().copied().unwrap_or(0);
         let mut text = format!(
             "zones:\n  count: {}\n  latency: {}   # between zones: {}\n",
@@ -175,7 +177,8 @@ impl Draft {
         if self.zones.len() > 1 && !self.times.is_empty() {
             text.push_str("  between:\n");
             for ((a, b), times) in &self.times {
-                let (a, b) = (letter(*a), letter(*b));
+                let a = letter(*a);
+                let b = letter(*b);
                 text.push_str(&format!("    {a}-{b}: {}   # {}\n", table(times, "lan"), source(times)));
             }
         }
@@ -335,7 +338,9 @@ mod tests {
         let project = crate::command::project::parse("c", &text, &|_| None).expect("it can be read");
         let (name, service) = project.services.into_iter().next().expect("one");
         let stack = StackName::new(stack).expect("a name");
-        let (on, nodes, data) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+        let on = BTreeMap::new();
+        let nodes = Vec::new();
+        let data = BTreeSet::new();
         ExportedService { stack, name, service, rollout: Default::default(), over: false, on, nodes, data }
     }
 
@@ -359,8 +364,8 @@ mod tests {
         let logs = ExportedService { nodes: vec!["a1".to_owned()], ..service("logs", "deploy: {mode: global}") };
         let with_data = |service, node: &str| ExportedService { data: [node.to_owned()].into(), ..service };
         // `lost` waits for a node that is down, `full` for room on its home node, and `report` is an idle job.
-        let (lost, full) =
-            (with_data(service("lost", "init: true"), "x"), with_data(service("full", "init: true"), "c1"));
+        let lost = with_data(service("lost", "init: true"), "x");
+        let full = with_data(service("full", "init: true"), "c1");
         let report = with_data(service("report", "deploy: {mode: replicated-job}"), "c1");
         let cluster = ClusterExport { nodes, services: vec![blog, done, full, logs, lost, report, shop] };
         let silent = RoundTripsRow { error: Some("no answer in time".to_owned()), ..trips("c2", &[]) };

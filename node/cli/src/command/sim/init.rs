@@ -62,7 +62,8 @@ pub(in crate::command) fn run(args: &SimInit) -> CommandResult {
     write(&out, &scenario, args.force)?;
     let services: Vec<String> = project.services.keys().map(ToString::to_string).collect();
     if args.json {
-        let (nodes, zones) = (args.nodes, args.zones);
+        let nodes = args.nodes;
+        let zones = args.zones;
         render::json(&Row { file: Some(out), name: stack, nodes, zones, services, variables })?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -268,7 +269,8 @@ impl Draft<'_> {
 /// process ids and disk for 16 of the largest replicas.
 fn extra_resources(project: &Project) -> String {
     let mut devices: BTreeMap<&str, (&str, u32)> = BTreeMap::new();
-    let (mut pids, mut disk) = (0, 0);
+    let mut pids = 0;
+    let mut disk = 0;
     for placing in project.services.values().map(|service| &service.spec.placing) {
         for request in &placing.devices {
             let model = request.models.first().map_or("", String::as_str);
@@ -278,7 +280,8 @@ fn extra_resources(project: &Project) -> String {
                 *of = model;
             }
         }
-        (pids, disk) = (placing.further.pids.max(pids), placing.further.disk_bytes.max(disk));
+        pids = placing.further.pids.max(pids);
+        disk = placing.further.disk_bytes.max(disk);
     }
     let group = |(kind, (model, count)): (&&str, &(&str, u32))| {
         format!("{{kind: {}, model: {}, count: {count}}}", quoted(*kind), quoted(*model))
@@ -359,9 +362,11 @@ mod tests {
     fn generated_scenario_loads_and_is_not_overwritten() {
         let dir = std::env::temp_dir().join(format!("dunlin-init-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
-        let (from, out) = (dir.join("compose.yaml"), dir.join("shop.sim.yaml"));
+        let from = dir.join("compose.yaml");
+        let out = dir.join("shop.sim.yaml");
         std::fs::write(&from, COMPOSE).expect("a file");
-        let (from, out) = (from.display().to_string(), out.display().to_string());
+        let from = from.display().to_string();
+        let out = out.display().to_string();
         for inline in [&[][..], &["--inline"][..]] {
             let words = ["--from", &from, "--out", &out, "--nodes", "7", "--zones", "3", "--force", "--json"];
             run(&parse_args(&[&words[..], inline].concat())).expect("it is written");
@@ -388,7 +393,10 @@ mod tests {
     fn scenario_of_several_files_has_services_of_all() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = |name: &str| dir.path().join(name).display().to_string();
-        let (base, over, out, folder) = (path("a.yaml"), path("b.yaml"), path("x.yaml"), path("shop"));
+        let base = path("a.yaml");
+        let over = path("b.yaml");
+        let out = path("x.yaml");
+        let folder = path("shop");
         std::fs::create_dir(&folder).expect("a folder");
         std::fs::write(&base, "services: {web: {image: web}}").expect("a file");
         std::fs::write(&over, "---\nservices: {db: {image: db, env_file: db.env}}").expect("a file");
@@ -404,7 +412,8 @@ mod tests {
     fn zones_stay_balanced_at_other_cluster_sizes() {
         let dir = std::env::temp_dir().join(format!("dunlin-sizes-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
-        let (from, out) = (dir.join("compose.yaml").display().to_string(), dir.join("x.yaml").display().to_string());
+        let from = dir.join("compose.yaml").display().to_string();
+        let out = dir.join("x.yaml").display().to_string();
         for compose in ["name: x\nservices: {web: {image: web}}\n", COMPOSE] {
             std::fs::write(&from, compose).expect("a file");
             let words = ["--from", &from, "--out", &out, "--nodes", "30", "--zones", "3", "--force", "--json"];

@@ -108,7 +108,8 @@ pub(super) fn remedy(scenario: &str) -> String {
 
 /// Runs `work` with a progress line for this number of seeds.
 pub(super) fn while_seeds_run<T>(seeds: u64, jobs: usize, work: impl FnOnce(&ProgressCounters) -> T) -> T {
-    let (watch, begin) = (ProgressCounters::default(), Instant::now());
+    let watch = ProgressCounters::default();
+    let begin = Instant::now();
     progress::with_progress(|| progress_line(&watch, seeds, jobs, begin.elapsed().as_secs_f64()), || work(&watch))
 }
 
@@ -117,7 +118,8 @@ pub(super) fn while_seeds_run<T>(seeds: u64, jobs: usize, work: impl FnOnce(&Pro
 fn progress_line(watch: &ProgressCounters, seeds: u64, jobs: usize, passed: f64) -> String {
     let (at, end) = watch.time_ms();
     let time = format!("{} of {} s", at / 1_000, end / 1_000);
-    let (done, broken) = (watch.done(), watch.broken());
+    let done = watch.done();
+    let broken = watch.broken();
     if done >= seeds {
         // A seed that is rerun is counted twice, so the number of broken promises is no longer shown.
         let what = match (seeds, broken) {
@@ -167,7 +169,8 @@ fn run_with_report(options: &RunOptions, folder: &Path) -> Result<Vec<Outcome>, 
         Failure::usage(format!("--report: cannot write {}: {e}", what.display()), remedy)
     };
     std::fs::create_dir_all(folder).map_err(|e| cannot(folder, e))?;
-    let (page, document) = (folder.join("report.html"), folder.join("report.json"));
+    let page = folder.join("report.html");
+    let document = folder.join("report.json");
     // Truncate an earlier report, so that it is not mistaken for this one if the run is interrupted.
     for file in [&page, &document] {
         std::fs::write(file, "").map_err(|e| cannot(file, e))?;
@@ -183,7 +186,8 @@ fn run_with_report(options: &RunOptions, folder: &Path) -> Result<Vec<Outcome>, 
 pub(super) fn range(text: &str) -> Result<std::ops::RangeInclusive<u64>, Failure> {
     let bad = || Failure::usage(format!("--seeds {text}: expected A..B"), "--seeds 1..100");
     let (from, to) = text.split_once("..").ok_or_else(bad)?;
-    let (from, to) = (from.parse().map_err(|_| bad())?, to.trim_start_matches('=').parse().map_err(|_| bad())?);
+    let from = from.parse().map_err(|_| bad())?;
+    let to = to.trim_start_matches('=').parse().map_err(|_| bad())?;
     if from > to { Err(bad()) } else { Ok(from..=to) }
 }
 
@@ -224,7 +228,8 @@ fn print_outcomes(outcomes: &[Outcome], json: bool) -> CommandResult {
 pub(super) fn summary(outcome: &Outcome) -> String {
     let known = |s: Option<f64>| s.map_or_else(|| "-".to_owned(), |s| format!("{s:.2} s"));
     // Show the maximum too: the median hides a service that waits for the node with its data.
-    let (half, last) = (known(outcome.failover_s.p50), known(outcome.failover_s.max));
+    let half = known(outcome.failover_s.p50);
+    let last = known(outcome.failover_s.max);
     let last = if last == half { String::new() } else { format!(" (max {last})") };
     let mut text = format!(
         "{} nodes {} replicas {} seed {}: {:.0} s simulated in {:.2} s ({} real time), trace {}; detected p50 {}, \
@@ -342,7 +347,8 @@ mod tests {
         let text = "name: x\nabout: y\nhosts: 4\nstart: running\nservices: [{name: web, replicas: 1, ready: 2s}]\n\
                     timeline: [{at: 10s, kill-processes: 1}]\nlimits: {dark: 1s}\nsettle: 30s\nend: 60s\n";
         std::fs::write(&file, text).expect("a file");
-        let (watch, scenario) = (ProgressCounters::default(), file.display().to_string());
+        let watch = ProgressCounters::default();
+        let scenario = file.display().to_string();
         let options = RunOptions { scenario, nodes: None, ..options(1..=2) };
         let reported = dunlin_sim::cli::run_reported(&options, &watch);
         std::fs::remove_file(&file).expect("cleanup");

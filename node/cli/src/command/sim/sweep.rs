@@ -28,7 +28,9 @@ pub(in crate::command) fn run(args: &SimSweep) -> CommandResult {
     if let Some(folder) = &args.report {
         std::fs::create_dir_all(folder).map_err(|e| write_failure(folder, &e))?;
     }
-    let (watch, size, begin) = (ProgressCounters::default(), Mutex::new(Size::default()), Instant::now());
+    let watch = ProgressCounters::default();
+    let size = Mutex::new(Size::default());
+    let begin = Instant::now();
     let passed = || begin.elapsed().as_secs_f64();
     let progress_text =
         || progress_line(&options, *size.lock().unwrap_or_else(PoisonError::into_inner), &watch, passed());

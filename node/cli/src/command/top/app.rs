@@ -204,7 +204,8 @@ impl App {
     fn set_time(&mut self, wall_ms: u64) {
         if wall_ms < self.wall_ms {
             // The clock was set back, so the deadlines are too far away.
-            (self.next_frame_ms, self.polls) = (0, polls::Polls::default());
+            self.next_frame_ms = 0;
+            self.polls = polls::Polls::default();
         }
         self.wall_ms = wall_ms;
     }
@@ -233,7 +234,9 @@ impl App {
     }
 
     fn refresh_view(&mut self, clock: &Clock) {
-        let (now_ms, columns, height) = (self.now_ms(), self.columns(), self.body_height());
+        let now_ms = self.now_ms();
+        let columns = self.columns();
+        let height = self.body_height();
         match &mut self.view {
             View::List(list) => list.refresh(&self.cluster, now_ms, height),
             View::Page(page) => page.refresh(&self.cluster, clock, columns, height),
@@ -305,7 +308,9 @@ impl App {
                 if self.link != Link::Live {
                     self.request_frame();
                 }
-                (self.link, self.node, self.has_unsynced_rows) = (Link::Live, node, false);
+                self.link = Link::Live;
+                self.node = node;
+                self.has_unsynced_rows = false;
                 if let Some(command) = self.first_command.take() {
                     self.run_command(&command);
                 }
@@ -317,7 +322,8 @@ impl App {
 
     fn lose_link(&mut self, why: &str, at_ms: u64) {
         let since_ms = if let Link::Lost { since_ms, .. } = self.link { since_ms } else { at_ms };
-        (self.link, self.has_unsynced_rows) = (Link::Lost { why: why.to_owned(), since_ms }, false);
+        self.link = Link::Lost { why: why.to_owned(), since_ms };
+        self.has_unsynced_rows = false;
         self.request_frame();
     }
 
@@ -375,7 +381,8 @@ impl App {
         let Some(logs) = self.logs_mut().filter(|logs| logs.run == Run::Previous) else { return };
         match result.map(|past| logs.select_previous(&past)) {
             Ok(sources) if sources.is_empty() => {
-                (logs.run, logs.is_stale) = (Run::Current, true);
+                logs.run = Run::Current;
+                logs.is_stale = true;
                 let why = "no previous allocation is known; this log includes restarts in place";
                 self.notice = Some(Tone::Warning.cell(why));
             }

@@ -144,7 +144,8 @@ fn zone(name: &str, cluster: &Cluster) -> Vec<Cell> {
     let all = cluster.nodes_in(name).count();
     let alive: Vec<&NodeRow> = cluster.nodes_in(name).filter(|node| node.state == "alive").collect();
     let sum = |amount: fn(&NodeRow) -> u64| alive.iter().map(|node| amount(node)).sum::<u64>();
-    let (cpu_milli, memory_bytes) = (sum(|node| node.cpu_milli), sum(|node| node.memory_bytes));
+    let cpu_milli = sum(|node| node.cpu_milli);
+    let memory_bytes = sum(|node| node.memory_bytes);
     let nodes = if alive.len() == all {
         Tone::Heading.cell(count(all, "node"))
     } else {

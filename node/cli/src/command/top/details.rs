@@ -21,7 +21,8 @@ pub(super) fn describe(
     cluster: &Cluster,
     clock: &Clock,
 ) -> Vec<PageLine> {
-    let (subject, mut page) = (&target.subject, Vec::new());
+    let subject = &target.subject;
+    let mut page = Vec::new();
     add_section(&mut page, "Problems", problems(subject, cluster, clock));
     match subject {
         Subject::Cluster | Subject::Zone { .. } => {}
@@ -155,7 +156,8 @@ fn node(row: &NodeRow, cluster: &Cluster) -> Vec<PageLine> {
         let bar = bar(share);
         bar.tone.cell(format!("{}  {part} of {all} reserved", bar.text))
     };
-    let (cpu, memory) = (row.cpu_reserved_milli, row.memory_reserved_bytes);
+    let cpu = row.cpu_reserved_milli;
+    let memory = row.memory_reserved_bytes;
     let labels = row.labels.iter().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
     fields([
         ("state", Tone::of_state(&row.state).cell(listing::state(row))),

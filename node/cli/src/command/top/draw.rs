@@ -277,11 +277,13 @@ fn draw_logs(buffer: &mut Buffer, logs: &LogView, app: &App) {
         }
         pen.x = 1 + logs.label_width.saturating_sub(width(LABEL_RULE));
         pen.text(Tone::Faint, LABEL_RULE);
-        let (tone, mut written) = (if line.is_error { Tone::Bad } else { Tone::Plain }, 0);
+        let tone = if line.is_error { Tone::Bad } else { Tone::Plain };
+        let mut written = 0;
         let mut found = logs.filter.find_in(part);
         found.sort_by_key(|range| range.start);
         for range in found {
-            let (start, end) = (range.start.max(written), range.end.max(written));
+            let start = range.start.max(written);
+            let end = range.end.max(written);
             pen.text(tone, &part[written..start]);
             pen.write(&part[start..end], REVERSED.fg(Color::Yellow), usize::MAX);
             written = end;

@@ -143,7 +143,8 @@ impl ListView {
         rows.sort_by_cached_key(|&(_, node)| {
             (node.zone.as_str(), node.state == "alive", Reverse(fullness(node)), natural_key(&node.name))
         });
-        let (mut items, mut zone) = (Vec::new(), "");
+        let mut items = Vec::new();
+        let mut zone = "";
         for (key, node) in rows {
             if node.zone != zone {
                 zone = &node.zone;

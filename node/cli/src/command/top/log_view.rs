@@ -115,7 +115,8 @@ impl LogView {
         self.available = found.len();
         self.label_width =
             self.labels.values().map(|label| width(label) + width(LABEL_RULE)).fold(self.label_width, usize::max);
-        let (follow, tail) = (self.run == Run::Current, Some(TAIL.0.min(TAIL.1 / self.labels.len().max(1))));
+        let follow = self.run == Run::Current;
+        let tail = Some(TAIL.0.min(TAIL.1 / self.labels.len().max(1)));
         self.labels.keys().map(|id| LogSource { allocation: id.clone(), follow, tail }).collect()
     }
 
@@ -204,7 +205,8 @@ impl LogView {
         let share = |part: usize, all: usize, noun: &str| {
             if part == all { count(all, noun) } else { format!("{part} of {}", count(all, noun)) }
         };
-        let (logs, lines) = (self.labels.len(), self.matching.len());
+        let logs = self.labels.len();
+        let lines = self.matching.len();
         format!("{}, {}", share(logs, self.available, "log"), share(lines, self.lines.len(), "line"))
     }
 

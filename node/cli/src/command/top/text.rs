@@ -139,7 +139,8 @@ impl Filter {
 
     /// The byte ranges of `text` that a word of the filter matches.
     pub(super) fn find_in(&self, text: &str) -> Vec<std::ops::Range<usize>> {
-        let (text, words) = (text.to_ascii_lowercase(), self.text.to_ascii_lowercase());
+        let text = text.to_ascii_lowercase();
+        let words = self.text.to_ascii_lowercase();
         let wanted = words.split_whitespace().filter(|word| !word.starts_with('!'));
         wanted.flat_map(|word| text.match_indices(word).map(|(at, found)| at..at + found.len())).collect()
     }
@@ -152,7 +153,8 @@ pub(super) fn width(text: &str) -> usize {
 
 /// Splits text into at least one row of at most `max` columns, after a space where there is one. Nothing is dropped.
 pub(super) fn wrap(text: &str, max: usize) -> Vec<&str> {
-    let (mut rows, mut rest) = (Vec::new(), text);
+    let mut rows = Vec::new();
+    let mut rest = text;
     loop {
         let mut used = 0;
         let overflow = rest.char_indices().find(|(at, character)| {

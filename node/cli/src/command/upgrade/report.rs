@@ -77,14 +77,16 @@ impl Report {
 
     /// Adds a node, which is untouched so far.
     pub(super) fn add(&mut self, node: &str, id: &str, from: Option<String>) {
-        let (node, id) = (node.to_owned(), id.to_owned());
+        let node = node.to_owned();
+        let id = id.to_owned();
         self.nodes.push(NodeResult { node, id, from, outcome: Outcome::Untouched, detail: String::new() });
     }
 
     /// Sets and prints the outcome of the node with this id.
     pub(super) fn record(&mut self, id: &str, outcome: Outcome, detail: String) {
         let Some(result) = self.nodes.iter_mut().find(|result| result.id == id) else { return };
-        (result.outcome, result.detail) = (outcome, detail);
+        result.outcome = outcome;
+        result.detail = detail;
         let label = match outcome {
             Outcome::Upgraded => "upgraded",
             Outcome::Current | Outcome::TooOld | Outcome::Refused | Outcome::Unreachable | Outcome::Untouched => {
@@ -94,7 +96,8 @@ impl Report {
             Outcome::Reverted => "went back",
             Outcome::Stuck => "did not go back",
         };
-        let (node, text) = (result.node.clone(), format!("{label}: {}", result.detail));
+        let node = result.node.clone();
+        let text = format!("{label}: {}", result.detail);
         self.progress(&node, &text);
     }
 

@@ -86,7 +86,8 @@ impl Run<'_> {
             // The node's digest is not final before that step has ended.
             report.progress(&node.node, "waiting for a step of an interrupted upgrade");
             let idle = self.poll(|| self.read_idle(&node.id));
-            (node.error, node.binary) = (idle.as_ref().err().cloned(), idle.ok());
+            node.error = idle.as_ref().err().cloned();
+            node.binary = idle.ok();
         }
         report.add(&node.node, &node.id, node.binary.as_ref().map(|binary| binary.digest.clone()));
         let (outcome, detail) = match node.binary {
@@ -113,7 +114,9 @@ impl Run<'_> {
     }
 
     fn order(&self, target: &Target, step: Step, digest: &str) -> Result<(), String> {
-        let (run, node, digest) = (self.id.to_owned(), target.id.clone(), digest.to_owned());
+        let run = self.id.to_owned();
+        let node = target.id.clone();
+        let digest = digest.to_owned();
         let body = StepBody { run, node, step, digest, timeout_ms: u64::from(self.job.args.timeout) * 1_000 };
         let done = self.job.client.post("upgrade/steps", &body, STEP_TIMEOUT);
         done.map_err(|failure| failure.message().replace(&target.id, &target.name))

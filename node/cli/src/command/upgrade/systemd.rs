@@ -100,7 +100,8 @@ pub(super) fn run(job: &Job<'_>, data_dir: &Path, report: &mut Report) -> Result
     let status: Status = job.client.get("status")?;
     let found = agent_process(data_dir).and_then(|agent| Ok((agent, installed_path(&binary_of(agent))?)));
     let (agent, installed) = found.map_err(UpgradeError::during("find the agent's binary")).map_err(to_failure)?;
-    let (files, running) = (UpgradeFiles::new(data_dir, installed, &status.node), binary_of(agent));
+    let files = UpgradeFiles::new(data_dir, installed, &status.node);
+    let running = binary_of(agent);
     let _lock = lock(&files)?;
     let from = files::digest(&running).map_err(to_failure)?;
     report.add(&status.name, &status.node, Some(from.to_string()));
@@ -159,7 +160,9 @@ fn stage(job: &Job<'_>, files: &UpgradeFiles, running: &Path) -> Result<(), Upgr
 
 /// Waits until one process has served the API, has been well for a while, and runs the binary with this digest.
 fn watch(job: &Job<'_>, baseline: &Baseline, data_dir: &Path, digest: &Digest) -> Result<Adoption, String> {
-    let (started, mut probation, mut first) = (Instant::now(), Probation::new(job.timeout()), None);
+    let started = Instant::now();
+    let mut probation = Probation::new(job.timeout());
+    let mut first = None;
     loop {
         thread::sleep(POLL);
         if let Ok(agent) = agent_process(data_dir)

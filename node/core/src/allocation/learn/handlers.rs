@@ -31,7 +31,8 @@ impl Node {
         let mut given = alloc::vec::Vec::new();
         for (id, own) in &mut self.owned.map {
             let Some(service) = own.service.as_ref() else { continue };
-            let (stated, reserved) = (service.spec.reservation, own.record.reservation);
+            let stated = service.spec.reservation;
+            let reserved = own.record.reservation;
             let least = limit_to_free(&service.spec, reserved, stated, Resources::default());
             if own.reserve(least) {
                 given.push(*id);

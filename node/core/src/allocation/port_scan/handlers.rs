@@ -53,7 +53,8 @@ impl Node {
             return;
         };
         self.owned.tokens += 1;
-        let (probe, ports) = (Probe::Tcp { port: port.name.clone() }, [port].into());
+        let probe = Probe::Tcp { port: port.name.clone() };
+        let ports = [port].into();
         let trial = Box::new(ProbeRequest { probe, ports, address, timeout: PROBE_TIMEOUT });
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
     }

@@ -160,17 +160,22 @@ impl Rebalancer {
     }
 
     fn begin(&mut self, arrival: Arrival) {
-        (self.arrival, self.check_at) = (Some(arrival), Some(arrival.not_before));
+        self.arrival = Some(arrival);
+        self.check_at = Some(arrival.not_before);
         self.reset_search();
         self.avoided.clear();
     }
 
     fn reset_search(&mut self) {
-        (self.searched, self.is_search_done, self.found) = (None, false, SearchResult::default());
+        self.searched = None;
+        self.is_search_done = false;
+        self.found = SearchResult::default();
     }
 
     fn end(&mut self) {
-        (self.arrival, self.check_at, self.found) = (None, None, SearchResult::default());
+        self.arrival = None;
+        self.check_at = None;
+        self.found = SearchResult::default();
     }
 
     /// Counts the replicas that this boot has adopted from the last one.
@@ -292,9 +297,11 @@ impl Rebalancer {
     /// Chooses the best replica of the search that this node can take now.
     fn choose(&mut self, cluster: Snapshot<'_>, epoch: Epoch, now: Instant, cost: &mut u64) -> Option<Move> {
         let view = cluster.view;
-        let (candidates, mix) = (view.candidates(), view.mix());
+        let candidates = view.candidates();
+        let mix = view.mix();
         let mut search = Search::new(view, &candidates);
-        let (mut chosen, mut tries) = (None, 0);
+        let mut chosen = None;
+        let mut tries = 0;
         if let Some(me) = search.index_of(cluster.me) {
             while chosen.is_none() && tries < TRIES {
                 let Some((_, replica)) = self.found.best.pop_first() else { break };
@@ -307,7 +314,8 @@ impl Rebalancer {
                 let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &refused_by };
                 tries += 1;
                 if search.try_move(&mut new_ledger(&candidates, &mix), &waiting, &planned, me) {
-                    let (full, mean) = (percent(planned.level.0), percent(planned.level.1));
+                    let full = percent(planned.level.0);
+                    let mean = percent(planned.level.1);
                     let from = RebalanceSource { node: planned.from, alloc: planned.alloc, full, mean };
                     chosen = Some(Move { replica: planned.replica, force: force.clone(), from });
                 }

@@ -219,12 +219,14 @@ pub(crate) fn plan_moves<'a>(
     ledger: &mut PlanLedger<'a>,
     new_nodes: impl Iterator<Item = NodeId>,
 ) -> Vec<(PlannedMove, NodeId)> {
-    let (mut search, mut moves) = (Search::new(view, nodes), Vec::new());
+    let mut search = Search::new(view, nodes);
+    let mut moves = Vec::new();
     let mut moved: BTreeSet<ReplicaKey> = BTreeSet::new();
     for node in new_nodes {
         let Some(me) = search.index_of(node) else { continue };
         loop {
-            let (mut found, before) = (SearchResult::default(), moved.len());
+            let mut found = SearchResult::default();
+            let before = moved.len();
             for service in view.services() {
                 search.scan_service(service, (me, Epoch(u64::MAX)), &mut found);
             }

@@ -18,12 +18,14 @@ use crate::view::InForce;
 /// A plan caches facts about a specification by its memory address, so each copy would repeat that work.
 #[test]
 fn replicas_waiting_at_an_old_revision_share_one_specification() {
-    let (stack, name) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
+    let stack = StackName::new("shop").expect("a name");
+    let name = ServiceName::new("web").expect("a name");
     let service = ServiceKey { stack, service: name };
     let of = |program| Service { mode: Mode::Replicated(4), spec: ServiceSpec::bare(Workload::program(program)) };
     let payload = codec::encode(&of("old"));
     let old = RevisionId(hash64(wire::specification(&payload).expect("a service")));
-    let (lost, hlc) = (Actor { node: NodeId([2; 16]), generation: Generation(1) }, Hlc::from_wall(WALL));
+    let lost = Actor { node: NodeId([2; 16]), generation: Generation(1) };
+    let hlc = Hlc::from_wall(WALL);
     let stamp = Context { author: lost, asker: Requester::default(), seen: Vec::from([(lost, hlc.0)]), below: 0 };
     let now = Instant::from_millis(1_000);
     let mut node =

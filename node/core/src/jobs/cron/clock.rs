@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn lone_node_follows_a_step_back_after_a_pause_and_reports_it() {
-        let (mut clock, at) = (ClusterClock::default(), Instant::from_millis);
+        let mut clock = ClusterClock::default();
+        let at = Instant::from_millis;
         clock.follow((at(0), Wall(9 * DAY)), true, || None);
         assert!(!clock.follow((at(1_000), Wall(DAY)), true, || None));
         assert_eq!(clock.time(Wall(DAY)), Wall(9 * DAY + 1_000));

@@ -65,8 +65,10 @@ impl Dates {
     /// The last due time at or before `moment`. None if there is none after `floor`.
     #[must_use]
     pub fn upto(&self, moment: u64, floor: u64) -> Option<u64> {
-        let (moment, floor) = (i64::try_from(moment.min(END)).ok()?, i64::try_from(floor.min(END)).ok()?);
-        let (today, first) = (self.day_of(moment)?, self.day_of(floor)?);
+        let moment = i64::try_from(moment.min(END)).ok()?;
+        let floor = i64::try_from(floor.min(END)).ok()?;
+        let today = self.day_of(moment)?;
+        let first = self.day_of(floor)?;
         let last = |day: i64| self.moments(day).into_iter().rev().find(|at| *at <= moment);
         let mut days =
             (first.max(today - SEARCH_DAYS) - 1..=today + 1).rev().filter(|day| is_due(&self.calendar, *day));
@@ -146,7 +148,8 @@ impl Dates {
 fn is_due(calendar: &Calendar, day: i64) -> bool {
     let (_, month, date) = date(day);
     let weekday = (day + 4).rem_euclid(7);
-    let (by_date, by_weekday) = (calendar.days & (1 << date) != 0, calendar.weekdays & (1 << weekday) != 0);
+    let by_date = calendar.days & (1 << date) != 0;
+    let by_weekday = calendar.weekdays & (1 << weekday) != 0;
     let is_day = if calendar.either { by_date || by_weekday } else { by_date && by_weekday };
     is_day && calendar.months & (1 << month) != 0
 }
@@ -175,7 +178,9 @@ fn civil(local: i64) -> Option<DateTime> {
     let (year, month, day) = date(local.div_euclid(DAY));
     let second = local.rem_euclid(DAY);
     let small = |n: i64| i8::try_from(n).ok();
-    let (hour, minute, second) = (small(second / 3_600)?, small(second / 60 % 60)?, small(second % 60)?);
+    let hour = small(second / 3_600)?;
+    let minute = small(second / 60 % 60)?;
+    let second = small(second % 60)?;
     DateTime::new(i16::try_from(year).ok()?, small(month)?, small(day)?, hour, minute, second, 0).ok()
 }
 

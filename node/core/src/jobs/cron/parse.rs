@@ -67,7 +67,8 @@ pub fn parse(text: &str) -> Result<Calendar, Fault> {
         let remedy = if words.len() > 5 { "seconds and years are not supported: write five fields" } else { REMEDY };
         return Err(fault(format!("the expression has {fields} instead of five"), remedy));
     };
-    let (mut sets, mut stars) = ([0_u64; 5], [false; 5]);
+    let mut sets = [0_u64; 5];
+    let mut stars = [false; 5];
     for (((word, field), set), star) in
         [minute, hour, day, month, weekday].into_iter().zip(&FIELDS).zip(&mut sets).zip(&mut stars)
     {
@@ -143,7 +144,8 @@ fn range(part: &str, field: &Field) -> Result<u64, Fault> {
             (value, value)
         }
         Some((first, last)) => {
-            let (first, last) = (value(first, field)?, value(last, field)?);
+            let first = value(first, field)?;
+            let last = value(last, field)?;
             // Sunday at the end of a range means 7.
             let last = if last == 0 && first > 0 && *most == 7 { 7 } else { last };
             if first > last {

@@ -45,7 +45,8 @@ impl Preferences {
     /// Counts the replicas on all candidates. None if the specification has no soft rules.
     pub(super) fn new(placing: &PlacementRules, own: &ServiceKey, nodes: &[Candidate<'_>]) -> Option<Self> {
         let preference = |affinity: &Affinity| {
-            let (weight, service) = (u64::from(affinity.weight?), affinity.target(&own.stack));
+            let weight = u64::from(affinity.weight?);
+            let service = affinity.target(&own.stack);
             // A node without the label is its own domain.
             let values = nodes.iter().map(|candidate| label(candidate, affinity.label.as_ref()?));
             let is_own = service == *own;

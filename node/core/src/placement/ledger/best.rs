@@ -30,7 +30,8 @@ impl PlanLedger<'_> {
     }
 
     fn fits_without_learnt(&self, prepared: &PreparedReplica<'_>) -> bool {
-        let (needed, eligible) = (Room::needed(prepared.waiting.spec), self.eligible_set(prepared));
+        let needed = Room::needed(prepared.waiting.spec);
+        let eligible = self.eligible_set(prepared);
         let mut all = self.input.nodes.iter().zip(&self.summaries).enumerate();
         all.any(|(index, (candidate, summary))| {
             let left = Room { base: summary.left.base.plus(&candidate.learnt), ..summary.left };

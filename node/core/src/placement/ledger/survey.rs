@@ -22,7 +22,8 @@ impl<'a> PlanLedger<'a> {
     /// are met equally well, it shares the node with no more replicas of its service, and it does not move from a node
     /// without devices to one with devices that it does not use.
     pub(crate) fn is_no_worse(&mut self, waiting: &WaitingReplica<'a>, from: usize, to: usize) -> bool {
-        let (prepared, service) = (self.prepare(waiting), &waiting.replica.service);
+        let prepared = self.prepare(waiting);
+        let service = &waiting.replica.service;
         let (Some(old), Some(new)) = (self.input.nodes.get(from), self.input.nodes.get(to)) else { return false };
         // The replica must not count as its own neighbour.
         let was_counted = self.count_removed(prepared.service, from, service);

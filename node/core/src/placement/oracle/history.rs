@@ -93,7 +93,8 @@ fn random_spec(rng: &mut Rng) -> ServiceSpec {
         op,
         value: value.into(),
     }));
-    let (few, placing) = (rng.below(2) as u32, &mut spec.placing);
+    let few = rng.below(2) as u32;
+    let placing = &mut spec.placing;
     match rng.below(6) {
         0 => spec.ports.push(port_of(80)),
         1 => {
@@ -130,8 +131,8 @@ fn with_random_rules(mut spec: ServiceSpec, rng: &mut Rng) -> ServiceSpec {
     placing.spread.extend(["zone", "kernel"].into_iter().take(labels).map(Into::into));
     if rng.below(2) == 0 {
         let label = [None, Some("disk".into()), Some("zone".into())][rng.below(3) as usize].clone();
-        let (service, weight) =
-            (service(rng.below(SERVICES)).service, (rng.below(2) == 0).then(|| 1 + rng.below(9) as u32));
+        let service = service(rng.below(SERVICES)).service;
+        let weight = (rng.below(2) == 0).then(|| 1 + rng.below(9) as u32);
         placing.affinities.push(Affinity { stack: None, service, label, anti: rng.below(2) == 0, weight });
     }
     spec
@@ -145,7 +146,8 @@ impl History {
 
     fn add_node(&mut self) {
         self.nodes_added += 1;
-        let (id, header) = (NodeId([self.nodes_added; 16]), random_node(self.nodes_added, &mut self.rng));
+        let id = NodeId([self.nodes_added; 16]);
+        let header = random_node(self.nodes_added, &mut self.rng);
         self.view.set_member(id, MemberState::Alive);
         self.view.set_header(id, Some(Arc::new(header.clone())));
         self.world.nodes.push(Node { id, stated: header.clone(), header, orders: NodeOrders::default() });
@@ -195,7 +197,8 @@ impl History {
 
     fn change_orders(&mut self) {
         let at = self.rng.below(self.world.nodes.len() as u64) as usize;
-        let (node, orders) = (&mut self.world.nodes[at], random_orders(&mut self.rng));
+        let node = &mut self.world.nodes[at];
+        let orders = random_orders(&mut self.rng);
         node.header.labels = node.stated.labels.clone();
         for (label, value) in &orders.labels {
             node.header.labels.insert(label.clone(), value.clone());
@@ -208,7 +211,9 @@ impl History {
         let (Some(node), Some(replica)) = (self.rng.pick(&self.world.nodes), self.rng.pick(&self.waiting)) else {
             return;
         };
-        let (node, replica, of_service) = (node.id, replica.clone(), self.rng.below(2) == 0);
+        let node = node.id;
+        let replica = replica.clone();
+        let of_service = self.rng.below(2) == 0;
         let reason = if of_service { RefusalReason::StartFailed("no".into()) } else { RefusalReason::NoRoom };
         let until = self.world.now + Duration::from_secs(1 + self.rng.below(20));
         let revision = self.world.services[&replica.service].revision;
@@ -223,7 +228,8 @@ impl History {
             1 => self.add_node(),
             2 | 3 if !self.world.claims.is_empty() => self.stop_replica(),
             4 => {
-                let (n, spec) = (self.rng.below(SERVICES), random_spec(&mut self.rng));
+                let n = self.rng.below(SERVICES);
+                let spec = random_spec(&mut self.rng);
                 let spec = with_random_rules(spec, &mut self.rng);
                 self.deploy(n, spec);
             }
@@ -250,7 +256,8 @@ impl History {
         let mut waiting: Vec<WaitingReplica<'_>> = waiting.collect();
         waiting.sort_by_cached_key(order_key);
         assert!(waiting.is_sorted_by_key(|waiting| sort_key(waiting.replica, waiting.spec)), "{waiting:?}");
-        let (candidates, mix) = (view.candidates(), view.mix());
+        let candidates = view.candidates();
+        let mix = view.mix();
         let input = PlanInput { nodes: &candidates, mix: &mix };
         waiting.first().into_iter().for_each(|first| check_explanations(world, first, (input, view), rng));
         let me = candidates[rng.below(candidates.len() as u64) as usize].node;
@@ -288,7 +295,8 @@ fn check_explanations(
     (input, view): (PlanInput<'_>, &View),
     rng: &mut Rng,
 ) {
-    let (WaitingReplica { replica, spec, .. }, nobody) = (*waiting, BTreeSet::new());
+    let WaitingReplica { replica, spec, .. } = *waiting;
+    let nobody = BTreeSet::new();
     let at = rng.below(world.claims.len() as u64 + 1) as usize;
     let going = world.claims.get(at).cloned().filter(|claim| claim.alloc.phase.is_live());
     let mut ledger = PlanLedger::new(input);

@@ -17,7 +17,8 @@ impl World {
         let possible_victims =
             self.claims.iter().filter(|claim| claim.node == node).filter_map(|Claim { id, alloc, .. }| {
                 let service = &self.services[&alloc.replica.service].service;
-                let (priority, bound) = (service.spec.priority, service.spec.placing.preemptible);
+                let priority = service.spec.priority;
+                let bound = service.spec.placing.preemptible;
                 let gives_way =
                     priority < spec.priority && bound.by(spec.priority) && service.mode.has(alloc.replica.slot);
                 let is_able = gives_way && !is_required(&alloc.replica.service);
@@ -92,8 +93,11 @@ pub(super) fn compare<'a>(
     input: PlanInput<'a>,
     view: &View,
 ) -> usize {
-    let (mut ledger, mut plan) = (PlanLedger::new(input), Preemption::new(|node| view.tenants(node)));
-    let (before, claimed, mut preempting) = (world.claims.clone(), world.claimed, 0);
+    let mut ledger = PlanLedger::new(input);
+    let mut plan = Preemption::new(|node| view.tenants(node));
+    let before = world.claims.clone();
+    let claimed = world.claimed;
+    let mut preempting = 0;
     // Stopping allocations count as free room.
     world.claims.retain(|claim| claim.alloc.phase.is_live());
     for waiting in nowhere {
@@ -110,6 +114,7 @@ pub(super) fn compare<'a>(
         world.claim(input.nodes[*at].node, waiting.replica, waiting.spec);
         preempting += 1;
     }
-    (world.claims, world.claimed) = (before, claimed);
+    world.claims = before;
+    world.claimed = claimed;
     preempting
 }

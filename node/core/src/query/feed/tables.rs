@@ -68,7 +68,8 @@ impl Tables {
         if table.get(key).is_some_and(|old| old.as_deref() == Some(row)) {
             return;
         }
-        let (key, row): (Arc<str>, Arc<str>) = (key.into(), row.into());
+        let key: Arc<str> = key.into();
+        let row: Arc<str> = row.into();
         Arc::make_mut(table).insert(Arc::clone(&key), Some(Arc::clone(&row)));
         Arc::make_mut(self.changed.entry(topic).or_default()).insert(key, Some(row));
     }

@@ -151,7 +151,8 @@ fn of_waiting<'a>(node: &Node, waiting: &'a Waiting, has_failed: bool) -> Option
         | WaitReason::LeaseRefused { .. } => Fault::Unplaced,
     };
     // A replica has waited since its deploy, unless it lost its node or was refused later.
-    let (view, replica) = (node.view(), &waiting.replica);
+    let view = node.view();
+    let replica = &waiting.replica;
     let lost = view.of_replica(replica).filter_map(|(at, ..)| node.journal.absent_since(at)).max();
     let refusals =
         view.refusals(replica).filter_map(|(by, _)| node.gossip().state().value(&RecordId::refusal(by, replica)));
@@ -170,7 +171,8 @@ pub(super) fn find_log(node: &Node, replica: &ReplicaKey, revision: RevisionId) 
 }
 
 fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemRow {
-    let (view, replica) = (node.view(), replica_text(node.view(), example.replica));
+    let view = node.view();
+    let replica = replica_text(node.view(), example.replica);
     let (at, log, why, exit_code, restarts) = match example.source {
         Source::Allocation(at, id, alloc, why) => {
             let why = if why == alloc.detail { why } else { describe_past_wait(why) };

@@ -95,7 +95,9 @@ impl Progress {
 
     /// True if a slot that was done is not healthy now.
     fn has_relapsed(&mut self, view: &View, replica: &ReplicaKey, policy: &UpdatePolicy, now: Instant) -> bool {
-        let (mut run, mut has_succeeded, mut is_down): (Option<Run>, bool, bool) = (None, false, false);
+        let mut run: Option<Run> = None;
+        let mut has_succeeded: bool = false;
+        let mut is_down: bool = false;
         for (node, _, alloc) in view.of_replica(replica) {
             if alloc.revision == self.revision && view.is_up(node) {
                 run = run.max(alloc.ready.then_some((alloc.epoch, alloc.restarts)));

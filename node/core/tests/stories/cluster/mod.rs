@@ -261,7 +261,8 @@ impl Cluster {
 
     /// Starts an agent from the host's disk. The driver then reports the workloads that it finds.
     pub(crate) fn boot(&mut self, n: usize) {
-        let (now, wall) = (self.now, self.wall().plus(self.hosts[n].clock_ahead));
+        let now = self.now;
+        let wall = self.wall().plus(self.hosts[n].clock_ahead);
         let host = &mut self.hosts[n];
         host.boot += 1;
         host.disk_hangs = false;
@@ -350,7 +351,8 @@ impl Cluster {
         let policies = services.iter().map(|(name, _)| (named(name), policy)).collect();
         let services = services.iter().map(|(name, s)| (named(name), s.clone())).collect();
         let timeout = Duration::from_secs(5);
-        let (waves, ack) = (None, Ack::Default);
+        let waves = None;
+        let ack = Ack::Default;
         let id = self.request(
             n,
             Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
@@ -402,7 +404,8 @@ impl Cluster {
             return false;
         }
         self.now = self.now.max(at);
-        let (now, wall) = (self.now, self.wall().plus(self.hosts[n].clock_ahead));
+        let now = self.now;
+        let wall = self.wall().plus(self.hosts[n].clock_ahead);
         let mut out = Outputs::default();
         if let Some(node) = &mut self.hosts[n].node {
             node.handle(now, wall, input, &mut out);
@@ -525,7 +528,8 @@ impl Cluster {
         }
         assert_eq!(INITIAL_CREDIT, 1 << 20);
         self.links += 2;
-        let (mine, theirs) = (LinkId(self.links), LinkId(self.links + 1));
+        let mine = LinkId(self.links);
+        let theirs = LinkId(self.links + 1);
         self.hosts[n].links.insert(mine, (to, theirs));
         self.hosts[to].links.insert(theirs, (n, mine));
         self.enqueue(n, LATENCY, Input::Gossip(GossipInput::LinkUp { link: mine, peer, inbound: false }));
@@ -549,7 +553,8 @@ impl Cluster {
                 if host.pulling {
                     return;
                 }
-                let (alloc, attempt) = (spec.alloc, spec.attempt);
+                let alloc = spec.alloc;
+                let attempt = spec.attempt;
                 let busy = spec.ports.iter().map(|p| p.outer).find(|p| host.busy_ports.contains(p));
                 if let Some(port) = busy {
                     let holder = PortHolder::Process { name: "stranger".to_string(), pid: 7 };

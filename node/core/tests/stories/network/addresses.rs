@@ -114,7 +114,8 @@ fn restarted_container_keeps_its_address_and_a_new_one_never_gets_a_recent_addre
     let mut cluster = cluster_with_network(1);
     cluster.deploy(0, &[("web", containers(2))]);
     cluster.until("both are reachable", 5, |f| is_reachable(f, "web", 2));
-    let (first, alloc) = (addresses(&cluster, "web"), *cluster.hosts[0].running.keys().next().expect("it runs"));
+    let first = addresses(&cluster, "web");
+    let alloc = *cluster.hosts[0].running.keys().next().expect("it runs");
     cluster.exit(0, alloc, Exit::Code(1));
     cluster.until("it runs again", 5, |f| is_reachable(f, "web", 2));
     assert_eq!(addresses(&cluster, "web"), first);
@@ -212,7 +213,9 @@ fn service_in_its_first_wave_has_its_address_and_networks_on_all_nodes() {
     let mut cluster = cluster_with_network(3);
     let services = BTreeMap::from([(key("web").service, containers(3))]);
     let waves = Some(Waves { first: WaveSize::Nodes(1), wait: Duration::from_secs(60) });
-    let (policies, options, ack) = (BTreeMap::new(), Default::default(), Ack::All);
+    let policies = BTreeMap::new();
+    let options = Default::default();
+    let ack = Ack::All;
     let deploy = Request::Deploy { stack: stack(), services, policies, waves, options, ack, timeout: TIMEOUT };
     written(&call(&mut cluster, 0, deploy));
     cluster.until("the first wave runs", 10, |f| !addresses(f, "web").is_empty());

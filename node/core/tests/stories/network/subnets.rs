@@ -79,7 +79,8 @@ fn agent_restart_keeps_subnet_and_addresses() {
     cluster.deploy(0, &[("web", containers(4))]);
     cluster.until("all are reachable", 10, |f| is_reachable(f, "web", 4));
     cluster.run(Duration::from_secs(2));
-    let (before, reported) = (map(&cluster, 1).clone(), events(&cluster, 1).len());
+    let before = map(&cluster, 1).clone();
+    let reported = events(&cluster, 1).len();
     restart(&mut cluster, 1);
     assert_eq!(cluster.hosts[1].map, None, "a map without its own containers would cut them off");
     cluster.until("it has a map", 1, |f| f.hosts[1].map.is_some());
@@ -99,7 +100,8 @@ fn colliding_names(pools: Pools) -> (String, String) {
 
 #[test]
 fn healed_partition_with_same_subnet_and_virtual_address_moves_younger_side() {
-    let (mut cluster, range) = (cluster_without_network(2), cidr("10.8.0.0/22"));
+    let mut cluster = cluster_without_network(2);
+    let range = cidr("10.8.0.0/22");
     let (left, right) = colliding_names(Pools::within(range).expect("pools"));
     cluster.cut.insert((0, 1));
     for (n, name) in [(0, &left), (1, &right)] {
@@ -111,7 +113,8 @@ fn healed_partition_with_same_subnet_and_virtual_address_moves_younger_side() {
         cluster.until("it runs", 90, |f| addresses(f, name).len() == 1);
         report_routes(&mut cluster, n, &[]);
     }
-    let (address, stable) = (addresses(&cluster, &left), virtual_address(&cluster, 0, &left));
+    let address = addresses(&cluster, &left);
+    let stable = virtual_address(&cluster, 0, &left);
     assert_eq!(addresses(&cluster, &right), address);
     assert_eq!(virtual_address(&cluster, 1, &right), stable);
     cluster.cut.clear();

@@ -37,7 +37,8 @@ fn parse(objects: &[Value], listing: &str) -> BTreeMap<String, Chain> {
         Sets(of_kind("set").chain(of_kind("map")).filter_map(|set| Some((set["name"].as_str()?, set))).collect());
     let mut chains = BTreeMap::new();
     for chain in of_kind("chain") {
-        let (hook, drops_by_policy) = (chain["hook"].as_str().and_then(Hook::parse), chain["policy"] == "drop");
+        let hook = chain["hook"].as_str().and_then(Hook::parse);
+        let drops_by_policy = chain["policy"] == "drop";
         chains.insert(plain_text(&chain["name"]), Chain { hook, drops_by_policy, rules: Vec::new() });
     }
     for rule in of_kind("rule") {

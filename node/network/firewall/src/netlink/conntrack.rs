@@ -61,7 +61,8 @@ pub(crate) fn delete_flows(socket: &mut Socket, is_stale: impl Fn(&Flow) -> bool
 
 fn parse(entry: Attributes<'_>) -> Option<Flow> {
     let original = entry.get(ORIGINAL_TUPLE)?;
-    let (addresses, transport) = (original.get(ADDRESSES)?, original.get(TRANSPORT)?);
+    let addresses = original.get(ADDRESSES)?;
+    let transport = original.get(TRANSPORT)?;
     Some(Flow {
         protocol: u8::from_be_bytes(transport.bytes(PROTOCOL)?).into(),
         client: addresses.address(SOURCE)?,

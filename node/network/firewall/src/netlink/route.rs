@@ -46,7 +46,9 @@ pub(crate) struct LinkPeer {
 pub(crate) fn open() -> io::Result<Socket> {
     let socket = Socket::open(SockProtocol::NetlinkRoute, 0)?;
     // Without strict checking the kernel ignores `TARGET_NAMESPACE`, and dumps the host's addresses.
-    let (on, level, option) = (1_i32, libc::SOL_NETLINK, libc::NETLINK_GET_STRICT_CHK);
+    let on = 1_i32;
+    let level = libc::SOL_NETLINK;
+    let option = libc::NETLINK_GET_STRICT_CHK;
     // SAFETY: the pointer and the length describe `on`, which outlives the call.
     let result = unsafe { libc::setsockopt(socket.descriptor.as_raw_fd(), level, option, (&raw const on).cast(), 4) };
     Errno::result(result)?;

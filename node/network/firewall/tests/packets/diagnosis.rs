@@ -23,7 +23,8 @@ fn healthy_host_with_an_engine_and_a_closed_input_chain_has_no_findings() {
 fn dropping_iptables_rule_is_reported() {
     for (iptables, name) in [("iptables-nft", "iptables"), ("iptables-legacy", "iptables-legacy")] {
         let mut lab = lab!();
-        let (server, client) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+        let server = lab.container("10.200.1.2", &["a"]);
+        let client = lab.container("10.200.2.2", &["a"]);
         lab.one.add_engine_rules(iptables);
         lab.apply();
         // Docker 28 writes a rule like the first one for each network without the `nat-unprotected` mode.
@@ -78,7 +79,8 @@ END"#,
         blocked(Traffic::FromTunnel, table, "forward", Some("reject with icmpx admin-prohibited")),
     ];
     assert_eq!(lab.one.diagnose(), expected);
-    let (client, server) = (container.connect_udp("10.200.1.1:53"), host.bind_udp("10.200.1.1:53"));
+    let client = container.connect_udp("10.200.1.1:53");
+    let server = host.bind_udp("10.200.1.1:53");
     client.send(b"x").unwrap();
     assert!(receive(&server, SILENCE).is_err());
 
@@ -124,7 +126,8 @@ fn policy_that_drops_the_agents_port_is_reported_with_and_without_peers() {
     let host = &lab.one.net;
     let culprit = |peers: &[_]| host.enter(|| diagnose_port(7400, peers, Some("eth0"), None)).unwrap();
     let policy = Some(Culprit { table: "iptables filter".into(), chain: "INPUT".into(), rule: None });
-    let (near, far) = ([192, 0, 2, 9].into(), [198, 51, 100, 9].into());
+    let near = [192, 0, 2, 9].into();
+    let far = [198, 51, 100, 9].into();
     host.run("iptables-nft -P INPUT DROP");
     assert_eq!(culprit(&[]), policy);
     assert_eq!(culprit(&[near]), policy);

@@ -30,7 +30,8 @@ fn containers_of_other_networks_are_refused_on_the_same_bridge_and_on_other_host
     lab.apply();
     for (address, server) in servers {
         let target = format!("{address}:5432");
-        let (listener, _socket) = (server.listen(5432), server.bind_udp(&target));
+        let listener = server.listen(5432);
+        let _socket = server.bind_udp(&target);
         app.open(&target, &listener);
         assert!(web.is_refused(&target), "{target}");
         assert!(is_unreachable(&web.connect_udp(&target)), "{target}");
@@ -99,9 +100,11 @@ fn probe_is_answered_by_the_peer_and_not_by_the_own_host() {
 #[test]
 fn broadcast_does_not_reach_a_neighbour_of_another_network() {
     let mut lab = lab!();
-    let (sender, neighbour) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    let sender = lab.container("10.200.1.2", &["a"]);
+    let neighbour = lab.container("10.200.1.3", &["b"]);
     lab.apply();
-    let (socket, listener) = (sender.bind_udp("0.0.0.0:0"), neighbour.bind_udp("0.0.0.0:9000"));
+    let socket = sender.bind_udp("0.0.0.0:0");
+    let listener = neighbour.bind_udp("0.0.0.0:9000");
     socket.set_broadcast(true).unwrap();
     for target in ["255.255.255.255:9000", "10.200.1.255:9000"] {
         socket.send_to(b"x", target).unwrap();
@@ -135,7 +138,8 @@ fn guests_on_another_bridge_still_reach_each_other_under_the_engines_drop_policy
 fn network_names_cannot_change_the_rules() {
     let mut lab = lab!();
     let name = format!("a\" ; flush ruleset ;\n{{ $x ü{}", "y".repeat(300));
-    let (client, server) = (lab.container("10.200.1.2", &[&name]), lab.container("10.200.1.3", &[&name]));
+    let client = lab.container("10.200.1.2", &[&name]);
+    let server = lab.container("10.200.1.3", &[&name]);
     let stranger = lab.container("10.200.1.4", &["other"]);
     lab.apply();
     let listener = server.listen(80);
@@ -146,7 +150,8 @@ fn network_names_cannot_change_the_rules() {
 #[test]
 fn container_cannot_send_from_the_address_of_a_neighbour() {
     let mut lab = lab!();
-    let (member, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let member = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     let stranger = lab.container("10.200.1.3", &["b"]);
     lab.apply();
     // With a fixed neighbour entry the datagram leaves without an ARP request, which would be dropped first.
@@ -162,12 +167,14 @@ fn container_cannot_send_from_the_address_of_a_neighbour() {
 #[test]
 fn outbound_traffic_is_masqueraded_but_refused_for_internal_and_unknown_containers() {
     let mut lab = lab!();
-    let (open, internal) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["a"]));
+    let open = lab.container("10.200.1.2", &["a"]);
+    let internal = lab.container("10.200.1.3", &["a"]);
     let unknown = lab.container("10.200.1.4", &[]);
     lab.forget("10.200.1.4");
     lab.one.plan.internal.insert(ip("10.200.1.3"));
     lab.apply();
-    let (outside, on_host) = (lab.lan.listen(443), lab.one.net.listen(22));
+    let outside = lab.lan.listen(443);
+    let on_host = lab.one.net.listen(22);
     assert_eq!(open.open("192.0.2.9:443", &outside).seen_as, ip("192.0.2.1"));
     open.open("192.0.2.1:22", &on_host);
     for target in ["192.0.2.9:443", "192.0.2.1:22", "10.200.1.1:22"] {
@@ -185,7 +192,8 @@ fn dns_and_ping_reach_every_host_from_every_pool_address() {
     lab.apply();
     for (host, address) in [(&lab.one.net, "10.200.1.1"), (&lab.two.net, "10.200.2.1")] {
         let target = format!("{address}:53");
-        let (listener, socket) = (host.listen(53), host.bind_udp(&target));
+        let listener = host.listen(53);
+        let socket = host.bind_udp(&target);
         for (client, own) in [(&internal, "10.200.1.2"), (&lab.one.net, "10.200.1.1")] {
             assert_eq!(client.open(&target, &listener).seen_as, ip(own));
             assert_eq!(exchange_udp(&client.connect_udp(&target), &socket), ip(own));
@@ -197,10 +205,13 @@ fn dns_and_ping_reach_every_host_from_every_pool_address() {
 #[test]
 fn host_always_reaches_local_containers_but_remote_ones_only_as_a_member() {
     let mut lab = lab!();
-    let (local, remote) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let local = lab.container("10.200.1.2", &["a"]);
+    let remote = lab.container("10.200.2.2", &["a"]);
     lab.serve("10.201.0.1", &["10.200.1.2"]);
     lab.apply();
-    let (near, far, process) = (local.listen(80), remote.listen(80), lab.one.net.listen(8000));
+    let near = local.listen(80);
+    let far = remote.listen(80);
+    let process = lab.one.net.listen(8000);
     lab.one.net.open("10.200.1.2:80", &near);
     assert!(lab.one.net.is_refused("10.200.2.2:80"));
     assert!(lab.one.net.is_refused("10.201.0.1:80"));
@@ -228,7 +239,8 @@ fn tunnel_traffic_reaches_neither_the_lan_nor_a_non_member_host() {
 #[test]
 fn lan_cannot_reach_the_pools_by_routing_to_a_host() {
     let mut lab = lab!();
-    let (local, remote) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let local = lab.container("10.200.1.2", &["a"]);
+    let remote = lab.container("10.200.2.2", &["a"]);
     lab.serve("10.201.0.1", &["10.200.1.2"]);
     lab.apply();
     lab.lan.run("ip route add default via 192.0.2.1");
@@ -249,7 +261,8 @@ fn lan_cannot_reach_the_pools_by_routing_to_a_host() {
 #[test]
 fn published_ports_are_reached_from_outside_and_from_other_networks() {
     let mut lab = lab!();
-    let (server, other) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    let server = lab.container("10.200.1.2", &["a"]);
+    let other = lab.container("10.200.1.3", &["b"]);
     let internal = lab.container("10.200.1.4", &["c"]);
     lab.one.plan.internal.insert(ip("10.200.1.4"));
     lab.one.add_engine_rules("iptables-nft");
@@ -274,11 +287,13 @@ fn container_of_an_earlier_version_is_reached_on_both_of_its_interfaces() {
     let old = lab.container("10.200.1.2", &["a"]);
     lab.one.attach(&old, "docker0", "172.17.0.2");
     old.run("echo 2 > /proc/sys/net/ipv4/conf/all/rp_filter");
-    let (remote, other) = (lab.container("10.200.2.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    let remote = lab.container("10.200.2.2", &["a"]);
+    let other = lab.container("10.200.1.3", &["b"]);
     lab.one.add_engine_rules("iptables-nft");
     lab.one.publish(8080, "172.17.0.2");
     lab.apply();
-    let (listener, _unpublished) = (old.listen(80), old.listen(81));
+    let listener = old.listen(80);
+    let _unpublished = old.listen(81);
     assert_eq!(remote.open("10.200.1.2:80", &listener).seen_as, ip("10.200.2.2"));
     other.open("192.0.2.1:8080", &listener);
     assert!(other.is_dropped("172.17.0.2:81"), "the engine still separates its networks");
@@ -290,7 +305,8 @@ fn container_of_an_earlier_version_is_reached_on_both_of_its_interfaces() {
 #[test]
 fn segment_size_through_the_tunnel_fits_its_mtu() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     lab.apply();
     let connection = client.open("10.200.2.2:80", &server.listen(80));
     for stream in [&connection.client, &connection.server] {
@@ -302,7 +318,8 @@ fn segment_size_through_the_tunnel_fits_its_mtu() {
 #[test]
 fn packets_for_the_tunnel_never_take_the_default_route() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     lab.apply();
     let socket = client.connect_udp("10.200.2.2:9000");
     exchange_udp(&socket, &server.bind_udp("0.0.0.0:9000"));

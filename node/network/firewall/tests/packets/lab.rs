@@ -85,7 +85,8 @@ impl Host {
     /// Attaches a namespace to a bridge as the engine does, and points the namespace's default route at the bridge.
     pub(crate) fn attach(&self, container: &Namespace, bridge: &str, address: &str) {
         let [a, b, c, d] = ip(address).octets();
-        let (port, path) = (format!("{bridge}p{d}"), container.path());
+        let port = format!("{bridge}p{d}");
+        let path = container.path();
         self.net.run(&format!(
             "ip link del v{port} 2>/dev/null || true
              ip link add v{port} type veth peer name {bridge} address 02:42:00:00:{c:02x}:{d:02x} netns {path}
@@ -157,7 +158,9 @@ pub(crate) struct Lab {
 impl Lab {
     pub(crate) fn new() -> Result<Self, String> {
         let create = || Namespace::new().map_err(|error| format!("cannot make a network namespace: {error}"));
-        let (one, two, lan) = (create()?, create()?, create()?);
+        let one = create()?;
+        let two = create()?;
+        let lan = create()?;
         match one.enter(dunlin_firewall::check_prerequisites) {
             Err(error @ dunlin_firewall::Error::Program { .. }) => panic!("{error}"),
             other => other.map_err(|error| error.to_string())?,

@@ -15,7 +15,8 @@ const IPTABLES: [&str; 2] = ["iptables-nft", "iptables-legacy"];
 #[test]
 fn connections_and_isolation_hold_through_new_plans_and_restarts() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     let stranger = lab.container("10.200.1.3", &["b"]);
     lab.serve("10.201.0.1", &["10.200.2.2"]);
     lab.apply();
@@ -46,7 +47,8 @@ fn connections_and_isolation_hold_through_new_plans_and_restarts() {
 #[test]
 fn rules_are_restored_after_each_kind_of_flush() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     lab.apply();
     let outdated = lab.one.net.run("nft list ruleset");
     lab.serve("10.201.0.1", &["10.200.2.2"]);
@@ -67,7 +69,8 @@ fn rules_are_restored_after_each_kind_of_flush() {
 #[test]
 fn plan_applies_after_another_program_edited_a_set() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     lab.join("10.200.2.3", &["a"]);
     lab.apply();
     lab.one.net.run("nft flush set inet dunlin-1a2b members_1");
@@ -80,7 +83,8 @@ fn plan_applies_after_another_program_edited_a_set() {
 fn accept_rules_are_restored_after_engine_start_and_after_iptables_flush() {
     for iptables in IPTABLES {
         let mut lab = lab!();
-        let (server, client) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+        let server = lab.container("10.200.1.2", &["a"]);
+        let client = lab.container("10.200.2.2", &["a"]);
         lab.apply();
         let listener = server.listen(80);
         lab.one.add_engine_rules(iptables);
@@ -99,7 +103,8 @@ fn accept_rules_are_restored_after_engine_start_and_after_iptables_flush() {
 fn closed_input_chain_opens_for_the_agent_the_tunnel_dns_and_members_only() {
     for iptables in IPTABLES {
         let mut lab = lab!();
-        let (member, other) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+        let member = lab.container("10.200.1.2", &["a"]);
+        let other = lab.container("10.200.1.3", &["b"]);
         let remote = lab.container("10.200.2.2", &["a"]);
         lab.join("10.200.1.1", &["a"]);
         lab.one
@@ -136,7 +141,8 @@ fn restart_with_another_port_replaces_the_accept_rules() {
 #[test]
 fn changed_kernel_settings_are_restored() {
     let mut lab = lab!();
-    let (stranger, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    let stranger = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.1.3", &["b"]);
     lab.apply();
     lab.one.net.run("ip link set dlb0 type bridge nf_call_iptables 0; echo 0 > /proc/sys/net/ipv4/ip_forward");
     let listener = server.listen(80);
@@ -190,9 +196,11 @@ fn removal_leaves_only_the_rules_of_other_programs() {
 #[test]
 fn host_without_a_subnet_gets_its_rules_when_it_wins_one() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     let full = lab.one.plan.clone();
-    (lab.one.plan.address, lab.one.plan.subnets) = (None, Vec::new());
+    lab.one.plan.address = None;
+    lab.one.plan.subnets = Vec::new();
     lab.one.plan.networks.clear();
     lab.apply();
     assert!(client.is_dropped("10.200.2.2:80"));
@@ -231,7 +239,8 @@ fn containers_outside_the_hosts_networks_are_loaded_every_tenth_second() {
 #[test]
 fn large_plan_is_updated_incrementally() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["stack0"]), lab.container("10.200.2.2", &["stack0"]));
+    let client = lab.container("10.200.1.2", &["stack0"]);
+    let server = lab.container("10.200.2.2", &["stack0"]);
     let plan = &mut lab.one.plan;
     for stack in 0..50_u8 {
         let network = plan.networks.entry(NetworkName::new(&format!("stack{stack}"))).or_default();

@@ -91,13 +91,16 @@ fn published_port_numbers_work_at_the_virtual_address() {
 #[test]
 fn same_fixed_address_reaches_a_different_service_in_each_network() {
     let mut lab = lab!();
-    let (client_a, client_b) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
-    let (server_a, server_b) = (lab.container("10.200.2.2", &["a"]), lab.container("10.200.1.4", &["b"]));
+    let client_a = lab.container("10.200.1.2", &["a"]);
+    let client_b = lab.container("10.200.1.3", &["b"]);
+    let server_a = lab.container("10.200.2.2", &["a"]);
+    let server_b = lab.container("10.200.1.4", &["b"]);
     lab.join("10.200.1.1", &["a"]);
     fix(&mut lab, "a", "172.28.0.5", &["10.200.2.2"]);
     fix(&mut lab, "b", "172.28.0.5", &["10.200.1.4"]);
     lab.apply();
-    let (listener_a, listener_b) = (server_a.listen(80), server_b.listen(80));
+    let listener_a = server_a.listen(80);
+    let listener_b = server_b.listen(80);
     assert_eq!(client_a.open("172.28.0.5:80", &listener_a).seen_as, ip("10.200.1.2"));
     assert_eq!(client_b.open("172.28.0.5:80", &listener_b).seen_as, ip("10.200.1.3"));
     assert_eq!(lab.one.net.open("172.28.0.5:80", &listener_a).seen_as, ip("10.200.1.1"));
@@ -112,7 +115,8 @@ fn same_fixed_address_reaches_a_different_service_in_each_network() {
 fn udp_flow_moves_when_its_backend_leaves_and_tcp_stays() {
     let mut lab = lab!();
     let client = lab.container("10.200.1.2", &["a"]);
-    let (old, new) = (lab.container("10.200.2.2", &["a"]), lab.container("10.200.2.3", &["a"]));
+    let old = lab.container("10.200.2.2", &["a"]);
+    let new = lab.container("10.200.2.3", &["a"]);
     let point_to = |lab: &mut Lab, backend| {
         lab.serve(SERVICE, &[backend]);
         fix(lab, "a", "172.28.0.5", &[backend]);
@@ -136,7 +140,8 @@ fn udp_flow_moves_when_its_backend_leaves_and_tcp_stays() {
 #[test]
 fn udp_flow_started_without_a_backend_reaches_the_first_backend() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     lab.serve(SERVICE, &[]);
     lab.apply();
     let sockets = ["10.201.0.1:8125", "172.28.0.5:8125"].map(|target| client.connect_udp(target));
@@ -154,7 +159,8 @@ fn udp_flow_started_without_a_backend_reaches_the_first_backend() {
 #[test]
 fn connections_with_a_dead_host_are_reset() {
     let mut lab = lab!();
-    let (local, remote) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let local = lab.container("10.200.1.2", &["a"]);
+    let remote = lab.container("10.200.2.2", &["a"]);
     let survivor = lab.container("10.200.1.3", &["a"]);
     lab.serve(SERVICE, &["10.200.2.2"]);
     lab.serve("10.201.0.2", &["10.200.2.2"]);
@@ -178,7 +184,8 @@ fn connections_with_a_dead_host_are_reset() {
 #[test]
 fn flow_does_not_reach_a_container_of_another_network_that_reuses_the_address() {
     let mut lab = lab!();
-    let (client, first) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let first = lab.container("10.200.2.2", &["a"]);
     lab.apply();
     let socket = client.connect_udp("10.200.2.2:8125");
     exchange_udp(&socket, &first.bind_udp("0.0.0.0:8125"));
@@ -195,7 +202,8 @@ fn flow_does_not_reach_a_container_of_another_network_that_reuses_the_address() 
 #[test]
 fn client_that_gossip_has_not_announced_keeps_its_connection() {
     let mut lab = lab!();
-    let (server, client) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let server = lab.container("10.200.1.2", &["a"]);
+    let client = lab.container("10.200.2.2", &["a"]);
     lab.two.apply();
     lab.forget("10.200.2.2");
     lab.one.apply();
@@ -209,7 +217,8 @@ fn client_that_gossip_has_not_announced_keeps_its_connection() {
 #[test]
 fn idle_connection_through_a_virtual_address_is_tracked_for_days() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
     lab.serve(SERVICE, &["10.200.2.2"]);
     lab.apply();
     let connection = client.open("10.201.0.1:80", &server.listen(80));

@@ -103,7 +103,9 @@ impl Path {
         let is_back = self.peer.is_down && !peer.is_down;
         let has_restarted = self.peer.boot != peer.boot;
         if self.failures > 0 && (is_back || has_restarted || self.peer.endpoints != peer.endpoints) {
-            (self.failures, self.next_candidate, self.deadline) = (1, 0, Some(now));
+            self.failures = 1;
+            self.next_candidate = 0;
+            self.deadline = Some(now);
         } else if is_back || (has_restarted && is_remote) {
             // A peer that lost its sessions starts a new handshake, but a NAT or a clock that went back can make that
             // fail.
@@ -130,7 +132,10 @@ impl Path {
         let before = before.as_ref().unwrap_or(state);
         // Without a session, received bytes prove nothing: both sides may have started a handshake at once, and failed.
         if handshake.is_some() || (state.received_bytes > before.received_bytes && self.has_session(now)) {
-            (self.deadline, self.failures, self.next_candidate, self.needs_call) = (None, 0, 0, false);
+            self.deadline = None;
+            self.failures = 0;
+            self.next_candidate = 0;
+            self.needs_call = false;
             self.last_working = state.endpoint;
             return;
         }
@@ -157,7 +162,9 @@ impl Path {
         let subnets = state.is_none_or(|state| state.subnets != self.peer.subnets).then(|| self.peer.subnets.clone());
         let is_called = may_call && self.wants_call();
         if is_called {
-            (self.needs_call, self.next_candidate, self.deadline) = (false, 1, Some(now + FIRST_WAIT));
+            self.needs_call = false;
+            self.next_candidate = 1;
+            self.deadline = Some(now + FIRST_WAIT);
         }
         let is_keepalive_right = state.is_some_and(|state| state.has_keepalive == self.has_keepalive);
         let action = if is_called { Action::Call } else { Action::Configure };

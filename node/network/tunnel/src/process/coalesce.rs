@@ -43,7 +43,8 @@ impl Coalescer {
         } else {
             self.flush(write);
             self.joined.extend_from_slice(packet);
-            (self.layout, self.segment_size) = (layout, payload.len());
+            self.layout = layout;
+            self.segment_size = payload.len();
         }
         if flags & PSH != 0 || payload.len() < self.segment_size {
             self.flush(write);
@@ -114,12 +115,16 @@ mod tests {
         let mut packet = vec![0; tcp + 20];
         let (version, protocol_at, segmentation) =
             if tcp == IPV4_HEADER { (0x45, 9, SEGMENT_TCP_V4) } else { (0x60, 6, SEGMENT_TCP_V6) };
-        (packet[0], packet[protocol_at], packet[tcp + 12], packet[tcp + TCP_FLAGS]) = (version, TCP, 0x50, ACK | PSH);
+        packet[0] = version;
+        packet[protocol_at] = TCP;
+        packet[tcp + 12] = 0x50;
+        packet[tcp + TCP_FLAGS] = ACK | PSH;
         // The sequence number wraps within the packet.
         packet[tcp + TCP_SEQUENCE..][..4].copy_from_slice(&(u32::MAX - 1_500).to_be_bytes());
         packet.extend((0..length).map(|position| (position % 251) as u8));
         set_length(&mut packet, tcp);
-        let (header_length, checksum_start) = (tcp as u16 + 20, tcp as u16);
+        let header_length = tcp as u16 + 20;
+        let checksum_start = tcp as u16;
         let offload = Offload {
             needs_checksum: true,
             segmentation,
@@ -138,7 +143,8 @@ mod tests {
     }
 
     fn join_all(segments: &[Vec<u8>]) -> Vec<(Offload, Vec<u8>)> {
-        let (mut coalescer, mut written) = (Coalescer::default(), Vec::new());
+        let mut coalescer = Coalescer::default();
+        let mut written = Vec::new();
         let mut write = |offload, packet: &[u8]| written.push((offload, packet.to_vec()));
         segments.iter().for_each(|segment| coalescer.push(segment, &mut write));
         coalescer.flush(&mut write);

@@ -71,7 +71,8 @@ fn serve(listener: UnixListener) -> io::Result<std::convert::Infallible> {
     let (wakeups, waker) = io::pipe()?;
     std::thread::Builder::new().spawn(move || {
         for stream in listener.incoming().flatten() {
-            let (jobs, waker) = (jobs.clone(), waker.try_clone());
+            let jobs = jobs.clone();
+            let waker = waker.try_clone();
             // If the thread cannot start, the connection closes and the client gets an error.
             let _ = std::thread::Builder::new().spawn(move || serve_connection(&stream, &jobs, waker?));
         }
@@ -199,7 +200,8 @@ struct UserDevice {
 
 impl UserDevice {
     fn start(name: String, key: PrivateKey, port: u16) -> io::Result<Self> {
-        let (outbox, tun) = (Outbox::bind(port)?, Tun::attach(&name)?);
+        let outbox = Outbox::bind(port)?;
+        let tun = Tun::attach(&name)?;
         Ok(Self {
             name,
             port,

@@ -271,7 +271,8 @@ impl Peer {
 
     fn count_sent(&mut self, now: Instant, size: usize) {
         self.sent_bytes += size as u64;
-        (self.last_sent, self.unanswered_since) = (now, None);
+        self.last_sent = now;
+        self.unanswered_since = None;
     }
 
     fn sessions(&mut self) -> &mut Tunn {
@@ -317,9 +318,12 @@ impl Peer {
     fn reset(&mut self, now: Instant, outbox: &mut Outbox) {
         // Keep the state of a peer that never had a session, because that state holds the queued packets.
         if self.last_handshake.take().is_some() {
-            (self.sessions, self.data_index, self.is_unconfirmed) = (None, None, false);
+            self.sessions = None;
+            self.data_index = None;
+            self.is_unconfirmed = false;
         }
-        (self.received_bytes, self.sent_bytes) = (0, 0);
+        self.received_bytes = 0;
+        self.sent_bytes = 0;
         self.transmit(now, outbox, |sessions, space| sessions.format_handshake_initiation(space, true));
     }
 
@@ -330,7 +334,8 @@ impl Peer {
         // boringtun omits the passive keepalive if data arrives within one timer period after the last send.
         let owes_answer = self.unanswered_since.is_some_and(|since| now - since >= PASSIVE_KEEPALIVE);
         if owes_answer || (self.has_keepalive && (now - self.last_sent).as_secs() >= u64::from(KEEPALIVE_SECONDS)) {
-            (self.last_sent, self.unanswered_since) = (now, None);
+            self.last_sent = now;
+            self.unanswered_since = None;
             self.send(now, &[], outbox);
         }
     }

@@ -53,7 +53,8 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) fn start(host: PublicKey, port: u16) -> io::Result<Self> {
-        let (outbox, peers) = (Outbox::bind(port)?, Peers::new(host.derive_relay_key()));
+        let outbox = Outbox::bind(port)?;
+        let peers = Peers::new(host.derive_relay_key());
         let (registrations, senders, sessions) = Default::default();
         Ok(Self { host, port, outbox, peers, registrations, senders, sessions, buffer: vec![0; MAX_PACKET] })
     }

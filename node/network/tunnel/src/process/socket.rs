@@ -98,7 +98,8 @@ impl Outbox {
             self.buffer.copy_within(start..start + size, 0);
         }
         if self.length == 0 {
-            (self.destination, self.segment_size) = (Some(to), size);
+            self.destination = Some(to);
+            self.segment_size = size;
         }
         self.length += size;
         self.count += 1;
@@ -126,7 +127,8 @@ impl Outbox {
                 self.send(datagram, None, to).or_else(|_| self.send(datagram, None, Endpoint { local: None, ..to }))
             });
         }
-        (self.length, self.count) = (0, 0);
+        self.length = 0;
+        self.count = 0;
     }
 
     fn send(&self, contents: &[u8], segment_size: Option<usize>, to: Endpoint) -> io::Result<()> {

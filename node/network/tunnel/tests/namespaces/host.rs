@@ -89,7 +89,8 @@ impl Host {
 
     /// Connects two hosts by a veth pair whose ends have these addresses.
     pub(crate) fn plug(&self, address: &str, other: &Self, other_address: &str) {
-        let (here, there) = (format!("to{}", other.number), format!("to{}", self.number));
+        let here = format!("to{}", other.number);
+        let there = format!("to{}", self.number);
         let namespace = format!("/proc/{}/fd/{}", std::process::id(), other.namespace.as_raw_fd());
         self.run(&format!("ip link add {here} type veth peer name {there} netns {namespace}"));
         for (host, name, address) in [(self, here, address), (other, there, other_address)] {
@@ -202,7 +203,8 @@ pub(crate) fn tick_until(what: &str, hosts: &[&Host], mut is_done: impl FnMut() 
 
 /// Ticks `hosts` until a datagram gets from the first to the second, and back.
 pub(crate) fn wait_until_connected(hosts: &[&Host]) {
-    let (there, back) = (hosts[0].udp(hosts[0].address()), hosts[1].udp(hosts[1].address()));
+    let there = hosts[0].udp(hosts[0].address());
+    let back = hosts[1].udp(hosts[1].address());
     let passes = |from: &UdpSocket, to: &UdpSocket| {
         from.send_to(&[1; 100], to.local_addr().unwrap()).is_ok() && to.recv(&mut [0; 100]).is_ok()
     };
@@ -226,7 +228,8 @@ pub(crate) fn assert_carries_data((client, server): &(TcpStream, TcpStream)) {
 
 /// Creates two hosts on one veth link, at 192.168.0.1 and 192.168.0.2, without tunnels.
 pub(crate) fn plugged_pair(first: Device, second: Device) -> (Host, Host) {
-    let (a, b) = (Host::new(1, first), Host::new(2, second));
+    let a = Host::new(1, first);
+    let b = Host::new(2, second);
     a.plug("192.168.0.1/24", &b, "192.168.0.2/24");
     (a, b)
 }

@@ -18,7 +18,8 @@ fn reopening_keeps_session_and_process_and_loses_no_packet() {
         let connection = a.connect(&b, b.address());
         assert_carries_data(&connection);
         let process = a.process();
-        let (sender, receiver) = (a.udp(a.address()), b.udp(b.address()));
+        let sender = a.udp(a.address());
+        let receiver = b.udp(b.address());
         sender.connect(receiver.local_addr().unwrap()).unwrap();
         receiver.set_read_timeout(Some(PATIENCE)).unwrap();
         std::thread::scope(|scope| {
@@ -88,7 +89,8 @@ fn routes_survive_deletion_of_a_bridge_with_the_same_address() {
         let host = Host::new(1, device);
         host.run("ip link add br0 type bridge; ip address add 10.176.5.1/24 dev br0; ip link set br0 up");
         host.start(&[]);
-        let (address, pool) = ("10.176.5.1".parse().unwrap(), "10.176.0.0/12".parse().unwrap());
+        let address = "10.176.5.1".parse().unwrap();
+        let pool = "10.176.0.0/12".parse().unwrap();
         host.tunnel().as_mut().unwrap().set_routes(&[address], &[pool]).unwrap();
         host.run("ip link delete br0");
         assert_eq!(host.tick(), []);

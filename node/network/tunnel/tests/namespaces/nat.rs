@@ -16,12 +16,15 @@ struct Sites {
 
 impl Sites {
     fn start(device: Device, other: Device) -> Option<Self> {
-        let (a, b, public) = (Host::new(1, device), Host::new(2, other), Host::new(3, device));
+        let a = Host::new(1, device);
+        let b = Host::new(2, other);
+        let public = Host::new(3, device);
         if a.try_run("command -v nft").is_err() {
             skip_test(std::thread::current().name().unwrap_or_default(), "nft is not installed");
             return None;
         }
-        let (routers, internet) = ([Host::new(11, device), Host::new(12, device)], Host::new(10, device));
+        let routers = [Host::new(11, device), Host::new(12, device)];
+        let internet = Host::new(10, device);
         let forward = "echo 1 >/proc/sys/net/ipv4/ip_forward";
         internet.run(forward);
         internet.plug("203.0.113.1/24", &public, "203.0.113.3/24");
@@ -80,7 +83,8 @@ fn relay_forwards_for_members_only() {
         let Sites { a, b, public, .. } = &sites;
         wait_until_connected(&sites.hosts());
         public.set_peers(&sites.peers()[1..]);
-        let (sender, receiver) = (a.udp(a.address()), b.udp(b.address()));
+        let sender = a.udp(a.address());
+        let receiver = b.udp(b.address());
         tick_until("the removed host reports its peer as not answering", &sites.hosts(), || {
             let _ = sender.send_to(&[1; 100], receiver.local_addr().unwrap());
             !a.status_of(b).is_answering
@@ -112,7 +116,8 @@ fn relayed_hosts_return_to_a_direct_path_that_appears() {
         assert!(a.status_of(b).relay.is_some());
         // The second site becomes reachable from outside.
         internet.run("ip route add 192.168.2.0/24 via 198.18.2.2");
-        let (sender, receiver) = (b.udp(b.address()), a.udp(a.address()));
+        let sender = b.udp(b.address());
+        let receiver = a.udp(a.address());
         tick_until("both use the direct path", &sites.hosts(), || {
             sender.send_to(b"hello", receiver.local_addr().unwrap()).unwrap();
             receiver.recv(&mut [0; 8]).is_ok() && a.status_of(b).relay.is_none() && b.status_of(a).relay.is_none()

@@ -31,7 +31,8 @@ fn tcp_passes_over_ipv4_and_ipv6_with_the_hosts_pool_address() {
 #[test]
 fn endpoints_may_be_ipv6() {
     for device in devices() {
-        let (a, b) = (Host::new(1, device), Host::new(2, Device::UserSpace));
+        let a = Host::new(1, device);
+        let b = Host::new(2, Device::UserSpace);
         a.plug("fd00::1/64", &b, "fd00::2/64");
         a.start(&[b.at(&["fd00::2"])]);
         b.start(&[a.at(&["fd00::1"])]);
@@ -88,7 +89,8 @@ fn malformed_datagrams_get_no_answer_and_change_nothing() {
         a.start(&[b.at(&[])]);
         b.start(&[a.at(&["192.168.0.1"])]);
         wait_until_connected(&[&a, &b]);
-        let (before, process) = (a.status_of(&b).endpoint, a.process());
+        let before = a.status_of(&b).endpoint;
+        let process = a.process();
         let stranger = b.udp("192.168.0.2".parse().unwrap());
         for (kind, port) in (0..6_u8).flat_map(|kind| [(kind, PORT), (kind, PORT + 1)]) {
             for length in [0, 1, 4, 16, 31, 32, 33, 64, 92, 147, 148, 149, 1_312, 65_507] {
@@ -133,8 +135,10 @@ fn device_holds_a_thousand_peers_and_one_with_many_subnets() {
     for device in devices() {
         let (a, b) = connected_pair(device);
         let absent = |number: u16| {
-            let ([high, low], mut key) = (number.to_be_bytes(), [7; 32]);
-            (key[1], key[2]) = (high, low);
+            let [high, low] = number.to_be_bytes();
+            let mut key = [7; 32];
+            key[1] = high;
+            key[2] = low;
             let subnets = vec![format!("10.{}.{low}.0/24", 180 + high).parse().unwrap()];
             Peer { public_key: PublicKey(key), subnets, is_down: true, ..b.at(&["192.168.0.99"]) }
         };

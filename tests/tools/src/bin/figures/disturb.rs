@@ -28,7 +28,8 @@ const MIN_UPTIME: Duration = Duration::from_secs(6);
 /// Measures deploys of twenty replicas on five nodes, and restarts of killed processes.
 pub(crate) fn deploy_and_process(runs: usize) -> [Figure; 2] {
     let cluster = Cluster::start(5);
-    let (mut deploys, mut restarts) = (Vec::new(), Vec::new());
+    let mut deploys = Vec::new();
+    let mut restarts = Vec::new();
     for _ in 0..runs {
         let start = Instant::now();
         let deployed = cluster.deploy(0, &web::compose(MANY), &[]);
@@ -128,7 +129,8 @@ pub(crate) fn agent_restart(runs: usize) -> [Figure; 2] {
         let client = Arc::clone(&client);
         move || client.run(&servers)
     });
-    let (mut moved, mut lost) = (Vec::new(), Vec::new());
+    let mut moved = Vec::new();
+    let mut lost = Vec::new();
     for _ in 0..runs {
         let lost_before = client.lost.load(Ordering::Relaxed);
         cluster.kill_agent(1);

@@ -55,7 +55,8 @@ impl Server {
         let folder = tempfile::tempdir().expect("a folder");
         let port =
             UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|socket| socket.local_addr()).expect("a port").port();
-        let (at, dir) = (SocketAddr::from((Ipv4Addr::LOCALHOST, port)), folder.path());
+        let at = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let dir = folder.path();
         let mut command = Command::new("taskset");
         command.args(["-c", "0"]);
         let names = match kind {
@@ -173,7 +174,8 @@ fn write(dir: &Path, name: &str, lines: &str) -> String {
 }
 
 fn nsd(dir: &Path, port: u16) -> String {
-    let (zone, folder) = (zone(dir), dir.display());
+    let zone = zone(dir);
+    let folder = dir.display();
     let lines = format!(
         "server:\n  ip-address: 127.0.0.1@{port}\n  server-count: 1\n  username: \"\"\n  chroot: \"\"\n  database: \"\"\n  \
          pidfile: \"{folder}/pid\"\n  xfrdfile: \"{folder}/xfrd\"\n  zonelistfile: \"{folder}/list\"\n  zonesdir: \"{folder}\"\n  \
@@ -183,7 +185,8 @@ fn nsd(dir: &Path, port: u16) -> String {
 }
 
 fn knot(dir: &Path, port: u16) -> String {
-    let (zone, folder) = (zone(dir), dir.display());
+    let zone = zone(dir);
+    let folder = dir.display();
     let lines = format!(
         "server:\n  rundir: {folder}\n  listen: 127.0.0.1@{port}\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n\
          database:\n  storage: {folder}\nzone:\n  - domain: dunlin.internal\n    file: {zone}\n    zonefile-sync: -1\n    \
@@ -208,7 +211,8 @@ pub(crate) fn figures(runs: usize) -> Vec<Figure> {
     sleep(Duration::from_secs(2));
     let mut costs = vec![Vec::new(); servers.len()];
     let mut latencies = vec![Vec::new(); servers.len()];
-    let (mut ratios, mut beside_peers) = (Vec::new(), Vec::new());
+    let mut ratios = Vec::new();
+    let mut beside_peers = Vec::new();
     for _ in 0..runs {
         let mut load = f64::INFINITY;
         for (server, costs) in servers.iter().zip(&mut costs) {

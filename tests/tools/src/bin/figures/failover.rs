@@ -31,7 +31,8 @@ pub(crate) fn ready_cluster(replicas: usize, network: bool) -> Cluster {
 /// Kills a busy node `runs` times. With `silence`, it cuts the node off instead.
 pub(crate) fn figures(runs: usize, silence: bool) -> [Figure; 2] {
     let mut cluster = ready_cluster(usize::from(NODES), silence);
-    let (mut healthy, mut names) = (Vec::new(), Vec::new());
+    let mut healthy = Vec::new();
+    let mut names = Vec::new();
     for _ in 0..runs {
         let (whole, dead) = round(&mut cluster, silence);
         healthy.push(whole);
@@ -77,10 +78,12 @@ fn round(cluster: &mut Cluster, silence: bool) -> (f64, f64) {
 }
 
 fn watch(cluster: &Cluster, victim: usize, others: &[usize], death: Instant) -> (f64, f64) {
-    let (name, address): (_, Ipv4Addr) = (&cluster.nodes[victim].name, cluster.nodes[victim].address);
+    let name = &cluster.nodes[victim].name;
+    let address: Ipv4Addr = cluster.nodes[victim].address;
     let is_gone =
         |n: &usize| query::addresses(query::server(cluster, *n), "web").is_ok_and(|found| !found.contains(&address));
-    let (mut dead, mut whole) = (None, None);
+    let mut dead = None;
+    let mut whole = None;
     while (dead.is_none() || whole.is_none()) && death.elapsed() < TIMEOUT {
         if dead.is_none() && others.iter().all(is_gone) {
             dead = Some(death.elapsed());

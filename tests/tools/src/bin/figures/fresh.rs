@@ -48,7 +48,8 @@ pub(crate) fn figures(runs: usize) -> [Figure; 2] {
     let cluster = Cluster::start(5);
     let deployed = cluster.deploy(0, &compose(&folder.path().display().to_string()), &["--wait"]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
-    let (mut killed, mut sick) = (Vec::new(), Vec::new());
+    let mut killed = Vec::new();
+    let mut sick = Vec::new();
     for run in 0..runs {
         let n = run % NODES;
         let victim = wait_all_ready(&cluster, n);

@@ -22,7 +22,8 @@ const UPLINK: u32 = 50;
 
 pub(crate) fn figures() -> Vec<Figure> {
     // The host that pushes and the one that keeps the second copy come on top of the ten.
-    let (mut hosts, folder) = (Hosts::new(12), TempDir::new().expect("a folder"));
+    let mut hosts = Hosts::new(12);
+    let folder = TempDir::new().expect("a folder");
     hosts.form_cluster(&[], &AGENT);
     import_random(&hosts.all[0], folder.path(), "base:1", 1_000 * MB);
     build_on_base(&hosts.all[0], folder.path());
@@ -95,7 +96,8 @@ fn measure_spread(hosts: &mut Hosts, name: &str, title: &str) -> Vec<Figure> {
     hosts.wait_for_engines();
 
     let processor = || hosts.all.iter().map(|host| ticks(agent_pid(host))).sum::<f64>() / TICKS;
-    let (processor_before, suspicions_before) = (processor(), count_suspicions(hosts));
+    let processor_before = processor();
+    let suspicions_before = count_suspicions(hosts);
     let ten = fetch(hosts, &receivers, name);
     let figure =
         |what: &str, unit, goal, value| Figure::new(&format!("{title}: {what}"), unit, [goal, None], vec![value]);

@@ -54,8 +54,11 @@ fn measure_streams(hosts: &Hosts, client: &Container) -> Vec<Figure> {
     let [first, second, _] = &hosts.all[..] else { unreachable!("there are three hosts") };
     let server = second.container(&find_web(second)).expect("the server");
     let listen = || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 5201));
-    let (bare, tunnelled) = (second.within(listen).expect("a listener"), server.within(listen).expect("a listener"));
-    let (mut ratios, mut rates, mut round_trips) = (Vec::new(), Vec::new(), Vec::new());
+    let bare = second.within(listen).expect("a listener");
+    let tunnelled = server.within(listen).expect("a listener");
+    let mut ratios = Vec::new();
+    let mut rates = Vec::new();
+    let mut round_trips = Vec::new();
     let count_suspicions =
         || hosts.all.iter().flat_map(|host| read_metric(host, "dunlin_member_suspicions_total")).sum::<f64>();
     let suspicions = count_suspicions();
@@ -90,7 +93,8 @@ fn find_web(host: &Host) -> String {
 /// Sends as much as possible for [`STREAM`], calls `watch` ten times a second, and returns Gbit/s.
 fn send_stream(mut sender: TcpStream, listener: &TcpListener, mut watch: impl FnMut()) -> f64 {
     let (mut receiver, _) = listener.accept().expect("the connection");
-    let (began, block) = (Instant::now(), vec![0; 1 << 17]);
+    let began = Instant::now();
+    let block = vec![0; 1 << 17];
     let bytes = std::thread::scope(|scope| {
         let mut buffer = block.clone();
         scope.spawn(move || while began.elapsed() < STREAM && sender.write_all(&block).is_ok() {});

@@ -35,7 +35,8 @@ fn compose() -> String {
 /// The CPU usage of a process over one span, in percent of a core.
 fn measure(pid: u32) -> f64 {
     sleep(SETTLE);
-    let (start, before) = (Instant::now(), ticks(pid));
+    let start = Instant::now();
+    let before = ticks(pid);
     sleep(SPAN);
     (ticks(pid) - before) / TICKS / start.elapsed().as_secs_f64() * 100.0
 }
@@ -44,9 +45,11 @@ pub(crate) fn figures() -> Vec<Figure> {
     let cluster = Cluster::start(1);
     let deployed = cluster.deploy(0, &compose(), &[]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
-    let (node, pid) = (&cluster.nodes[0], cluster.nodes[0].pid().expect("an agent"));
+    let node = &cluster.nodes[0];
+    let pid = cluster.nodes[0].pid().expect("an agent");
     let alone = measure(pid);
-    let (resident, before) = (status_line(pid, "VmRSS"), ticks(pid));
+    let resident = status_line(pid, "VmRSS");
+    let before = ticks(pid);
     let rows = Viewer::open(node, "").until("the first rows", |received| Ok(received.rows("allocations").len()));
     assert!(rows > SERVICES * REPLICAS, "only {rows} rows");
     let first = (ticks(pid) - before) / TICKS;

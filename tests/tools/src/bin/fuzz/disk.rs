@@ -36,7 +36,8 @@ fn record(rng: &mut Rng) -> Record {
 
 /// Commits random records as an agent does. Returns the confirmed slots, and every record that was ever written.
 fn write(rng: &mut Rng, data: &Path, boots: u64) -> Result<(Slots, BTreeSet<Vec<u8>>), String> {
-    let (mut slots, mut ever) = (Slots::new(), BTreeSet::new());
+    let mut slots = Slots::new();
+    let mut ever = BTreeSet::new();
     for boot in 1..=boots {
         let (disk, loaded) = Disk::open(data, CLUSTER, Wall(boot), 0).map_err(|e| e.to_string())?;
         check_same(&slots, &loaded.records)?;

@@ -61,7 +61,9 @@ fn start() -> Result<Servers, String> {
     forwards.forward =
         vec![Upstream { zone: None, address: upstream::start().map_err(|e| e.to_string())?, is_fallback: false }];
     let start = |config| DnsServer::start(config).map_err(|e| e.to_string());
-    let (open, closed, forwards) = (start(config())?, start(closed)?, start(forwards)?);
+    let open = start(config())?;
+    let closed = start(closed)?;
+    let forwards = start(forwards)?;
     let names = names()?;
     open.apply(&names);
     closed.apply(&names);
@@ -272,7 +274,8 @@ fn answers(at: SocketAddr, bytes: &[u8], refuses: bool) -> Result<Vec<Vec<u8>>, 
     socket.set_read_timeout(Some(TIMEOUT)).map_err(context("a socket"))?;
     socket.send(bytes).map_err(context("sending"))?;
     let mut valid = build_query("s1.shop.dunlin.internal", 6, 1, [0, 0, 0], &[]);
-    (valid[0], valid[1]) = (0x5e, 0x11);
+    valid[0] = 0x5e;
+    valid[1] = 0x11;
     socket.send(&valid).map_err(context("sending"))?;
     let mut before = Vec::new();
     let mut buffer = [0; 4_096];
@@ -387,7 +390,8 @@ fn check_forwarded(bytes: &[u8], server: &DnsServer) -> Result<(), String> {
 }
 
 fn check_query(bytes: &[u8], servers: &Servers, with_tcp: bool) -> Result<(), String> {
-    let (open, closed) = (address(&servers.open)?, address(&servers.closed)?);
+    let open = address(&servers.open)?;
+    let closed = address(&servers.closed)?;
     let given = answers(open, bytes, false)?;
     if given.len() > 1 {
         return Err(format!("{} answers", given.len()));

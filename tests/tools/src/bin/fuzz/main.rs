@@ -89,7 +89,9 @@ fn main() -> ExitCode {
     // Silence the panic hook. Failures are reported below, and some libraries panic on damaged input and are caught.
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
-    let (mut done, mut slowest, mut warm) = (0, (Duration::ZERO, 0), None);
+    let mut done = 0;
+    let mut slowest = (Duration::ZERO, 0);
+    let mut warm = None;
     while done < cases && began.elapsed() < time {
         let case = from + done;
         let begin = Instant::now();

@@ -201,7 +201,8 @@ fn sync(a: &mut State, b: &mut State) -> Result<(), String> {
 
 /// Merges the whole log into a new state. Returns the state and its disk.
 fn with_disk(log: &[Record]) -> (State, BTreeMap<Vec<u8>, Arc<[u8]>>) {
-    let (mut state, mut disk) = (State::new(actor(20, 1)), BTreeMap::new());
+    let mut state = State::new(actor(20, 1));
+    let mut disk = BTreeMap::new();
     for record in log {
         if let Merge::Changed { persist, .. } = state.merge(record.clone(), Wall(BEGIN)) {
             for op in persist {
@@ -233,7 +234,8 @@ pub(crate) fn case(seed: Seed) -> Result<(), String> {
             return Err(format!("{record:?} changed a state that had seen it"));
         }
     }
-    let (mut a, mut b) = (State::new(actor(22, 1)), State::new(actor(23, 1)));
+    let mut a = State::new(actor(22, 1));
+    let mut b = State::new(actor(23, 1));
     for record in &log {
         let side = rng.below(3);
         merge_all(&mut a, (side != 1).then_some(record));

@@ -108,7 +108,9 @@ impl Cluster {
     }
 
     fn act(&mut self, n: usize, act: impl FnOnce(&mut Gossip, Instant, Wall, &mut GossipOutputs)) {
-        let (now, wall, mut out) = (self.now, self.wall(), GossipOutputs::default());
+        let now = self.now;
+        let wall = self.wall();
+        let mut out = GossipOutputs::default();
         let Some(engine) = self.engines.get_mut(n).and_then(Option::as_mut) else { return };
         act(engine, now, wall, &mut out);
         self.carry_out(n, out);
@@ -167,7 +169,8 @@ impl Cluster {
             return self.put(n, GossipInput::LinkDown { link: None, peer, reason: "nobody listens".to_owned() });
         };
         self.numbers += 2;
-        let (mine, theirs) = (LinkId(self.numbers), LinkId(self.numbers + 1));
+        let mine = LinkId(self.numbers);
+        let theirs = LinkId(self.numbers + 1);
         self.links.insert((n, mine), (to, theirs));
         self.links.insert((to, theirs), (n, mine));
         self.put(n, GossipInput::LinkUp { link: mine, peer, inbound: false });
@@ -177,7 +180,8 @@ impl Cluster {
     fn hang_up(&mut self, n: usize, link: LinkId) {
         let Some((to, theirs)) = self.links.remove(&(n, link)) else { return };
         self.links.remove(&(to, theirs));
-        let (peer, reason) = (node(n), "closed".to_owned());
+        let peer = node(n);
+        let reason = "closed".to_owned();
         self.put(to, GossipInput::LinkDown { link: Some(theirs), peer, reason });
     }
 

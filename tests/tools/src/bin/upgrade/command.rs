@@ -63,12 +63,14 @@ fn count(report: &Value, outcome: &str) -> usize {
 #[allow(clippy::print_stdout, reason = "this program's output is its report")]
 pub(crate) fn check(previous: &Path, current: &Path) {
     let binaries = Binaries::install(previous, NODES);
-    let (new, newer) = (binaries.copy_of(current, "new"), binaries.copy_of(current, "newer"));
+    let new = binaries.copy_of(current, "new");
+    let newer = binaries.copy_of(current, "newer");
     fs::write(binaries.path("systemctl"), SYSTEMCTL).expect("a script");
     fs::set_permissions(binaries.path("systemctl"), fs::Permissions::from_mode(0o755)).expect("its mode");
     let mut cluster = binaries.start_cluster();
     deploy(&cluster, 0, REPLICAS);
-    let (replicas, processes) = (cluster.wait_ready(0, REPLICAS), workload_processes(&cluster));
+    let replicas = cluster.wait_ready(0, REPLICAS);
+    let processes = workload_processes(&cluster);
     let data = stored_data(&cluster, 0);
 
     let upgrades_itself = Command::new(previous).args(["upgrade", "--help"]).output().expect("dunlin").status.success();
@@ -104,7 +106,8 @@ pub(crate) fn check(previous: &Path, current: &Path) {
 }
 
 fn check_going_back(binaries: &Binaries) {
-    let (old, installed) = (binaries.path("old"), &binaries.installed[0]);
+    let old = binaries.path("old");
+    let installed = &binaries.installed[0];
     fs::remove_file(installed).and_then(|()| fs::hard_link(&old, installed)).expect("the previous release");
     let mut cluster = Cluster::with_programs(&[installed]);
     let report = upgrade_host(binaries, &mut cluster, 0, &binaries.broken("crashes", "abort()"), &["--timeout", "5"]);

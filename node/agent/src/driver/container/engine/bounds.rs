@@ -15,7 +15,8 @@ impl Engine {
         let memory = some(spec.limits.memory_bytes);
         let gpus = spec.devices.iter().filter(|(kind, _)| kind == gpus::GPU && !spec.workload.has_engine_gpus());
         let gpus = gpus.filter_map(|(_, number)| self.gpus.get(usize::try_from(*number).ok()?));
-        let (mut ids, mut nodes) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut nodes = Vec::new();
         for gpu in gpus {
             match &gpu.access {
                 Access::Nvidia(number) => ids.push(number.to_string()),

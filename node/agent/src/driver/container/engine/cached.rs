@@ -59,7 +59,9 @@ impl Engine {
     pub(super) fn install_cached(&self, docker: Docker, image: &str) -> impl Future<Output = bool> + Send + use<> {
         let store = self.image_store().ok().filter(|store| store.is_cache_on);
         let pinned = split(image).and_then(|(_, digest)| Digest::parse(digest));
-        let (tagged, image, queue) = (self.retention_name(image), image.to_owned(), Arc::clone(&self.pulls.queue));
+        let tagged = self.retention_name(image);
+        let image = image.to_owned();
+        let queue = Arc::clone(&self.pulls.queue);
         async move {
             let (Some(store), Some(pinned), Some(tagged)) = (store, pinned, tagged) else { return false };
             let progress = store.track(&pinned);
@@ -82,7 +84,9 @@ impl Engine {
             self.pull_and_tag(docker.clone(), image, std::future::ready(false)).await?;
         }
         let name = self.find_name(&docker, image).await;
-        let (store, queue, reference) = (Arc::clone(store), Arc::clone(&self.pulls.queue), image.to_owned());
+        let store = Arc::clone(store);
+        let queue = Arc::clone(&self.pulls.queue);
+        let reference = image.to_owned();
         let job = async move { queue.run(export(&store, docker, &queue, &reference, &name)).await };
         self.pulls.wait_for(Job::Export, image, job).await
     }

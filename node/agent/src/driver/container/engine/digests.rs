@@ -102,7 +102,8 @@ impl Engine {
     pub(super) async fn remove_stale_plain_tag(&self, image: &str) {
         let Reference { repository, tag: Some(tag), digest: Some(_) } = Reference::parse(image) else { return };
         let (Ok(docker), Some(current)) = (self.client(), self.retention_tag(image)) else { return };
-        let (plain, suffix) = (format!("{repository}:{tag}"), self.tag_suffix());
+        let plain = format!("{repository}:{tag}");
+        let suffix = self.tag_suffix();
         let Ok(found) = call(docker.inspect_image(&plain)).await else { return };
         let names = found.repo_tags.unwrap_or_default();
         let is_retained = names.len() > 1 && names.iter().any(|name| name.ends_with(&suffix));

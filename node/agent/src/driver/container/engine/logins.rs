@@ -43,7 +43,8 @@ impl Logins {
 }
 
 fn credentials(login: &LoginBody) -> DockerCredentials {
-    let (secret, serveraddress) = (Some(login.password.0.clone()), Some(server_address(&login.registry).to_owned()));
+    let secret = Some(login.password.0.clone());
+    let serveraddress = Some(server_address(&login.registry).to_owned());
     if login.username == TOKEN_USER {
         return DockerCredentials { identitytoken: secret, serveraddress, ..DockerCredentials::default() };
     }

@@ -78,8 +78,10 @@ mod tests {
     #[tokio::test]
     async fn long_call_lasts_as_long_as_the_engine_answers() {
         let dir = tempfile::tempdir().unwrap();
-        let (cluster, node) = (ClusterId([1; 16]), NodeId([2; 16]));
-        let (dirs, resolvers) = (AllocDirs::new(dir.path(), cluster, node).unwrap(), Arc::new(Resolvers::new("d")));
+        let cluster = ClusterId([1; 16]);
+        let node = NodeId([2; 16]);
+        let dirs = AllocDirs::new(dir.path(), cluster, node).unwrap();
+        let resolvers = Arc::new(Resolvers::new("d"));
         let engine = Engine::new(cluster, node, String::new(), Vec::new(), resolvers, dirs, Default::default());
         let docker = Docker::connect_with_unix(dir.path().to_str().unwrap(), 30, API_DEFAULT_VERSION).unwrap();
         engine.last_ping().client = Some(docker.clone());

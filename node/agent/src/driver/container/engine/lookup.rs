@@ -102,7 +102,8 @@ impl Engine {
 
     async fn ask_directly(&self, image: &str) -> Result<Found, LookupError> {
         let description = self.describe().await.map_err(from_engine)?;
-        let (login, name) = (self.logins.find(image), image.to_owned());
+        let login = self.logins.find(image);
+        let name = image.to_owned();
         let settings = Arc::clone(&description.registries);
         let asked =
             tokio::task::spawn_blocking(move || head::look_up(&settings, &name, login.as_ref(), LOOKUP_TIMEOUT));

@@ -167,8 +167,10 @@ impl Engine {
         image: &str,
         from_cache: impl Future<Output = bool> + Send + 'static,
     ) -> Result<(), String> {
-        let ((client, credentials), name) = (self.logins.authorize(docker.clone(), image), with_default_tag(image));
-        let (queue, source) = (Arc::clone(&self.pulls.queue), name.clone());
+        let (client, credentials) = self.logins.authorize(docker.clone(), image);
+        let name = with_default_tag(image);
+        let queue = Arc::clone(&self.pulls.queue);
+        let source = name.clone();
         let fetch = async move {
             // A pull for a peer may have fetched the image since the caller checked.
             let is_here = cache::split(&source).is_some() && stored::has_image(&client, &source).await == Some(true);
@@ -298,7 +300,8 @@ mod tests {
             pulls.join(Job::Pull, image, fetch).unwrap();
             is_alive
         };
-        let (removed, mut needed) = (start("removed:1"), start("needed:latest"));
+        let removed = start("removed:1");
+        let mut needed = start("needed:latest");
         pulls.cancel_unneeded(async { Some(["needed".to_owned()].into()) }).await;
         assert!(timeout(PULL_TIMEOUT, removed).await.is_ok(), "the pull of the removed service has ended");
         assert_eq!(needed.try_recv(), Err(oneshot::error::TryRecvError::Empty));

@@ -97,7 +97,8 @@ pub(super) async fn give_to_engine(
     image: &Entry,
     local_name: String,
 ) -> Result<(), String> {
-    let (digest, architecture) = (image.digest.clone(), host::platform().arch);
+    let digest = image.digest.clone();
+    let architecture = host::platform().arch;
     let Err(why) = pull(store, docker, &digest, &local_name).await else { return Ok(()) };
     if store.drop_if_damaged(&digest).await {
         store.fetch(&image.name, &digest, PushTimes::default()).await.map_err(|problem| problem.to_string())?;

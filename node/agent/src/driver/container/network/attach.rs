@@ -65,7 +65,8 @@ impl Engine {
         attempt: u32,
         address: Ipv4Addr,
     ) -> Result<(), String> {
-        let (link, subnet) = (self.link()?, subnet_of(address));
+        let link = self.link()?;
+        let subnet = subnet_of(address);
         link.wait_for(|map| map.hosts.get(&link.node).is_some_and(|host| host.subnets.contains(&subnet))).await?;
         let (Ok(docker), Ok(found)) = (self.client(), self.list(Some(alloc)).await) else {
             return Err("the container engine does not answer".to_owned());
@@ -114,7 +115,8 @@ impl Engine {
         let interfaces = Interfaces::read(networks.iter());
         let Some(address) = interfaces.address().filter(|_| interfaces.needs_routes()) else { return Ok(()) };
         let pools = self.link()?.wait_for(|_: &NetworkMap| true).await?.pools;
-        let (id, pid) = (id.to_owned(), container.state.and_then(|state| state.pid).unwrap_or_default());
+        let id = id.to_owned();
+        let pid = container.state.and_then(|state| state.pid).unwrap_or_default();
         let add = move || routes::add(&id, pid, &[pools.containers, pools.services], gateway(subnet_of(address)));
         blocking(add).await.map_err(|error| format!("cannot add routes inside its container: {error}"))
     }

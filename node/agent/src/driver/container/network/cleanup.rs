@@ -29,7 +29,8 @@ impl Engine {
     /// Removes the networks that this host does not need, at each change of its subnets, until the agent stops.
     pub(super) async fn remove_unused_networks(&self) {
         let Ok(link) = self.link() else { return };
-        let (mut applied, mut cleaned_for) = (link.applied.clone(), None);
+        let mut applied = link.applied.clone();
+        let mut cleaned_for = None;
         while applied.changed().await.is_ok() {
             let subnets = link.own_subnets();
             if subnets == cleaned_for {

@@ -52,7 +52,9 @@ impl Live {
 
     /// Sends this signal and schedules SIGKILL for `kill_at`. Cancels an earlier signal that is still being retried.
     pub(super) fn stop_with(&mut self, engine: &Arc<Engine>, signal: &str, kill_at: Instant) {
-        let (engine, id, signal) = (Arc::clone(engine), self.id.clone(), signal.to_owned());
+        let engine = Arc::clone(engine);
+        let id = self.id.clone();
+        let signal = signal.to_owned();
         let send_directly = self.process.signaller();
         let mut stop = Stopping { sending: JoinSet::new(), kill_at };
         stop.sending.spawn(async move {
@@ -65,7 +67,9 @@ impl Live {
 
     /// Runs the hooks for at most the grace period, then stops the container with a grace period of its own.
     pub(super) fn stop_after_hooks(&mut self, engine: &Arc<Engine>, hooks: Vec<Hook>, policy: &StopPolicy) {
-        let (engine, id, signal) = (Arc::clone(engine), self.id.clone(), policy.signal.clone());
+        let engine = Arc::clone(engine);
+        let id = self.id.clone();
+        let signal = policy.signal.clone();
         let grace = policy.grace.min(YEAR);
         let send_directly = self.process.signaller();
         let mut stop = Stopping { sending: JoinSet::new(), kill_at: Instant::now() + grace * 2 };

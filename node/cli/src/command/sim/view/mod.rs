@@ -204,7 +204,8 @@ mod tests {
     fn broken_promise_is_shown_in_full_with_its_messages() {
         let why =
             "not settled in time: sim/web.3 does not run at version 1 though host oslo has room, which says: nothing;";
-        let (what, again) = (format!("{why} {}", "q".repeat(100)), "dunlin sim run a.yaml --seed 7");
+        let what = format!("{why} {}", "q".repeat(100));
+        let again = "dunlin sim run a.yaml --seed 7";
         let text = view(
             &json!({
                 "runs": [{"seed": 7, "violations": [{"invariant": "p3-progress", "at_s": 12.5, "what": what, "again": again}]}],

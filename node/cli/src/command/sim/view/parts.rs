@@ -224,8 +224,10 @@ fn blocks(values: impl Iterator<Item = f64>) -> String {
 }
 
 pub(super) fn convergence(page: &mut Page, document: &Value) {
-    let (up, agree) = (series(document, "nodes_up"), series(document, "agree"));
-    let (wanted, ready) = (series(document, "wanted"), series(document, "ready"));
+    let up = series(document, "nodes_up");
+    let agree = series(document, "agree");
+    let wanted = series(document, "wanted");
+    let ready = series(document, "ready");
     if up.is_empty() {
         return;
     }
@@ -292,7 +294,8 @@ fn slowest(page: &mut Page, all: &[Value], end: f64) {
 
 /// Prints one failover step by step, with its notes.
 fn steps(page: &mut Page, of: &Value, end: f64) {
-    let (replica, died) = (cut(text(of, "replica"), 30), number(of, "died_s").unwrap_or(0.0));
+    let replica = cut(text(of, "replica"), 30);
+    let died = number(of, "died_s").unwrap_or(0.0);
     let how = match number(of, "ready_s") {
         Some(_) => format!("to {}", host(page, of, "to")),
         None => format!("not back after {}", seconds((end - died).max(0.0))),
@@ -364,7 +367,8 @@ pub(super) fn traffic(page: &mut Page, document: &Value) {
     }
     page.head("Traffic", "bytes sent per node and second, by kind and over time");
     for (name, values) in means {
-        let (of, peak) = (mean(&values), values.iter().copied().fold(0.0, f64::max).max(1.0));
+        let of = mean(&values);
+        let peak = values.iter().copied().fold(0.0, f64::max).max(1.0);
         let course = downsample(&values, f64::max);
         let course = blocks(course.chunks(2).map(|pair| pair.iter().copied().fold(0.0, f64::max) / peak));
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "bytes a second")]

@@ -101,7 +101,8 @@ impl App {
                     (Topic::Allocations, 'A') => Order::Age,
                     _ => Order::Name,
                 };
-                (list.is_stale, list.cursor) = (true, 0);
+                list.is_stale = true;
+                list.cursor = 0;
             }
             _ => self.handle_target_key(code),
         }
@@ -132,7 +133,8 @@ impl App {
     }
 
     fn scroll(&mut self, rows: isize) {
-        let (columns, height) = (self.columns(), self.body_height());
+        let columns = self.columns();
+        let height = self.body_height();
         match &mut self.view {
             View::List(list) => list.cursor = list.cursor.saturating_add_signed(rows).min(list.items.len()),
             View::Page(page) => page.offset = page.offset.saturating_add_signed(rows),

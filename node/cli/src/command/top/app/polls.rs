@@ -57,7 +57,8 @@ impl App {
             if nodes.iter().any(|node| is_old || !self.polls.usage_nodes.contains(*node)) {
                 let nodes: BTreeSet<String> = nodes.into_iter().map(str::to_owned).collect();
                 self.send(Request::Usage(nodes.iter().cloned().collect()));
-                (self.polls.usage, self.polls.usage_nodes) = (started, nodes);
+                self.polls.usage = started;
+                self.polls.usage_nodes = nodes;
             }
         }
     }

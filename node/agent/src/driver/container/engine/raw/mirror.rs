@@ -37,7 +37,8 @@ impl Engine {
             Err(error) if is_unseen(&error) => error,
             created => return created,
         };
-        let (dirs, mirror) = (self.dirs.clone(), self.find_mirror().await.map(|mirror| mirror.join(name)));
+        let dirs = self.dirs.clone();
+        let mirror = self.find_mirror().await.map(|mirror| mirror.join(name));
         let linked = blocking(move || {
             let folder = mirror.ok_or_else(|| io::Error::other("the agent does not see the engine's folder"))?;
             let mounts = body.host_config.iter_mut().flat_map(|host| host.mounts.iter_mut().flatten());
