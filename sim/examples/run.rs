@@ -4,7 +4,7 @@
 use dunlin_sim::cli::{RunOptions, run};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    #[cfg(feature = "canary")]
+    #[cfg(debug_assertions)]
     if let Ok(name) = std::env::var("DUNLIN_CANARY") {
         use dunlin_gossip::canary::{Bug, plant};
         plant(Some(Bug::named(&name).ok_or("DUNLIN_CANARY: no such bug")?));

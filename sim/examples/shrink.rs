@@ -6,7 +6,7 @@ use dunlin_sim::cli::{RunOptions, run, shrink, tell, trace};
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let [scenario, nodes, seed, rest @ ..] = words.as_slice() else { return Err("shrink SCENARIO NODES SEED".into()) };
-    #[cfg(feature = "canary")]
+    #[cfg(debug_assertions)]
     if let Ok(name) = std::env::var("DUNLIN_CANARY") {
         use dunlin_gossip::canary::{Bug, plant};
         let bug = Bug::ALL.iter().find(|bug| bug.name() == name).ok_or("no such bug")?;
@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         json: false,
     };
     let mut outcomes = run(&options)?;
-    while cfg!(feature = "canary") && outcomes[0].violations.is_empty() && seed < 5_000 {
+    while cfg!(debug_assertions) && outcomes[0].violations.is_empty() && seed < 5_000 {
         seed += 1;
         options.seeds = seed..=seed;
         outcomes = run(&options)?;

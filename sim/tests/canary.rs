@@ -3,7 +3,7 @@
 //!
 //! `canary.txt` lists the run that last found each bug. That run is tried first, and the sweep runs only if it passes.
 //!
-//! `cargo test --release -p dunlin-sim --features canary --test canary -- --nocapture` prints one line per bug.
+//! `cargo test --profile sim -p dunlin-sim planted_bugs -- --nocapture` prints one line per bug.
 //! `DUNLIN_CANARY=both-yield,room-off-by-one` tries only the named bugs. `DUNLIN_CANARY_SWEEP=1` sweeps for each bug
 //! and rewrites the list.
 

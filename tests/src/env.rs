@@ -57,7 +57,7 @@ pub fn dunlin() -> &'static Path {
             return PathBuf::from(named);
         }
         let mut command = Command::new(env!("CARGO"));
-        command.args(["build", "--quiet", "--package", "dunlin", "--features", "test-faults", "--manifest-path"]);
+        command.args(["build", "--quiet", "--workspace", "--bin", "dunlin", "--manifest-path"]);
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"));
         let test = std::env::current_exe().expect("this program's own path");
         let is_profile = |dir: &&Path| dir.ends_with("debug") || dir.ends_with("release");

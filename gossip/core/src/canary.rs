@@ -1,13 +1,10 @@
 //! Planted bugs: realistic mistakes that can be enabled one at a time, to prove that the simulator finds them.
 //!
-//! Code that a bug changes reads `if planted(Bug::X) { wrong } else { right }`. Without the cargo feature `canary`,
-//! [`planted`] is a constant and the wrong branch is compiled out. `node/cli` refuses to build with the feature, except
-//! for tests. With the feature, the bug is selected at run time for the whole process, so one build can try all bugs.
+//! Code that a bug changes reads `if planted(Bug::X) { wrong } else { right }`. In a release build,
+//! [`planted`] is a constant and the wrong branch is compiled out. In a build with debug assertions, the bug is selected
+//! at run time for the whole process, so one build can try all bugs.
 //!
 //! A planted bug must do more than slow things down, and it affects all nodes alike. Only tests enable one.
-
-/// True if this build can plant bugs. It must be false in releases.
-pub const COMPILED_IN: bool = cfg!(feature = "canary");
 
 macro_rules! bugs {
     ($($(#[$doc:meta])+ $bug:ident = $name:literal,)+) => {
@@ -240,17 +237,17 @@ impl Bug {
     }
 }
 
-/// True if this bug is planted. Always false without the feature `canary`.
-#[cfg(not(feature = "canary"))]
+/// True if this bug is planted. Always false in a release build.
+#[cfg(not(debug_assertions))]
 #[must_use]
 pub const fn planted(_bug: Bug) -> bool {
     false
 }
 
-#[cfg(feature = "canary")]
+#[cfg(debug_assertions)]
 pub use switch::{plant, planted};
 
-#[cfg(feature = "canary")]
+#[cfg(debug_assertions)]
 mod switch {
     //! The selected bug, stored as one number for the whole process.
 

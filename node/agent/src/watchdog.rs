@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(500);
 /// The environment variable that tells the next process why it was started.
 pub(crate) const REASON_VARIABLE: &str = "DUNLIN_WAS_STUCK";
 /// In test builds only: this variable makes the loop hang once, after the given number of milliseconds.
-#[cfg(feature = "test-faults")]
+#[cfg(debug_assertions)]
 const STICK: &str = "DUNLIN_TEST_STICK_AFTER_MS";
 /// The exit code if `exec` fails. The service manager then restarts the agent.
 const EXEC_FAILED: i32 = 70;
@@ -42,11 +42,11 @@ struct Turn {
 #[derive(Debug, Default)]
 pub(crate) struct Pulse {
     turn: Mutex<Turn>,
-    #[cfg(feature = "test-faults")]
+    #[cfg(debug_assertions)]
     stick_at: Option<std::time::Instant>,
 }
 
-#[cfg(feature = "test-faults")]
+#[cfg(debug_assertions)]
 fn stick_at() -> Option<std::time::Instant> {
     let after = std::env::var(STICK).ok()?.parse().ok().map(Duration::from_millis)?;
     Some(std::time::Instant::now() + after)
@@ -62,7 +62,7 @@ impl Pulse {
     pub(crate) fn start(program: PathBuf) -> std::io::Result<Arc<Self>> {
         let pulse = Arc::new(Self {
             turn: Mutex::default(),
-            #[cfg(feature = "test-faults")]
+            #[cfg(debug_assertions)]
             stick_at: stick_at(),
         });
         let watched = Arc::clone(&pulse);
@@ -77,7 +77,7 @@ impl Pulse {
             let mut turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
             *turn = Turn { number: turn.number.wrapping_add(1), at_work: Some(what), waiting };
         }
-        #[cfg(feature = "test-faults")]
+        #[cfg(debug_assertions)]
         while self.stick_at.is_some_and(|at| at <= std::time::Instant::now()) {
             thread::park();
         }
@@ -131,7 +131,7 @@ fn restart(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
     threads(Path::new("/proc/self/task")).iter().for_each(|thread| tracing::error!("{thread}"));
     let mut command = Command::new(program);
     command.args(std::env::args_os().skip(1)).env(REASON_VARIABLE, &why);
-    #[cfg(feature = "test-faults")]
+    #[cfg(debug_assertions)]
     command.env_remove(STICK);
     // Restore the limit, because the next agent passes its initial limit on to workloads.
     let _best_effort = crate::host::open_files::restore(crate::host::open_files::original());

@@ -19,11 +19,6 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 
-const _: () = assert!(
-    !dunlin_gossip::canary::COMPILED_IN || cfg!(feature = "test-faults"),
-    "the feature `canary` plants bugs; it is for tests only"
-);
-
 fn main() -> ExitCode {
     let cli = args::Cli::try_parse().unwrap_or_else(|error| args::add_hint(error).exit());
     match command::run(cli) {

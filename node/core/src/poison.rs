@@ -49,11 +49,11 @@ impl Skip {
 pub const PLANTED_PANIC: &str = "a poison record was swallowed (as a test asked for)";
 
 /// Panics if a service's `POISON_FOR_TESTS` variable equals `place`, which is `read` or `act`.
-#[cfg(feature = "poison")]
+#[cfg(debug_assertions)]
 pub(crate) fn panic_if_poisoned_for_tests(service: &dunlin_gossip::model::Service, place: &str) {
     assert!(service.spec.environment.get("POISON_FOR_TESTS").is_none_or(|wanted| wanted != place), "{PLANTED_PANIC}");
 }
 
-/// Does nothing without the `poison` feature.
-#[cfg(not(feature = "poison"))]
+/// Does nothing in a release build.
+#[cfg(not(debug_assertions))]
 pub(crate) const fn panic_if_poisoned_for_tests(_service: &dunlin_gossip::model::Service, _place: &str) {}

@@ -7,7 +7,6 @@ pub(crate) mod temporary_services;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::contract::{Ack, Input, OrderEdit, Problem, ProblemKind, Reply, Request, RequestId};
-use dunlin_gossip::canary::COMPILED_IN;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Mode, ReplicaKey, Requester, Service, ServiceKey, ServiceName, Slot, StackName, Taint, TaintEffect,
@@ -318,7 +317,7 @@ impl World {
     /// Deploys a separate stack of three replicas whose record makes handlers panic.
     pub(crate) fn poison(&mut self, host: HostNo, place: PoisonStage, first: Option<u32>) {
         // A build without planted bugs would treat it as an ordinary stack.
-        if !COMPILED_IN {
+        if !cfg!(debug_assertions) {
             return;
         }
         let line = ServiceLine::plain("poison", 3);

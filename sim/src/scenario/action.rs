@@ -86,7 +86,7 @@ pub enum Action {
         /// The size of each write, in KiB.
         kib: u32,
     },
-    /// Deploys a stack that makes handlers panic. It has no effect in builds without the `canary` feature.
+    /// Deploys a stack that makes handlers panic. It has no effect in a release build.
     Poison {
         /// The nodes that receive the deploy.
         at: Target,

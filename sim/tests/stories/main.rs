@@ -15,14 +15,14 @@ macro_rules! stories {
     ($($(#[$doc:meta])* $name:ident $(fails_with $($bug:ident),+)? { $story:expr })+) => {
         $(
             $(#[$doc])*
-            #[cfg_attr(not(feature = "canary"), test)]
+            #[cfg_attr(not(debug_assertions), test)]
             pub(crate) fn $name() -> Result<(), String> {
                 $story
             }
         )+
 
         /// The stories of this file.
-        #[cfg_attr(not(feature = "canary"), allow(dead_code, reason = "unused in a build without planted bugs"))]
+        #[cfg_attr(not(debug_assertions), allow(dead_code, reason = "unused in a build without planted bugs"))]
         pub(crate) const ALL: &[crate::StoryEntry] = &[$((stringify!($name), &[$($(crate::Bug::$bug),+)?], $name)),+];
     };
 }
@@ -35,7 +35,7 @@ mod drains;
 mod jobs;
 mod majority;
 mod membership;
-#[cfg(feature = "canary")]
+#[cfg(debug_assertions)]
 mod poison;
 mod priorities;
 mod removal;
@@ -50,7 +50,7 @@ mod writes;
 type StoryEntry = (&'static str, &'static [Bug], fn() -> Result<(), String>);
 
 /// Returns the stories of all files.
-#[cfg(feature = "canary")]
+#[cfg(debug_assertions)]
 fn all() -> Vec<StoryEntry> {
     let early = [membership::ALL, disks::ALL, claims::ALL, drains::ALL, majority::ALL];
     let late = [jobs::ALL, crons::ALL, rollouts::ALL, versions::ALL, volumes::ALL, workloads::ALL];
@@ -59,7 +59,7 @@ fn all() -> Vec<StoryEntry> {
 }
 
 /// This is a single test because a planted bug affects the whole process.
-#[cfg(feature = "canary")]
+#[cfg(debug_assertions)]
 #[test]
 fn each_story_fails_with_its_bugs_and_passes_without() {
     use dunlin_gossip::canary::plant;
@@ -81,7 +81,7 @@ fn each_story_fails_with_its_bugs_and_passes_without() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-#[cfg(feature = "canary")]
+#[cfg(debug_assertions)]
 #[test]
 fn there_are_at_least_ten_stories() {
     assert!(all().len() >= 10);

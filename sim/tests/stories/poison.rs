@@ -1,4 +1,4 @@
-//! Poison records, which make handlers panic. These stories need a build with the `canary` feature.
+//! Poison records, which make handlers panic. These stories need a build with debug assertions.
 
 use dunlin_sim::search::story::{Crash, PoisonStage, Start, Story};
 

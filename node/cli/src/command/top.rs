@@ -96,7 +96,7 @@ impl Session {
                 let clock = self.app.start_frame();
                 self.screen.draw(|frame| self.painter.draw(frame, &self.app, &clock))?;
                 self.app.finish_frame(&clock);
-                #[cfg(feature = "test-faults")]
+                #[cfg(debug_assertions)]
                 assert!(std::env::var_os("DUNLIN_TEST_TOP_PANIC").is_none(), "a test requested this panic");
             }
             if event::poll(if is_busy { KEY_WAIT.1 } else { KEY_WAIT.0 })? {
