@@ -20,6 +20,8 @@ mod operators;
 mod report;
 pub mod scenario;
 pub mod search;
+#[cfg(test)]
+mod tests;
 mod trace;
 mod world;
 

@@ -299,6 +299,10 @@ impl Cluster {
         }
         // These hosts share one container engine. `hosts` is the harness for the service network.
         command.env("DUNLIN_NETWORK", "off");
+        // Only one agent on this machine can serve DNS on the engine's bridge, so a test has to ask for that.
+        if node.prefix.is_empty() && !self.options.iter().any(|option| option == "--workload-dns") {
+            command.args(["--workload-dns", "off"]);
+        }
         command.args(&self.options).envs(environment.iter().copied());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         node.agent = Some(command.spawn().expect("an agent"));

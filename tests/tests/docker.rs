@@ -1,8 +1,6 @@
 //! Tests container workloads on a cluster: deploy, DNS, adoption after an agent is killed, and removal.
 
-#[path = "docker/proxy.rs"]
 mod proxy;
-#[path = "docker/tags.rs"]
 mod tags;
 
 use std::collections::BTreeSet;
@@ -66,7 +64,7 @@ struct Fixture {
 
 impl Fixture {
     fn start(test: &str) -> Option<Self> {
-        Self::start_with(test, 3, &["--workload-dns", "off"])
+        Self::start_with(test, 3, &[])
     }
 
     fn start_with(test: &str, nodes: u8, options: &[&str]) -> Option<Self> {
@@ -266,7 +264,7 @@ services:
 #[test]
 fn update_to_missing_image_keeps_old_container() {
     let test = "update_to_missing_image_keeps_old_container";
-    let Some(fixture) = Fixture::start_with(test, 1, &["--workload-dns", "off"]) else { return };
+    let Some(fixture) = Fixture::start_with(test, 1, &[]) else { return };
     let deployed = fixture.cluster.deploy(0, &UPDATED.replace("${IMAGE}", &fixture.image.name), &["--wait"]);
     assert!(deployed.status.success(), "{} {}", text(&deployed.stdout), text(&deployed.stderr));
     let before = fixture.running();
@@ -285,7 +283,7 @@ fn update_to_missing_image_keeps_old_container() {
 #[test]
 fn exec_in_container_is_killed_when_agent_stops() {
     let test = "exec_in_container_is_killed_when_agent_stops";
-    let Some(mut fixture) = Fixture::start_with(test, 1, &["--workload-dns", "off"]) else { return };
+    let Some(mut fixture) = Fixture::start_with(test, 1, &[]) else { return };
     let deployed = fixture.cluster.deploy(0, &UPDATED.replace("${IMAGE}", &fixture.image.name), &["--wait"]);
     assert!(deployed.status.success(), "{} {}", text(&deployed.stdout), text(&deployed.stderr));
     let id = containers(&fixture.label).pop().expect("a container");
@@ -308,7 +306,7 @@ fn exec_in_container_is_killed_when_agent_stops() {
 #[test]
 fn terminal_in_a_container_gets_ctrl_p_and_ctrl_q() {
     let test = "terminal_in_a_container_gets_ctrl_p_and_ctrl_q";
-    let Some(fixture) = Fixture::start_with(test, 1, &["--workload-dns", "off"]) else { return };
+    let Some(fixture) = Fixture::start_with(test, 1, &[]) else { return };
     let deployed = fixture.cluster.deploy(0, &UPDATED.replace("${IMAGE}", &fixture.image.name), &["--wait"]);
     assert!(deployed.status.success(), "{} {}", text(&deployed.stdout), text(&deployed.stderr));
     let pty = nix::pty::openpty(None, None).expect("a terminal");
@@ -340,7 +338,7 @@ services:
 #[test]
 fn finished_job_keeps_its_logs_until_removed() {
     let test = "finished_job_keeps_its_logs_until_removed";
-    let Some(fixture) = Fixture::start_with(test, 1, &["--workload-dns", "off"]) else { return };
+    let Some(fixture) = Fixture::start_with(test, 1, &[]) else { return };
     let deployed = fixture.cluster.deploy(0, &JOB.replace("${IMAGE}", &fixture.image.name), &["--wait"]);
     assert!(deployed.status.success(), "{} {}", text(&deployed.stdout), text(&deployed.stderr));
     for args in [&["logs", "shop/sum"][..], &["logs", "--follow", "shop/sum"]] {
@@ -366,7 +364,7 @@ services:
 #[test]
 fn guard_stops_container_when_lease_expires_without_agent() {
     let test = "guard_stops_container_when_lease_expires_without_agent";
-    let Some(mut fixture) = Fixture::start_with(test, 1, &["--workload-dns", "off"]) else { return };
+    let Some(mut fixture) = Fixture::start_with(test, 1, &[]) else { return };
     let compose = LEASED.replace("${IMAGE}", &fixture.image.name);
     let deployed = fixture.cluster.deploy(0, &compose, &["--wait"]);
     assert!(deployed.status.success(), "{} {}", text(&deployed.stdout), text(&deployed.stderr));

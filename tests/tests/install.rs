@@ -84,7 +84,7 @@ impl Drop for Host {
 }
 
 fn start_cluster() -> Cluster {
-    Cluster::with_options(1, &["--workload-dns", "off"])
+    Cluster::start(1)
 }
 
 fn wait_for_live_nodes(cluster: &Cluster, count: usize) {

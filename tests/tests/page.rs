@@ -1,8 +1,6 @@
 //! Tests `dunlin ui` on real agents: its guards over plain HTTP, and the page in Chromium.
 
-#[path = "page/browser.rs"]
 mod browser;
-#[path = "page/http.rs"]
 mod http;
 
 use std::io::{BufRead as _, BufReader};

@@ -1,6 +1,5 @@
 //! Tests `dunlin -H ssh://...` and contexts with a real `sshd`.
 
-#[path = "ssh/sshd.rs"]
 mod sshd;
 
 use std::fs::{self, File};

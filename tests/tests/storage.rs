@@ -1,10 +1,7 @@
 //! Tests the folders, files and volumes of a Compose project, on three agents with real engines.
 
-#[path = "storage/power.rs"]
 mod power;
-#[path = "storage/remedies.rs"]
 mod remedies;
-#[path = "storage/support.rs"]
 mod support;
 
 use std::fs;
@@ -32,7 +29,7 @@ struct Shop {
 impl Shop {
     fn start(test: &str) -> Option<Self> {
         let image = Image::make(&[]).map_err(|why| skip_test(test, &why)).ok()?;
-        let cluster = Cluster::with_options(3, &["--workload-dns", "off"]);
+        let cluster = Cluster::start(3);
         let status = cluster.nodes[0].json(&["status"]).expect("status");
         let clean =
             ContainerCleanup(format!("dunlin.cluster={}", status["cluster"].as_str().expect("the cluster's id")));

@@ -130,6 +130,16 @@ fn every_module_starts_with_doc_comment() {
     assert!(silent.is_empty(), "no `//!` at the top:\n{}", silent.join("\n"));
 }
 
+#[test]
+fn every_end_to_end_file_is_compiled() {
+    let folder = root().join("tests/tests");
+    let modules = fs::read_to_string(folder.join("main.rs")).expect("main.rs");
+    for path in sources().iter().filter(|path| path.parent() == Some(&folder) && !path.ends_with("main.rs")) {
+        let line = format!("mod {};\n", path.file_stem().expect("a name").display());
+        assert!(modules.contains(&line), "tests/tests/main.rs lacks {line}");
+    }
+}
+
 /// The lines of code in `node/core` that have a word, in the files selected by their path below `src/`. Tests, comments
 /// and strings do not count.
 fn core_lines_with(word: &str, is_selected: impl Fn(&str) -> bool) -> Vec<String> {
@@ -186,7 +196,7 @@ fn pure_packages_depend_on_nothing_that_does_io() {
         let found: Vec<_> = FORBIDDEN.iter().filter(|bad| names.contains(**bad)).collect();
         assert!(found.is_empty(), "{package} depends on {found:?}");
         let lib = fs::read_to_string(root().join(package).join("src/lib.rs")).expect("lib.rs");
-        assert!(lib.contains("#![no_std]"), "{package} is not no_std");
+        assert!(lib.contains("#![cfg_attr(not(test), no_std)]"), "{package} is not no_std");
         assert!(lib.contains("#![forbid(unsafe_code)]"), "{package} does not forbid unsafe code");
     }
 }

@@ -1,6 +1,5 @@
 //! `dunlin top` in a real terminal, which is tmux, against real agents.
 
-#[path = "top/figures.rs"]
 mod figures;
 
 use std::path::Path;

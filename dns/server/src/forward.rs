@@ -508,7 +508,7 @@ mod tests {
     fn forwarding(address: SocketAddr, rng: &mut Rng) -> (Arc<Forwarder>, Shared) {
         let forwarder =
             Forwarder::start(&[Upstream { zone: None, address, is_fallback: false }], Seed(1), Arc::default());
-        let shared = crate::tests::shared(Zone::new("dunlin.internal", "c", 1), rng);
+        let shared = crate::tests::paths::shared(Zone::new("dunlin.internal", "c", 1), rng);
         assert!(shared.forwarder.set(Arc::clone(&forwarder)).is_ok());
         (forwarder, shared)
     }
@@ -519,7 +519,7 @@ mod tests {
         message.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
         let client = Client {
             address: [10, 0, 0, u8::try_from(from).unwrap()].into(),
-            listener: crate::tests::LOOPBACK,
+            listener: crate::tests::paths::LOOPBACK,
             is_tcp: true,
         };
         match reply(shared, &message.to_vec().unwrap(), client, rng, &Tally::default()) {

@@ -12,7 +12,7 @@
 //!
 //! This crate must not read a clock, open a socket, spawn, sleep or iterate a map of unspecified order. It draws
 //! randomness only from the generator that it was given. `no_std` and clippy enforce this.
-#![no_std]
+#![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 
 extern crate alloc;
@@ -33,6 +33,8 @@ mod search;
 pub mod small_map;
 mod spread;
 pub mod state;
+#[cfg(test)]
+mod tests;
 pub mod time;
 pub mod trust;
 pub mod wire;

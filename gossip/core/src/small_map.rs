@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(bytes, codec::encode(&map));
         // The writer may not have sorted the entries.
         let disordered = [&bytes[..1], &bytes[4..], &bytes[1..4]].concat();
-        let read: SmallMap<u8, alloc::string::String> = codec::decode(&disordered).unwrap();
+        let read: SmallMap<u8, String> = codec::decode(&disordered).unwrap();
         assert!(read.keys().eq(&[1, 2, 3]) && read.values().eq(&["a", "b", "c"]));
     }
 }

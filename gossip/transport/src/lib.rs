@@ -36,6 +36,8 @@ mod request;
 mod seal;
 mod serve;
 mod socket;
+#[cfg(test)]
+mod tests;
 mod tls;
 mod token;
 mod vault;

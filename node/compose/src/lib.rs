@@ -21,12 +21,10 @@
 //! the variables and a function that reads referenced files.
 //!
 //! [`Resources::DEFAULT_REQUEST`]: dunlin_gossip::model::Resources::DEFAULT_REQUEST
-#![no_std]
+#![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 
 extern crate alloc;
-#[cfg(test)]
-extern crate std;
 
 mod build;
 mod dotenv;
@@ -40,6 +38,8 @@ mod parse;
 pub mod problem;
 mod resets;
 mod schema;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod value;
 mod words;

@@ -15,7 +15,7 @@
 //!
 //! This crate must never read a clock or use a file, a socket or a process. Two nodes that hold the same records must
 //! make the same decisions.
-#![no_std]
+#![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 
 extern crate alloc;
@@ -48,6 +48,8 @@ mod snapshot;
 pub mod storage;
 #[cfg(test)]
 mod test_node;
+#[cfg(test)]
+mod tests;
 pub mod text;
 pub mod view;
 

@@ -14,6 +14,8 @@ mod error;
 pub mod files;
 mod manifest;
 mod password;
+#[cfg(test)]
+mod tests;
 mod zstd;
 
 pub use blobs::{BlobWriter, Space, Store};

@@ -62,7 +62,7 @@ fn moved_tag_replaces_replicas_and_a_stopped_registry_changes_nothing() {
         return skip_test(test, "no docker-registry here");
     }
     let mut registry = Registry::start();
-    let Some(mut fixture) = Fixture::start_with(test, 2, &["--workload-dns", "off"]) else { return };
+    let Some(mut fixture) = Fixture::start_with(test, 2, &[]) else { return };
     let cluster = &mut fixture.cluster;
     cluster.kill_agent(1);
     cluster.start_agent_with(1, &[("DOCKER_HOST", "unix:///nonexistent/docker.sock")]);

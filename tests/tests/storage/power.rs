@@ -4,7 +4,7 @@ use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Site, can_run};
 use dunlin_tests::wait::until;
 
-use crate::support::{IDLE, host_of, inside, run, stop, until_shown};
+use super::support::{IDLE, host_of, inside, run, stop, until_shown};
 
 #[test]
 fn image_volume_and_changed_file_survive_everything_that_compose_survives() {

@@ -2,7 +2,7 @@
 
 use dunlin_tests::site::{Site, can_run};
 
-use crate::support::{IDLE, host_of, inside, remedy, run, stop, until_shown};
+use super::support::{IDLE, host_of, inside, remedy, run, stop, until_shown};
 
 /// Runs the `dunlin` command that a message prints, with `node` in place of `NODE`.
 fn follow(site: &Site, message: &str, beginning: &str, node: &str) {

@@ -4,6 +4,7 @@
 //! No agent uses it. The simulator upgrades clusters to it and back under faults. So there is always a next version to
 //! stay compatible with, and the upgrade path is tested before the first real one.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::version::{WireVersion, unknown_suffix};
@@ -45,7 +46,7 @@ pub fn value(number: u64) -> Vec<u8> {
 /// Decodes the number in a rehearsal payload. Returns `None` for other bytes.
 #[must_use]
 pub fn read(payload: &[u8]) -> Option<u64> {
-    codec::decode::<(alloc::string::String, u64)>(payload).ok().filter(|(word, _)| word == "rehearsal").map(|(_, n)| n)
+    codec::decode::<(String, u64)>(payload).ok().filter(|(word, _)| word == "rehearsal").map(|(_, n)| n)
 }
 
 /// True if a write only scales a service. Every version then copies the stored specification byte for byte.

@@ -1,5 +1,7 @@
 //! The registers of a deploy in its first wave.
 
+use alloc::vec::Vec;
+
 use super::{Class, Kind, RecordId};
 use crate::id::NodeId;
 use crate::model::{ServiceKey, StackName};
@@ -20,7 +22,7 @@ impl RecordId {
     /// A node's verdict on a stack's first wave; the key is the node id, then the stack's name.
     #[must_use]
     pub fn verdict(node: NodeId, stack: &StackName) -> Self {
-        let mut key = alloc::vec::Vec::from(node.0);
+        let mut key = Vec::from(node.0);
         key.extend_from_slice(stack.as_str().as_bytes());
         Self::new(Class::OneWriter, Kind::VERDICT, &key)
     }

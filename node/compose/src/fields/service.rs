@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::limits::MAX_SPEC;
@@ -264,7 +265,7 @@ fn fits_in_record(spec: &ServiceSpec, member: &Member<'_>, log: &mut Log<'_>) ->
 
 /// Estimates the size of a specification in bytes, from its variable-length parts.
 fn size(spec: &ServiceSpec) -> usize {
-    let list = |words: &[alloc::string::String]| words.iter().map(|w| w.len() + 2).sum::<usize>();
+    let list = |words: &[String]| words.iter().map(|w| w.len() + 2).sum::<usize>();
     let workload = match &spec.workload {
         Workload::Exec(exec) => {
             list(&exec.argv)

@@ -88,7 +88,7 @@ mod tests {
     fn hold_doubles_with_each_flap_up_to_an_hour() {
         let mut flaps = Flaps::default();
         assert_eq!(hold(flaps), Duration::ZERO);
-        let mut holds = alloc::vec::Vec::new();
+        let mut holds = Vec::new();
         for n in 0..8 {
             flaps = add_flap(flaps, at(40 * n));
             holds.push(hold(flaps).as_secs());

@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn neg_log2_falls_as_the_hash_grows() {
         let mut rng = Seed(1).rng();
-        let mut hashes: alloc::vec::Vec<u64> = (0..10_000).map(|_| rng.next_u64()).collect();
+        let mut hashes: Vec<u64> = (0..10_000).map(|_| rng.next_u64()).collect();
         hashes.sort_unstable();
         assert!(hashes.is_sorted_by(|a, b| neg_log2(*a) >= neg_log2(*b)));
     }
@@ -229,11 +229,11 @@ mod tests {
     #[test]
     fn replicas_of_a_lost_node_spread_evenly() {
         let mut rng = Seed(4).rng();
-        let nodes: alloc::vec::Vec<u64> = (0..20).map(|n: u8| node_hash(NodeId([n; 16]))).collect();
+        let nodes: Vec<u64> = (0..20).map(|n: u8| node_hash(NodeId([n; 16]))).collect();
         let mut heirs = [0_u32; 20];
         for n in 0..100_000_u32 {
             let replica = if n % 2 == 0 { rng.next_u64() } else { hash64(&n.to_le_bytes()) };
-            let mut order: alloc::vec::Vec<usize> = (0..20).collect();
+            let mut order: Vec<usize> = (0..20).collect();
             order.sort_by_key(|node| rank(replica, nodes[*node], 1_000));
             if order[0] == 7 {
                 heirs[order[1]] += 1;

@@ -23,6 +23,8 @@ mod program;
 mod rules;
 mod sysctl;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub use bridges::{EngineNeed, filter_bridge, restore_bridge_defaults};
 pub use config::Config;

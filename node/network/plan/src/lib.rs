@@ -4,7 +4,7 @@
 //! pure functions read it: [`HostPlan::new`] computes what one host's tunnel and firewall must do, and [`NetworkNames`]
 //! answers DNS queries depending on the client. The agent applies the plan to the kernel; the simulator sends packets
 //! through it.
-#![no_std]
+#![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 
 extern crate alloc;
@@ -16,6 +16,8 @@ mod names;
 mod plan;
 mod pools;
 mod reachability;
+#[cfg(test)]
+mod tests;
 
 pub use address_book::{ADDRESS_REST, AddressBook};
 pub use claims::{AddressTable, SubnetTable, merge_claims};

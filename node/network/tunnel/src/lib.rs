@@ -24,6 +24,8 @@ mod paths;
 mod peer;
 mod process;
 mod routes;
+#[cfg(test)]
+mod tests;
 mod tunnel;
 
 pub use device::{Kind, UserSpaceReason, remove};

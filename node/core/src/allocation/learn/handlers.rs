@@ -1,5 +1,7 @@
 //! Adjusts this node's reservations to the usage that drivers measure, and releases learnt amounts.
 
+use alloc::vec::Vec;
+
 use dunlin_gossip::model::{AllocId, Phase, Resources};
 use dunlin_gossip::time::Instant;
 
@@ -28,7 +30,7 @@ impl Node {
     /// Shrinks learnt reservations to the amounts in the specifications, so that learning never makes a replica stop or
     /// wait. Amounts that are still in use are learnt again.
     pub(crate) fn release_learnt(&mut self, now: Instant) {
-        let mut given = alloc::vec::Vec::new();
+        let mut given = Vec::new();
         for (id, own) in &mut self.owned.map {
             let Some(service) = own.service.as_ref() else { continue };
             let stated = service.spec.reservation;

@@ -1,0 +1,15 @@
+//! Tests the server over real sockets, with hand-built packets and with real clients.
+
+mod allocations;
+mod balancers;
+mod clients;
+mod families;
+mod forward;
+mod hostile;
+mod network;
+pub(crate) mod paths;
+mod peer;
+mod resolved;
+mod rfc8906;
+mod tcp;
+mod wire;

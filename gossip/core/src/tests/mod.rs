@@ -1,0 +1,4 @@
+//! Tests of the whole package.
+
+mod golden;
+mod year;

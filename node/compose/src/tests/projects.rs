@@ -1,0 +1,126 @@
+//! Projects of several files: merging, `!reset` and `!override`, encodings, and proxy settings.
+
+use crate::Proxies;
+
+use super::*;
+
+/// Reads `text` with the file `over` merged into it, if `files` has one.
+fn read_project(text: &str, files: &[(&str, &[u8])], proxies: Option<&Proxies>) -> Result<Project, Vec<Problem>> {
+    let over: Vec<String> =
+        files.iter().filter(|(name, _)| name.starts_with("over")).map(|(name, _)| name.to_string()).collect();
+    let reader = |path: &str| Ok(files.iter().find(|(name, _)| *name == path).map(|(_, bytes)| *bytes));
+    parse_with(
+        Source { file: "f", text },
+        ParseOptions { overrides: &over, proxies, ..ParseOptions::default() },
+        &variables,
+        &reader,
+    )
+}
+
+fn only_service(text: &str, files: &[(&str, &[u8])]) -> Service {
+    let project = read_project(text, files, None).unwrap_or_else(|problems| panic!("{problems:?}"));
+    let [service] = <[Service; 1]>::try_from(Vec::from_iter(project.services.into_values())).expect("one service");
+    service
+}
+
+fn utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
+#[test]
+fn later_files_win_in_their_order() {
+    let files: [(&str, &[u8]); 2] =
+        [("over1", b"services: {s: {environment: [A=1, B=1]}}"), ("over2", b"services: {s: {environment: {B: 2}}}")];
+    assert_eq!(only_service(&wrap("image: i"), &files), image("environment: {A: 1, B: 2}"));
+}
+
+#[test]
+fn reset_and_override_remove_earlier_value_in_files_documents_and_extends() {
+    let base = "image: i\nports: ['80:80']\nenvironment: [A=1, B=2]";
+    for (over, meant) in [
+        ("ports: !reset []", "environment: [A=1, B=2]"),
+        ("ports: !reset\nenvironment: !reset null", ""),
+        ("ports: !override\n  - 81:81\nenvironment: !override\n  C: 3", "ports: ['81:81']\nenvironment: [C=3]"),
+        ("environment:\n  A: !reset\n  C: 3", "ports: ['80:80']\nenvironment: [B=2, C=3]"),
+        ("x-a: &a {ports: !reset []}\n<<: *a", "environment: [A=1, B=2]"),
+    ] {
+        assert_eq!(only_service(&wrap(base), &[("over", wrap(over).as_bytes())]), image(meant), "file: {over}");
+        assert_eq!(
+            only_service(&format!("{}---\n{}---\n", wrap(base), wrap(over)), &[]),
+            image(meant),
+            "document: {over}"
+        );
+        let extending = wrap(&format!("extends: {{file: base, service: s}}\n{over}"));
+        assert_eq!(only_service(&extending, &[("base", wrap(base).as_bytes())]), image(meant), "extends: {over}");
+    }
+}
+
+#[test]
+fn reset_removes_whole_service() {
+    let text = "services: {s: {image: i}, debug: {build: .}}";
+    assert_eq!(only_service(text, &[("over", b"services:\n  debug: !reset null")]), image(""));
+}
+
+#[test]
+fn included_service_can_be_changed_and_extended() {
+    let include = "include: [db]\n";
+    let db = ("db", &b"services: {s: {image: i, environment: [A=1]}}"[..]);
+    let change = "services: {s: {environment: [B=2]}}";
+    let changed = image("environment: [A=1, B=2]");
+    assert_eq!(only_service(include, &[db, ("over", change.as_bytes())]), changed);
+    assert_eq!(only_service(&format!("{include}{change}"), &[db]), changed);
+    let project =
+        read_project(&format!("{include}services: {{t: {{extends: s}}}}"), &[db], None).expect("two services");
+    assert_eq!(Vec::from_iter(project.services.into_values()), vec![image("environment: [A=1]"); 2]);
+}
+
+#[test]
+fn compose_file_in_utf16_can_be_included() {
+    assert_eq!(only_service("include: [db]", &[("db", &utf16(&wrap("image: i")))]), image(""));
+}
+
+#[test]
+fn env_file_in_other_encoding_is_refused_with_line_and_remedy() {
+    for (bytes, what) in [
+        (utf16("A=1"), "e: the file is UTF-16, but must be UTF-8"),
+        (b"A=1\r\nB=f\xfcr".to_vec(), "e: line 2 is not UTF-8, probably Latin-1 or Windows-1252"),
+    ] {
+        let problems = read_project(&wrap("image: i\nenv_file: e"), &[("e", &bytes)], None).expect_err(what);
+        assert_eq!(problems[0].what, what);
+        assert!(problems[0].remedy.starts_with("save the file as UTF-8"), "{}", problems[0]);
+    }
+}
+
+#[test]
+fn non_breaking_space_is_named_as_cause_of_syntax_error() {
+    let problems = read("name:\u{a0}shop\nservices: {}").expect_err("no YAML");
+    assert_eq!(problems[0].remedy, "replace the non-breaking space (U+00A0) in line 1 with a plain one");
+}
+
+/// Returns the environments of a container `web`, which sets these variables, and of a process `job`.
+fn with_proxies(except: &str, environment: &str) -> [Vec<String>; 2] {
+    let http = "http://proxy".to_owned();
+    let zone = "dunlin.internal".to_owned();
+    let proxies = Proxies { http, except: except.to_owned(), zone, ..Proxies::default() };
+    let text = format!("services: {{web: {{image: i, environment: [{environment}]}}, job: {{command: c}}}}");
+    let services = read_project(&text, &[], Some(&proxies)).expect("a project").services;
+    let assigned = |service: &Service| service.spec.environment.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    let [job, web] = <[_; 2]>::try_from(Vec::from_iter(services.values().map(assigned))).expect("two services");
+    [web, job]
+}
+
+#[test]
+fn proxy_settings_reach_containers_and_exclude_cluster_names() {
+    let [web, job] = with_proxies(".corp,localhost", "");
+    let except = ".corp,localhost,127.0.0.1,.dunlin.internal,job,web";
+    let upper = format!("NO_PROXY={except}");
+    let lower = format!("no_proxy={except}");
+    assert_eq!(web, ["HTTP_PROXY=http://proxy", &upper, "http_proxy=http://proxy", &lower]);
+    assert_eq!(job, [""; 0]);
+}
+
+#[test]
+fn variables_of_file_win_over_proxy_settings() {
+    let [web, _] = with_proxies("*", "HTTP_PROXY=own, http_proxy, no_proxy=");
+    assert_eq!(web, ["HTTP_PROXY=own", "NO_PROXY=*", "no_proxy="]);
+}

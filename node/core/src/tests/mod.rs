@@ -1,0 +1,4 @@
+//! Tests of several nodes together.
+
+mod claim_model;
+mod stories;

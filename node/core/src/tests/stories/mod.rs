@@ -1,0 +1,70 @@
+//! Tests of clusters of a few nodes, in virtual time. The harness is in `cluster/mod.rs`.
+
+mod acks;
+mod agents;
+mod cluster;
+mod conflicts;
+mod crons;
+mod dependencies;
+mod deploys;
+mod dns;
+mod failures;
+mod fetches;
+mod forecasts;
+mod half_dead;
+mod holddown;
+mod implicit_data;
+mod jobs;
+mod learnt_reservations;
+mod network;
+mod orders;
+mod peers;
+mod placement;
+mod ports;
+mod races;
+mod readiness;
+mod reason_codes;
+mod rebalancing;
+mod removal;
+mod replacing;
+mod restarts;
+mod rollouts;
+mod stand_ins;
+mod tokens;
+mod ttl;
+mod versions;
+mod volumes;
+mod waiting;
+mod waves;
+mod workloads;
+
+use std::collections::BTreeMap;
+
+use crate::contract::{Ack, Exit, Input, OrderEdit, ProblemKind, Reply, Request};
+use cluster::{Cluster, id, key, service, stack};
+use dunlin_gossip::contract::GossipInput;
+use dunlin_gossip::model::{
+    Constraint, ConstraintOp, HealthCheck, Mode, Probe, Resources, RestartCondition, RosterEntry,
+};
+use dunlin_gossip::time::Duration;
+
+fn written(reply: &Reply) -> &crate::contract::Written {
+    match reply {
+        Reply::Written(written) => written,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn refused(reply: &Reply) -> (ProblemKind, String) {
+    match reply {
+        Reply::Problem(problem) => (problem.kind(), problem.to_string()),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn order(cluster: &mut Cluster, n: usize, edit: OrderEdit) {
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
+    let request = cluster.request(0, Request::Order { node: id(n), edit, ack, timeout });
+    written(&cluster.reply(request));
+}

@@ -1,0 +1,18 @@
+//! Sends real packets through the rules. Each test creates its own network namespaces.
+
+/// Creates a [`lab::Lab`], or skips the test if this machine cannot create one.
+macro_rules! lab {
+    () => {
+        match crate::tests::lab::Lab::new() {
+            Ok(lab) => lab,
+            Err(why) => return dunlin_test_host::skip_test(std::thread::current().name().unwrap_or("firewall"), &why),
+        }
+    };
+}
+
+mod diagnosis;
+mod isolation;
+mod lab;
+mod namespace;
+mod repair;
+mod stable_addresses;

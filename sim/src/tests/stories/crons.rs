@@ -1,0 +1,43 @@
+//! Cron services: every run completes, and no run is repeated once its completion is known.
+
+use crate::search::story::{Crash, Cut, DiskState, Order, Start, Story, ms};
+
+stories! {
+    /// A run is due during a partition, and both sides execute it because neither knows of the other. After the heal,
+    /// the next run executes once and without overlap, and no run is repeated.
+    cron_run_during_partition_is_not_repeated_after_heal fails_with OverlapAllowed {
+        Story::cluster(6)
+            .start(Start::Joined)
+            .service("{name: long, replicas: 1, finish-after: 70s, schedule: {cron: '* * * * *', overlap: forbid}}")
+            .limits("{lost-runs: 0, overlaps: 0}")
+            .at("5s").deploy([0])
+            .at("40s").cut(Cut::Apart, [3, 4, 5])
+            .at("150s").heal([])
+            .settle("200s", [])
+    }
+
+    /// A host is drained during a run whose start deadline has passed. The run is known to have started, so it
+    /// continues elsewhere.
+    started_cron_run_finishes_after_its_start_deadline fails_with BegunForgotten {
+        Story::cluster(3)
+            .start(Start::Joined)
+            .service("{name: slow, replicas: 1, finish-after: 100s, schedule: {cron: '*/10 * * * *', missed: skip, deadline: 10s}}")
+            .limits("{lost-runs: 0}")
+            .at("5s").deploy([0])
+            .at("630s").order(Order::Drain(Some(ms(1_000))), [1, 2])
+            .settle("300s", [])
+    }
+
+    /// The history keeps only the last run's result. A restarted agent must not repeat earlier runs, although their
+    /// deadlines have not passed.
+    cron_run_dropped_from_history_is_not_repeated fails_with CronFloorForgotten {
+        Story::cluster(3)
+            .start(Start::Joined)
+            .service("{name: brief, replicas: 1, finish-after: 2s, schedule: {cron: '* * * * *', missed: skip, deadline: 600s, history: 1}}")
+            .limits("{reruns: 0}")
+            .at("5s").deploy([0])
+            .at("320s").crash(Crash::Agents, [1])
+            .at("325s").restart(DiskState::Kept, [1])
+            .settle("200s", [])
+    }
+}

@@ -1,0 +1,44 @@
+//! Durability: a node writes to disk before it replies, gossips or starts a process.
+
+use crate::search::story::{Crash, Start, Story};
+
+stories! {
+    /// A write must be on disk before the operator gets the acknowledgement.
+    write_is_on_disk_before_it_is_acknowledged fails_with AcknowledgedAtOnce {
+        Story::cluster(1)
+            .start(Start::Joined)
+            .at("1s").deploy([0])
+            .at("1100ms")
+            .settle("120s", [0])
+    }
+
+    /// A node's own record must be on disk before it is sent to others, so that a crash cannot lose it.
+    own_record_is_on_disk_before_it_is_sent fails_with ToldBeforeDisk {
+        Story::cluster(1)
+            .start(Start::Joined)
+            .at("1s").deploy([0])
+            .at("1100ms")
+            .settle("120s", [0])
+    }
+
+    /// A claim must be on disk before its process starts. Otherwise the process has no known owner after a crash.
+    a_claim_is_journaled_before_the_start fails_with ClaimsUnjournaled {
+        Story::cluster(1)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 1}")
+            .at("1s").deploy([0])
+            .at("1100ms")
+            .settle("120s", [0])
+    }
+
+    /// The only agent crashes. After the restart it must load the desired state from disk.
+    restarted_agent_loads_desired_state_from_disk fails_with BootForgetsDesired {
+        Story::cluster(1)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 1}")
+            .at("1s").deploy([0])
+            .at("2s").crash(Crash::Agents, [0])
+            .at("2100ms")
+            .settle("120s", [0])
+    }
+}

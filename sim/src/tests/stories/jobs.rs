@@ -1,0 +1,32 @@
+//! Jobs: every slot completes, and no completed slot runs again.
+
+use crate::search::story::{Crash, DiskState, Start, Story};
+
+stories! {
+    /// The hosts that ran a job fail permanently and are forgotten. Their slots must stay completed.
+    completed_slots_stay_completed_after_their_hosts_are_forgotten fails_with EndUntold {
+        Story::cluster(6)
+            .start(Start::Joined)
+            .forget("600s")
+            .service("{name: sum, replicas: 8, finish-after: 2s}")
+            .limits("{reruns: 0}")
+            .at("5s").deploy([0])
+            .at("30s").crash(Crash::Hosts, [4, 5])
+            .at("1000s")
+            .settle("120s", [0, 1, 2, 3])
+    }
+
+    /// At most two slots run at a time, even when a host crashes during a slot and an agent restarts.
+    job_parallelism_holds_through_crashes fails_with JobAllAtOnce {
+        Story::cluster(5)
+            .start(Start::Joined)
+            .service("{name: sum, replicas: 9, finish-after: 3s, parallelism: 2}")
+            .limits("{crowded: 0}")
+            .at("5s").deploy([0])
+            .at("9s").crash(Crash::Hosts, [4])
+            .at("12s").crash(Crash::Agents, [1])
+            .at("13s").restart(DiskState::Kept, [1])
+            .at("60s")
+            .settle("120s", [0, 1, 2, 3])
+    }
+}

@@ -1,0 +1,134 @@
+//! Rollouts: failed versions roll back, canaries wait for promotion, and no node has to coordinate.
+
+use crate::search::story::{Crash, Cut, RolloutCommand, Same, Start, Story, WireVersion, ms};
+
+stories! {
+    /// The second version exits as soon as it starts. The first slot fails, and the service rolls back.
+    failed_rollout_rolls_back fails_with RollbackForgotten {
+        Story::cluster(5)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 6, bad-version: 2, rollout: {on-failure: rollback}}")
+            .at("1s").deploy([0])
+            .at("20s").deploy([1])
+            .at("21s")
+            .settle("120s", [0, 1, 2, 3, 4])
+    }
+
+    /// During the rollback, the node that accepted the bad deploy crashes, and so does a node that ran the bad version.
+    rollback_completes_after_deploying_node_crashes fails_with RollbackForgotten {
+        Story::cluster(6)
+            .seed(4)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 8, bad-version: 2, rollout: {parallelism: 3, on-failure: rollback}}")
+            .at("1s").deploy([0])
+            .at("20s").deploy([5])
+            .at("20400ms").crash(Crash::Hosts, [5, 3])
+            .at("22s")
+            .settle("180s", [0, 1, 2, 4])
+    }
+
+    /// The new version starts beside the old one and fails. The old one never stops.
+    failed_start_first_rollout_rolls_back fails_with RollbackForgotten {
+        Story::cluster(5)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 4, bad-version: 2, rollout: {order: start-first, on-failure: rollback}}")
+            .at("1s").deploy([0])
+            .at("20s").deploy([1])
+            .at("21s").cut(Cut::Apart, [2])
+            .at("40s").heal([2])
+            .at("41s")
+            .settle("120s", [0, 1, 2, 3, 4])
+    }
+
+    /// One canary waits for a promotion that never comes.
+    rollout_waits_for_canary_promotion fails_with CanaryIgnored {
+        Story::cluster(5)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 6, rollout: {canary: 1}}")
+            .at("1s").deploy([0])
+            .at("20s").deploy([1])
+            .at("30s").crash(Crash::Agents, [1])
+            .at("31s")
+            .settle("120s", [0, 2, 3, 4])
+    }
+
+    /// Two canaries must be ready for five seconds before the other slots follow, but they exit as soon as they start.
+    failed_canaries_roll_back_before_other_slots_follow fails_with RollbackForgotten {
+        Story::cluster(5)
+            .start(Start::Joined)
+            .service(
+                "{name: web, replicas: 6, bad-version: 2, \
+                 rollout: {canary: 2, promote-after: 5s, order: start-first, on-failure: rollback}}",
+            )
+            .at("1s").deploy([0])
+            .at("20s").deploy([1])
+            .at("21s").crash(Crash::Processes, [0])
+            .at("22s")
+            .settle("120s", [0, 1, 2, 3, 4])
+    }
+
+    /// Two slots have no room to start the new version beside the old one, so they wait.
+    start_first_rollout_waits_for_room fails_with RoomOffByOne {
+        Story::cluster(2)
+            .start(Start::Joined)
+            .capacity(4000, 8192)
+            .service("{name: web, replicas: 4, cpu-milli: 1000, rollout: {order: start-first, on-failure: pause}}")
+            .at("1s").deploy([1])
+            .at("3s").crash(Crash::Hosts, [1])
+            .at("20s").deploy([0])
+            .at("21s")
+            .settle("139500ms", [0])
+    }
+
+    /// Version 2 failed, so version 3 rolls out from version 1. A concurrent removal does not know that version 1 is
+    /// still needed. Version 3 survives that removal, and version 1 must survive it too.
+    previous_revision_survives_concurrent_removal fails_with RemovalForgotten {
+        Story::cluster(3)
+            .seed(5)
+            .start(Start::Cold { within: ms(3000) })
+            .capacity(4000, 8192)
+            .service(
+                "{name: web, replicas: 3, start: 500ms, ready: 2s, stop: 0s, fail-one-in: 10, cpu-milli: 1000, \
+                 memory: 32MiB, rollout: {parallelism: 2, monitor: 2s, on-failure: rollback, canary: 1}}",
+            )
+            .service("{name: db, replicas: 2}")
+            .at("5s").deploy(Same([1]))
+            .at("7s").deploy(Same([1]))
+            .at("8s").remove([2])
+            .at("8s").deploy([0])
+            .at("8100ms")
+            .settle("137500ms", [1])
+    }
+
+    /// A deploy rolls out from a version that an undo restored. That version must survive a concurrent removal.
+    revision_restored_by_undo_survives_concurrent_removal fails_with CanaryIgnored {
+        Story::cluster(3)
+            .seed(434)
+            .capacity(4000, 8192)
+            .service("{name: web, replicas: 2, rollout: {parallelism: 2, monitor: 2s, on-failure: rollback, canary: 1}}")
+            .at("1s").deploy(Same([1]))
+            .at("1100ms").deploy(Same([1]))
+            .at("1200ms").rollout("web", RolloutCommand::Undo { to: None }, [1])
+            .at("1300ms").remove([2])
+            .at("1300ms").deploy([0])
+            .at("1400ms")
+            .settle("137500ms", [0])
+    }
+
+    /// A node of the next wire version scales during a rollout. That creates no revision, so the rollout still waits
+    /// for the canary.
+    scaling_makes_no_revision fails_with CanaryIgnored {
+        Story::cluster(3)
+            .seed(3)
+            .start(Start::Joined)
+            .capacity(4000, 8192)
+            .service("{name: web, replicas: 1, rollout: {delay: 500ms, order: start-first, monitor: 0s, canary: 1}}")
+            .at("1s").deploy(Same([2]))
+            .at("1100ms").crash(Crash::Agents, [1])
+            .at("1100ms").restart_as(WireVersion::NEXT, [1])
+            .at("1100ms").deploy([0])
+            .at("1200ms").scale("web", 7, [1])
+            .at("1300ms")
+            .settle("240750ms", [2])
+    }
+}
