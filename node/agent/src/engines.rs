@@ -43,9 +43,15 @@ pub(crate) async fn survey(
 
 /// The doctor's check of whether the engine enforces limits. None without an engine that answers.
 pub(crate) async fn check_limits(drivers: &Drivers) -> Option<CheckRow> {
-    let unenforced = timeout(SURVEY, drivers.list_unenforced_limits()).await.ok()??;
-    let row = |verdict, seen: String, remedy: &str| {
-        Some(CheckRow { check: "limits".to_owned(), verdict, seen, remedy: remedy.to_owned() })
+    Some(judge_limits(&timeout(SURVEY, drivers.list_unenforced_limits()).await.ok()??))
+}
+
+fn judge_limits(unenforced: &[Limit]) -> CheckRow {
+    let row = |verdict, seen: String, remedy: &str| CheckRow {
+        check: "limits".to_owned(),
+        verdict,
+        seen,
+        remedy: remedy.to_owned(),
     };
     if unenforced.is_empty() {
         return row(Verdict::Ok, "the engine enforces memory and CPU limits".to_owned(), "");
@@ -64,5 +70,16 @@ pub(crate) async fn check_limits(drivers: &Drivers) -> Option<CheckRow> {
 pub(crate) async fn log_warnings(handle: LoopHandle, drivers: Arc<Drivers>) {
     loop {
         handle.log_event(drivers.next_engine_warning().await).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn doctor_warns_of_an_engine_without_memory_limits() {
+        let row = judge_limits(&[Limit::Memory]);
+        assert!(row.seen.starts_with("memory limits are not enforced"), "{row:?}");
     }
 }

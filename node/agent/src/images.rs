@@ -9,6 +9,7 @@ mod eviction;
 mod fetch;
 mod peers;
 mod registry;
+mod source;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,9 +25,8 @@ use dunlin_gossip::model::{Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
 
-pub(crate) use cache::{ANSWER_WITHIN, PullAnswer};
 pub(crate) use peers::{Request, SURVEY};
-pub(crate) use store::{ImageStore, current, parse_digest, read_pieces};
+pub(crate) use store::{ImageStore, current, parse_digest};
 
 use crate::api::Context;
 use crate::api::call::LoopHandle;
@@ -52,7 +52,7 @@ pub(crate) async fn pin(
 ) -> Result<Vec<String>, Problem> {
     let mut uploads = BTreeMap::new();
     if services.iter().any(|(name, service)| name_to_choose_from(name, service, policies, reused).is_some()) {
-        uploads = context.drivers.image_store()?.list_uploads().await?;
+        uploads = context.images.list_uploads().await?;
     }
     let pinning = context.handle.pinning(stack.clone()).await?;
     let mut warnings = pinning.choose_uploads(services, policies, reused, &uploads);
@@ -94,8 +94,7 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
 }
 
 /// Maintains the images of the engine and of the store and logs the engine's warnings, until the agent stops.
-pub(crate) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>) {
-    let Ok(store) = drivers.image_store() else { return };
+pub(crate) async fn maintain(handle: LoopHandle, store: Arc<ImageStore>, drivers: Arc<Drivers>) {
     tokio::join!(
         cache::maintain(Arc::clone(&store)),
         copies::maintain(Arc::clone(&store)),

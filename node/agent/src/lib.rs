@@ -13,6 +13,7 @@ pub mod dns;
 pub mod driver;
 mod engines;
 mod error;
+mod exec;
 pub mod host;
 pub mod identity;
 mod images;

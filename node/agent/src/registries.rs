@@ -12,7 +12,8 @@ use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, codec};
 use dunlin_transport::{Authority, VaultKey};
 
-use crate::api::types::registry::{LoginBody, Password, RegistryRow};
+use crate::api::types::registry::RegistryRow;
+use crate::driver::Login;
 use crate::host::clock;
 use crate::run::Agent;
 
@@ -39,14 +40,14 @@ fn context(registry: &str, username: &str) -> Vec<u8> {
 }
 
 /// Encrypts a login into its record.
-pub(crate) fn seal(key: &VaultKey, login: &LoginBody, since: Wall) -> Option<RegistryLogin> {
-    let sealed = key.seal(&context(&login.registry, &login.username), login.password.0.as_bytes())?;
+pub(crate) fn seal(key: &VaultKey, login: &Login, since: Wall) -> Option<RegistryLogin> {
+    let sealed = key.seal(&context(&login.registry, &login.username), login.password.as_bytes())?;
     Some(RegistryLogin { username: login.username.clone(), since, authority: key.authority(), sealed })
 }
 
-fn open(key: &VaultKey, registry: &str, login: &RegistryLogin) -> Option<LoginBody> {
+fn open(key: &VaultKey, registry: &str, login: &RegistryLogin) -> Option<Login> {
     let password = String::from_utf8(key.open(&context(registry, &login.username), &login.sealed)?).ok()?;
-    Some(LoginBody { registry: registry.to_owned(), username: login.username.clone(), password: Password(password) })
+    Some(Login { registry: registry.to_owned(), username: login.username.clone(), password })
 }
 
 impl Keyring {
@@ -66,7 +67,7 @@ impl Keyring {
         self.rows.clone().unwrap_or_default()
     }
 
-    fn open_with_earlier_key(&self, registry: &str, login: &RegistryLogin) -> Option<LoginBody> {
+    fn open_with_earlier_key(&self, registry: &str, login: &RegistryLogin) -> Option<Login> {
         self.earlier.iter().find_map(|key| open(key, registry, login))
     }
 }

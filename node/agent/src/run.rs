@@ -39,6 +39,7 @@ use crate::host::clock;
 use crate::identity::certificates::CertManager;
 use crate::identity::join::{Certifier, Newcomer};
 use crate::identity::{lan, seeds};
+use crate::images::ImageStore;
 use crate::network::{Network, Report};
 use crate::registries::Keyring;
 use crate::status::counters::Counters;
@@ -84,6 +85,7 @@ pub(crate) struct Agent {
     pub(crate) net: Net,
     pub(crate) disk: Disk,
     pub(crate) drivers: Arc<Drivers>,
+    pub(crate) images: Arc<ImageStore>,
     pub(crate) names: NameServer,
     pub(crate) network: Network,
     pub(crate) events: EventLog,
@@ -107,6 +109,7 @@ pub(crate) struct Parts {
     pub(crate) net: Net,
     pub(crate) disk: Disk,
     pub(crate) drivers: Drivers,
+    pub(crate) images: Arc<ImageStore>,
     pub(crate) names: NameServer,
     pub(crate) network: Network,
     pub(crate) pulse: Arc<Pulse>,
@@ -115,7 +118,7 @@ pub(crate) struct Parts {
 
 impl Agent {
     pub(crate) fn new(parts: Parts, upgrader: Arc<Upgrader>, node: Node, first: Outputs) -> Self {
-        let Parts { me, certs, net, disk, drivers, names, network, pulse, at_hand } = parts;
+        let Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand } = parts;
         if network.header().is_some() {
             names.expect_network();
         }
@@ -127,6 +130,7 @@ impl Agent {
             net,
             disk,
             drivers: Arc::new(drivers),
+            images,
             names,
             network,
             events: EventLog::new(),
@@ -263,7 +267,14 @@ impl Agent {
                     return Arc::clone(&self.upgrader).serve(peer, request, (send, recv));
                 }
                 let drivers = Arc::clone(&self.drivers);
-                let command = relay::serve(peer, &header, (send, recv), drivers, (&self.net, &self.samples));
+                let command = relay::serve(
+                    peer,
+                    &header,
+                    (send, recv),
+                    drivers,
+                    Arc::clone(&self.images),
+                    (&self.net, &self.samples),
+                );
                 let _gone = command.map(|wanted| self.log_exec(&wanted));
                 return;
             }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use dunlin_dns::{Network, Upstream};
 use dunlin_gossip::model::{ExtraCapacity, NodeName, Resources};
 
-use crate::dns::resolvers::WorkloadDns;
 use crate::driver::PublishOn;
 use crate::host::gpus::Gpu;
 use crate::network::NetworkSettings;
@@ -20,6 +19,18 @@ pub const PORT: u16 = 7400;
 
 /// The default listen address of the DNS server.
 pub const DNS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7453);
+
+/// Where containers reach this node's DNS server. Processes reach it on loopback, if at all.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum WorkloadDns {
+    /// Nowhere: containers use their engine's resolver, and processes use the host's.
+    Off,
+    /// On the host's address in the engine's default network, if port 53 is free there.
+    #[default]
+    Auto,
+    /// On this address.
+    At(IpAddr),
+}
 
 /// All settings of an agent.
 #[derive(Clone)]

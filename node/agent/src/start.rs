@@ -26,8 +26,8 @@ use crate::api::Api;
 use crate::api::call::LoopHandle;
 use crate::api::read;
 use crate::disk::{self, Disk, Loaded};
-use crate::dns::NameServer;
-use crate::dns::resolvers::{self, Resolvers};
+use crate::dns::{self, NameServer};
+use crate::driver::resolvers::Resolvers;
 use crate::driver::{Drivers, DriversConfig};
 use crate::error::AgentError;
 use crate::host::addresses;
@@ -203,12 +203,13 @@ async fn agent(
         agent.on_network(routes);
     }
     let upgrader = Arc::clone(&agent.upgrader);
-    let api = api.serve(Arc::clone(&agent.drivers), Arc::clone(&upgrader));
+    let api = api.serve(Arc::clone(&agent.drivers), Arc::clone(&agent.images), Arc::clone(&upgrader));
     tracing::info!(node = %agent.me, name = %read::name(&agent.node, agent.me), %cluster, %at, "the node is up");
 
-    let prober = tokio::spawn(resolvers::probe(handle.clone(), resolvers, cluster.to_string()));
+    let prober = tokio::spawn(dns::probe::probe(handle.clone(), resolvers, cluster.to_string()));
     let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(handle.clone(), Arc::clone(&agent.drivers)));
-    let releases = tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.drivers)));
+    let releases =
+        tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.images), Arc::clone(&agent.drivers)));
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
     let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
@@ -268,7 +269,8 @@ async fn begin(
         start_dns_and_drivers(settings, &membership, seed, &resolvers, at.ip(), driver_events).await?;
 
     let (handle, calls) = LoopHandle::new();
-    drivers.set_image_store(images::ImageStore::open(settings, me, net.clone(), handle.clone()));
+    let images = images::ImageStore::open(settings, me, net.clone(), handle.clone());
+    drivers.set_image_store(images.clone());
     let api = Api::open(settings, me, net.clone(), handle.clone(), at)?;
     let (network, network_reports) = Network::start(settings, me, at.ip(), &drivers).await?;
     let (certs, handed) = CertManager::new(membership.keys.clone(), settings, net.clone());
@@ -298,8 +300,12 @@ async fn begin(
     let pulse = Arc::clone(pulse);
     let at_hand = guard.at_hand;
     let upgrader = Upgrader::new(settings, me, net.clone(), handle.clone());
-    let agent =
-        Agent::new(Parts { me, certs, net, disk, drivers, names, network, pulse, at_hand }, upgrader, node, first);
+    let agent = Agent::new(
+        Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand },
+        upgrader,
+        node,
+        first,
+    );
     Ok(Ok(Started { agent, sources, api, handle, resolvers, cluster, at, elsewhere, skipped }))
 }
 

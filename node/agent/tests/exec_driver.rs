@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::dns::resolvers::Resolvers;
+use dunlin_agent::driver::resolvers::Resolvers;
 use dunlin_agent::driver::{Drivers, DriversConfig};
 use dunlin_core::contract::{
     Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure, StartSpec,

@@ -13,7 +13,8 @@ use super::call::Question;
 use super::routes::{Answer, answer_question, deployable_stack, json, submit, write_timeout};
 use super::types::{DeployBody, UnnamedVolumesRow};
 use super::{Context, unnamed};
-use crate::storage::{disk, survey};
+use crate::driver::paths;
+use crate::storage::survey;
 use crate::{engines, images};
 
 /// How long a deploy waits for all nodes to store a volume's home. A slower node may get the services first.
@@ -83,7 +84,7 @@ async fn decide(
 ) -> Result<(Decided, Vec<UnnamedVolumesRow>), Problem> {
     let mut cluster = context.handle.storage(Some(stack.clone())).await?;
     // The storage rules assume that the client's paths are on this node. Over SSH, they are on no node.
-    if paths.values().filter_map(|local| local.found.as_ref()).any(disk::is_from_other_machine) {
+    if paths.values().filter_map(|local| local.found.as_ref()).any(paths::is_from_other_machine) {
         cluster.me = Cluster::empty().me;
     }
     // Folders and the plan depend on the replica counts. The core reads the counts again when it writes, because a

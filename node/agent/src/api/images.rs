@@ -4,6 +4,7 @@
 //! writes the manifest and has a peer keep a copy.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,7 +38,7 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let store = context.drivers.image_store()?;
+    let store = Arc::clone(&context.images);
     let ok = StatusCode::OK;
     match route {
         ImageRoute::List => json(ok, &list(&store).await?),

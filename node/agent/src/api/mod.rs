@@ -51,6 +51,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::driver::Drivers;
+use crate::images::ImageStore;
 use crate::settings::Settings;
 use crate::upgrade::Upgrader;
 use call::LoopHandle;
@@ -83,6 +84,7 @@ pub(crate) struct Context {
     pub(crate) handle: LoopHandle,
     pub(crate) net: Net,
     pub(crate) drivers: Arc<Drivers>,
+    pub(crate) images: Arc<ImageStore>,
     pub(crate) upgrader: Arc<Upgrader>,
     pub(crate) me: NodeId,
     pub(crate) at: SocketAddr,
@@ -141,10 +143,10 @@ impl Api {
     }
 
     /// Starts serving requests.
-    pub(crate) fn serve(self, drivers: Arc<Drivers>, upgrader: Arc<Upgrader>) -> Serving {
+    pub(crate) fn serve(self, drivers: Arc<Drivers>, images: Arc<ImageStore>, upgrader: Arc<Upgrader>) -> Serving {
         let Self { listener, path, net, handle, me, at, settings } = self;
         let readers = Arc::new(Semaphore::new(MAX_READERS));
-        let context = Arc::new(Context { handle, net, drivers, upgrader, me, at, settings, readers });
+        let context = Arc::new(Context { handle, net, drivers, images, upgrader, me, at, settings, readers });
         Serving { path, task: tokio::spawn(accept(listener, context)) }
     }
 }

@@ -11,16 +11,17 @@ use hyper::StatusCode;
 use super::Context;
 use super::routes::{Answer, answer_write, decode, json};
 use super::types::registry::{LoginBody, RegistryDigest};
+use crate::driver::Login;
 use crate::host::clock;
 use crate::{images, registries};
 
 /// Checks a login through the container engine, then encrypts it and writes it to the replicated state.
 pub(super) async fn login(context: &Arc<Context>, by: &Requester, body: LoginBody) -> Result<Answer, Problem> {
-    let body = LoginBody { registry: parse_host(&body.registry)?, ..body };
+    let body = Login { registry: parse_host(&body.registry)?, username: body.username, password: body.password.0 };
     if !(1..=MAX_NAME).contains(&body.username.len()) || body.username.contains(char::is_control) {
         return Err(RegistryProblem::InvalidUser.into());
     }
-    if !(1..=MAX_PASSWORD).contains(&body.password.0.len()) {
+    if !(1..=MAX_PASSWORD).contains(&body.password.len()) {
         return Err(RegistryProblem::InvalidPassword.into());
     }
     context.drivers.check_login(&body).await?;

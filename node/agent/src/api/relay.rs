@@ -31,6 +31,7 @@ use crate::api::session::ExecBody;
 use crate::api::types::UsageRow;
 use crate::api::usage::Samples;
 use crate::driver::{Drivers, LOOKUP_TIMEOUT};
+use crate::exec::Session;
 use crate::host::clock;
 use crate::images;
 use crate::storage::survey;
@@ -157,7 +158,7 @@ pub(crate) async fn exec(
         let (send, recv) = send_request(net, node, &Request::Exec { by: by.as_str().to_owned(), command }).await?;
         return Ok(forward(recv, InputPump::spawn(input, send)));
     }
-    let running = drivers.exec(command).await.map_err(unavailable)?;
+    let running = Session::start(drivers, command).await.map_err(unavailable)?;
     let (to, input_reader) = duplex(CHUNK);
     let (output_writer, from) = duplex(CHUNK);
     tokio::spawn(running.serve(input_reader, output_writer));
@@ -344,6 +345,7 @@ pub(crate) fn serve(
     header: &[u8],
     (mut send, mut recv): (SendHalf, RecvHalf),
     drivers: Arc<Drivers>,
+    images: Arc<images::ImageStore>,
     (net, samples): (&Net, &Samples),
 ) -> Option<ExecRequest> {
     let request: Result<Request, _> = serde_json::from_slice(header);
@@ -382,13 +384,9 @@ pub(crate) fn serve(
                 Ok(Request::Engine(inquiry)) => send_json(&mut send, drivers.report_on_engine(&inquiry)).await?,
                 Ok(Request::Images(request)) => {
                     send.write_u8(ACCEPTED).await?;
-                    drivers
-                        .image_store()
-                        .map_err(io::Error::other)?
-                        .answer(&drivers, request, &mut send, &mut recv)
-                        .await?;
+                    images.answer(&drivers, request, &mut send, &mut recv).await?;
                 }
-                Ok(Request::Exec { command, .. }) => match drivers.exec(command).await {
+                Ok(Request::Exec { command, .. }) => match Session::start(&drivers, command).await {
                     Ok(running) => {
                         // Do not hold the drivers while the command runs: the agent must be able to exit.
                         drop(drivers);

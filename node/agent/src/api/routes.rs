@@ -45,8 +45,8 @@ use super::{Context, MAX_READERS};
 use super::{changes, network, unnamed, upgrade, usage, volumes};
 use crate::api::read;
 use crate::api::relay::{self, OutputRange, Trips};
-use crate::dns::RESOLV_CONF;
-use crate::dns::resolvers;
+use crate::dns::probe::host_knows;
+use crate::driver::resolv_conf::RESOLV_CONF;
 use crate::host::addresses;
 use crate::host::clock;
 use crate::identity::setup;
@@ -162,7 +162,7 @@ async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
     checks.push(addresses::check_publishing(settings, at));
     checks.push(doctor::dns(&dns, &zone).await);
     let text = tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default();
-    let knows_us = resolvers::host_knows(&text, &zone, &cluster).await;
+    let knows_us = host_knows(&text, &zone, &cluster).await;
     checks.push(doctor::resolver(&dns, at, &zone, &text, &doctor::resolved_conf(), knows_us));
     Ok(checks)
 }

@@ -4,13 +4,6 @@ use std::net::SocketAddr;
 
 pub(crate) use dunlin_dns::covers;
 
-use crate::host;
-
-/// True if a query from this host to `at` reaches a local server that listens on `listens`.
-pub(crate) fn is_ours(listens: &[SocketAddr], at: SocketAddr) -> bool {
-    listens.contains(&at) || covers(listens, at) && host::has_address(at.ip())
-}
-
 /// Removes the addresses that another one covers, because a port of an address can be bound only once.
 pub(crate) fn without_covered(mut listens: Vec<SocketAddr>) -> Vec<SocketAddr> {
     // Sort the widest wildcard first.

@@ -1,11 +1,11 @@
 //! Runs this node's DNS server and feeds it the core's name changes.
 
+pub(crate) mod host_resolver;
 pub(crate) mod listen_addresses;
-mod network;
-pub mod resolvers;
+pub(crate) mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,16 +21,14 @@ use dunlin_network::{Host, NetworkMap, NetworkNames};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::driver::resolv_conf::PORT;
+use crate::driver::resolvers::Resolvers;
 use crate::host;
 use crate::host::clock;
 use crate::keeper::mounts;
-use crate::settings::{DNS, Settings};
-use resolvers::{Resolvers, WorkloadDns};
+use crate::settings::{DNS, Settings, WorkloadDns};
+use host_resolver::{host_conf, read_upstreams};
 
-/// The host's resolver configuration.
-pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// The upstream servers of systemd-resolved, on hosts that use its stub.
-const BEHIND_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 /// How often to refresh the host's resolvers and the round-trip times, which decide which nodes are near.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 /// After a snapshot, publishing pauses for this many times its duration. A large service's snapshot blocks the agent
@@ -89,7 +87,7 @@ impl NameServer {
     ) -> Result<Self, DnsError> {
         let mut listen = if settings.dns.is_empty() { vec![DNS] } else { settings.dns.clone() };
         if let WorkloadDns::At(ip) = settings.workload_dns {
-            listen.push(SocketAddr::new(ip, resolvers::PORT));
+            listen.push(SocketAddr::new(ip, PORT));
         }
         let mut config =
             DnsConfig::new(listen_addresses::without_covered(listen), &settings.domain, &cluster.to_string(), seed);
@@ -133,7 +131,7 @@ impl NameServer {
     /// Does nothing if the listen addresses are configured, or if `own` is loopback: no other host can reach that, and
     /// the host's resolver may need the port later. A failure is harmless, because other nodes then use another server.
     pub(crate) fn serve_others(&mut self, settings: &Settings, own: IpAddr) {
-        let at = SocketAddr::new(own, resolvers::PORT);
+        let at = SocketAddr::new(own, PORT);
         if !settings.dns.is_empty() || settings.workload_dns != WorkloadDns::Auto || own.is_loopback() {
             return;
         }
@@ -152,7 +150,7 @@ impl NameServer {
         if self.workloads == WorkloadDns::Off || !mounts::is_supported(keeper).await {
             return;
         }
-        let ip = resolvers::process_address(me);
+        let ip = process_address(me);
         if let Err(error) = self.listen(ip) {
             tracing::info!(%error, "cannot serve DNS to processes; they use the host's resolver");
             return;
@@ -167,7 +165,7 @@ impl NameServer {
         let (WorkloadDns::Auto, Some(ip)) = (self.workloads, bridge) else { return };
         // Try only once: a port that another program holds is unlikely to become free.
         self.workloads = WorkloadDns::At(ip);
-        let at = SocketAddr::new(ip, resolvers::PORT);
+        let at = SocketAddr::new(ip, PORT);
         let is_early = self.resolvers.is_bridge_expected() && !listen_addresses::covers(self.server.addresses(), at);
         if let Err(error) = if is_early { self.server.listen_early(at) } else { self.listen(ip) } {
             tracing::info!(%error, "cannot serve DNS to containers; set --workload-dns to another address, or to off");
@@ -193,7 +191,7 @@ impl NameServer {
 
     /// True if the server listens on port 53 of this pool address, which the host may not have yet.
     fn listen_in_pool(&mut self, ip: IpAddr) -> bool {
-        let at = SocketAddr::new(ip, resolvers::PORT);
+        let at = SocketAddr::new(ip, PORT);
         if !listen_addresses::covers(self.server.addresses(), at)
             && let Err(error) = self.server.listen_early(at)
         {
@@ -208,7 +206,7 @@ impl NameServer {
 
     /// Listens on port 53 of `ip`, unless the server already does.
     fn listen(&mut self, ip: IpAddr) -> Result<(), DnsError> {
-        let at = SocketAddr::new(ip, resolvers::PORT);
+        let at = SocketAddr::new(ip, PORT);
         if listen_addresses::covers(self.server.addresses(), at) { Ok(()) } else { self.server.listen(at) }
     }
 
@@ -230,7 +228,7 @@ impl NameServer {
     /// Updates the upstreams from the host's current resolvers, because networks change while an agent runs.
     fn follow_host(&mut self) {
         let Some(known) = &mut self.follows else { return };
-        let servers = resolvers::upstreams(&host_conf(), || conf(BEHIND_RESOLVED));
+        let servers = read_upstreams();
         if *known != servers {
             let upstreams: Vec<Upstream> = self.forward.iter().chain(&servers).cloned().collect();
             *known = servers;
@@ -283,8 +281,7 @@ impl NameServer {
     /// probe.
     fn answering(&self) -> BTreeSet<IpAddr> {
         let zone = self.server.zone();
-        let listens =
-            |ip: &IpAddr| listen_addresses::covers(self.server.addresses(), SocketAddr::new(*ip, resolvers::PORT));
+        let listens = |ip: &IpAddr| listen_addresses::covers(self.server.addresses(), SocketAddr::new(*ip, PORT));
         zone.own_addresses().filter(listens).chain(self.resolvers.answering()).collect()
     }
 
@@ -338,18 +335,17 @@ impl NameServer {
     }
 }
 
+/// The loopback address at which processes query this node. Unlike an engine's network, it always exists, and two
+/// agents on a host do not swap it when they restart. It avoids 127.0.0.0/16, which other programs use.
+fn process_address(me: NodeId) -> IpAddr {
+    // A node id is a hash, so its first bytes are uniformly distributed.
+    let [a, b, c, ..] = me.0;
+    Ipv4Addr::new(127, a % 254 + 1, b, c).into()
+}
+
 /// The pause after a snapshot that took `took` to build.
 fn pause(took: Duration) -> Duration {
     took.saturating_mul(PAUSE).min(LONGEST_PAUSE)
-}
-
-/// The host's `resolv.conf`; empty if there is none.
-pub(crate) fn host_conf() -> String {
-    conf(RESOLV_CONF)
-}
-
-fn conf(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -390,7 +386,7 @@ mod tests {
 
     #[tokio::test]
     async fn zones_without_an_upstream_are_forwarded_to_host_resolvers() {
-        if resolvers::servers(&host_conf()).is_empty() {
+        if crate::driver::resolv_conf::servers(&host_conf()).is_empty() {
             return dunlin_test_host::skip_test(
                 "zones_without_an_upstream_are_forwarded_to_host_resolvers",
                 "this host has no resolver",
@@ -442,5 +438,12 @@ mod tests {
         let here = [127, 0, 0, 1].into();
         let beside = [127, 0, 0, 9].into();
         assert!(own.contains(&here) && !own.contains(&beside));
+    }
+
+    #[test]
+    fn process_server_address_derives_from_node_id_and_avoids_127_0() {
+        let of = |a: u8, b: u8| process_address(NodeId([a, b, 9, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4])).to_string();
+        assert_eq!([of(73, 5), of(0, 0), of(255, 255)], ["127.74.5.9", "127.1.0.9", "127.2.255.9"]);
+        assert_eq!(of(253, 255), "127.254.255.9");
     }
 }

@@ -20,7 +20,7 @@ use super::PublishOn;
 use super::container::engine::{self, Engine, State};
 use super::files::{AllocDirs, ProcessAttempt};
 use super::process::link::{Link, try_lock};
-use crate::dns::resolvers::Resolvers;
+use crate::driver::resolvers::Resolvers;
 use crate::host;
 use crate::keeper::proto::{Reply, Request};
 use crate::keeper::record::KeepSpec;

@@ -16,7 +16,7 @@ use super::files::AllocDirs;
 pub(crate) use super::files::directories::REPLICAS;
 use super::process::link::try_lock;
 use super::{PublishOn, cgroup, quit};
-use crate::dns::resolvers::Resolvers;
+use crate::driver::resolvers::Resolvers;
 
 /// The pause between two checks whether a keeper has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

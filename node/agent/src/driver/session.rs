@@ -6,13 +6,14 @@
 //!
 //! This module never blocks the agent's loop, and no command outlives the agent.
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::{Pin, pin};
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use dunlin_gossip::model::{AllocId, DriverKind};
 use futures_util::StreamExt as _;
@@ -22,7 +23,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::{Pid, setsid};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWrite};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
@@ -34,8 +35,7 @@ use super::cgroup::CgroupJoiner;
 use super::files::{AllocDirs, ProcessAttempt};
 use super::probe::{self, KillGroupOnDrop};
 use super::process::runner::blocking;
-use super::process::terminal::{self, Ends};
-use crate::api::session::{ExecBody, Frame, Size};
+use super::process::terminal::{self, Ends, TerminalSize};
 use crate::keeper::reap::signal_group;
 use crate::keeper::record::{self, Identity, STARTED, StartRecord};
 use crate::keeper::{RunAs, mounts};
@@ -46,7 +46,7 @@ pub(super) const MAX_SESSIONS: usize = 64;
 const QUEUE: usize = 4;
 /// Bytes of a command's output per read.
 const CHUNK: usize = 16 * 1024;
-/// How often to check that the client and the replica are still alive.
+/// How often to check that the replica is still alive.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// After a command has exited, a pause this long ends its output. Its background children may keep the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -63,28 +63,71 @@ pub(super) const NOT_RUNNING: &str = "its replica does not run there now; dunlin
 const NEEDS_CGROUPS: &str =
     "a command could outlive its replica's lease, as that node has no control groups; run its agent as root";
 
+/// A command to run inside an allocation.
+#[derive(Default)]
+#[expect(missing_debug_implementations, reason = "arguments and environments hold secrets")]
+pub struct ExecCommand {
+    /// The id of a running allocation.
+    pub allocation: String,
+    /// Program and arguments.
+    pub command: Vec<String>,
+    /// Environment variables to add to those of the replica.
+    pub environment: BTreeMap<String, String>,
+    /// The user to run as, `USER[:GROUP]`. Defaults to the replica's user.
+    pub user: Option<String>,
+    /// The working directory. Defaults to the replica's working directory.
+    pub working_dir: Option<String>,
+    /// The size of the command's terminal. Without it, the command gets no terminal.
+    pub terminal: Option<TerminalSize>,
+}
+
+/// A piece of a command's output, or its end.
+#[derive(Debug)]
+pub enum ExecOutput {
+    /// Standard output.
+    Stdout(Vec<u8>),
+    /// Standard error, if the command has no terminal.
+    Stderr(Vec<u8>),
+    /// The command has exited.
+    Ended {
+        /// The exit code, or 128 plus the signal number if a signal killed the command.
+        code: u8,
+        /// An explanation beyond the exit code; may be empty.
+        why: String,
+    },
+}
+
 /// A command's standard input.
 pub(super) type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
 /// The channels between a command's task and its client.
 pub(super) struct Client {
     /// Carries the command's output. Closed once the client has disconnected.
-    pub(super) frames: mpsc::Sender<Frame>,
+    pub(super) frames: mpsc::Sender<ExecOutput>,
     /// The size of the client's terminal.
-    pub(super) size: watch::Receiver<Size>,
+    pub(super) size: watch::Receiver<TerminalSize>,
     _permit: OwnedSemaphorePermit,
 }
 
 /// A running command. Dropping it kills the command.
-pub(crate) struct RunningCommand {
-    input: Input,
-    size: watch::Sender<Size>,
-    frames: mpsc::Receiver<Frame>,
+pub struct RunningCommand {
+    /// The command's standard input.
+    pub input: Input,
+    /// Resizes the command's terminal.
+    pub size: watch::Sender<TerminalSize>,
+    /// The command's output, up to [`ExecOutput::Ended`].
+    pub output: mpsc::Receiver<ExecOutput>,
+}
+
+impl fmt::Debug for RunningCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunningCommand").finish_non_exhaustive()
+    }
 }
 
 impl Drivers {
     /// Runs a command inside an allocation.
-    pub(crate) async fn exec(&self, request: ExecBody) -> Result<RunningCommand, String> {
+    pub(crate) async fn exec(&self, request: ExecCommand) -> Result<RunningCommand, String> {
         let shared = &self.shared;
         let full = |_| format!("{MAX_SESSIONS} commands of `dunlin exec` run there already; end some");
         let permit = Arc::clone(&shared.sessions).try_acquire_owned().map_err(full)?;
@@ -103,7 +146,7 @@ impl Drivers {
             Some(DriverKind::Exec) => exec_in_process(shared.exec.dirs.clone(), alloc, request, client).await?,
             None => return Err(NOT_RUNNING.to_owned()),
         };
-        Ok(RunningCommand { input, size: resize, frames: receiver })
+        Ok(RunningCommand { input, size: resize, output: receiver })
     }
 
     /// At shutdown, waits briefly for commands in containers to be killed. Their clients are gone, and no later agent
@@ -111,50 +154,6 @@ impl Drivers {
     pub(crate) async fn wait_for_sessions(&self) {
         let all = u32::try_from(MAX_SESSIONS).unwrap_or(u32::MAX);
         let _in_time = timeout(HANGUP_GRACE, self.shared.sessions.acquire_many(all)).await;
-    }
-}
-
-impl RunningCommand {
-    /// Relays between the command and a client until one of the two ends.
-    pub(crate) async fn serve(self, client: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-        let Self { input, size, mut frames } = self;
-        let forward = async {
-            loop {
-                let frame = match timeout(POLL_INTERVAL, frames.recv()).await {
-                    Ok(Some(frame)) => frame,
-                    Ok(None) => return io::Result::Ok(()),
-                    Err(_) => Frame::Alive,
-                };
-                to.write_all(&frame.into_bytes()).await?;
-            }
-        };
-        tokio::select! {
-            result = forward => result,
-            () = forward_input(client, input, size) => Ok(()),
-        }
-    }
-}
-
-/// Forwards a client's input and terminal size to the command, until the client disconnects.
-async fn forward_input(mut client: impl AsyncRead + Unpin, input: Input, size: watch::Sender<Size>) {
-    let mut input = Some(input);
-    while let Ok(frame) = Frame::receive(&mut client).await {
-        match frame {
-            Frame::Input(bytes) => {
-                let Some(mut open) = input.take() else { continue };
-                if bytes.is_empty() {
-                    // Fails only if the command has already exited.
-                    let _gone = open.shutdown().await;
-                } else if open.write_all(&bytes).await.is_ok() {
-                    input = Some(open);
-                }
-            }
-            Frame::Size(new) => {
-                size.send_replace(new);
-            }
-            // Clients do not send these frames.
-            Frame::Alive | Frame::Output(_) | Frame::Errors(_) | Frame::Ended { .. } => {}
-        }
     }
 }
 
@@ -168,7 +167,7 @@ struct ExecTarget {
 
 impl ExecTarget {
     /// Blocks on disk I/O and on the host's user database.
-    fn find(dirs: &AllocDirs, alloc: AllocId, request: &ExecBody) -> Result<Self, String> {
+    fn find(dirs: &AllocDirs, alloc: AllocId, request: &ExecCommand) -> Result<Self, String> {
         let mut found = dirs.find(alloc).ok_or(NOT_RUNNING)?;
         let dir = dirs.attempt(alloc, found.attempt);
         let started: Option<StartRecord> = record::read(&dir, STARTED).map_err(|error| error.to_string())?;
@@ -199,7 +198,12 @@ impl ExecTarget {
 }
 
 /// Runs a command in the context of an allocation's process.
-async fn exec_in_process(dirs: AllocDirs, alloc: AllocId, request: ExecBody, client: Client) -> Result<Input, String> {
+async fn exec_in_process(
+    dirs: AllocDirs,
+    alloc: AllocId,
+    request: ExecCommand,
+    client: Client,
+) -> Result<Input, String> {
     let find = move || Ok(ExecTarget::find(&dirs, alloc, &request).map(|target| (target, request)));
     let (target, request) = blocking(find).await.map_err(|error| error.to_string()).flatten()?;
     let ExecTarget { found, mounts, main, joiner } = target;
@@ -214,12 +218,14 @@ async fn exec_in_process(dirs: AllocDirs, alloc: AllocId, request: ExecBody, cli
     drop(command);
     let Ends { input, output, errors, terminal } = ends;
     match spawned {
-        Ok(child) => drop(tokio::spawn(forward_output(child, (output, errors), terminal, main, client))),
+        Ok(child) => {
+            tokio::spawn(forward_output(child, output, errors, terminal, main, client));
+        }
         Err(error) => {
             let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN };
             let why = format!("{}: {error}", request.command.first().map_or("", String::as_str));
             // The channel has room, since this is the first frame.
-            let _sent = client.frames.try_send(Frame::Ended { code, why });
+            let _sent = client.frames.try_send(ExecOutput::Ended { code, why });
         }
     }
     Ok(Box::pin(input))
@@ -249,7 +255,8 @@ fn set_up_child(command: &mut Command, joiner: CgroupJoiner, user: Option<&RunAs
 /// Forwards a command's output until it has exited or its client has disconnected.
 async fn forward_output(
     mut child: Child,
-    (output, errors): (pipe::Receiver, Option<pipe::Receiver>),
+    output: pipe::Receiver,
+    errors: Option<pipe::Receiver>,
     terminal: Option<File>,
     main: Identity,
     client: Client,
@@ -259,7 +266,7 @@ async fn forward_output(
     // Kills the process group on every return path. The child is reaped only afterwards, so its id is not reused.
     let group = KillGroupOnDrop(leader);
     let signal = |signal| leader.into_iter().for_each(|leader| signal_group(leader, Some(signal)));
-    let chunks = stream::select(read_chunks(Some(output), Frame::Output), read_chunks(errors, Frame::Errors));
+    let chunks = stream::select(read_chunks(Some(output), ExecOutput::Stdout), read_chunks(errors, ExecOutput::Stderr));
     let mut chunks = pin!(chunks);
     let mut end = pin!(wait_for_exit(leader));
     let mut polls = interval(POLL_INTERVAL);
@@ -311,8 +318,8 @@ async fn wait_for_exit(child: Option<u32>) {
 /// Forwards the next chunk of output. Returns false if none arrives in time or the client is gone. It reads only once
 /// the channel has room, so a slow client loses nothing and blocks only its own command.
 async fn forward_chunk(
-    mut chunks: impl Stream<Item = Frame> + Unpin,
-    frames: &mpsc::Sender<Frame>,
+    mut chunks: impl Stream<Item = ExecOutput> + Unpin,
+    frames: &mpsc::Sender<ExecOutput>,
     time_limit: Duration,
 ) -> bool {
     let Ok(room) = frames.reserve().await else { return false };
@@ -326,7 +333,10 @@ async fn forward_chunk(
 }
 
 /// Streams the output of a pipe or a terminal. An error ends the stream, since a terminal has no end of file.
-fn read_chunks(from: Option<pipe::Receiver>, frame: fn(Vec<u8>) -> Frame) -> impl Stream<Item = Frame> + Send {
+fn read_chunks(
+    from: Option<pipe::Receiver>,
+    frame: fn(Vec<u8>) -> ExecOutput,
+) -> impl Stream<Item = ExecOutput> + Send {
     stream::unfold(from, move |from| async move {
         let mut from = from?;
         let mut piece = vec![0; CHUNK];
@@ -336,10 +346,10 @@ fn read_chunks(from: Option<pipe::Receiver>, frame: fn(Vec<u8>) -> Frame) -> imp
     })
 }
 
-fn final_frame(status: io::Result<ExitStatus>, main: &Identity) -> Frame {
+fn final_frame(status: io::Result<ExitStatus>, main: &Identity) -> ExecOutput {
     let status = match status {
         Ok(status) => status,
-        Err(error) => return Frame::Ended { code: 1, why: error.to_string() },
+        Err(error) => return ExecOutput::Ended { code: 1, why: error.to_string() },
     };
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     let is_its_end = status.signal() == Some(libc::SIGKILL) && !main.is_alive();
@@ -347,14 +357,13 @@ fn final_frame(status: io::Result<ExitStatus>, main: &Identity) -> Frame {
 }
 
 /// Builds the exit frame of a command. `with_replica` means that it was killed because its replica exited.
-pub(super) fn exit_frame(code: Option<i64>, with_replica: bool) -> Frame {
+pub(super) fn exit_frame(code: Option<i64>, with_replica: bool) -> ExecOutput {
     let why = if with_replica { "its replica has ended, and the command with it" } else { "" };
-    Frame::Ended { code: code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1), why: why.to_owned() }
+    ExecOutput::Ended { code: code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1), why: why.to_owned() }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::os::fd::AsRawFd as _;
 
     use dunlin_gossip::id::{ClusterId, NodeId};
@@ -374,7 +383,10 @@ mod tests {
     }
 
     /// Starts a shell script with one of these permits. Returns its process id and the client's ends of the channels.
-    fn start_script(script: &str, permits: &Arc<Semaphore>) -> (u32, watch::Sender<Size>, mpsc::Receiver<Frame>) {
+    fn start_script(
+        script: &str,
+        permits: &Arc<Semaphore>,
+    ) -> (u32, watch::Sender<TerminalSize>, mpsc::Receiver<ExecOutput>) {
         let (Ends { output, errors, terminal, .. }, [stdin, stdout, stderr]) = terminal::open(None, None).unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", script]).stdin(stdin).stdout(stdout).stderr(stderr);
@@ -384,9 +396,9 @@ mod tests {
         let leader = child.id().unwrap();
         let main = Identity::of(std::process::id()).unwrap();
         let (frames, receiver) = mpsc::channel(1);
-        let (resize, size) = watch::channel(Size::default());
+        let (resize, size) = watch::channel(TerminalSize::default());
         let client = Client { frames, size, _permit: Arc::clone(permits).try_acquire_owned().unwrap() };
-        tokio::spawn(forward_output(child, (output, errors), terminal, main, client));
+        tokio::spawn(forward_output(child, output, errors, terminal, main, client));
         (leader, resize, receiver)
     }
 
@@ -401,8 +413,8 @@ mod tests {
         let mut heard = 0;
         let code = loop {
             match receiver.recv().await.unwrap() {
-                Frame::Output(piece) => heard += piece.len(),
-                Frame::Ended { code, .. } => break code,
+                ExecOutput::Stdout(piece) => heard += piece.len(),
+                ExecOutput::Ended { code, .. } => break code,
                 other => panic!("{other:?}"),
             }
         };
@@ -458,7 +470,7 @@ mod tests {
             user: None,
             open_files: None,
         };
-        let request: ExecBody = serde_json::from_str(r#"{"allocation": "7", "command": ["true"]}"#).unwrap();
+        let request = ExecCommand::default();
         for (lease, refused) in [(None, None), (Some(7), Some(NEEDS_CGROUPS))] {
             spec.lease = lease;
             record::write(&attempt, SPEC, &spec).unwrap();

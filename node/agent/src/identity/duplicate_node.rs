@@ -27,8 +27,8 @@ use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{Class, Kind, RecordId};
 use dunlin_transport::{AgentPhase, Credentials, DuplicateCheck, Net, NodeKeys};
 
-use crate::dns::resolvers::Resolvers;
 use crate::driver::quit;
+use crate::driver::resolvers::Resolvers;
 use crate::error::AgentError;
 use crate::run::StopSignals;
 use crate::settings::Settings;

@@ -5,7 +5,7 @@
 
 use std::io::{self, Read};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
@@ -15,17 +15,14 @@ use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::{Digest, Entry, archive};
 use futures_util::{Stream, StreamExt as _};
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::fetch::Progress;
 use super::peers::Request;
 use super::store::{ImageStore, lock, push_times};
+use crate::driver::PullAnswer;
 use crate::host::clock;
 
-/// A node that is asked to pull an image answers within this time, even if it has not finished.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// A node that does not answer for this long is skipped.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A node stops waiting for a peer whose engine reports no progress for this long. A guess: an engine is silent while
@@ -42,50 +39,33 @@ const ROOM_FACTOR: u64 = 4;
 /// Pieces of an archive that wait for the thread that compresses them.
 const QUEUED_PIECES: usize = 4;
 
-/// The answer of a node that was asked to pull an image.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum PullAnswer {
-    /// Its store has this copy.
-    Ready(Entry),
-    /// Ask again. The counter changes as long as its engine makes progress.
-    Working { activity: u64 },
-    /// Its cache is off, its disk is nearly full, or its engine is down. Another node may pull.
-    Declined,
-    /// The pull or the export failed.
-    Failed(String),
-}
-
 impl ImageStore {
     /// This node's copy of a registry's image, under any name.
-    pub(crate) fn find_cached(&self, image: &str) -> Option<Entry> {
+    pub(super) fn find_cached(&self, image: &str) -> Option<Entry> {
         let (_, digest) = split(image)?;
         self.disk.entries().into_iter().find(|entry| split(&entry.name).is_some_and(|(_, other)| other == digest))
     }
 
     /// Checks that the cache may write this many bytes.
-    pub(crate) async fn check_cache_room(&self, bytes: u64) -> Result<(), ImageProblem> {
+    pub(super) async fn check_cache_room(&self, bytes: u64) -> Result<(), ImageProblem> {
         self.on_disk(move |disk| disk.check_space(bytes.saturating_add(HEADROOM))).await
     }
 
     /// Gets a copy of a registry's image into this store. None if this node is to pull the image by itself.
-    pub(crate) async fn fetch_cached(
-        &self,
-        image: &str,
-        progress: &Arc<Mutex<Progress>>,
-    ) -> Result<Option<Entry>, String> {
+    pub(super) async fn fetch_cached(&self, image: &str) -> Result<Option<Entry>, String> {
         let Some((_, digest)) = split(image) else { return Ok(None) };
         if let Some(entry) = self.find_cached(image) {
             return Ok(Some(entry));
         }
+        let Some(progress) = Digest::parse(digest).map(|digest| self.track(&digest)) else { return Ok(None) };
         let plan = self.handle.cache_plan(digest.to_owned()).await.map_err(|problem| problem.to_string())?;
         for puller in plan.pullers {
-            lock(progress).puller = Some(puller);
+            lock(&progress).puller = Some(puller);
             let Some(copy) = self.wait_for_puller(puller, image).await? else { continue };
             let peers = [puller].into_iter().chain(plan.receivers.into_iter().filter(|node| *node != puller)).collect();
             let fetched = async {
                 self.check_cache_room(copy.bytes.saturating_mul(ROOM_FACTOR)).await?;
-                self.fetch_from(peers, Arc::clone(progress), (image, &copy.digest), push_times(&copy)).await
+                self.fetch_from(peers, Arc::clone(&progress), image, &copy.digest, push_times(&copy)).await
             };
             return fetched.await.map(Some).map_err(|problem| problem.to_string());
         }
@@ -116,7 +96,7 @@ impl ImageStore {
     }
 
     /// Stores the engine's archive of a registry's image as this node's copy.
-    pub(crate) async fn add_cached(
+    pub(super) async fn add_cached(
         &self,
         image: &str,
         diff_ids: Vec<Digest>,

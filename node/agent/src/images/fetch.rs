@@ -158,7 +158,7 @@ impl ImageStore {
             return Ok(entry);
         }
         let peers = self.facts().await?.peers_in_order(self.me, image.as_str());
-        self.fetch_from(peers, self.track(image), (name, image), times).await
+        self.fetch_from(peers, self.track(image), name, image, times).await
     }
 
     /// Gets the blobs of an image from these peers, in this order, and adds the image to the catalog.
@@ -166,7 +166,8 @@ impl ImageStore {
         &self,
         peers: Vec<NodeId>,
         progress: Arc<Mutex<Progress>>,
-        (name, image): (&str, &Digest),
+        name: &str,
+        image: &Digest,
         times: PushTimes,
     ) -> Result<Entry, Problem> {
         self.make_room(0).await;

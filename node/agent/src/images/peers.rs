@@ -46,7 +46,7 @@ pub(crate) enum Request {
         #[serde(default)]
         is_overdue: bool,
     },
-    /// Pull this image from its registry and share it. Answered with a [`PullAnswer`](super::PullAnswer).
+    /// Pull this image from its registry and share it. Answered with a [`PullAnswer`](crate::driver::PullAnswer).
     Pull { image: String },
     /// Fetch this image and keep it. Answered, once that is over, with the error or null.
     Keep {
@@ -133,7 +133,7 @@ impl ImageStore {
             Request::Inventory => send_line(send, &self.inventory()).await,
             Request::Presence { image } => send_line(send, &self.presence(drivers, &image).await).await,
             Request::Blob { digest, is_overdue } => self.send_blob(&digest, is_overdue, send, recv).await,
-            Request::Pull { image } => send_line(send, &drivers.pull_for_peer(self, &image).await).await,
+            Request::Pull { image } => send_line(send, &drivers.pull_for_peer(&image).await).await,
             Request::Keep { name, digest, .. } if self.would_evict(&name, &digest).await => {
                 send_line(send, &"the disk has no room for the images of old revisions").await
             }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -30,6 +30,7 @@ use tokio::time::{sleep, timeout};
 
 use super::store::{ImageStore, STALL, lock, parse_digest, read_pieces};
 use crate::api::types::status_of;
+use crate::driver::RegistryEndpoint;
 
 /// Maximum number of connections. Further clients wait.
 const MAX_CONNECTIONS: usize = 64;
@@ -38,13 +39,6 @@ const MAX_UPLOADS: usize = 64;
 const DIGEST_HEADER: &str = "docker-content-digest";
 
 type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
-
-/// Where the API listens, and its password.
-#[derive(Debug)]
-pub(crate) struct Endpoint {
-    pub(crate) address: SocketAddr,
-    pub(crate) password: Arc<Password>,
-}
 
 struct Registry {
     store: Arc<ImageStore>,
@@ -55,10 +49,11 @@ struct Registry {
 
 impl ImageStore {
     /// The API's endpoint. The first call opens it.
-    pub(crate) async fn endpoint(self: &Arc<Self>) -> Result<&Endpoint, Problem> {
+    pub(crate) async fn endpoint(self: &Arc<Self>) -> Result<&RegistryEndpoint, Problem> {
         let open = || async {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-            let endpoint = Endpoint { address: listener.local_addr()?, password: Arc::new(Password::generate()?) };
+            let endpoint =
+                RegistryEndpoint { address: listener.local_addr()?, password: Arc::new(Password::generate()?) };
             let store = Arc::clone(self);
             let password = Arc::clone(&endpoint.password);
             let registry = Registry { store, password, uploads: Mutex::default(), next_upload: AtomicU64::new(0) };

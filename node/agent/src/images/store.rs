@@ -22,8 +22,8 @@ use tokio::time::timeout;
 
 use super::eviction::{DeployedUploads, EngineRelief};
 use super::fetch::Transfers;
-use super::registry::Endpoint;
 use crate::api::call::LoopHandle;
+use crate::driver::RegistryEndpoint;
 use crate::host::clock;
 use crate::settings::Settings;
 
@@ -43,10 +43,10 @@ pub(crate) struct ImageStore {
     pub(super) transfers: Transfers,
     pub(super) relief: EngineRelief,
     pub(super) deployed: DeployedUploads,
-    pub(super) endpoint: OnceCell<Endpoint>,
+    pub(super) endpoint: OnceCell<RegistryEndpoint>,
     pub(super) handle: LoopHandle,
     /// True if the node shares the images that it pulls from registries, and uses those of its peers.
-    pub(crate) is_cache_on: bool,
+    pub(super) is_cache_on: bool,
 }
 
 impl ImageStore {
@@ -171,7 +171,7 @@ pub(super) async fn append(mut writer: BlobWriter, piece: Vec<u8>) -> Result<Blo
 }
 
 /// Streams a file or an archive in pieces.
-pub(crate) fn read_pieces(from: impl Read + Send + 'static) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+pub(super) fn read_pieces(from: impl Read + Send + 'static) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     stream::try_unfold(from, |mut from| {
         blocking(move || {
             let mut piece = Vec::with_capacity(PIECE);

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::log::LogWriter;
 use super::record::{self, STARTED, StartRecord};
 use super::run::block_signals;
-use crate::dns::RESOLV_CONF;
+use crate::driver::resolv_conf::RESOLV_CONF;
 
 /// Name of the file in an attempt's directory. Without it, the workload sees the host's file.
 pub(crate) const RESOLV_FILE: &str = "resolv.conf";

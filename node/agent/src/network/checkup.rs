@@ -12,7 +12,8 @@ use dunlin_tunnel::{ChosenRoute, HostRoute, PeerStatus};
 use ipnet::{IpNet, Ipv4Net};
 
 use super::footprint::Footprint;
-use super::{MTU, Network, Obstacle, ping};
+use super::footprint::MTU;
+use super::{Network, Obstacle, ping};
 
 /// One checkup pings at most this many peers, since each ping may cost a handshake.
 const MAX_PINGED: usize = 32;
@@ -110,7 +111,7 @@ impl Checkup {
     fn find_overlaps(&self) -> std::io::Result<Vec<(HostRoute, Ipv4Net)>> {
         let pools = [self.map.pools.containers, self.map.pools.services];
         let routes = dunlin_tunnel::find_overlapping_routes(Ipv4Net::default().into())?;
-        let is_foreign = |route: &HostRoute| !route.device.as_ref().is_some_and(|name| self.footprint.owns(name));
+        let is_foreign = |route: &HostRoute| !route.device.as_ref().is_some_and(|name| self.footprint.tag.owns(name));
         let overlaps = routes.into_iter().filter(is_foreign).filter_map(|route| {
             let IpNet::V4(destination) = route.destination else { return None };
             let pool = pools.into_iter().find(|pool| overlapping_route(*pool, &[destination]).is_some())?;
@@ -126,7 +127,7 @@ impl Checkup {
         let addresses = peers.chain(plan.virtual_addresses.keys().chain(own).copied());
         for address in addresses.filter(|_| plan.address.is_some()) {
             let route = dunlin_tunnel::look_up_route(address.into())?;
-            if route.as_ref().is_none_or(|route| !self.footprint.owns(&route.device)) {
+            if route.as_ref().is_none_or(|route| !self.footprint.tag.owns(&route.device)) {
                 return Ok(Some(Diversion { address, route, range: plan.pools.range() }));
             }
         }

@@ -11,21 +11,13 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::dockerd::DaemonSettings;
-use super::{AppliedMap, Report};
-use crate::driver::Drivers;
+use super::worker::Report;
+use crate::driver::{AppliedMap, Drivers, EngineSurvey};
 
 /// How often the engine's rules are checked.
 const PERIOD: Duration = Duration::from_secs(2);
 /// From this version on, Docker loads `br_netfilter` only if it needs it.
 const FIRST_WITHOUT_MODULE: (u32, u32) = (27, 3);
-
-/// What the engine's API tells about its use of bridges.
-#[derive(Debug)]
-pub(crate) struct EngineSurvey {
-    pub(crate) version: String,
-    /// True if it is in a swarm, or has a network whose containers must not reach each other.
-    pub(crate) filters_bridges: bool,
-}
 
 /// The task that watches the engine.
 pub(super) struct EngineWatch {
@@ -69,7 +61,8 @@ impl EngineWatch {
     pub(super) async fn restore_bridge_defaults(&self, mut applied: AppliedMap) -> Option<()> {
         applied.wait_for(Option::is_some).await.ok()?;
         let survey = self.drivers.survey_engine().await?;
-        let restore = move || Some(dunlin_firewall::restore_bridge_defaults(survey.need(&DaemonSettings::find()?)));
+        let restore =
+            move || Some(dunlin_firewall::restore_bridge_defaults(find_need(&survey, &DaemonSettings::find()?)));
         let settings = spawn_blocking(restore).await.ok()??;
         for setting in settings.inspect_err(|error| tracing::warn!("{error}")).ok()? {
             let repair = format!("set net.bridge.{setting}=0 again, which dunlin no longer needs");
@@ -88,16 +81,14 @@ async fn find_daemon_without_rules(mut rules: EngineRules) -> Option<(EngineRule
     spawn_blocking(check).await.ok()
 }
 
-impl EngineSurvey {
-    fn need(&self, daemon: &DaemonSettings) -> EngineNeed {
-        let mut numbers = self.version.split('.').map(|number| number.parse().unwrap_or(0));
-        let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-        if self.filters_bridges || daemon.is_off("userland-proxy") {
-            EngineNeed::Required
-        } else if version < FIRST_WITHOUT_MODULE {
-            EngineNeed::LoadsModule
-        } else {
-            EngineNeed::None
-        }
+fn find_need(survey: &EngineSurvey, daemon: &DaemonSettings) -> EngineNeed {
+    let mut numbers = survey.version.split('.').map(|number| number.parse().unwrap_or(0));
+    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+    if survey.filters_bridges || daemon.is_off("userland-proxy") {
+        EngineNeed::Required
+    } else if version < FIRST_WITHOUT_MODULE {
+        EngineNeed::LoadsModule
+    } else {
+        EngineNeed::None
     }
 }

@@ -1,24 +1,23 @@
-//! The names of everything that the service network puts on a host, and its files in the data directory.
+//! The footprint of the service network on a host, and its files in the data directory.
 //!
-//! The names include a tag that is derived from the data directory's path, not from the node's id. So a host that is
+//! The names of devices and rules include a tag that is derived from the data directory's path, not from the node's id. So a host that is
 //! wiped and joins again replaces the devices and rules of its previous node, and a removal can find them without any
 //! file.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::MTU;
+use crate::driver::NameTag;
 
-/// The beginning of the names of the tunnel device, the nftables table and the Docker networks.
-const PREFIX: &str = "dunlin-";
+/// The MTU of the tunnel and of the containers' interfaces. It fits every path, and a Docker network cannot change it.
+pub(crate) const MTU: u16 = dunlin_tunnel::DEFAULT_MTU;
 
 /// The name tag and tunnel port that identify one data directory's devices, rules and Docker networks on the host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Footprint {
-    tag: u16,
+    pub(super) tag: NameTag,
     /// The tunnel's port, which the host's firewall lets in.
     pub(super) port: u16,
     /// The agent's port, which the host's firewall lets in too. Release 0.2.0 did not save it.
@@ -33,7 +32,7 @@ impl Footprint {
         let bytes = path.components().flat_map(|part| part.as_os_str().as_encoded_bytes());
         // The tag appears in names that outlive the program, so it must not depend on a library's hash function.
         Self {
-            tag: bytes.fold(0, |tag: u16, byte| tag.wrapping_mul(251).wrapping_add(u16::from(*byte))),
+            tag: NameTag(bytes.fold(0, |tag: u16, byte| tag.wrapping_mul(251).wrapping_add(u16::from(*byte)))),
             port,
             agent_port: None,
         }
@@ -63,49 +62,11 @@ impl Footprint {
         remove_if_present(&file(data))
     }
 
-    /// The name of the tunnel device. It is also the name of the nftables table and the label of the Docker networks.
-    pub(crate) fn device(self) -> String {
-        format!("{PREFIX}{:04x}", self.tag)
-    }
-
-    fn bridge_prefix(self) -> String {
-        format!("dl{:04x}-", self.tag)
-    }
-
-    /// The name of a subnet's bridge. It is 15 bytes long, the maximum that Linux allows.
-    pub(crate) fn bridge(self, subnet: Ipv4Net) -> String {
-        format!("{}{:08x}", self.bridge_prefix(), subnet.network().to_bits())
-    }
-
-    /// The name of a subnet's Docker network.
-    ///
-    /// The name sorts after `bridge`. The engine takes a container's default route and published ports from its first
-    /// network by name, so connecting a running container to this network changes neither.
-    pub(crate) fn docker_network(self, subnet: Ipv4Net) -> String {
-        format!("{}-{}", self.device(), subnet.network())
-    }
-
-    /// True if `name` is this subnet's Docker network name under any data directory's tag.
-    pub(crate) fn is_docker_network(name: &str, subnet: Ipv4Net) -> bool {
-        name.split_at_checked(PREFIX.len() + 4)
-            .is_some_and(|(device, rest)| Self::is_tunnel(device) && rest == format!("-{}", subnet.network()))
-    }
-
-    /// True if `interface` is the tunnel device name under any data directory's tag.
-    pub(super) fn is_tunnel(interface: &str) -> bool {
-        interface.strip_prefix(PREFIX).is_some_and(|tag| tag.len() == 4 && tag.bytes().all(|b| b.is_ascii_hexdigit()))
-    }
-
-    /// True for this footprint's tunnel device and bridges.
-    pub(super) fn owns(self, interface: &str) -> bool {
-        interface == self.device() || interface.starts_with(&self.bridge_prefix())
-    }
-
     pub(super) fn firewall(self) -> dunlin_firewall::Config {
         dunlin_firewall::Config {
-            table: self.device(),
-            tunnel_device: self.device(),
-            bridge_prefix: self.bridge_prefix(),
+            table: self.tag.device(),
+            tunnel_device: self.tag.device(),
+            bridge_prefix: self.tag.bridge_prefix(),
             tunnel_port: self.port,
             agent_port: self.agent_port,
             mtu: MTU,
@@ -157,20 +118,9 @@ mod tests {
     }
 
     #[test]
-    fn own_names_are_recognised_and_fit_the_interface_name_limit() {
-        let own = footprint("/srv/n1");
-        let subnet = "10.200.255.0/24".parse().unwrap();
-        assert_eq!(own.bridge(subnet).len(), 15);
-        assert!(own.owns(&own.bridge(subnet)) && own.owns(&own.device()));
-        assert!(!own.owns(&footprint("/srv/n2").bridge(subnet)));
-        assert!(Footprint::is_docker_network(&own.docker_network(subnet), subnet));
-        assert!(!Footprint::is_docker_network("dunlin-shop_default", subnet));
-    }
-
-    #[test]
     fn footprint_of_release_0_2_0_is_read() {
         let read: Footprint = serde_json::from_str(r#"{"tag":7,"port":7401}"#).unwrap();
-        assert_eq!(read, Footprint { tag: 7, port: 7401, agent_port: None });
+        assert_eq!(read, Footprint { tag: NameTag(7), port: 7401, agent_port: None });
     }
 
     #[test]

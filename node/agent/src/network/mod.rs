@@ -34,9 +34,9 @@ use tokio::task::JoinHandle;
 
 pub(crate) use checkup::{Checkup, Diversion, Observations, PathState, PeerPath};
 pub use dunlin_tunnel::run as run_tunnel;
-pub(crate) use engine_watch::EngineSurvey;
 use engine_watch::EngineWatch;
-pub(crate) use footprint::{Footprint, forget_key};
+use footprint::Footprint;
+pub(crate) use footprint::{MTU, forget_key};
 pub(crate) use removal::has_network;
 pub(crate) use removal::remove_for_good;
 pub use removal::{RemovalError, remove_network};
@@ -46,11 +46,9 @@ pub(crate) use status::{ServiceNetworkStatus, TunnelPeerStatus};
 pub(crate) use worker::Report;
 use worker::{Wanted, WorkerStatus};
 
-use crate::driver::Drivers;
+use crate::driver::{AppliedMap, Drivers};
 use crate::host::clock;
 
-/// The MTU of the tunnel and of the containers' interfaces. It fits every path, and a Docker network cannot change it.
-pub(crate) const MTU: u16 = dunlin_tunnel::DEFAULT_MTU;
 /// After building a map, the loop waits this many times the build time before it builds the next. So building maps
 /// takes at most 10% of the loop's time.
 const PAUSE: u32 = 9;
@@ -60,9 +58,6 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long a stopping agent waits for the worker's current step.
 const LAST_STEP: Duration = Duration::from_secs(5);
-
-/// The newest map that the host's rules enforce; none before the first.
-pub(crate) type AppliedMap = watch::Receiver<Option<Arc<NetworkMap>>>;
 
 /// The main loop's handle to the service network.
 pub(crate) struct Network {

@@ -62,10 +62,10 @@ pub(crate) async fn remove_for_good(data: &Path) {
 pub(super) async fn remove(footprint: Footprint, data: &Path) -> Result<(), RemovalError> {
     // Remove the firewall rules after the networks and the tunnel, so that no container is ever on a bridge without
     // isolation.
-    let networks = driver::remove_docker_networks(footprint).await.map_err(RemovalError::Engine);
+    let networks = driver::remove_docker_networks(footprint.tag).await.map_err(RemovalError::Engine);
     let data = data.to_owned();
     let removal = tokio::task::spawn_blocking(move || {
-        dunlin_tunnel::remove(&footprint.device(), &footprint::tunnel_folder(&data))?;
+        dunlin_tunnel::remove(&footprint.tag.device(), &footprint::tunnel_folder(&data))?;
         networks?;
         dunlin_firewall::remove(&footprint.firewall())?;
         Ok(Footprint::forget(&data)?)

@@ -15,14 +15,14 @@ use dunlin_network::Reachability;
 use dunlin_tunnel::{Kind, PrivateKey, Tunnel};
 use tokio::sync::{mpsc, watch};
 
-use super::footprint::{self, Footprint};
+use super::footprint::{self, Footprint, MTU};
 use super::settings::{NetworkMode, load_pool};
 use super::worker::{Report, Worker};
-use super::{Active, AppliedMap, MTU, Network, removal};
-use crate::dns::resolvers::{self, WorkloadDns};
-use crate::driver::{Drivers, EngineObstacle, NetworkLink};
+use super::{Active, Network, removal};
+use crate::driver::resolv_conf;
+use crate::driver::{AppliedMap, Drivers, EngineObstacle, NameTag, NetworkLink};
 use crate::host::clock;
-use crate::settings::Settings;
+use crate::settings::{Settings, WorkloadDns};
 
 /// The capacity of the queue of reports from the worker to the main loop.
 const REPORT_QUEUE: usize = 64;
@@ -131,8 +131,13 @@ impl Network {
                 return Ok((Self::new(Err(obstacle), applied), queue));
             }
         };
-        tracing::info!(device = footprint.device(), port, "the service network's tunnel is open: {}", tunnel.kind());
-        drivers.join_network(NetworkLink { footprint, node: me, applied: applied.clone() });
+        tracing::info!(
+            device = footprint.tag.device(),
+            port,
+            "the service network's tunnel is open: {}",
+            tunnel.kind()
+        );
+        drivers.join_network(NetworkLink { tag: footprint.tag, mtu: MTU, node: me, applied: applied.clone() });
         let worker = Worker::new(me, footprint, (tunnel, firewall), load_pool(data), reports.clone());
         let (wanted, maps) = watch::channel(None);
         let active = Active {
@@ -199,9 +204,9 @@ async fn open(
 /// Fails if another program holds port 53 on all addresses. That program would receive the DNS queries of other hosts'
 /// containers.
 fn check_dns_port(settings: &Settings) -> Result<(), Obstacle> {
-    let is_own_listener = settings.dns.iter().any(|at| at.ip().is_unspecified() && at.port() == resolvers::PORT);
+    let is_own_listener = settings.dns.iter().any(|at| at.ip().is_unspecified() && at.port() == resolv_conf::PORT);
     // No program binds this specific address, so a conflict means that one has bound the wildcard address.
-    match std::net::UdpSocket::bind(("127.0.255.254", resolvers::PORT)) {
+    match std::net::UdpSocket::bind(("127.0.255.254", resolv_conf::PORT)) {
         Err(source) if source.kind() == io::ErrorKind::AddrInUse && !is_own_listener => {
             Err(Obstacle::System { action: "listen on port 53, which another program holds on all addresses", source })
         }
@@ -211,7 +216,7 @@ fn check_dns_port(settings: &Settings) -> Result<(), Obstacle> {
 
 /// True if an agent has opened the tunnel since the host booted.
 fn has_device(footprint: Footprint) -> bool {
-    nix::net::if_::if_nametoindex(footprint.device().as_str()).is_ok()
+    nix::net::if_::if_nametoindex(footprint.tag.device().as_str()).is_ok()
 }
 
 fn open_devices(settings: &Settings, footprint: Footprint, saved: Option<Footprint>) -> Result<Opened, Obstacle> {
@@ -227,7 +232,7 @@ fn open_devices(settings: &Settings, footprint: Footprint, saved: Option<Footpri
         check_dns_port(settings)?;
     }
     let mut interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().map(|interface| interface.interface_name);
-    if let Some(device) = interfaces.find(|name| Footprint::is_tunnel(name) && !footprint.owns(name)) {
+    if let Some(device) = interfaces.find(|name| NameTag::is_tunnel(name) && !footprint.tag.owns(name)) {
         return Err(Obstacle::OtherDevice(device));
     }
     let firewall = Firewall::new(footprint.firewall())?;
@@ -235,7 +240,7 @@ fn open_devices(settings: &Settings, footprint: Footprint, saved: Option<Footpri
         .map_err(|source| Obstacle::System { action: "read or create the key in keys/tunnel", source })?;
     let public_key = key.public_key().0;
     let tunnel = Tunnel::open(dunlin_tunnel::Config {
-        device: footprint.device(),
+        device: footprint.tag.device(),
         key,
         port: footprint.port,
         mtu: MTU,
@@ -248,7 +253,7 @@ fn open_devices(settings: &Settings, footprint: Footprint, saved: Option<Footpri
         && let Err(source) = footprint.save(data)
         && is_new
     {
-        dunlin_tunnel::remove(&footprint.device(), &footprint::tunnel_folder(data))?;
+        dunlin_tunnel::remove(&footprint.tag.device(), &footprint::tunnel_folder(data))?;
         return Err(Obstacle::System { action: "write network/footprint.json", source });
     }
     let kind = match tunnel.kind() {

@@ -122,7 +122,7 @@ impl Worker {
         reports: mpsc::Sender<Report>,
     ) -> Self {
         let status = watch::Sender::new(WorkerStatus {
-            device: footprint.device(),
+            device: footprint.tag.device(),
             kind: tunnel.kind(),
             address: None,
             failures: BTreeMap::new(),
@@ -293,7 +293,7 @@ impl Worker {
             Err(error) => return tracing::warn!(%error, "cannot read the host's routes"),
         };
         let foreign =
-            found.into_iter().filter(|route| !route.device.as_ref().is_some_and(|name| self.footprint.owns(name)));
+            found.into_iter().filter(|route| !route.device.as_ref().is_some_and(|name| self.footprint.tag.owns(name)));
         let mut routes: Vec<Ipv4Net> = foreign
             .filter_map(|route| match route.destination {
                 IpNet::V4(destination) => Some(destination),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use dunlin_agent::dns::resolvers::Resolvers;
+use dunlin_agent::driver::resolvers::Resolvers;
 use dunlin_agent::driver::{Drivers, DriversConfig};
 use dunlin_core::contract::{
     Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure, StartSpec, WrittenData,

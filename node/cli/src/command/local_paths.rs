@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use dunlin_agent::storage::disk;
+use dunlin_agent::driver::paths;
 use dunlin_compose::Project;
 use dunlin_core::storage::{Kind, LocalPath, is_within, normalize};
 use dunlin_gossip::limits::MAX_SPEC;
@@ -38,7 +38,7 @@ pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeM
     let mut room = MAX_CONTENT;
     for (path, usage) in project.paths.iter().filter(|(path, _)| mounted.contains(*path)) {
         let may_travel = usage.is_beside && !usage.is_shared;
-        let seen = match if may_travel { disk::inspect(Path::new(path)) } else { Ok(None) } {
+        let seen = match if may_travel { paths::inspect(Path::new(path)) } else { Ok(None) } {
             Ok(seen) => seen,
             // This user cannot enter the parent folder, for example a database's. The agents inspect the path instead.
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => None,

@@ -11,12 +11,20 @@ use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptions};
 use super::engine::{call, status};
 use crate::driver::Drivers;
 use crate::host;
-use crate::network::EngineSurvey;
 
 /// The Docker option that names a network's interface.
 pub(super) const BRIDGE_OPTION: &str = "com.docker.network.bridge.name";
 /// The option that lets the containers of a network reach each other.
 const ICC_OPTION: &str = "com.docker.network.bridge.enable_icc";
+
+/// The engine's use of bridges, as its API reports it.
+#[derive(Debug)]
+pub struct EngineSurvey {
+    /// The engine's version.
+    pub version: String,
+    /// True if it is in a swarm, or has a network whose containers must not reach each other.
+    pub filters_bridges: bool,
+}
 
 impl Drivers {
     /// Returns `None` if the engine does not answer.

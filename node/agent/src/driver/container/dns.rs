@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::engine::{Engine, RETRY_PAUSE, call, status};
-use crate::dns::resolvers::{PORT, ResolvConf};
+use crate::driver::resolv_conf::{PORT, ResolvConf};
 
 /// The resolver settings among a container's options.
 #[derive(Default, Debug)]

@@ -52,6 +52,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(in crate::driver) use connect::host_from_environment;
 pub(in crate::driver) use digests::with_default_tag;
+pub use logins::Login;
 pub(crate) use lookup::LOOKUP_TIMEOUT;
 use pulls::Pulls;
 
@@ -60,9 +61,9 @@ use super::implicit::ImplicitState;
 use super::logging;
 use super::network::{Interfaces, Networks};
 use super::volumes;
-use crate::dns::resolvers::Resolvers;
 use crate::driver::PublishOn;
 use crate::driver::files::AllocDirs;
+use crate::driver::resolvers::Resolvers;
 use crate::host::gpus::Gpu;
 
 /// Timeout of a call. A working engine answers within this, even on a busy host.

@@ -19,9 +19,9 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::engine::{Engine, State, call, describe_error};
-use crate::api::session::{ExecBody, Frame, Size};
 use crate::driver::session::{self, Client, Input, NOT_RUNNING};
 use crate::driver::usage::Sample;
+use crate::driver::{ExecCommand, ExecOutput, TerminalSize};
 use crate::driver::{PROBE_MARGIN, probe};
 
 /// Bytes of a command's output that are kept for the failure message.
@@ -123,7 +123,7 @@ impl Engine {
     pub(in crate::driver) async fn exec(
         self: &Arc<Self>,
         alloc: AllocId,
-        request: ExecBody,
+        request: ExecCommand,
         mut client: Client,
     ) -> Result<Input, String> {
         let container = self.running_container(alloc).await?.ok_or(NOT_RUNNING)?;
@@ -153,7 +153,7 @@ impl Engine {
                     let with_replica = code == KILLED && matches!(engine.running_container(alloc).await, Ok(None));
                     let _gone = client.frames.send(session::exit_frame(Some(code), with_replica)).await;
                 }
-                Some(Err(why)) => drop(client.frames.send(Frame::Ended { code: 1, why }).await),
+                Some(Err(why)) => drop(client.frames.send(ExecOutput::Ended { code: 1, why }).await),
                 None => engine.kill_inside(&made.id, &container).await,
             }
         });
@@ -247,7 +247,7 @@ async fn forward_output(
                 Some(Err(_)) | None => break,
             },
             Ok(()) = client.size.changed() => {
-                let Size { columns, rows } = *client.size.borrow_and_update();
+                let TerminalSize { columns, rows } = *client.size.borrow_and_update();
                 let size = ResizeExecOptions { height: rows, width: columns };
                 // Fails if the command has just exited, which is harmless.
                 let _gone = call(docker.resize_exec(exec, size)).await;
@@ -261,11 +261,11 @@ async fn forward_output(
     }
 }
 
-fn frame(piece: LogOutput) -> Frame {
+fn frame(piece: LogOutput) -> ExecOutput {
     match piece {
-        LogOutput::StdErr { message } => Frame::Errors(message.into()),
+        LogOutput::StdErr { message } => ExecOutput::Stderr(message.into()),
         LogOutput::StdOut { message } | LogOutput::StdIn { message } | LogOutput::Console { message } => {
-            Frame::Output(message.into())
+            ExecOutput::Stdout(message.into())
         }
     }
 }

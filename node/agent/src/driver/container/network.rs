@@ -7,6 +7,7 @@ mod attach;
 mod cleanup;
 mod namespace;
 mod routes;
+mod tag;
 
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
@@ -22,11 +23,12 @@ use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::id::NodeId;
 use dunlin_network::{NetworkMap, gateway, subnet_of};
 use ipnet::Ipv4Net;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 pub(in crate::driver) use attach::Interfaces;
 pub(crate) use cleanup::remove_docker_networks;
+pub use tag::NameTag;
 
 use super::bridge::BRIDGE_OPTION;
 use super::engine::{Engine, PING_TIMEOUT, call, describe_error, status};
@@ -34,7 +36,6 @@ use super::volumes::sees_host;
 use crate::driver::Drivers;
 use crate::driver::process::runner::blocking;
 use crate::host;
-use crate::network::{AppliedMap, Footprint, MTU};
 
 /// The label whose value is the name of the tunnel device that a Docker network belongs to.
 const TUNNEL_LABEL: &str = "dunlin.tunnel";
@@ -63,11 +64,19 @@ pub enum EngineObstacle {
     Podman,
 }
 
+/// The newest map that the host's rules enforce; none before the first.
+pub type AppliedMap = watch::Receiver<Option<Arc<NetworkMap>>>;
+
 /// The driver's link to the host's running network.
 #[derive(Debug)]
 pub(crate) struct NetworkLink {
-    pub(crate) footprint: Footprint,
+    /// The tag in the names of this node's Docker networks.
+    pub(crate) tag: NameTag,
+    /// The MTU of the containers' interfaces.
+    pub(crate) mtu: u16,
+    /// This node.
     pub(crate) node: NodeId,
+    /// The map that the host's rules enforce.
     pub(crate) applied: AppliedMap,
 }
 
@@ -168,7 +177,7 @@ impl Engine {
     /// Returns the name of a subnet's Docker network, which it creates if need be.
     async fn provide_network(&self, docker: &Docker, subnet: Ipv4Net) -> Result<String, String> {
         let link = self.link()?;
-        let name = link.footprint.docker_network(subnet);
+        let name = link.tag.docker_network(subnet);
         let mut checked = self.networks.checked.lock().await;
         if checked.is_some_and(|(last, at)| last == subnet && at.elapsed() < CHECK_CACHE_TIME) {
             return Ok(name);
@@ -189,12 +198,10 @@ impl Engine {
         };
         if is_missing {
             self.check_for_network().await.map_err(|why| format!("{why}; restart the agent with --network off"))?;
-            call(docker.create_network(network_request(link.footprint, link.node, subnet, needs_mode)))
-                .await
-                .map_err(refused)?;
+            call(docker.create_network(network_request(link, subnet, needs_mode))).await.map_err(refused)?;
         }
         // Containers on a new bridge would not be isolated from each other until the firewall's next check.
-        let bridge = link.footprint.bridge(subnet);
+        let bridge = link.tag.bridge(subnet);
         let filter = move || dunlin_firewall::filter_bridge(&bridge).map_err(std::io::Error::other);
         blocking(filter).await.map_err(|error| error.to_string())?;
         *checked = Some((subnet, Instant::now()));
@@ -210,22 +217,22 @@ fn needs_gateway_mode(version: &str) -> bool {
     version.split('.').next().and_then(|major| major.parse().ok()).is_some_and(|n: u32| n >= FIRST_WITH_GATEWAY_MODE)
 }
 
-fn network_request(footprint: Footprint, node: NodeId, subnet: Ipv4Net, needs_mode: bool) -> NetworkCreateRequest {
+fn network_request(link: &NetworkLink, subnet: Ipv4Net, needs_mode: bool) -> NetworkCreateRequest {
     let options = [
-        (BRIDGE_OPTION, footprint.bridge(subnet)),
+        (BRIDGE_OPTION, link.tag.bridge(subnet)),
         // dunlin's own firewall rule masquerades instead, and exempts the cluster's pools.
         ("com.docker.network.bridge.enable_ip_masquerade", "false".to_owned()),
-        ("com.docker.network.driver.mtu", MTU.to_string()),
+        ("com.docker.network.driver.mtu", link.mtu.to_string()),
     ];
     let options = options.into_iter().chain(needs_mode.then(|| (GATEWAY_MODE.0, GATEWAY_MODE.1.to_owned())));
-    let labels = [(TUNNEL_LABEL, footprint.device()), (NODE_LABEL, node.to_string())];
+    let labels = [(TUNNEL_LABEL, link.tag.device()), (NODE_LABEL, link.node.to_string())];
     let range = IpamConfig {
         subnet: Some(subnet.to_string()),
         gateway: Some(gateway(subnet).to_string()),
         ..Default::default()
     };
     NetworkCreateRequest {
-        name: footprint.docker_network(subnet),
+        name: link.tag.docker_network(subnet),
         driver: Some("bridge".to_owned()),
         ipam: Some(Ipam { config: Some(vec![range]), ..Ipam::default() }),
         options: Some(options.map(|(key, value)| (key.to_owned(), value)).collect()),

@@ -14,9 +14,9 @@ use super::arrivals::Arrival;
 use super::engine::call;
 use super::volumes::sees_host;
 use crate::driver::Drivers;
+use crate::driver::paths;
 use crate::driver::process::runner::blocking;
 use crate::keeper::record;
-use crate::storage::disk;
 
 /// The label by which Docker Compose knows the containers of a project.
 const PROJECT: &str = "com.docker.compose.project";
@@ -112,8 +112,8 @@ async fn findings(docker: &Docker, names: &BTreeSet<VolumeName>, watch: bool) ->
 async fn paths(names: Vec<VolumeName>, watch: bool) -> Findings {
     let look = move |name: VolumeName| {
         let path = PathBuf::from(&name.0);
-        let found = disk::inspect(&path).ok()?;
-        Some((name, found.map(|(found, _)| Finding { is_changing: watch && disk::is_changing(&path), ..found })))
+        let found = paths::inspect(&path).ok()?;
+        Some((name, found.map(|(found, _)| Finding { is_changing: watch && paths::is_changing(&path), ..found })))
     };
     blocking(move || Ok(names.into_iter().filter_map(look).collect())).await.unwrap_or_default()
 }
@@ -136,9 +136,10 @@ async fn volumes(docker: &Docker, info: &SystemInfo, names: Vec<VolumeName>, wat
                 continue;
             }
             // A plugin or a device keeps the data elsewhere, so that the volume says nothing about this node.
-            let kind = if is_local(volume) && !disk::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
+            let kind = if is_local(volume) && !paths::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
             let identity = format!("{engine}:{}", volume.mountpoint);
-            *finding = Some(Finding { kind, identity, digest: None, is_changing: watch && disk::is_changing(&folder) });
+            *finding =
+                Some(Finding { kind, identity, digest: None, is_changing: watch && paths::is_changing(&folder) });
         }
         Ok(findings)
     };

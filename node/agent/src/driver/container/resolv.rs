@@ -18,9 +18,8 @@ use nix::errno::Errno;
 
 use super::dns::DnsSettings;
 use super::engine::{Engine, status};
-use crate::dns::RESOLV_CONF;
-use crate::dns::resolvers::{self, ResolvConf};
 use crate::driver::process::runner::blocking;
+use crate::driver::resolv_conf::{self, RESOLV_CONF, ResolvConf};
 use crate::keeper::mounts;
 
 /// The SELinux label of mounts with `z`. Engines offer `z` only in the mount syntax that creates missing sources.
@@ -146,7 +145,7 @@ fn write_and_remember(dir: &Path, text: &str) -> io::Result<()> {
 
 /// True if `names` has a second server, or its first differs from the file's, whose network may be gone.
 fn is_better(dir: &Path, names: &ResolvConf) -> bool {
-    let first = |text: &str| resolvers::servers(text).first().copied();
+    let first = |text: &str| resolv_conf::servers(text).first().copied();
     let has_moved = |written: String| first(&written) != first(&names.to_string());
     names.servers.len() > 1 || fs::read_to_string(dir.join(mounts::RESOLV_FILE)).is_ok_and(has_moved)
 }

@@ -22,8 +22,8 @@ use super::engine::Engine;
 use super::implicit::{Watchlist, provide_copy};
 use super::resolv::set_selinux_label;
 use crate::driver::files::{AllocDirs, make_private};
+use crate::driver::paths;
 use crate::driver::process::runner::blocking;
-use crate::storage::disk;
 
 impl Engine {
     /// Writes a spec's shipments, and returns the spec with its mounts pointing at them.
@@ -35,7 +35,7 @@ impl Engine {
         }
         let store = self.image_store().ok();
         let stored = files_of(&spec.workload).collect::<Vec<_>>();
-        let disk = store.as_ref().map(|store| store.disk.clone());
+        let disk = store.as_ref().map(|store| store.disk().clone());
         let watchlist = Arc::clone(&self.implicit.watchlist);
         let unpacked = blocking(move || unpack(&dirs, &watchlist, disk.as_ref(), &mut spec).map(|()| spec)).await;
         if let Some(store) = store.filter(|_| unpacked.is_err()) {
@@ -99,7 +99,7 @@ fn may_change(spec: &StartSpec, mount: &Mount, shipment: &Shipment) -> bool {
 /// Seeds a folder that is missing or empty. It is staged and renamed, so that a crash leaves no partial content.
 fn seed_folder(folder: &Path, tree: &FileTree) -> io::Result<()> {
     let _lock = lock_writes();
-    if folder.try_exists()? && !disk::is_empty(folder) {
+    if folder.try_exists()? && !paths::is_empty(folder) {
         return Ok(());
     }
     let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else {

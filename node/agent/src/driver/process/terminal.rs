@@ -10,8 +10,16 @@ use nix::fcntl::OFlag;
 use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 use tokio::net::unix::pipe;
 
-use crate::api::session::Size;
 use crate::keeper::RunAs;
+
+/// The size of a terminal, in characters.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct TerminalSize {
+    /// The width.
+    pub columns: u16,
+    /// The height.
+    pub rows: u16,
+}
 
 /// The agent's ends of the pipes or the terminal.
 #[derive(Debug)]
@@ -25,7 +33,7 @@ pub(in crate::driver) struct Ends {
 
 /// Returns the agent's ends and the command's standard input, output and error. The command's user owns them, because
 /// otherwise it could not open them by name, for example as /dev/stdout.
-pub(in crate::driver) fn open(size: Option<Size>, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
+pub(in crate::driver) fn open(size: Option<TerminalSize>, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
     match size {
         Some(size) => terminal(size, user),
         None => pipes(user),
@@ -50,7 +58,7 @@ fn pipes(user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
     Ok((ends, [its_input.into(), its_output.into(), its_errors.into()]))
 }
 
-fn terminal(size: Size, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
+fn terminal(size: TerminalSize, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
     // Close on exec, so that no child inherits this end: a terminal hangs up only when all copies of it are closed.
     let own = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
     grantpt(&own)?;
@@ -71,7 +79,7 @@ fn terminal(size: Size, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> 
 }
 
 /// Resizes a terminal. The kernel notifies its processes with SIGWINCH.
-pub(in crate::driver) fn resize(terminal: &File, Size { columns, rows }: Size) -> io::Result<()> {
+pub(in crate::driver) fn resize(terminal: &File, TerminalSize { columns, rows }: TerminalSize) -> io::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the file is open, and `size` is valid during the call, which only reads it.
     let done = unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
@@ -88,7 +96,7 @@ mod tests {
 
     #[tokio::test]
     async fn terminal_has_size_echoes_and_closes_when_command_exits() {
-        let (ends, [input, output, errors]) = open(Some(Size { columns: 99, rows: 33 }), None).unwrap();
+        let (ends, [input, output, errors]) = open(Some(TerminalSize { columns: 99, rows: 33 }), None).unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "stty size; read -r line; echo got $line"]).stdin(input).stdout(output).stderr(errors);
         let mut child = command.spawn().unwrap();

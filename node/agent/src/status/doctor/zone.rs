@@ -9,8 +9,10 @@ use tokio::net::UdpSocket;
 
 use super::check;
 use crate::api::types::{CheckRow, Verdict};
+use crate::dns::host_resolver::STUBS;
 use crate::dns::listen_addresses;
-use crate::dns::resolvers;
+use crate::driver::resolv_conf;
+use crate::driver::resolvers::is_ours;
 
 /// Timeout for a DNS query.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -116,7 +118,7 @@ pub(crate) fn resolved_conf() -> String {
 /// The commands that make this host query this node's server for the zone. None if the server listens nowhere.
 fn resolver_remedy(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, resolved: &str) -> Option<String> {
     // A stub address in `resolv.conf` means systemd-resolved, which can forward the zone to any port.
-    if resolvers::servers(text).iter().any(|at| resolvers::STUBS.contains(&at.ip())) {
+    if resolv_conf::servers(text).iter().any(|at| STUBS.contains(&at.ip())) {
         let at = from_here(*listens.first()?);
         let names_servers = |line: &str| {
             line.split_once('=').is_some_and(|(key, servers)| key.trim() == "DNS" && !servers.trim().is_empty())
@@ -133,17 +135,17 @@ fn resolver_remedy(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, 
              >/etc/systemd/resolved.conf.d/{RESOLVED_FOR_US}; systemctl restart systemd-resolved"
         ));
     }
-    let at_own = SocketAddr::new(own, resolvers::PORT);
+    let at_own = SocketAddr::new(own, resolv_conf::PORT);
     if listen_addresses::covers(listens, at_own) {
         let named = format!("sed -i '1i nameserver {own}' /etc/resolv.conf");
         return Some(format!("{named}; or have the server there forward {zone} to {at_own}"));
     }
     // A resolver on another host cannot reach the remaining addresses.
-    if let Some(at) = listens.iter().find(|at| at.port() == resolvers::PORT) {
+    if let Some(at) = listens.iter().find(|at| at.port() == resolv_conf::PORT) {
         return Some(format!("sed -i '1i nameserver {}' /etc/resolv.conf", from_here(*at).ip()));
     }
     let at = from_here(*listens.first()?);
-    if resolvers::servers(text).first().is_some_and(|first| first.ip().is_loopback()) {
+    if resolv_conf::servers(text).first().is_some_and(|first| first.ip().is_loopback()) {
         return Some(format!(
             "have the server there ask {at} for {zone}; if it is dnsmasq: printf 'server=/{zone}/{}#{}\\nrebind-domain-ok=/{zone}/\\n' \
              >/etc/dnsmasq.d/dunlin.conf; systemctl restart dnsmasq",
@@ -153,7 +155,7 @@ fn resolver_remedy(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, 
     }
     // `resolv.conf` cannot name a port. `--dns` replaces the default, so the remedy lists all current addresses.
     let named: String = listens.iter().map(|at| format!("--dns {at} ")).collect();
-    let free = SocketAddr::new(resolvers::STUBS[0], resolvers::PORT);
+    let free = SocketAddr::new(STUBS[0], resolv_conf::PORT);
     Some(format!(
         "start the agent with {named}--dns {free}, then sed -i '1i nameserver {}' /etc/resolv.conf",
         free.ip()
@@ -171,9 +173,9 @@ pub(crate) fn resolver(
     resolved: &str,
     knows_us: bool,
 ) -> CheckRow {
-    let servers = resolvers::servers(text);
+    let servers = resolv_conf::servers(text);
     let named = servers.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
-    if knows_us || servers.iter().any(|at| listen_addresses::is_ours(listens, *at)) {
+    if knows_us || servers.iter().any(|at| is_ours(listens, *at)) {
         return check("resolv.conf", Verdict::Ok, format!("this host asks {named}, which resolves {zone}"), "");
     }
     match resolver_remedy(listens, own, zone, text, resolved) {

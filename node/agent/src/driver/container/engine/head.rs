@@ -18,8 +18,8 @@ use ureq::http::{Response, StatusCode, Uri};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Body, Proxy, ResponseExt as _};
 
+use super::logins::Login;
 use super::routes::{RegistrySettings, Route};
-use crate::api::types::registry::LoginBody;
 
 const ACCEPT: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.oci.image.manifest.v1+json, \
@@ -79,7 +79,7 @@ impl LookupError {
 pub(super) fn look_up(
     settings: &RegistrySettings,
     image: &str,
-    login: Option<&LoginBody>,
+    login: Option<&Login>,
     within: Duration,
 ) -> Result<Found, LookupError> {
     if !image.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:@[]".contains(&byte)) {
@@ -110,7 +110,7 @@ pub(super) fn look_up(
 struct Session<'a> {
     settings: &'a RegistrySettings,
     route: &'a Route,
-    login: Option<&'a LoginBody>,
+    login: Option<&'a Login>,
     until: Instant,
 }
 
@@ -136,9 +136,8 @@ impl Session<'_> {
 
     /// Answers a challenge with the value of an `Authorization` header, if there is one to give.
     fn authorize(&self, challenge: &str) -> Result<Option<String>, LookupError> {
-        let basic = |login: &LoginBody| {
-            format!("Basic {}", STANDARD.encode(format!("{}:{}", login.username, login.password.0)))
-        };
+        let basic =
+            |login: &Login| format!("Basic {}", STANDARD.encode(format!("{}:{}", login.username, login.password)));
         let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
         if !scheme.eq_ignore_ascii_case("bearer") {
             return Ok(self.login.map(basic));
@@ -154,7 +153,7 @@ impl Session<'_> {
         let answer = match self.login {
             Some(login) if login.username == TOKEN_USER => {
                 let grant =
-                    [("grant_type", "refresh_token"), ("refresh_token", &login.password.0), ("client_id", "dunlin")];
+                    [("grant_type", "refresh_token"), ("refresh_token", &login.password), ("client_id", "dunlin")];
                 client.post(realm).send_form(query.chain(grant))
             }
             Some(login) => client.get(realm).query_pairs(query).header("authorization", basic(login)).call(),

@@ -42,12 +42,12 @@ impl Engine {
             return Some(paths);
         }
         let digest = Digest::parse(&StoredImage::parse(image)?.digest)?;
-        let store = self.image_store().ok()?;
-        let config = store.on_disk(move |disk| match disk.manifest(&digest)?.blobs().next() {
+        let disk = self.image_store().ok()?.disk().clone();
+        let config = tokio::task::spawn_blocking(move || match disk.manifest(&digest)?.blobs().next() {
             Some(config) => disk.read_small(&config.digest),
             None => Ok(Vec::new()),
         });
-        let config: Value = serde_json::from_slice(&config.await.ok()?).ok()?;
+        let config: Value = serde_json::from_slice(&config.await.ok()?.ok()?).ok()?;
         Some(volumes_in(&config["config"]))
     }
 }

@@ -1,5 +1,6 @@
 //! Passes the cluster's registry logins to the engine, with each pull and each digest lookup.
 
+use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bollard::Docker;
@@ -10,17 +11,36 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 
 use super::{call, text};
-use crate::api::types::registry::LoginBody;
 use crate::driver::Drivers;
 
 const HEADER: &str = "x-registry-auth";
 
+/// A login to a registry.
+#[derive(Clone)]
+pub struct Login {
+    /// The registry's host, with its port if it has one; `docker.io` for Docker Hub.
+    pub registry: String,
+    /// The user's name, or `<token>` if the password is an identity token.
+    pub username: String,
+    /// The password.
+    pub password: String,
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Login")
+            .field("registry", &self.registry)
+            .field("username", &self.username)
+            .finish_non_exhaustive()
+    }
+}
+
 /// The logins that this node can decrypt.
 #[derive(Debug, Default)]
-pub(super) struct Logins(Mutex<Vec<LoginBody>>);
+pub(super) struct Logins(Mutex<Vec<Login>>);
 
 impl Logins {
-    fn lock(&self) -> MutexGuard<'_, Vec<LoginBody>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Login>> {
         // A poisoned lock is safe to use: the list is only ever replaced as a whole.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -31,19 +51,19 @@ impl Logins {
     }
 
     /// The login for an image's registry.
-    pub(super) fn find(&self, image: &str) -> Option<LoginBody> {
+    pub(super) fn find(&self, image: &str) -> Option<Login> {
         let host = host_of(image)?;
         self.lock().iter().find(|login| login.registry == host).cloned()
     }
 
     /// Removes the password of an image's registry from a text that the registry wrote.
     pub(super) fn hide_password(&self, image: &str, text: &str) -> String {
-        self.find(image).map_or_else(|| text.to_owned(), |login| text.replace(&login.password.0, "(hidden)"))
+        self.find(image).map_or_else(|| text.to_owned(), |login| text.replace(&login.password, "(hidden)"))
     }
 }
 
-fn credentials(login: &LoginBody) -> DockerCredentials {
-    let secret = Some(login.password.0.clone());
+fn credentials(login: &Login) -> DockerCredentials {
+    let secret = Some(login.password.clone());
     let serveraddress = Some(server_address(&login.registry).to_owned());
     if login.username == TOKEN_USER {
         return DockerCredentials { identitytoken: secret, serveraddress, ..DockerCredentials::default() };
@@ -68,12 +88,12 @@ fn with_url_safe_credentials(docker: Docker) -> Docker {
 
 impl Drivers {
     /// Replaces the logins that pulls and lookups use.
-    pub(crate) fn set_logins(&self, logins: Vec<LoginBody>) {
+    pub(crate) fn set_logins(&self, logins: Vec<Login>) {
         *self.shared.engine.logins.lock() = logins;
     }
 
     /// Asks the engine to verify a login with its registry. The engine does not store it.
-    pub(crate) async fn check_login(&self, login: &LoginBody) -> Result<(), RegistryProblem> {
+    pub(crate) async fn check_login(&self, login: &Login) -> Result<(), RegistryProblem> {
         let engine = &self.shared.engine;
         let docker = engine.client().map_err(|_| RegistryProblem::NoEngine)?;
         let ask =
@@ -81,7 +101,7 @@ impl Drivers {
         call(ask).await.map(drop).map_err(|error| RegistryProblem::LoginFailed {
             registry: login.registry.clone(),
             // The text comes from the registry.
-            error: text(&error).replace(&login.password.0, "(hidden)"),
+            error: text(&error).replace(&login.password, "(hidden)"),
         })
     }
 }

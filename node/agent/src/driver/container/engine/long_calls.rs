@@ -72,8 +72,8 @@ mod tests {
     use dunlin_gossip::id::{ClusterId, NodeId};
 
     use super::*;
-    use crate::dns::resolvers::Resolvers;
     use crate::driver::files::AllocDirs;
+    use crate::driver::resolvers::Resolvers;
 
     #[tokio::test]
     async fn long_call_lasts_as_long_as_the_engine_answers() {

@@ -4,6 +4,7 @@ use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
 
+use dunlin_core::engines::Limit;
 use dunlin_core::images::{LocalImage, Lookup, Resolved};
 use futures_util::FutureExt as _;
 use rustls::pki_types::PrivateKeyDer;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::*;
-use crate::api::types::registry::{LoginBody, Password};
+use crate::driver::Login;
 use crate::driver::tests::{container_spec, start};
 use crate::driver::{Drivers, EngineObstacle};
 
@@ -157,10 +158,10 @@ async fn login_goes_to_its_registry_and_not_to_a_mirror() {
     let fixture = Fixture::new(Product::Podman, Value::Null).await;
     let refused = fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await;
     assert!(matches!(&refused, Resolved::Failed { reason, is_absent: true } if reason.contains("401")), "{refused:?}");
-    let login = |registry: &str| LoginBody {
+    let login = |registry: &str| Login {
         registry: registry.to_owned(),
         username: "ann".to_owned(),
-        password: Password("secret".to_owned()),
+        password: "secret".to_owned(),
     };
     fixture.drivers.set_logins(vec![login(&fixture.registry), login("docker.io")]);
     assert_eq!(fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await, Resolved::Digest(digest('a')));
@@ -176,7 +177,7 @@ fn login_does_not_follow_a_redirect_to_another_host() {
     serve(move || Ok(listener.accept()?.0), move |_| (307, location.clone(), Value::Null));
     let info = json!({"RegistryConfig": {"InsecureRegistryCIDRs": ["127.0.0.0/8"]}});
     let image = format!("{registry}/private:1");
-    let login = LoginBody { registry, username: "ann".to_owned(), password: Password("secret".to_owned()) };
+    let login = Login { registry, username: "ann".to_owned(), password: "secret".to_owned() };
     let found = head::look_up(&routes::RegistrySettings::read(&info), &image, Some(&login), CALL_TIMEOUT);
     assert_eq!(count(&other_log, "GET", "/token"), 0);
     assert!(found.unwrap_err().to_string().contains("redirects to another host"));
@@ -253,10 +254,9 @@ async fn only_the_bridge_of_root_s_podman_is_expected_later() {
 }
 
 #[tokio::test]
-async fn doctor_warns_of_an_engine_without_memory_limits() {
+async fn engine_without_memory_limits_is_detected() {
     let fixture = Fixture::new(Product::Docker, Value::Null).await;
-    let row = crate::engines::check_limits(&fixture.drivers).await.unwrap();
-    assert!(row.seen.starts_with("memory limits are not enforced"), "{row:?}");
+    assert_eq!(fixture.drivers.list_unenforced_limits().await, Some(vec![Limit::Memory]));
 }
 
 #[tokio::test]

@@ -8,10 +8,9 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::query_parameters::CreateImageOptionsBuilder;
-use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, Problem, StartFailure};
+use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, StartFailure};
 use dunlin_core::images::cache;
 use dunlin_core::images::stored::{StoredImage, files_of};
-use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::model::Workload;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -19,8 +18,7 @@ use tokio::time::timeout;
 use super::digests::abbreviate;
 use super::queue::Queue;
 use super::{Engine, call, describe_error, status, stored, with_default_tag};
-use crate::driver::Drivers;
-use crate::images::{ImageStore, parse_digest};
+use crate::driver::{Drivers, ImageSource};
 
 /// How long a start waits for a missing image. It is less than the core's timeout for a start (5 minutes), so that the
 /// driver's more specific reason is reported.
@@ -49,7 +47,7 @@ pub(super) struct Pulls {
     pub(super) queue: Arc<Queue>,
     pending: Mutex<Pending>,
     /// The source of the images that no registry has.
-    pub(super) store: OnceLock<Arc<ImageStore>>,
+    pub(super) store: OnceLock<Arc<dyn ImageSource>>,
 }
 
 impl Pulls {
@@ -201,22 +199,13 @@ impl Engine {
         for files in files_of(workload).collect::<Vec<_>>() {
             let store = self.image_store().map_err(|problem| StartFailure::Other(problem.to_string()))?;
             // Files that are already here must not queue behind slow pulls.
-            if store
-                .disk
-                .entries()
-                .iter()
-                .any(|entry| entry.digest.as_str() == files.digest && entry.name == files.name)
-            {
+            let entries = store.disk().entries();
+            if entries.iter().any(|entry| entry.digest.as_str() == files.digest && entry.name == files.name) {
                 continue;
             }
-            let wanted = files.clone();
+            let StoredImage { name, digest } = files.clone();
             let fetch = async move {
-                let digest = parse_digest(&wanted.digest).map_err(|problem| Problem::from(problem).to_string())?;
-                store
-                    .fetch(&wanted.name, &digest, PushTimes::default())
-                    .await
-                    .map(drop)
-                    .map_err(|problem| problem.to_string())
+                store.fetch_stored(&name, &digest).await.map(drop).map_err(|problem| problem.to_string())
             };
             self.await_stored(&files, fetch).await?;
         }

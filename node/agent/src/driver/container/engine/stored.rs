@@ -16,28 +16,22 @@ use bollard::query_parameters::{
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::Reference;
 use dunlin_core::images::stored::StoredImage;
-use dunlin_core::images::uploads::PushTimes;
-use dunlin_images::{Digest, Entry, Password, archive};
+use dunlin_images::{Digest, Entry, Password};
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
 use super::queue::STALL_TIMEOUT;
 use super::{Engine, call, status, text, with_default_tag};
-use crate::driver::Drivers;
+use crate::driver::{Drivers, ImageSource};
 use crate::host;
-use crate::images::{ImageStore, parse_digest, read_pieces};
 
 /// Numbers the pulls. Each uses its own repository name, so removing its reference does not disturb another pull.
 static PULLS: AtomicU64 = AtomicU64::new(0);
 
 impl Drivers {
     /// Gives the drivers the node's image store. Call it before the first command.
-    pub(crate) fn set_image_store(&self, store: Arc<ImageStore>) {
+    pub(crate) fn set_image_store(&self, store: Arc<dyn ImageSource>) {
         self.shared.engine.pulls.store.get_or_init(|| store);
-    }
-
-    pub(crate) fn image_store(&self) -> Result<Arc<ImageStore>, Problem> {
-        self.shared.engine.image_store()
     }
 
     /// True if the engine has an image under this name. None if the engine does not answer.
@@ -55,7 +49,7 @@ pub(super) async fn has_image(docker: &Docker, image: &str) -> Option<bool> {
 }
 
 impl Engine {
-    pub(in crate::driver) fn image_store(&self) -> Result<Arc<ImageStore>, Problem> {
+    pub(in crate::driver) fn image_store(&self) -> Result<Arc<dyn ImageSource>, Problem> {
         let absent = || ImageProblem::StoreFailed { error: "these drivers have no store".to_owned() }.into();
         self.pulls.store.get().cloned().ok_or_else(absent)
     }
@@ -68,14 +62,13 @@ impl Engine {
 
 /// Fetches an image from peers if the store lacks it, and gives it to the engine under `local_name`.
 pub(super) async fn install(
-    store: Arc<ImageStore>,
+    store: Arc<dyn ImageSource>,
     docker: Docker,
     image: StoredImage,
     local_name: String,
 ) -> Result<(), String> {
-    let digest = parse_digest(&image.digest).map_err(|problem| Problem::from(problem).to_string())?;
-    let _shown_as_on_its_way = store.track(&digest);
-    let entry = store.fetch(&image.name, &digest, PushTimes::default()).await.map_err(|problem| problem.to_string())?;
+    let _in_transfer = store.mark_in_transfer(&image.digest);
+    let entry = store.fetch_stored(&image.name, &image.digest).await.map_err(|problem| problem.to_string())?;
     check_architecture(&image.name, &entry)?;
     give_to_engine(&store, &docker, &entry, local_name).await
 }
@@ -92,26 +85,24 @@ pub(super) fn check_architecture(name: &str, image: &Entry) -> Result<(), String
 
 /// Gives an image of the store to the engine under `local_name`.
 pub(super) async fn give_to_engine(
-    store: &Arc<ImageStore>,
+    store: &Arc<dyn ImageSource>,
     docker: &Docker,
     image: &Entry,
     local_name: String,
 ) -> Result<(), String> {
     let digest = image.digest.clone();
-    let architecture = host::platform().arch;
     let Err(why) = pull(store, docker, &digest, &local_name).await else { return Ok(()) };
     if store.drop_if_damaged(&digest).await {
-        store.fetch(&image.name, &digest, PushTimes::default()).await.map_err(|problem| problem.to_string())?;
+        store.fetch_stored(&image.name, digest.as_str()).await.map_err(|problem| problem.to_string())?;
     }
     tracing::info!(image = image.name, why, "the engine did not pull from the store, so it gets a whole archive");
-    let written = store.on_disk(move |disk| archive::write(disk, &digest, &architecture, &local_name)).await;
-    let pieces = read_pieces(written.map_err(|problem| Problem::from(problem).to_string())?);
+    let pieces = store.write_archive(digest, local_name).await.map_err(|problem| problem.to_string())?;
     let options = ImportImageOptionsBuilder::default().quiet(false).build();
     await_end(docker.import_image(options, bollard::body_try_stream(pieces), None)).await
 }
 
-async fn pull(store: &Arc<ImageStore>, docker: &Docker, digest: &Digest, local_name: &str) -> Result<(), String> {
-    let endpoint = store.endpoint().await.map_err(|problem| problem.to_string())?;
+async fn pull(store: &Arc<dyn ImageSource>, docker: &Docker, digest: &Digest, local_name: &str) -> Result<(), String> {
+    let endpoint = Arc::clone(store).open_registry().await.map_err(|problem| problem.to_string())?;
     let source = format!("{}/pull-{}@{digest}", endpoint.address, PULLS.fetch_add(1, Ordering::Relaxed));
     let credentials = DockerCredentials {
         username: Some(Password::USER.to_owned()),

@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 
 use super::copies;
 use crate::driver::files::{AllocDirs, make_private};
+use crate::driver::paths::read_at_most;
 use crate::host::clock;
 use crate::keeper::record;
-use crate::storage::disk::read_at_most;
 
 /// The [`fingerprint`] of a folder without files.
 pub(super) const EMPTY: u64 = 0;

@@ -11,10 +11,10 @@ use bollard::models::{EndpointSettings, NetworkConnectRequest, NetworkDisconnect
 use dunlin_gossip::model::AllocId;
 use dunlin_network::{NetworkMap, gateway, subnet_of};
 
+use super::NameTag;
 use super::{endpoint_at, routes};
 use crate::driver::container::engine::{Engine, State, call, describe_error};
 use crate::driver::process::runner::blocking;
-use crate::network::Footprint;
 
 /// The networks that a running container is connected to.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,7 +31,7 @@ impl Interfaces {
         let mut interfaces = Self::default();
         for (name, endpoint) in networks {
             match endpoint.ip_address.as_ref().and_then(|address| address.parse().ok()) {
-                Some(address) if Footprint::is_docker_network(name, subnet_of(address)) => {
+                Some(address) if NameTag::is_docker_network(name, subnet_of(address)) => {
                     interfaces.addresses.push(address);
                 }
                 Some(_) => interfaces.has_other = true,
@@ -77,7 +77,7 @@ impl Engine {
         let refused = |error: Error| describe_error(&error);
         let disconnect = async |old: &Ipv4Addr| {
             let request = NetworkDisconnectRequest { container: found.id.clone(), force: None };
-            let network = link.footprint.docker_network(subnet_of(*old));
+            let network = link.tag.docker_network(subnet_of(*old));
             call(docker.disconnect_network(&network, request)).await.map_err(refused)
         };
         let old = found.interfaces.addresses.iter().filter(|old| **old != address);

@@ -9,9 +9,8 @@ use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptionsBuilde
 use bollard::{API_DEFAULT_VERSION, Docker};
 use ipnet::Ipv4Net;
 
-use super::{NODE_LABEL, NetworkLink, TUNNEL_LABEL};
+use super::{NODE_LABEL, NameTag, NetworkLink, TUNNEL_LABEL};
 use crate::driver::container::engine::{CALL_TIMEOUT, Engine, call, describe_error, host_from_environment, status};
-use crate::network::Footprint;
 
 /// The pause before the next try, if the engine is away or a network still has containers.
 const RETRY: Duration = Duration::from_secs(5);
@@ -46,11 +45,10 @@ impl Engine {
     /// Makes one cleanup pass. Returns none if an unused network may remain.
     async fn remove_unused_once(&self, link: &NetworkLink) -> Option<()> {
         let docker = self.client().ok()?;
-        let networks = list(&docker, link.footprint).await.ok()?;
+        let networks = list(&docker, link.tag).await.ok()?;
         let mut checked = self.networks.checked.lock().await;
         *checked = None;
-        let needed: Vec<String> =
-            link.own_subnets()?.into_iter().map(|own| link.footprint.docker_network(own)).collect();
+        let needed: Vec<String> = link.own_subnets()?.into_iter().map(|own| link.tag.docker_network(own)).collect();
         let mut is_clean = true;
         for Network { name, labels, .. } in networks {
             let name = name?;
@@ -68,8 +66,8 @@ impl Engine {
     }
 }
 
-/// Removes all Docker networks of a footprint. Their running containers move to the engine's default network.
-pub(crate) async fn remove_docker_networks(footprint: Footprint) -> Result<(), String> {
+/// Removes all Docker networks with this tag. Their running containers move to the engine's default network.
+pub(crate) async fn remove_docker_networks(tag: NameTag) -> Result<(), String> {
     let host = host_from_environment();
     if !host.strip_prefix("unix://").is_some_and(|socket| Path::new(socket).exists()) {
         return Ok(());
@@ -77,7 +75,7 @@ pub(crate) async fn remove_docker_networks(footprint: Footprint) -> Result<(), S
     let removal = async {
         let docker = Docker::connect_with_unix(&host, CALL_TIMEOUT.as_secs(), API_DEFAULT_VERSION)?;
         let docker = call(docker.negotiate_version()).await?;
-        for name in list(&docker, footprint).await?.into_iter().filter_map(|network| network.name) {
+        for name in list(&docker, tag).await?.into_iter().filter_map(|network| network.name) {
             empty_and_remove(&docker, &name).await?;
         }
         Ok(())
@@ -85,8 +83,8 @@ pub(crate) async fn remove_docker_networks(footprint: Footprint) -> Result<(), S
     removal.await.map_err(|error: Error| describe_error(&error))
 }
 
-async fn list(docker: &Docker, footprint: Footprint) -> Result<Vec<Network>, Error> {
-    let filters = [("label", vec![format!("{TUNNEL_LABEL}={}", footprint.device())])].into();
+async fn list(docker: &Docker, tag: NameTag) -> Result<Vec<Network>, Error> {
+    let filters = [("label", vec![format!("{TUNNEL_LABEL}={}", tag.device())])].into();
     call(docker.list_networks(Some(ListNetworksOptionsBuilder::default().filters(&filters).build()))).await
 }
 

@@ -10,8 +10,8 @@ use dunlin_dns::{SocketSource, Transport};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
+use super::AppliedMap;
 use crate::driver::container::engine::Engine;
-use crate::network::AppliedMap;
 
 /// The network namespace of a running container.
 #[derive(Debug)]

@@ -1,0 +1,65 @@
+//! Supplies the drivers with this node's image store.
+
+use std::sync::Arc;
+
+use dunlin_core::contract::Problem;
+use dunlin_core::images::uploads::PushTimes;
+use dunlin_images::{Digest, Entry, Store, archive};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _};
+
+use super::store::{ImageStore, parse_digest, read_pieces};
+use crate::driver::{Archive, ImageSource, RegistryEndpoint};
+use crate::host;
+
+impl ImageSource for ImageStore {
+    fn disk(&self) -> &Store {
+        &self.disk
+    }
+
+    fn mark_in_transfer(&self, digest: &str) -> Box<dyn Send> {
+        Box::new(Digest::parse(digest).map(|digest| self.track(&digest)))
+    }
+
+    fn fetch_stored<'a>(&'a self, name: &'a str, digest: &'a str) -> BoxFuture<'a, Result<Entry, Problem>> {
+        Box::pin(async move { self.fetch(name, &parse_digest(digest)?, PushTimes::default()).await })
+    }
+
+    fn drop_if_damaged<'a>(&'a self, image: &'a Digest) -> BoxFuture<'a, bool> {
+        self.drop_if_damaged(image).boxed()
+    }
+
+    fn open_registry(self: Arc<Self>) -> BoxFuture<'static, Result<RegistryEndpoint, Problem>> {
+        Box::pin(async move { self.endpoint().await.cloned() })
+    }
+
+    fn write_archive(&self, image: Digest, local_name: String) -> BoxFuture<'_, Result<Archive, Problem>> {
+        let written = self.on_disk(move |disk| archive::write(disk, &image, &host::platform().arch, &local_name));
+        Box::pin(async move { Ok(read_pieces(written.await?).boxed()) })
+    }
+
+    fn is_cache_on(&self) -> bool {
+        self.is_cache_on
+    }
+
+    fn find_cached(&self, image: &str) -> Option<Entry> {
+        self.find_cached(image)
+    }
+
+    fn check_cache_room(&self, bytes: u64) -> BoxFuture<'_, Result<(), Problem>> {
+        self.check_cache_room(bytes).err_into().boxed()
+    }
+
+    fn fetch_cached<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Result<Option<Entry>, String>> {
+        self.fetch_cached(image).boxed()
+    }
+
+    fn add_cached<'a>(
+        &'a self,
+        image: &'a str,
+        diff_ids: Vec<Digest>,
+        archive: Archive,
+    ) -> BoxFuture<'a, Result<Entry, Problem>> {
+        self.add_cached(image, diff_ids, archive).err_into().boxed()
+    }
+}
