@@ -7,6 +7,7 @@
 //! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keeper`], [`dns`],
 //! [`network`], `status`.
 
+mod addresses;
 pub mod api;
 pub mod disk;
 pub mod dns;
@@ -14,7 +15,6 @@ pub mod driver;
 mod engines;
 mod error;
 mod exec;
-pub mod host;
 pub mod identity;
 mod images;
 pub mod keeper;

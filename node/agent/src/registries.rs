@@ -10,11 +10,11 @@ use dunlin_core::registries::logins;
 use dunlin_gossip::model::RegistryLogin;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, codec};
+use dunlin_host::clock;
 use dunlin_transport::{Authority, VaultKey};
 
 use crate::api::types::registry::RegistryRow;
 use crate::driver::Login;
-use crate::host::clock;
 use crate::run::Agent;
 
 /// How long a node waits before it reseals logins that the creator of the new CA has not resealed. A node that was

@@ -20,6 +20,7 @@ use dunlin_core::{Node, query};
 use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::Requester;
+use dunlin_host::clock;
 use dunlin_transport::{Net, NetEvent};
 use tokio::sync::oneshot;
 
@@ -35,7 +36,6 @@ use crate::api::usage::{self, Samples};
 use crate::disk::{Disk, Progress};
 use crate::dns::NameServer;
 use crate::driver::Drivers;
-use crate::host::clock;
 use crate::identity::certificates::CertManager;
 use crate::identity::join::{Certifier, Newcomer};
 use crate::identity::{lan, seeds};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use dunlin_dns::{Network, Upstream};
 use dunlin_gossip::model::{ExtraCapacity, NodeName, Resources};
+use dunlin_host::gpus::Gpu;
 
 use crate::driver::PublishOn;
-use crate::host::gpus::Gpu;
 use crate::network::NetworkSettings;
 use crate::upgrade::UpgradePolicy;
 
@@ -103,7 +103,7 @@ impl Settings {
         if let Some(advertised) = self.advertise {
             return advertised;
         }
-        let ip: IpAddr = if bound.ip().is_unspecified() { crate::host::own_address(seed) } else { bound.ip() };
+        let ip: IpAddr = if bound.ip().is_unspecified() { dunlin_host::own_address(seed) } else { bound.ip() };
         SocketAddr::new(ip, bound.port())
     }
 }

@@ -19,9 +19,11 @@ use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{NodeHeader, NodeName, RosterEntry};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
+use dunlin_host::clock;
 use dunlin_transport::{AgentPhase, Net, NetConfig};
 use tokio::sync::mpsc;
 
+use crate::addresses;
 use crate::api::Api;
 use crate::api::call::LoopHandle;
 use crate::api::read;
@@ -30,20 +32,18 @@ use crate::dns::{self, NameServer};
 use crate::driver::resolvers::Resolvers;
 use crate::driver::{Drivers, DriversConfig};
 use crate::error::AgentError;
-use crate::host::addresses;
-use crate::host::clock;
 use crate::identity::certificates::{self, CertManager};
 use crate::identity::duplicate_node::{self, OvertakeHistory, PeerAddresses};
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::{self, Membership};
 use crate::identity::{lan, seeds};
+use crate::images;
 use crate::network::{self, Network};
 use crate::run::{Agent, End, Parts, Sources, StopSignals, offending_record};
 use crate::settings::Settings;
 use crate::upgrade::Upgrader;
 use crate::upgrade::trial::{self, Trial, TrialEnd};
 use crate::watchdog::{self, Pulse};
-use crate::{host, images};
 
 /// Capacity of the queue of network events.
 const NET_QUEUE: usize = 4_096;
@@ -89,7 +89,7 @@ const MAX_LEFT_OUT: usize = 64;
 /// [`AgentError`], in one line with the remedy.
 pub fn run(settings: Settings) -> Result<(), AgentError> {
     let mut lock = Some(DataLock::take(&settings.data_dir)?);
-    host::open_files::raise();
+    dunlin_host::open_files::raise();
     trial::reap_inherited_children();
     let ended = run_boots(&settings, &mut lock);
     if let Err(error) = &ended
@@ -412,14 +412,14 @@ fn core(
     guard: &PanicGuard,
 ) -> (Node, Outputs) {
     let me = membership.keys.id();
-    let name = settings.name.clone().or_else(|| own_name(&loaded.records, me)).unwrap_or_else(host::name);
+    let name = settings.name.clone().or_else(|| own_name(&loaded.records, me)).unwrap_or_else(dunlin_host::name);
     let header = NodeHeader {
         addresses: vec![at],
         service_address: at.ip(),
         labels: settings.labels.clone().into(),
         allocatable: settings.allocatable,
         drivers: drivers.kinds(),
-        platform: host::platform(),
+        platform: dunlin_host::platform(),
         version: env!("CARGO_PKG_VERSION").into(),
         certificate: membership.credentials.info(),
         supply: settings.supply.clone(),

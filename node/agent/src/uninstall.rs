@@ -8,11 +8,11 @@ use std::{fs, io};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::RecordId;
+use dunlin_host::open_files;
 use dunlin_transport::{Credentials, NodeKeys};
 
 use crate::disk::{self, DiskError};
 use crate::driver::removal::{self, REPLICAS};
-use crate::host::open_files;
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::SetupError;
 use crate::network::{self, RemovalError};

@@ -134,7 +134,7 @@ fn restart(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
     #[cfg(debug_assertions)]
     command.env_remove(STICK);
     // Restore the limit, because the next agent passes its initial limit on to workloads.
-    let _best_effort = crate::host::open_files::restore(crate::host::open_files::original());
+    let _best_effort = dunlin_host::open_files::restore(dunlin_host::open_files::original());
     let error = command.exec();
     tracing::error!(%error, "the agent cannot restart itself and exits");
     std::process::exit(EXEC_FAILED)

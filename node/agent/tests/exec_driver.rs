@@ -674,14 +674,14 @@ const IGNORES_SIGTERM: &str = "trap '' TERM; setsid sh -c 'trap \"\" TERM; echo 
                         echo me $$; while :; do sleep 0.01; done";
 
 fn leased(attempt: u32, lease: Duration) -> (StartSpec, dunlin_gossip::time::Instant) {
-    let until = dunlin_agent::host::clock::now() + lease;
+    let until = dunlin_host::clock::now() + lease;
     (StartSpec { lease: Some(until), ..spec(attempt, IGNORES_SIGTERM) }, until)
 }
 
 async fn expired_lease_kills_workload() {
     let mut host = Host::new().await;
     let (start, _) = leased(1, Duration::from_secs(2));
-    let until = dunlin_agent::host::clock::now() + Duration::from_secs(4);
+    let until = dunlin_host::clock::now() + Duration::from_secs(4);
     host.drivers.command(DriverCommand::Start(Box::new(start)));
     assert!(matches!(host.event().await, DriverEvent::Started { .. }));
     host.wait_for_log("stray ").await;
@@ -689,7 +689,7 @@ async fn expired_lease_kills_workload() {
     host.drivers.command(DriverCommand::Extend { alloc: alloc(), until });
     host.drivers.command(DriverCommand::Extend { alloc: alloc(), until: until - Duration::from_secs(3) });
     assert_eq!(host.exit(1).await, Exit::Signal(9));
-    assert!(dunlin_agent::host::clock::now() >= until, "the later expiry wins");
+    assert!(dunlin_host::clock::now() >= until, "the later expiry wins");
     assert!(!runs(&pid_in(&log, "me")) && !runs(&pid_in(&log, "stray")));
     assert!(host.log(None).await.contains("its lease is over"));
     // A workload whose lease has already expired is not started.
@@ -712,7 +712,7 @@ async fn expired_lease_kills_without_agent() {
     let pid = pid_in(&host.log(None).await, "me");
     let record = host.dir.join(format!("allocs/{}/1/exit", alloc()));
     host = host.restart(async || until_true("the exit record", TIMEOUT, async || record.exists()).await).await;
-    assert!(dunlin_agent::host::clock::now() >= until && !runs(&pid));
+    assert!(dunlin_host::clock::now() >= until && !runs(&pid));
     let exit = Some(Exit::Signal(9));
     assert_eq!(
         host.adopted().await,

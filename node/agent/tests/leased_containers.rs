@@ -17,8 +17,8 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use dunlin_agent::host::clock;
 use dunlin_core::contract::{DriverCommand, DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_host::clock;
 use dunlin_test_host::engine::docker;
 use dunlin_test_host::wait::until_true;
 

@@ -14,6 +14,7 @@ use dunlin_core::Node;
 use dunlin_core::contract::{Problem, RequestProblem};
 use dunlin_core::query::feed::{Feed, Topic};
 use dunlin_gossip::time::Wall;
+use dunlin_host::clock;
 use futures_util::stream;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, timeout_at};
@@ -21,7 +22,6 @@ use tokio::time::{Instant, timeout_at};
 use super::Context;
 use super::call::LoopHandle;
 use super::routes::{Answer, stream_answer, stream_permit};
-use crate::host::clock;
 use backlog::Batch;
 use hub::{Start, Subscription};
 

@@ -4,10 +4,10 @@
 use dunlin_core::contract::{AllocationEvent, Event, Problem, ServiceProblem};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester};
+use dunlin_host::clock;
 
 use crate::api::read;
 use crate::api::session::ExecBody;
-use crate::host::clock;
 use crate::run::Agent;
 
 /// An event shows at most this many characters of a program's name.

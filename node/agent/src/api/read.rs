@@ -11,11 +11,11 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::wire::RecordId;
+use dunlin_host::clock;
 use serde::Serialize;
 
 use crate::api::call::{Listing, OutputLocation, OutputOf, Question, ResolvedNode, SharedName};
 use crate::api::queue::Rows;
-use crate::host::clock;
 use crate::run::Agent;
 use crate::status::metrics;
 

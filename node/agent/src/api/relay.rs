@@ -15,6 +15,7 @@ use dunlin_core::engines;
 use dunlin_core::images::{Lookup, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, VolumeName};
+use dunlin_host::clock;
 use dunlin_transport::{Net, RecvHalf, SendHalf};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, Stream};
@@ -32,7 +33,6 @@ use crate::api::types::UsageRow;
 use crate::api::usage::Samples;
 use crate::driver::{Drivers, LOOKUP_TIMEOUT};
 use crate::exec::Session;
-use crate::host::clock;
 use crate::images;
 use crate::storage::survey;
 

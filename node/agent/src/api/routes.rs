@@ -14,6 +14,7 @@ use dunlin_core::requests::contradictions::stack_name_error;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, StackName, Token, TokenId};
+use dunlin_host::clock;
 use dunlin_transport::JoinToken;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
@@ -43,12 +44,11 @@ use super::types::{
 };
 use super::{Context, MAX_READERS};
 use super::{changes, network, unnamed, upgrade, usage, volumes};
+use crate::addresses;
 use crate::api::read;
 use crate::api::relay::{self, OutputRange, Trips};
 use crate::dns::probe::host_knows;
 use crate::driver::resolv_conf::RESOLV_CONF;
-use crate::host::addresses;
-use crate::host::clock;
 use crate::identity::setup;
 use crate::status::doctor::{self, LoopChecks};
 

@@ -16,6 +16,7 @@ use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Upstream};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::Instant;
+use dunlin_host::clock;
 use dunlin_names::{Instance, NameChange, NameStatus, PendingChanges, Zone};
 use dunlin_network::{Host, NetworkMap, NetworkNames};
 use schemars::JsonSchema;
@@ -23,8 +24,6 @@ use serde::Serialize;
 
 use crate::driver::resolv_conf::PORT;
 use crate::driver::resolvers::Resolvers;
-use crate::host;
-use crate::host::clock;
 use crate::keeper::mounts;
 use crate::settings::{DNS, Settings, WorkloadDns};
 use host_resolver::{host_conf, read_upstreams};
@@ -96,7 +95,7 @@ impl NameServer {
         config.clients = Arc::clone(resolvers.clients());
         config.allow.extend(settings.dns_allow.iter().copied());
         // Allow the host's addresses but not their subnets: a public subnet contains other people's hosts.
-        config.own = host::addresses();
+        config.own = dunlin_host::addresses();
         config.rate = settings.dns_rate;
         config.forward.clone_from(&settings.dns_forward);
         let domain = config.domain.clone();
@@ -373,7 +372,7 @@ mod tests {
             names.serve_others(settings, own);
             names.served().0.contains(&SocketAddr::new(own, 53))
         };
-        let own = host::own_address(None);
+        let own = dunlin_host::own_address(None);
         let loopback = [127, 0, 53, 4].into();
         assert!(!serves(&configured, own) && !serves(&off, own) && !serves(&default, loopback));
         if !serves(&default, own) {
@@ -434,7 +433,7 @@ mod tests {
 
     #[test]
     fn host_addresses_do_not_include_their_subnets() {
-        let own = host::addresses();
+        let own = dunlin_host::addresses();
         let here = [127, 0, 0, 1].into();
         let beside = [127, 0, 0, 9].into();
         assert!(own.contains(&here) && !own.contains(&beside));

@@ -5,11 +5,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dunlin_core::contract::{DriverEvent, HostReport};
+use dunlin_host::space::Space;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::Shared;
-use crate::host::space::Space;
 
 /// The interval between two measurements of the disks.
 const DISK_INTERVAL: Duration = Duration::from_secs(2);

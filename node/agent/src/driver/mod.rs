@@ -38,6 +38,7 @@ use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, P
 use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy};
+use dunlin_host::gpus::Gpu;
 use futures_util::StreamExt;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -63,7 +64,6 @@ use tasks::{NewTask, TaskTable};
 use usage::Meter;
 
 use crate::driver::resolvers::Resolvers;
-use crate::host::gpus::Gpu;
 use crate::keeper::mounts;
 
 /// The maximum number of concurrent command probes. HTTP and TCP probes cost only a socket and are not limited.

@@ -20,7 +20,6 @@ pub use publish::PublishOn;
 pub(crate) use publish::Publisher;
 
 use super::Drivers;
-use crate::host;
 
 /// The variable that gives a workload on the host's network its listen address.
 const ADDRESS_VARIABLE: &str = "DUNLIN_ADDRESS";
@@ -39,7 +38,7 @@ pub(super) fn set_listen_addresses(spec: &mut StartSpec, bind: IpAddr) {
 pub(crate) fn listen_address(address: IpAddr, bind: IpAddr) -> IpAddr {
     let tried = UdpSocket::bind((address, 0));
     let is_missing = tried.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable);
-    if is_missing { fallback_address(address, bind, &host::addresses()) } else { address }
+    if is_missing { fallback_address(address, bind, &dunlin_host::addresses()) } else { address }
 }
 
 /// Chooses the listen address when no interface has the address `missing`.
@@ -116,7 +115,7 @@ pub(super) fn publish(
     if spec.ports.is_empty() || spec.workload.is_on_host_network() {
         return Ok(Vec::new());
     }
-    let host = host::addresses();
+    let host = dunlin_host::addresses();
     let addresses = |port: &PublishedPort| {
         let own = required_addresses(spec, port);
         if port.reach == Reach::Node || spec.host_ips.exclusive(&port.name).is_some() {
@@ -148,7 +147,7 @@ fn is_free(port: &PublishedPort, ip: IpAddr) -> bool {
         Ok(()) => true,
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             let sockets = sockets::holding(port.protocol, port.outer);
-            host::has_address(ip) && !sockets.iter().any(|socket| overlaps(socket.ip, ip))
+            dunlin_host::has_address(ip) && !sockets.iter().any(|socket| overlaps(socket.ip, ip))
         }
         Err(_) => false,
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::ProbeOutcome;
 use dunlin_gossip::model::{Probe, PublishedPort, Reach};
+use dunlin_host::open_files;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 use nix::unistd::chdir;
@@ -20,7 +21,6 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::files::ProcessAttempt;
-use crate::host::open_files;
 use crate::keeper::reap::signal_group;
 
 /// The maximum length of an HTTP status line.

@@ -21,7 +21,6 @@ use super::container::engine::{self, Engine, State};
 use super::files::{AllocDirs, ProcessAttempt};
 use super::process::link::{Link, try_lock};
 use crate::driver::resolvers::Resolvers;
-use crate::host;
 use crate::keeper::proto::{Reply, Request};
 use crate::keeper::record::KeepSpec;
 
@@ -110,7 +109,7 @@ async fn connect_keeper(dir: &Path) -> Option<Link> {
 }
 
 async fn stop_containers(engine: &Engine, other: IpAddr) {
-    if host::has_address(other) || !engine.ping(engine::PING_TIMEOUT).await {
+    if dunlin_host::has_address(other) || !engine.ping(engine::PING_TIMEOUT).await {
         return;
     }
     match engine.list(None).await {

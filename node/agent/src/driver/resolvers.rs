@@ -26,7 +26,6 @@ use tokio::sync::{Notify, OnceCell, watch};
 use tokio::time::timeout;
 
 use crate::driver::resolv_conf::{ResolvConf, search, servers};
-use crate::host;
 use pool::PoolServers;
 
 /// How long the start of a workload waits for the first probe.
@@ -310,7 +309,7 @@ impl Resolvers {
 
 /// True if a query from this host to `at` reaches a local server that listens on `listens`.
 pub fn is_ours(listens: &[SocketAddr], at: SocketAddr) -> bool {
-    listens.contains(&at) || covers(listens, at) && host::has_address(at.ip())
+    listens.contains(&at) || covers(listens, at) && dunlin_host::has_address(at.ip())
 }
 
 #[cfg(test)]

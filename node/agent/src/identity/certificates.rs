@@ -17,11 +17,11 @@ use dunlin_gossip::model::{CertificateInfo, NodeHeader};
 use dunlin_gossip::renewal::{self, OwnCertificate, Step};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record};
+use dunlin_host::clock;
 use dunlin_transport::{Authority, Credentials, HandoverReply, HandoverRequest, KeyError, Net, NetError, NodeKeys};
 use tokio::sync::mpsc;
 
 use crate::api::call::StartedRotation;
-use crate::host::clock;
 use crate::identity::setup::{Membership, SetupError};
 use crate::run::Agent;
 use crate::settings::Settings;

@@ -130,7 +130,7 @@ pub(crate) fn stop_workloads(settings: &Settings, other_host: IpAddr) {
         let ended = async {
             quit::stop_workloads(data, credentials.cluster, keys.id(), resolvers, other_host).await;
             // Two tunnels with one key take each other's packets. A shared host has only the other agent's tunnel.
-            if !crate::host::has_address(other_host) {
+            if !dunlin_host::has_address(other_host) {
                 crate::network::remove_for_good(data).await;
             }
         };

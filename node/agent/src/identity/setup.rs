@@ -15,12 +15,11 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
 use dunlin_gossip::model::{NodeName, Requester, RosterEntry, Token};
 use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
+use dunlin_host::clock;
 use dunlin_transport::{Credentials, JoinError, JoinToken, KeyError, NodeKeys, TokenError};
 use tokio::time::{Instant, timeout};
 
 use crate::disk::{self, DiskError};
-use crate::host;
-use crate::host::clock;
 use crate::identity::lock::{DataLock, LockError};
 use crate::network::forget_key;
 use crate::settings::Settings;
@@ -239,7 +238,7 @@ async fn join_with_retry(
     let mut has_warned = false;
     loop {
         let address = reached_at(settings, settings.bind, resolve(&settings.join)).await;
-        let name = settings.name.clone().unwrap_or_else(host::name);
+        let name = settings.name.clone().unwrap_or_else(dunlin_host::name);
         match dunlin_transport::join(&settings.join, token, keys, name.as_str(), &[address]).await {
             Ok(joined) => return Ok(joined),
             Err(error @ JoinError::Unreachable(_)) if Instant::now() < until => {
@@ -278,7 +277,7 @@ pub(crate) async fn still_reached_at(
         let found = timeout(RESOLVE, seed).await.ok().flatten();
         // A node without seeds does not keep a loopback address, so that other nodes can reach it later.
         let may_stay = |ip: &IpAddr| !settings.join.is_empty() || !ip.is_loopback();
-        let before = before.filter(|ip| may_stay(ip) && host::addresses().contains(ip));
+        let before = before.filter(|ip| may_stay(ip) && dunlin_host::addresses().contains(ip));
         // The route to an address of this host has that address as its source.
         found.or_else(|| before.map(|ip| SocketAddr::new(ip, bound.port())))
     };
@@ -394,7 +393,7 @@ mod tests {
     async fn node_keeps_its_address_if_seeds_do_not_resolve() {
         let bound: SocketAddr = "0.0.0.0:7400".parse().unwrap();
         let before: IpAddr = [127, 0, 0, 1].into();
-        let default = SocketAddr::new(host::own_address(None), 7400);
+        let default = SocketAddr::new(dunlin_host::own_address(None), 7400);
         let at = async |join: &[&str], before| {
             let settings = settings(Path::new("none"), join, None);
             still_reached_at(&settings, bound, async { None }, before).await
@@ -404,7 +403,7 @@ mod tests {
         assert_eq!(at(&["seed.example:7400"], Some([192, 0, 2, 1].into())).await, default);
         assert_eq!(at(&["seed.example:7400"], None).await, default);
         assert_eq!(at(&[], Some(before)).await, default, "a node without seeds leaves loopback");
-        for before in host::addresses().into_iter().filter(|ip| ip.is_ipv4() && !ip.is_loopback()) {
+        for before in dunlin_host::addresses().into_iter().filter(|ip| ip.is_ipv4() && !ip.is_loopback()) {
             assert_eq!(at(&[], Some(before)).await, SocketAddr::new(before, 7400), "as `init --advertise` said");
         }
     }

@@ -13,6 +13,7 @@ use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::cache::split;
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
+use dunlin_host::clock;
 use dunlin_images::{Digest, Entry, archive};
 use futures_util::{Stream, StreamExt as _};
 use tokio::sync::mpsc;
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::peers::Request;
 use super::store::{ImageStore, lock, push_times};
 use crate::driver::PullAnswer;
-use crate::host::clock;
 
 /// A node that does not answer for this long is skipped.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);

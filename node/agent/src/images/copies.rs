@@ -8,12 +8,12 @@ use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::stored::{StoreFacts, StoredImage};
 use dunlin_core::images::uploads::{PushTimes, Uploads};
 use dunlin_gossip::id::NodeId;
+use dunlin_host::clock;
 use dunlin_images::{Digest, Entry};
 use tokio::time::{Instant, sleep};
 
 use super::peers::Request;
 use super::store::{ImageStore, current, push_times};
-use crate::host::clock;
 
 /// How often a node with stored images looks for changes of the live nodes and of the images in use.
 const LOOK_EVERY: Duration = Duration::from_secs(2);

@@ -10,7 +10,6 @@ use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 
 use super::store::{ImageStore, parse_digest, read_pieces};
 use crate::driver::{Archive, ImageSource, RegistryEndpoint};
-use crate::host;
 
 impl ImageSource for ImageStore {
     fn disk(&self) -> &Store {
@@ -34,7 +33,8 @@ impl ImageSource for ImageStore {
     }
 
     fn write_archive(&self, image: Digest, local_name: String) -> BoxFuture<'_, Result<Archive, Problem>> {
-        let written = self.on_disk(move |disk| archive::write(disk, &image, &host::platform().arch, &local_name));
+        let written =
+            self.on_disk(move |disk| archive::write(disk, &image, &dunlin_host::platform().arch, &local_name));
         Box::pin(async move { Ok(read_pieces(written.await?).boxed()) })
     }
 

@@ -12,6 +12,7 @@ use dunlin_core::images::cache;
 use dunlin_core::images::stored::StoreFacts;
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
+use dunlin_host::clock;
 use dunlin_images::{BlobWriter, Digest, Entry, Store, StoreError};
 use dunlin_transport::Net;
 use futures_util::{Stream, stream};
@@ -24,7 +25,6 @@ use super::eviction::{DeployedUploads, EngineRelief};
 use super::fetch::Transfers;
 use crate::api::call::LoopHandle;
 use crate::driver::RegistryEndpoint;
-use crate::host::clock;
 use crate::settings::Settings;
 
 /// The bytes of a blob that one transfer holds in memory.

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use dunlin_host::open_files;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::SigSet;
 use nix::unistd::setsid;
@@ -13,7 +14,6 @@ use nix::unistd::setsid;
 use super::RunAs;
 use super::record::KeepSpec;
 use crate::driver::cgroup::CgroupJoiner;
-use crate::host::open_files;
 
 /// Starts the workload in its own session. Standard output and error share one pipe, which preserves their order.
 pub(super) fn launch(spec: &mut KeepSpec) -> Result<(u32, PipeReader), String> {

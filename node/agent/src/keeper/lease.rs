@@ -64,7 +64,7 @@ impl LeaseWatchdog {
 
 /// The current time, in nanoseconds of `CLOCK_BOOTTIME`.
 pub(super) fn now() -> u64 {
-    crate::host::clock::now().as_nanos()
+    dunlin_host::clock::now().as_nanos()
 }
 
 /// Sleeps until the lease expires, including any extensions.

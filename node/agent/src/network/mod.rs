@@ -28,6 +28,7 @@ use dunlin_core::contract::PathReport;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NetworkFaults, NodeNetwork};
 use dunlin_gossip::time::Instant;
+use dunlin_host::clock;
 use dunlin_network::{NetworkMap, Reachability};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -47,7 +48,6 @@ pub(crate) use worker::Report;
 use worker::{Wanted, WorkerStatus};
 
 use crate::driver::{AppliedMap, Drivers};
-use crate::host::clock;
 
 /// After building a map, the loop waits this many times the build time before it builds the next. So building maps
 /// takes at most 10% of the loop's time.

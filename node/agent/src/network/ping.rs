@@ -5,9 +5,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
+use dunlin_host::clock;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-
-use crate::host::clock;
 
 /// How often an unanswered ping is sent. Each attempt waits for `WAIT`.
 const ATTEMPTS: usize = 3;

@@ -11,6 +11,7 @@ use dunlin_core::contract::{NodeEvent, PathReport};
 use dunlin_firewall::Firewall;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeNetwork, TunnelInfo, TunnelKind};
+use dunlin_host::clock;
 use dunlin_network::Reachability;
 use dunlin_tunnel::{Kind, PrivateKey, Tunnel};
 use tokio::sync::{mpsc, watch};
@@ -21,7 +22,6 @@ use super::worker::{Report, Worker};
 use super::{Active, Network, removal};
 use crate::driver::resolv_conf;
 use crate::driver::{AppliedMap, Drivers, EngineObstacle, NameTag, NetworkLink};
-use crate::host::clock;
 use crate::settings::{Settings, WorkloadDns};
 
 /// The capacity of the queue of reports from the worker to the main loop.

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use dunlin_core::contract::DriverEvent;
+use dunlin_host::clock;
 use dunlin_transport::{HandoverReply, NetEvent};
 use futures_util::FutureExt as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 use crate::api::call::Call;
 use crate::api::queue::CallQueue;
 use crate::disk::Progress;
-use crate::host::clock;
 use crate::network::Report;
 
 /// The error for a disk thread that exits without reporting why. Otherwise writes would be lost unnoticed.

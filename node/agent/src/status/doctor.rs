@@ -15,10 +15,9 @@ use dunlin_core::query::{self, AllocationRow, NodeRow};
 use dunlin_core::text::register_text;
 use dunlin_gossip::contract::{DiskStall, MemberState};
 use dunlin_gossip::time::Instant;
+use dunlin_host::clock;
 
 use crate::api::types::{CheckRow, Verdict};
-use crate::host;
-use crate::host::clock;
 use crate::network::Checkup;
 use crate::run::Agent;
 use crate::status::snapshot::StatusSnapshot;
@@ -378,7 +377,7 @@ fn queues(snapshot: &StatusSnapshot) -> CheckRow {
 /// Checks that the host still has the address `at` that DNS and peers use. `now` is the one a new agent would choose.
 pub(crate) fn address(at: IpAddr, now: IpAddr) -> CheckRow {
     // On a host with several addresses, the source address towards the seeds may change without harm.
-    if at == now || !at.is_loopback() && host::has_address(at) {
+    if at == now || !at.is_loopback() && dunlin_host::has_address(at) {
         return check("address", Verdict::Ok, at.to_string(), "");
     }
     let seen = format!("DNS names point to {at}, but this host is now at {now}");

@@ -7,11 +7,11 @@ use dunlin_core::query::{self, StatusRow};
 use dunlin_dns::DnsAnswers;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::Phase;
+use dunlin_host::clock;
 use dunlin_transport::{NetStats, Traffic};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::host::clock;
 use crate::network::ServiceNetworkStatus;
 use crate::run::Agent;
 use crate::status::counters::{Flows, Turns};

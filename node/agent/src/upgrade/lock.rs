@@ -7,10 +7,10 @@
 use std::io;
 use std::path::PathBuf;
 
+use dunlin_host::clock;
 use tokio::sync::Mutex;
 
 use crate::api::types::upgrade::{RUN_LEASE, RunHolder};
-use crate::host::clock;
 
 /// This node's lock file.
 #[derive(Debug)]

@@ -15,6 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use dunlin_host::open_files;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid};
@@ -23,7 +24,6 @@ use tokio::process::Child;
 use super::files::{RUNNING, UpgradeFiles};
 use super::health::{Baseline, POLL, Probation, Symptom};
 use super::{UpgradeError, blocking};
-use crate::host::open_files;
 use crate::identity::lock::{DataLock, LockError};
 use crate::keeper::reap;
 use crate::run::StopSignals;

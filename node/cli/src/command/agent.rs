@@ -9,14 +9,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_agent::driver::PublishOn;
-use dunlin_agent::host;
-use dunlin_agent::host::gpus;
 use dunlin_agent::identity::setup::SetupError;
 use dunlin_agent::network::{NetworkMode, NetworkSettings, TUNNEL_PORT};
 use dunlin_agent::settings::{PORT, Settings, WorkloadDns};
 use dunlin_agent::upgrade::UpgradePolicy;
 use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
 use dunlin_gossip::model::{DeviceGroup, ExtraCapacity, ExtraResources, MAX_DEVICES, Resources, device_kind};
+use dunlin_host::gpus;
 use dunlin_names::Fqdn;
 use serde::Deserialize;
 
@@ -159,15 +158,16 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
     let file = args.config.as_deref().map(config_file).transpose()?.unwrap_or_default();
     let name = match args.name.as_ref().or(file.name.as_ref()) {
         Some(text) => Some(
-            host::parse_name(text)
+            dunlin_host::parse_name(text)
                 .map_err(|e| Failure::usage(format!("name {text}: {e}"), "dunlin agent --name oslo"))?,
         ),
         None => None,
     };
     let advertise = args.advertise.or(file.advertise);
     let join = first_filled(&args.join, file.join);
-    let bind = args.bind.or(file.bind).unwrap_or_else(|| SocketAddr::new(host::default_bind(advertise, &join), PORT));
-    let found = host::capacity();
+    let bind =
+        args.bind.or(file.bind).unwrap_or_else(|| SocketAddr::new(dunlin_host::default_bind(advertise, &join), PORT));
+    let found = dunlin_host::capacity();
     let declared = devices(&first_filled(&args.device, file.device))?;
     let (devices, gpus) = gpus::merge_declared(declared, gpus::find(Path::new("/")));
     let keeper = std::env::current_exe().map_err(|e| Failure::failed(format!("cannot find this binary: {e}")))?;
@@ -198,7 +198,7 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
         },
         supply: ExtraCapacity {
             further: ExtraResources {
-                pids: args.pids.or(file.pids).unwrap_or_else(host::pids),
+                pids: args.pids.or(file.pids).unwrap_or_else(dunlin_host::pids),
                 disk_bytes: disk(args.disk.as_ref().or(file.disk.as_ref()), data_dir)?,
             },
             devices,
@@ -270,7 +270,7 @@ fn labels(pairs: &[String], zone: Option<&String>) -> Result<BTreeMap<String, St
 }
 
 fn disk(given: Option<&String>, data_dir: &Path) -> Result<u64, Failure> {
-    let Some(text) = given else { return Ok(host::disk(data_dir)) };
+    let Some(text) = given else { return Ok(dunlin_host::disk(data_dir)) };
     parse_size(text, Dialect::Dunlin)
         .ok_or_else(|| Failure::usage(format!("disk {text}: expected a size"), "--disk 100G"))
 }

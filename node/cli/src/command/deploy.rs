@@ -77,7 +77,7 @@ pub(super) fn build_body(
     if client.remote_address().is_some() {
         local_paths::warn_of_unsent(&project);
         // The agent records the folder as its own, where the same path may hold another project.
-        folder = folder.map(|folder| format!("{}:{folder}", dunlin_agent::host::name()));
+        folder = folder.map(|folder| format!("{}:{folder}", dunlin_host::name()));
     }
     let switch_data = source.switch_data.iter().map(|name| volume::parse_name(name)).collect();
     Ok(DeployBody {

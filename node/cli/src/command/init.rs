@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_agent::identity::setup;
-use dunlin_agent::{host, network, settings};
+use dunlin_agent::{network, settings};
 use serde::{Deserialize, Serialize};
 
 use super::CommandResult;
@@ -26,9 +26,9 @@ pub(crate) struct InitDocument {
 
 pub(super) fn run(args: &Init, data_dir: &Path) -> CommandResult {
     let name = match &args.name {
-        Some(text) => host::parse_name(text)
+        Some(text) => dunlin_host::parse_name(text)
             .map_err(|e| Failure::usage(format!("--name {text}: {e}"), "dunlin init --name oslo"))?,
-        None => host::name(),
+        None => dunlin_host::name(),
     };
     let pool = args.network_pool.as_deref().map(|text| {
         let wrong =
@@ -41,7 +41,7 @@ pub(super) fn run(args: &Init, data_dir: &Path) -> CommandResult {
     if let Some(pool) = pool {
         network::save_pool(data_dir, pool).map_err(|e| Failure::failed(format!("cannot save --network-pool: {e}")))?;
     }
-    let seed = args.advertise.unwrap_or_else(|| SocketAddr::new(host::own_address(None), settings::PORT));
+    let seed = args.advertise.unwrap_or_else(|| SocketAddr::new(dunlin_host::own_address(None), settings::PORT));
     let token = created.token.to_text();
     let join = format!("DUNLIN_TOKEN={} dunlin agent --join {seed}", token.as_str());
     if args.json {

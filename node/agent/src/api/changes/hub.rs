@@ -10,10 +10,10 @@ use std::time::Duration;
 use dunlin_core::Node;
 use dunlin_core::query::feed::{Feed, RowsByTopic, Topic};
 use dunlin_gossip::time::Instant;
+use dunlin_host::clock;
 use tokio::sync::{broadcast, oneshot};
 
 use super::backlog::{Backlog, Batch};
-use crate::host::clock;
 use crate::status::events::{self, EventLog};
 
 /// The longest duration of a slice. After a slice, the hub yields the loop to other work for the same time.

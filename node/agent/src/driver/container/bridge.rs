@@ -10,7 +10,6 @@ use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptions};
 
 use super::engine::{call, status};
 use crate::driver::Drivers;
-use crate::host;
 
 /// The Docker option that names a network's interface.
 pub(super) const BRIDGE_OPTION: &str = "com.docker.network.bridge.name";
@@ -58,7 +57,7 @@ pub(in crate::driver) async fn find(docker: &Docker) -> Option<IpAddr> {
             let gateway = configs.into_iter().find_map(|config| config.gateway?.parse().ok());
             // Docker omits a gateway that it chose itself.
             let interface = network.options.and_then(|mut options| options.remove(BRIDGE_OPTION));
-            return gateway.or_else(|| host::interface_address(&interface?));
+            return gateway.or_else(|| dunlin_host::interface_address(&interface?));
         }
     }
     None

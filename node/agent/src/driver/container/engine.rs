@@ -46,6 +46,7 @@ use bytes::Bytes;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, StackName};
+use dunlin_host::gpus::Gpu;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -64,7 +65,6 @@ use super::volumes;
 use crate::driver::PublishOn;
 use crate::driver::files::AllocDirs;
 use crate::driver::resolvers::Resolvers;
-use crate::host::gpus::Gpu;
 
 /// Timeout of a call. A working engine answers within this, even on a busy host.
 pub(in crate::driver) const CALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -35,7 +35,6 @@ use super::engine::{Engine, PING_TIMEOUT, call, describe_error, status};
 use super::volumes::sees_host;
 use crate::driver::Drivers;
 use crate::driver::process::runner::blocking;
-use crate::host;
 
 /// The label whose value is the name of the tunnel device that a Docker network belongs to.
 const TUNNEL_LABEL: &str = "dunlin.tunnel";
@@ -128,7 +127,7 @@ impl Engine {
 
     /// True if the engine's default network is not in this host's network namespace.
     fn is_bridge_elsewhere(&self) -> bool {
-        self.bridge().is_some_and(|bridge| !host::has_address(bridge))
+        self.bridge().is_some_and(|bridge| !dunlin_host::has_address(bridge))
     }
 
     async fn check_for_network(&self) -> Result<(), EngineObstacle> {

@@ -9,9 +9,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use dunlin_gossip::model::HostAddresses;
+use dunlin_host::is_link_local;
 
 use super::is_public;
-use crate::host::is_link_local;
 
 /// Where a node publishes ports that name no `host_ip`: `--publish-on`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

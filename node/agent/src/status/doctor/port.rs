@@ -9,7 +9,6 @@ use dunlin_tunnel::ChosenRoute;
 use super::{PORT, check};
 use crate::api::read;
 use crate::api::types::{CheckRow, Verdict};
-use crate::host;
 use crate::run::Agent;
 
 /// The most silent peers that are examined.
@@ -76,7 +75,7 @@ impl PortCheck {
         }
         let verdict = row.verdict;
         let examine = move || {
-            let device = host::device_of(own);
+            let device = dunlin_host::device_of(own);
             let silence =
                 (verdict != Verdict::Ok).then(|| explain_silence(&members, device.as_deref(), bound, verdict));
             silence
@@ -134,7 +133,7 @@ fn select_vacant(mut members: Vec<&Member>) -> Vec<&Member> {
         return members;
     }
     for address in members.iter().map(|member| member.address) {
-        let socket = UdpSocket::bind((host::wildcard_of(address), 0));
+        let socket = UdpSocket::bind((dunlin_host::wildcard_of(address), 0));
         // If nothing is sent, the kernel's earlier questions count.
         let _not_sent = socket.and_then(|socket| socket.send_to(&[], (address, DISCARD_PORT)));
     }

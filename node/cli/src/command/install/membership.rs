@@ -6,7 +6,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use dunlin_agent::host;
 use dunlin_agent::identity::lock::DataLock;
 use dunlin_agent::identity::setup::{self, SetupError};
 use dunlin_agent::settings::Settings;
@@ -85,7 +84,7 @@ fn check_token(cluster: ClusterId, token: Option<&str>) -> Result<Membership, Fa
 }
 
 fn create(settings: &Settings) -> Result<Membership, Failure> {
-    let name = settings.name.clone().unwrap_or_else(host::name);
+    let name = settings.name.clone().unwrap_or_else(dunlin_host::name);
     let lifetime = Duration::from_secs(TOKEN_HOURS * 3_600);
     let created =
         setup::create(&settings.data_dir, name, settings.advertise, lifetime).map_err(|e| setup_failure(&e))?;

@@ -2,10 +2,10 @@
 
 use bollard::models::{DeviceMapping, DeviceRequest, HostConfig};
 use dunlin_core::contract::StartSpec;
+use dunlin_host::gpus::{self, Access};
 
 use super::Engine;
 use crate::driver::cgroup;
-use crate::host::gpus::{self, Access};
 
 impl Engine {
     /// The host configuration with a container's limits and assigned GPUs.

@@ -23,7 +23,6 @@ use tokio::time::timeout;
 use super::queue::STALL_TIMEOUT;
 use super::{Engine, call, status, text, with_default_tag};
 use crate::driver::{Drivers, ImageSource};
-use crate::host;
 
 /// Numbers the pulls. Each uses its own repository name, so removing its reference does not disturb another pull.
 static PULLS: AtomicU64 = AtomicU64::new(0);
@@ -75,7 +74,7 @@ pub(super) async fn install(
 
 /// Fails if an image of the store is for another CPU architecture than this host's.
 pub(super) fn check_architecture(name: &str, image: &Entry) -> Result<(), String> {
-    let offered = host::platform().arch;
+    let offered = dunlin_host::platform().arch;
     if let Some(built_for) = image.architecture.clone().filter(|built_for| *built_for != offered) {
         let problem = ImageProblem::WrongArchitecture { name: name.to_owned(), built_for, offered };
         return Err(Problem::from(problem).to_string());

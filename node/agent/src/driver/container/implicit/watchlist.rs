@@ -16,12 +16,12 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{AllocId, VolumeName};
 use dunlin_gossip::time::Wall;
+use dunlin_host::clock;
 use serde::{Deserialize, Serialize};
 
 use super::copies;
 use crate::driver::files::{AllocDirs, make_private};
 use crate::driver::paths::read_at_most;
-use crate::host::clock;
 use crate::keeper::record;
 
 /// The [`fingerprint`] of a folder without files.

@@ -13,7 +13,6 @@ use tokio::time::sleep;
 use crate::api::types::{CheckRow, Verdict};
 use crate::driver::{Drivers, Publisher, listen_address};
 use crate::error::AgentError;
-use crate::host;
 use crate::identity::setup;
 use crate::settings::Settings;
 use crate::status::doctor;
@@ -47,7 +46,7 @@ fn publisher<'a>(settings: &Settings, at: IpAddr, host: &'a BTreeSet<IpAddr>) ->
 
 /// The host's addresses for the first header of a node at `at`.
 pub(crate) fn for_header(settings: &Settings, at: IpAddr) -> HostAddresses {
-    publisher(settings, at, &host::addresses()).host_addresses()
+    publisher(settings, at, &dunlin_host::addresses()).host_addresses()
 }
 
 /// The line of `dunlin doctor` about the node's address. `now` is the address that a new agent would choose.
@@ -58,7 +57,7 @@ pub(crate) fn check_address(settings: &Settings, at: IpAddr, now: IpAddr) -> Che
         let remedy = format!("restart the agent without --bind, or with --bind '[::]:{}'", settings.bind.port());
         return CheckRow { verdict: Verdict::Fail, seen, remedy, ..row };
     }
-    if at != now || host::has_address(at) || listen_address(at, settings.bind.ip()) != at {
+    if at != now || dunlin_host::has_address(at) || listen_address(at, settings.bind.ip()) != at {
         return row;
     }
     let remedy = "bring the address back, or correct --advertise and restart the agent".to_owned();
@@ -72,7 +71,7 @@ pub(crate) fn check_address(settings: &Settings, at: IpAddr, now: IpAddr) -> Che
 
 /// The line of `dunlin doctor` about where ports are published.
 pub(crate) fn check_publishing(settings: &Settings, at: IpAddr) -> CheckRow {
-    let closed = publisher(settings, at, &host::addresses()).host_addresses().closed;
+    let closed = publisher(settings, at, &dunlin_host::addresses()).host_addresses().closed;
     let closed = closed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let (verdict, seen, remedy) = match closed.is_empty() {
         true => (Verdict::Ok, format!("ports are published according to --publish-on {}", settings.publish_on), ""),
@@ -93,12 +92,12 @@ pub(crate) async fn watch(settings: &Settings, drivers: Arc<Drivers>, bound: Soc
     let mut reported = None;
     let mut polls = 0_u32;
     loop {
-        let interfaces = host::interfaces();
+        let interfaces = dunlin_host::interfaces();
         let addresses: BTreeSet<IpAddr> = interfaces.iter().map(|(_, ip)| *ip).collect();
         interface = interfaces.iter().find(|(_, ip)| *ip == at).map(|(name, _)| name.clone()).or(interface);
         let listens_at = listen_address(at, settings.bind.ip());
         // An address that this host never had is not missing: it may belong to a NAT router in front of the host.
-        let is_missing = !host::has_address(at) && (interface.is_some() || listens_at == at);
+        let is_missing = !dunlin_host::has_address(at) && (interface.is_some() || listens_at == at);
         let before = successor.take();
         if is_missing {
             let beside = interfaces.iter().filter(|(name, _)| Some(name) == interface.as_ref()).map(|(_, ip)| *ip);
@@ -129,7 +128,7 @@ pub(crate) async fn watch(settings: &Settings, drivers: Arc<Drivers>, bound: Soc
 /// Returns the address in `beside`, the interface's current addresses, that a new agent would choose.
 async fn find_successor(settings: &Settings, bound: SocketAddr, at: IpAddr, beside: Vec<IpAddr>) -> Option<IpAddr> {
     // A host gives itself a link-local address while it waits for DHCP.
-    let is_alike = |ip: &IpAddr| ip.is_ipv4() == at.is_ipv4() && !host::is_link_local(*ip);
+    let is_alike = |ip: &IpAddr| ip.is_ipv4() == at.is_ipv4() && !dunlin_host::is_link_local(*ip);
     let first = beside.iter().copied().find(is_alike)?;
     let chosen = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(first)).await.ip();
     Some(chosen).filter(|chosen| is_alike(chosen) && beside.contains(chosen))

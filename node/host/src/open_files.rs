@@ -12,7 +12,7 @@ use nix::errno::Errno;
 static ORIGINAL: OnceLock<u64> = OnceLock::new();
 
 /// Raises the soft limit to the hard limit. Logs a warning if the system refuses.
-pub(crate) fn raise() {
+pub fn raise() {
     match set_soft_limit(u64::MAX) {
         Ok(before) => {
             ORIGINAL.get_or_init(|| before);
@@ -22,12 +22,12 @@ pub(crate) fn raise() {
 }
 
 /// The soft limit before [`raise`]; none if it was not raised.
-pub(crate) fn original() -> Option<u64> {
+pub fn original() -> Option<u64> {
     ORIGINAL.get().copied()
 }
 
 /// Sets the soft limit back to a value of [`original`]. Makes only system calls, so it may run between fork and exec.
-pub(crate) fn restore(original: Option<u64>) -> io::Result<()> {
+pub fn restore(original: Option<u64>) -> io::Result<()> {
     original.map_or(Ok(()), |soft| set_soft_limit(soft).map(drop))
 }
 

@@ -4,13 +4,16 @@ use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
 
-pub(crate) const MIB: u64 = 1 << 20;
+/// Bytes in a mebibyte.
+pub const MIB: u64 = 1 << 20;
 
 /// How much of a resource of a file system is left for users other than root, as `df` shows it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Supply {
-    pub(crate) free: u64,
-    pub(crate) total: u64,
+pub struct Supply {
+    /// The amount that is left.
+    pub free: u64,
+    /// The amount that the file system has.
+    pub total: u64,
 }
 
 impl Supply {
@@ -23,15 +26,17 @@ impl Supply {
 
 /// The bytes and inodes of a file system.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Space {
-    pub(crate) bytes: Supply,
-    pub(crate) inodes: Supply,
+pub struct Space {
+    /// The bytes.
+    pub bytes: Supply,
+    /// The inodes.
+    pub inodes: Supply,
 }
 
 // The thresholds are guesses: a log takes up to 20 MiB, an image often 1 GiB.
 impl Space {
     /// Measures the file system of a path. None if the agent cannot see it.
-    pub(crate) async fn measure(path: &Path) -> Option<Self> {
+    pub async fn measure(path: &Path) -> Option<Self> {
         let path = path.to_owned();
         let stat = tokio::task::spawn_blocking(move || statvfs(&path)).await.ok()?.ok()?;
         let size = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
@@ -42,17 +47,18 @@ impl Space {
     }
 
     /// True if the disk is full. One that was full needs four times the room to recover, so that it does not flap.
-    pub(crate) fn is_full(self, was_full: bool) -> bool {
+    pub fn is_full(self, was_full: bool) -> bool {
         let times = if was_full { 4 } else { 1 };
         self.bytes.is_below(32 * MIB * times, times) || self.inodes.is_below(100 * times, times)
     }
 
     /// True if the disk may be full soon.
-    pub(crate) fn is_low(self) -> bool {
+    pub fn is_low(self) -> bool {
         self.bytes.is_below(2_048 * MIB, 10) || self.has_few_inodes()
     }
 
-    pub(crate) fn has_few_inodes(self) -> bool {
+    /// True if the disk may run out of inodes soon.
+    pub fn has_few_inodes(self) -> bool {
         self.inodes.is_below(10_000, 10)
     }
 }

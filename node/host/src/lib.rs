@@ -2,11 +2,10 @@
 //!
 //! In a container, the cgroup's limits count and not the machine's. Otherwise the node would overcommit.
 
-pub(crate) mod addresses;
 pub mod clock;
 pub mod gpus;
-pub(crate) mod open_files;
-pub(crate) mod space;
+pub mod open_files;
+pub mod space;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -159,18 +158,18 @@ pub fn platform() -> Platform {
 }
 
 /// The IPv4 address of an interface.
-pub(crate) fn interface_address(name: &str) -> Option<IpAddr> {
+pub fn interface_address(name: &str) -> Option<IpAddr> {
     let mut interfaces = nix::ifaddrs::getifaddrs().ok()?.filter(|interface| interface.interface_name == name);
     interfaces.find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip().into()))
 }
 
 /// The addresses of this host; empty if they cannot be read.
-pub(crate) fn addresses() -> BTreeSet<IpAddr> {
+pub fn addresses() -> BTreeSet<IpAddr> {
     interfaces().into_iter().map(|(_, address)| address).collect()
 }
 
 /// Each address of this host, with the name of its interface.
-pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
+pub fn interfaces() -> Vec<(String, IpAddr)> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| {
         let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
@@ -180,7 +179,7 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
 }
 
 /// True for a link-local address.
-pub(crate) const fn is_link_local(ip: IpAddr) -> bool {
+pub const fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -204,7 +203,7 @@ fn first_source(towards: Option<SocketAddr>, source_of: impl Fn(SocketAddr) -> O
 }
 
 /// The wildcard address of the same IP family.
-pub(crate) fn wildcard_of(ip: IpAddr) -> IpAddr {
+pub fn wildcard_of(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -221,12 +220,12 @@ pub fn default_bind(advertise: Option<SocketAddr>, seeds: &[String]) -> IpAddr {
 }
 
 /// The name of the interface that has this address.
-pub(crate) fn device_of(address: IpAddr) -> Option<String> {
+pub fn device_of(address: IpAddr) -> Option<String> {
     interfaces().into_iter().find_map(|(name, own)| (own == address).then_some(name))
 }
 
 /// True if this host has the address `at`.
-pub(crate) fn has_address(at: IpAddr) -> bool {
+pub fn has_address(at: IpAddr) -> bool {
     UdpSocket::bind((at, 0)).is_ok()
 }
 
