@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::AddressReport;
+use dunlin_drivers::{Drivers, Publisher, listen_address};
 use dunlin_gossip::model::HostAddresses;
 use dunlin_transport::Net;
 use tokio::time::sleep;
 
 use crate::api::types::{CheckRow, Verdict};
-use crate::driver::{Drivers, Publisher, listen_address};
 use crate::error::AgentError;
 use crate::identity::setup;
 use crate::settings::Settings;

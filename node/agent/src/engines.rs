@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::Problem;
 use dunlin_core::engines::{Inquiry, Limit, Report, find_gaps};
+use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName};
 use futures_util::{StreamExt as _, stream};
@@ -14,7 +15,6 @@ use tokio::time::{sleep, timeout};
 use crate::api::call::LoopHandle;
 use crate::api::types::{CheckRow, Verdict};
 use crate::api::{Context, relay};
-use crate::driver::Drivers;
 
 /// How long the engines get to answer. A deploy goes on without the answers of the others.
 const SURVEY: Duration = Duration::from_secs(3);

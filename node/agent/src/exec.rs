@@ -3,12 +3,12 @@
 use std::io;
 use std::time::Duration;
 
+use dunlin_drivers::{Drivers, ExecCommand, ExecOutput, RunningCommand, TerminalSize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::api::session::{ExecBody, Frame, Size};
-use crate::driver::{Drivers, ExecCommand, ExecOutput, RunningCommand, TerminalSize};
 
 /// How often the client of a silent command gets a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);

@@ -20,6 +20,7 @@ use dunlin_core::contract::Problem;
 use dunlin_core::images::eviction::Need;
 use dunlin_core::images::uploads::name_to_choose_from;
 use dunlin_core::images::{LocalImage, Lookup, PullPolicy, Resolved};
+use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, stream};
@@ -31,7 +32,6 @@ pub(crate) use store::{ImageStore, current, parse_digest};
 use crate::api::Context;
 use crate::api::call::LoopHandle;
 use crate::api::relay;
-use crate::driver::Drivers;
 
 /// Maximum number of concurrent lookups. Almost no Compose file has more images.
 const MAX_LOOKUPS: usize = 32;

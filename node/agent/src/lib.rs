@@ -4,20 +4,18 @@
 //! the loop through one bounded channel. The agent makes no decisions about placement, membership or DNS names: it
 //! passes inputs to the core and carries out the core's outputs.
 //!
-//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keeper`], [`dns`],
+//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`dns`],
 //! [`network`], `status`.
 
 mod addresses;
 pub mod api;
 pub mod disk;
 pub mod dns;
-pub mod driver;
 mod engines;
 mod error;
 mod exec;
 pub mod identity;
 mod images;
-pub mod keeper;
 pub mod network;
 mod registries;
 mod run;

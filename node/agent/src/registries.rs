@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::{Request, TrustEvent};
 use dunlin_core::registries::logins;
+use dunlin_drivers::Login;
 use dunlin_gossip::model::RegistryLogin;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, codec};
@@ -14,7 +15,6 @@ use dunlin_host::clock;
 use dunlin_transport::{Authority, VaultKey};
 
 use crate::api::types::registry::RegistryRow;
-use crate::driver::Login;
 use crate::run::Agent;
 
 /// How long a node waits before it reseals logins that the creator of the new CA has not resealed. A node that was

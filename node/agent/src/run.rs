@@ -17,6 +17,7 @@ use dunlin_core::contract::{
 };
 use dunlin_core::images::{self, Pinning};
 use dunlin_core::{Node, query};
+use dunlin_drivers::Drivers;
 use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::Requester;
@@ -35,7 +36,6 @@ use crate::api::relay;
 use crate::api::usage::{self, Samples};
 use crate::disk::{Disk, Progress};
 use crate::dns::NameServer;
-use crate::driver::Drivers;
 use crate::identity::certificates::CertManager;
 use crate::identity::join::{Certifier, Newcomer};
 use crate::identity::{lan, seeds};

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_dns::{Network, Upstream};
+use dunlin_drivers::PublishOn;
 use dunlin_gossip::model::{ExtraCapacity, NodeName, Resources};
 use dunlin_host::gpus::Gpu;
 
-use crate::driver::PublishOn;
 use crate::network::NetworkSettings;
 use crate::upgrade::UpgradePolicy;
 

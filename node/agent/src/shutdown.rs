@@ -6,10 +6,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use dunlin_drivers::quit;
 use dunlin_host::open_files;
 use dunlin_transport::{Credentials, NodeKeys};
 
-use crate::driver::quit;
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::SetupError;
 

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 use dunlin_core::Node;
 use dunlin_core::contract::{CurrentRecord, DriverEvent, NodeConfig, NodeEvent, Outputs};
+use dunlin_drivers::resolvers::Resolvers;
+use dunlin_drivers::{Drivers, DriversConfig};
 use dunlin_gossip::contract::Boot;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
@@ -29,8 +31,6 @@ use crate::api::call::LoopHandle;
 use crate::api::read;
 use crate::disk::{self, Disk, Loaded};
 use crate::dns::{self, NameServer};
-use crate::driver::resolvers::Resolvers;
-use crate::driver::{Drivers, DriversConfig};
 use crate::error::AgentError;
 use crate::identity::certificates::{self, CertManager};
 use crate::identity::duplicate_node::{self, OvertakeHistory, PeerAddresses};

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use dunlin_drivers::removal::{self, REPLICAS};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::RecordId;
 use dunlin_host::open_files;
 use dunlin_transport::{Credentials, NodeKeys};
 
 use crate::disk::{self, DiskError};
-use crate::driver::removal::{self, REPLICAS};
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::SetupError;
 use crate::network::{self, RemovalError};

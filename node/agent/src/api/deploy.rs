@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dunlin_core::contract::{Ack, DeployOptions, Problem, Request};
 use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
+use dunlin_drivers::paths;
 use dunlin_gossip::model::{Requester, Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::StatusCode;
@@ -13,7 +14,6 @@ use super::call::Question;
 use super::routes::{Answer, answer_question, deployable_stack, json, submit, write_timeout};
 use super::types::{DeployBody, UnnamedVolumesRow};
 use super::{Context, unnamed};
-use crate::driver::paths;
 use crate::storage::survey;
 use crate::{engines, images};
 

@@ -38,6 +38,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Requester;
 use dunlin_transport::Net;
@@ -50,7 +51,6 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::driver::Drivers;
 use crate::images::ImageStore;
 use crate::settings::Settings;
 use crate::upgrade::Upgrader;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dunlin_core::contract::{Problem, RegistryProblem, Request};
 use dunlin_core::registries::{MAX_NAME, MAX_PASSWORD, parse_host};
+use dunlin_drivers::Login;
 use dunlin_gossip::model::Requester;
 use dunlin_host::clock;
 use dunlin_transport::VaultKey;
@@ -12,7 +13,6 @@ use hyper::StatusCode;
 use super::Context;
 use super::routes::{Answer, answer_write, decode, json};
 use super::types::registry::{LoginBody, RegistryDigest};
-use crate::driver::Login;
 use crate::{images, registries};
 
 /// Checks a login through the container engine, then encrypts it and writes it to the replicated state.

@@ -11,6 +11,7 @@ use dunlin_core::contract::{
     AgentProblem, Problem, Reply, Request, RequestProblem, RolloutOrder, TokenProblem, Written,
 };
 use dunlin_core::requests::contradictions::stack_name_error;
+use dunlin_drivers::resolv_conf::RESOLV_CONF;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, StackName, Token, TokenId};
@@ -48,7 +49,6 @@ use crate::addresses;
 use crate::api::read;
 use crate::api::relay::{self, OutputRange, Trips};
 use crate::dns::probe::host_knows;
-use crate::driver::resolv_conf::RESOLV_CONF;
 use crate::identity::setup;
 use crate::status::doctor::{self, LoopChecks};
 

@@ -3,8 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_dns::Upstream;
-
-use crate::driver::resolv_conf::{RESOLV_CONF, servers};
+use dunlin_drivers::resolv_conf::{RESOLV_CONF, servers};
 
 /// The upstream servers of systemd-resolved, on hosts that use its stub.
 const BEHIND_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";

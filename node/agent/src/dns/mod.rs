@@ -13,6 +13,9 @@ use std::time::Duration;
 use dunlin_core::Node;
 use dunlin_core::query::{self, NamedRow};
 use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Upstream};
+use dunlin_drivers::keeper;
+use dunlin_drivers::resolv_conf::PORT;
+use dunlin_drivers::resolvers::Resolvers;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::Instant;
@@ -22,9 +25,6 @@ use dunlin_network::{Host, NetworkMap, NetworkNames};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::driver::resolv_conf::PORT;
-use crate::driver::resolvers::Resolvers;
-use crate::keeper::mounts;
 use crate::settings::{DNS, Settings, WorkloadDns};
 use host_resolver::{host_conf, read_upstreams};
 
@@ -146,7 +146,7 @@ impl NameServer {
     /// Listens for the processes of this host that get their own `resolv.conf`. If they cannot get one, or the port is
     /// taken, they use the host's resolver.
     pub(crate) async fn serve_processes(&mut self, me: NodeId, keeper: &Path) {
-        if self.workloads == WorkloadDns::Off || !mounts::is_supported(keeper).await {
+        if self.workloads == WorkloadDns::Off || !keeper::supports_private_mounts(keeper).await {
             return;
         }
         let ip = process_address(me);
@@ -385,7 +385,7 @@ mod tests {
 
     #[tokio::test]
     async fn zones_without_an_upstream_are_forwarded_to_host_resolvers() {
-        if crate::driver::resolv_conf::servers(&host_conf()).is_empty() {
+        if dunlin_drivers::resolv_conf::servers(&host_conf()).is_empty() {
             return dunlin_test_host::skip_test(
                 "zones_without_an_upstream_are_forwarded_to_host_resolvers",
                 "this host has no resolver",

@@ -5,13 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_drivers::resolv_conf::{PORT, servers};
+use dunlin_drivers::resolvers::Resolvers;
 use futures_util::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
 
 use super::host_resolver::host_conf;
 use crate::api::call::LoopHandle;
-use crate::driver::resolv_conf::{PORT, servers};
-use crate::driver::resolvers::Resolvers;
 use crate::status::doctor::{Serves, ask_for_cluster};
 
 /// How often the servers of other nodes are probed.

@@ -19,6 +19,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_drivers::quit;
+use dunlin_drivers::resolvers::Resolvers;
 use dunlin_gossip::contract::PeerChange;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeHeader, RosterEntry};
@@ -27,8 +29,6 @@ use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{Class, Kind, RecordId};
 use dunlin_transport::{AgentPhase, Credentials, DuplicateCheck, Net, NodeKeys};
 
-use crate::driver::quit;
-use crate::driver::resolvers::Resolvers;
 use crate::error::AgentError;
 use crate::run::StopSignals;
 use crate::settings::Settings;

@@ -12,6 +12,7 @@ use bytes::{Buf as _, Bytes};
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::cache::split;
 use dunlin_core::images::uploads::PushTimes;
+use dunlin_drivers::PullAnswer;
 use dunlin_gossip::id::NodeId;
 use dunlin_host::clock;
 use dunlin_images::{Digest, Entry, archive};
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::peers::Request;
 use super::store::{ImageStore, lock, push_times};
-use crate::driver::PullAnswer;
 
 /// A node that does not answer for this long is skipped.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);

@@ -7,13 +7,13 @@ use std::time::Duration;
 use dunlin_core::contract::Problem;
 use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, order_evictions};
 use dunlin_core::images::stored::StoredImage;
+use dunlin_drivers::Drivers;
 use dunlin_host::clock;
 use dunlin_images::{Digest, Entry};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::store::{ImageStore, lock};
-use crate::driver::Drivers;
 
 /// How often the free space is checked. Data fills a disk too, not only images.
 const CHECK_EVERY: Duration = Duration::from_secs(60);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dunlin_core::images::stored::{Presence, store_name};
 use dunlin_core::images::uploads::PushTimes;
+use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::{Digest, Entry};
 use dunlin_transport::{RecvHalf, SendHalf};
@@ -22,7 +23,6 @@ use tokio::time::sleep;
 use super::fetch::Progress;
 use super::store::ImageStore;
 use crate::api::relay;
-use crate::driver::Drivers;
 
 /// The longest answer: a catalog of about 15,000 images.
 const MAX_LINE: u64 = 4 << 20;
@@ -46,7 +46,7 @@ pub(crate) enum Request {
         #[serde(default)]
         is_overdue: bool,
     },
-    /// Pull this image from its registry and share it. Answered with a [`PullAnswer`](crate::driver::PullAnswer).
+    /// Pull this image from its registry and share it. Answered with a [`PullAnswer`](dunlin_drivers::PullAnswer).
     Pull { image: String },
     /// Fetch this image and keep it. Answered, once that is over, with the error or null.
     Keep {

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use dunlin_core::contract::{ImageProblem, Problem, ProblemKind};
 use dunlin_core::images::stored::store_name;
+use dunlin_drivers::RegistryEndpoint;
 use dunlin_images::{BlobWriter, Digest, MAX_MANIFEST, Manifest, Password};
 use futures_util::TryStreamExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -30,7 +31,6 @@ use tokio::time::{sleep, timeout};
 
 use super::store::{ImageStore, STALL, lock, parse_digest, read_pieces};
 use crate::api::types::status_of;
-use crate::driver::RegistryEndpoint;
 
 /// Maximum number of connections. Further clients wait.
 const MAX_CONNECTIONS: usize = 64;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use dunlin_core::contract::Problem;
 use dunlin_core::images::uploads::PushTimes;
+use dunlin_drivers::{Archive, ImageSource, RegistryEndpoint};
 use dunlin_images::{Digest, Entry, Store, archive};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 
 use super::store::{ImageStore, parse_digest, read_pieces};
-use crate::driver::{Archive, ImageSource, RegistryEndpoint};
 
 impl ImageSource for ImageStore {
     fn disk(&self) -> &Store {

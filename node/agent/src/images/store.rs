@@ -11,6 +11,7 @@ use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::cache;
 use dunlin_core::images::stored::StoreFacts;
 use dunlin_core::images::uploads::PushTimes;
+use dunlin_drivers::RegistryEndpoint;
 use dunlin_gossip::id::NodeId;
 use dunlin_host::clock;
 use dunlin_images::{BlobWriter, Digest, Entry, Store, StoreError};
@@ -24,7 +25,6 @@ use tokio::time::timeout;
 use super::eviction::{DeployedUploads, EngineRelief};
 use super::fetch::Transfers;
 use crate::api::call::LoopHandle;
-use crate::driver::RegistryEndpoint;
 use crate::settings::Settings;
 
 /// The bytes of a blob that one transfer holds in memory.

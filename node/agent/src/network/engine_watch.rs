@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dunlin_core::contract::NodeEvent;
+use dunlin_drivers::{AppliedMap, Drivers, EngineSurvey};
 use dunlin_firewall::{EngineNeed, EngineRules};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::dockerd::DaemonSettings;
 use super::worker::Report;
-use crate::driver::{AppliedMap, Drivers, EngineSurvey};
 
 /// How often the engine's rules are checked.
 const PERIOD: Duration = Duration::from_secs(2);

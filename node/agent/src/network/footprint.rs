@@ -7,9 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use dunlin_drivers::NameTag;
 use serde::{Deserialize, Serialize};
-
-use crate::driver::NameTag;
 
 /// The MTU of the tunnel and of the containers' interfaces. It fits every path, and a Docker network cannot change it.
 pub(crate) const MTU: u16 = dunlin_tunnel::DEFAULT_MTU;

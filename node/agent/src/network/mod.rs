@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use dunlin_core::Node;
 use dunlin_core::contract::PathReport;
+use dunlin_drivers::{AppliedMap, Drivers};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NetworkFaults, NodeNetwork};
 use dunlin_gossip::time::Instant;
@@ -46,8 +47,6 @@ pub use startup::{NetworkError, Obstacle};
 pub(crate) use status::{ServiceNetworkStatus, TunnelPeerStatus};
 pub(crate) use worker::Report;
 use worker::{Wanted, WorkerStatus};
-
-use crate::driver::{AppliedMap, Drivers};
 
 /// After building a map, the loop waits this many times the build time before it builds the next. So building maps
 /// takes at most 10% of the loop's time.

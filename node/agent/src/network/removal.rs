@@ -5,7 +5,6 @@ use std::path::Path;
 
 use super::footprint::{self, Footprint};
 use super::settings::TUNNEL_PORT;
-use crate::driver;
 use crate::identity::lock::{DataLock, LockError};
 
 /// Why a part of the service network is still on the host.
@@ -62,7 +61,7 @@ pub(crate) async fn remove_for_good(data: &Path) {
 pub(super) async fn remove(footprint: Footprint, data: &Path) -> Result<(), RemovalError> {
     // Remove the firewall rules after the networks and the tunnel, so that no container is ever on a bridge without
     // isolation.
-    let networks = driver::remove_docker_networks(footprint.tag).await.map_err(RemovalError::Engine);
+    let networks = dunlin_drivers::remove_docker_networks(footprint.tag).await.map_err(RemovalError::Engine);
     let data = data.to_owned();
     let removal = tokio::task::spawn_blocking(move || {
         dunlin_tunnel::remove(&footprint.tag.device(), &footprint::tunnel_folder(&data))?;

@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use dunlin_core::contract::{NodeEvent, PathReport};
+use dunlin_drivers::resolv_conf;
+use dunlin_drivers::{AppliedMap, Drivers, EngineObstacle, NameTag, NetworkLink};
 use dunlin_firewall::Firewall;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeNetwork, TunnelInfo, TunnelKind};
@@ -20,8 +22,6 @@ use super::footprint::{self, Footprint, MTU};
 use super::settings::{NetworkMode, load_pool};
 use super::worker::{Report, Worker};
 use super::{Active, Network, removal};
-use crate::driver::resolv_conf;
-use crate::driver::{AppliedMap, Drivers, EngineObstacle, NameTag, NetworkLink};
 use crate::settings::{Settings, WorkloadDns};
 
 /// The capacity of the queue of reports from the worker to the main loop.

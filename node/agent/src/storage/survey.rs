@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use dunlin_core::storage::{Inquiry, Report, Survey};
+use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_transport::{Net, RecvHalf, SendHalf};
 use futures_util::{StreamExt as _, stream};
@@ -14,7 +15,6 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::api::relay;
-use crate::driver::Drivers;
 
 /// Timeout for the reports of all nodes together. A client waits 15 s longer than its write timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);

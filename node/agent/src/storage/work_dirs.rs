@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::{Node, query};
+use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, Slot};
 use tokio::time::timeout;
 
 use crate::api::call::LoopHandle;
 use crate::api::read;
-use crate::driver::Drivers;
 
 /// Longest pause between two sweeps. A replica can become ready elsewhere long after it has stopped here.
 const SWEEP: Duration = Duration::from_secs(60);

@@ -15,6 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use dunlin_drivers::keeper;
 use dunlin_host::open_files;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -25,7 +26,6 @@ use super::files::{RUNNING, UpgradeFiles};
 use super::health::{Baseline, POLL, Probation, Symptom};
 use super::{UpgradeError, blocking};
 use crate::identity::lock::{DataLock, LockError};
-use crate::keeper::reap;
 use crate::run::StopSignals;
 use crate::watchdog;
 
@@ -194,7 +194,7 @@ pub(crate) fn reap_inherited_children() {
     if waitpid(None, Some(WaitPidFlag::WNOHANG)).is_err() {
         return;
     }
-    let mut children = reap::children(std::process::id());
+    let mut children = keeper::children(std::process::id());
     let is_running =
         |pid: &u32| waitpid(Pid::from_raw(pid.cast_signed()), Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive);
     let _best_effort = thread::Builder::new().name("reaper".to_owned()).spawn(move || {

@@ -105,7 +105,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Dns(args) => dns::run(&client, &args),
         Command::Sim(args) => sim::run(&client, &args),
         Command::Hello => hello::run(),
-        Command::Keep { arguments } => Ok(exit(dunlin_agent::keeper::main(arguments))),
+        Command::Keep { arguments } => Ok(exit(dunlin_drivers::keeper::main(arguments))),
         Command::Tunnel { directory } => match dunlin_agent::network::run_tunnel(&directory) {
             Ok(()) => Ok(ExitCode::SUCCESS),
             Err(error) => Err(Failure::failed(error.to_string())),

@@ -1,0 +1,470 @@
+//! The client for the container engine: Docker's API, or Podman's, over a unix socket. Each call has a timeout.
+//!
+//! `DOCKER_HOST=unix://...` overrides `/var/run/docker.sock`. An engine may start, stop or hang at any time, so it is
+//! pinged every few seconds and each call handles its own failure. A container without this cluster's and node's labels
+//! is never touched, whatever its name.
+
+mod bindings;
+mod bounds;
+mod cached;
+mod connect;
+mod create;
+mod description;
+mod digests;
+mod head;
+mod image_env;
+mod image_volumes;
+mod labels;
+mod logins;
+mod long_calls;
+mod lookup;
+mod pulls;
+mod queue;
+mod raw;
+mod restarts;
+mod routes;
+mod runtime;
+mod space;
+mod stored;
+mod survey;
+mod warnings;
+
+use std::future::Future;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bollard::Docker;
+use bollard::errors::Error;
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
+use bollard::query_parameters::{
+    KillContainerOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
+    WaitContainerOptions,
+};
+use bytes::Bytes;
+use dunlin_core::contract::{Exit, StartFailure, StartSpec};
+use dunlin_gossip::id::{ClusterId, NodeId};
+use dunlin_gossip::model::{AllocId, StackName};
+use dunlin_host::gpus::Gpu;
+use futures_util::{Stream, StreamExt};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+pub(crate) use connect::host_from_environment;
+pub(crate) use digests::with_default_tag;
+pub use logins::Login;
+pub use lookup::LOOKUP_TIMEOUT;
+use pulls::Pulls;
+
+use super::bridge;
+use super::implicit::ImplicitState;
+use super::logging;
+use super::network::{Interfaces, Networks};
+use super::volumes;
+use crate::PublishOn;
+use crate::files::AllocDirs;
+use crate::resolvers::Resolvers;
+
+/// Timeout of a call. A working engine answers within this, even on a busy host.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of a ping. After two timeouts in a row, the engine counts as unavailable.
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause before a failed call is retried.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const LABEL: &str = "dunlin.";
+/// A spec's default stop signal. It stands for the image's own stop signal, if there is one.
+pub(super) const DEFAULT_SIGNAL: &str = "SIGTERM";
+
+/// One node's client for the engine.
+#[derive(Debug)]
+pub(crate) struct Engine {
+    cluster: ClusterId,
+    node: NodeId,
+    host: String,
+    last_ping: Mutex<PingState>,
+    description: description::LastDescription,
+    is_podman: AtomicBool,
+    is_runtime_hung: AtomicBool,
+    warnings: warnings::Warnings,
+    pulls: Pulls,
+    logins: logins::Logins,
+    publish_on: PublishOn,
+    /// The GPUs of this host, by number.
+    gpus: Vec<Gpu>,
+    pub(crate) resolvers: Arc<Resolvers>,
+    pub(crate) dirs: AllocDirs,
+    pub(crate) new_volumes: Mutex<volumes::NewVolumes>,
+    pub(crate) implicit: ImplicitState,
+    /// Limits the number of concurrent health checks inside containers.
+    pub(crate) checks: Semaphore,
+    pub(crate) networks: Networks,
+}
+
+/// The result of the last ping.
+#[derive(Debug, Default)]
+struct PingState {
+    client: Option<Docker>,
+    /// True if the last ping timed out. After a second timeout the engine counts as unavailable.
+    silent: bool,
+    /// The address at which containers on the default network reach this host.
+    bridge: Option<IpAddr>,
+}
+
+/// A container of this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ContainerInfo {
+    pub(crate) alloc: AllocId,
+    pub(crate) attempt: u32,
+    pub(crate) id: String,
+    /// The stack whose services the container resolves by their bare names.
+    pub(crate) stack: Option<StackName>,
+    pub(crate) state: State,
+    /// True if the container may run only under a lease.
+    pub(crate) is_leased: bool,
+    /// True if exit code 0 counts as completion, unless the engine has restarted since the container was created.
+    pub(crate) may_be_done: bool,
+    /// The data directory of the agent that created it ([`AllocDirs::data`]). Empty if an older release did.
+    pub(crate) data: String,
+    /// The host's boot id at its creation. Empty if an older release created it.
+    pub(crate) boot: String,
+    pub(crate) interfaces: Interfaces,
+}
+
+/// The state of a container.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum State {
+    /// Created, but not started yet.
+    Created,
+    /// Started, and not known to have exited.
+    Running,
+    /// Exited, or being removed.
+    Exited,
+}
+
+/// Why a container was not started.
+#[derive(Debug)]
+pub(crate) enum CreateError {
+    /// Its image is not on this node: pull it and try again.
+    NoImage,
+    /// Trying again would not help.
+    Failed(StartFailure),
+}
+
+impl Engine {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        node: NodeId,
+        host: String,
+        gpus: Vec<Gpu>,
+        resolvers: Arc<Resolvers>,
+        dirs: AllocDirs,
+        publish_on: PublishOn,
+    ) -> Self {
+        if !host.starts_with("unix://") {
+            tracing::warn!(host, "DOCKER_HOST names no unix socket: containers do not run on this node");
+        }
+        let last_ping = Mutex::default();
+        let pulls = Pulls::new();
+        let new_volumes = Mutex::default();
+        let checks = Semaphore::new(crate::MAX_PROBES);
+        Self {
+            cluster,
+            node,
+            host,
+            last_ping,
+            description: description::LastDescription::default(),
+            is_podman: AtomicBool::new(false),
+            is_runtime_hung: AtomicBool::new(false),
+            warnings: warnings::Warnings::new(),
+            pulls,
+            logins: logins::Logins::default(),
+            publish_on,
+            gpus,
+            resolvers,
+            implicit: ImplicitState::new(&dirs),
+            dirs,
+            new_volumes,
+            checks,
+            networks: Networks::default(),
+        }
+    }
+
+    fn last_ping(&self) -> MutexGuard<'_, PingState> {
+        // A poisoned lock is safe to use: each field is valid by itself.
+        self.last_ping.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn client(&self) -> Result<Docker, StartFailure> {
+        self.last_ping().client.clone().ok_or(StartFailure::NoDriver)
+    }
+
+    /// Pings the engine and returns true if it is available. A known engine stays available after one timeout.
+    pub(crate) async fn ping(&self, time_limit: Duration) -> bool {
+        let known = self.client().ok();
+        let until = Instant::now() + time_limit;
+        let pinged = timeout_at(until, async {
+            match &known {
+                Some(known) => known.ping().await.map(|_| known.clone()),
+                None if !self.has_unix_socket() => Err(Error::UnsupportedURISchemeError { uri: self.host.clone() }),
+                None => self.connect().await,
+            }
+        });
+        let pinged = pinged.await;
+        // The bridge address does not change while the engine runs.
+        let bridge = match (self.bridge(), &pinged) {
+            (Some(bridge), _) => Some(bridge),
+            (None, Ok(Ok(client))) => timeout_at(until, bridge::find(client)).await.ok().flatten(),
+            (None, Ok(Err(_)) | Err(_)) => None,
+        };
+        let mut last_ping = self.last_ping();
+        let (client, silent) = match pinged {
+            Ok(answer) => (answer.ok(), false),
+            Err(_) if !last_ping.silent => (known, true),
+            Err(_) => (None, true),
+        };
+        let client = client.filter(|_| !self.is_runtime_hung.load(Ordering::Relaxed));
+        *last_ping = PingState { client, silent, bridge };
+        last_ping.client.is_some()
+    }
+
+    /// True if no engine listens right now. A slow engine is not gone.
+    pub(crate) async fn is_gone(&self) -> bool {
+        let Ok(docker) = self.client() else { return true };
+        matches!(timeout(PING_TIMEOUT, docker.ping()).await, Ok(Err(error)) if status(&error).is_none())
+    }
+
+    /// True if the last ping timed out.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.last_ping().silent
+    }
+
+    pub(crate) fn has_unix_socket(&self) -> bool {
+        self.host.starts_with("unix://")
+    }
+
+    pub(crate) fn bridge(&self) -> Option<IpAddr> {
+        self.last_ping().bridge
+    }
+
+    /// Starts a created container.
+    pub(crate) async fn start_container(&self, id: &str, spec: &StartSpec) -> Result<(), StartFailure> {
+        let start = async |docker: Docker| docker.start_container(id, None::<StartContainerOptions>).await;
+        let started = self.long_call(&self.client()?, start).await;
+        started.map_err(|error| start_failure(&error, spec))
+    }
+
+    /// Waits until a container has exited, without a timeout and across engine restarts.
+    pub(crate) async fn wait_for_exit(&self, id: &str) -> Exit {
+        loop {
+            if let Ok(docker) = self.client() {
+                let mut waiting = std::pin::pin!(docker.wait_container(id, None::<WaitContainerOptions>));
+                match waiting.next().await {
+                    Some(Ok(ended)) => return exit(ended.status_code),
+                    Some(Err(Error::DockerContainerWaitError { code, .. })) => return exit(code),
+                    Some(Err(error)) if status(&error) == Some(404) => return Exit::Lost,
+                    Some(Err(_)) | None => {}
+                }
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Sends a signal, where SIGTERM means the container's own stop signal. Returns false if the engine did not accept
+    /// it, and true if the container has already exited or is gone.
+    pub(crate) async fn signal(&self, id: &str, signal: &str) -> bool {
+        let Ok(docker) = self.client() else { return false };
+        let sent = async {
+            let mut own = None;
+            if signal == DEFAULT_SIGNAL {
+                let container = self.inspect(&docker, id).await?;
+                own = container.config.and_then(|config| config.stop_signal).filter(|own| !own.is_empty());
+            }
+            let options = KillContainerOptionsBuilder::default().signal(own.as_deref().unwrap_or(signal)).build();
+            docker.kill_container(id, Some(options)).await
+        };
+        match call(sent).await {
+            Err(error) if !matches!(status(&error), Some(404 | 409)) => {
+                tracing::warn!(id, signal, %error, "the engine did not send a signal");
+                false
+            }
+            _ => true,
+        }
+    }
+
+    /// Kills and removes a container. Returns false if it may still exist; the next sweep for unclaimed containers then
+    /// finds it.
+    pub(crate) async fn remove(&self, id: &str) -> bool {
+        let Ok(docker) = self.client() else { return false };
+        if let Err(error) = self.import_earlier_volumes(&docker).await {
+            tracing::warn!(id, %error, "a container stays, because it may have unnamed volumes");
+            return false;
+        }
+        let options = RemoveContainerOptionsBuilder::default().force(true).build();
+        let removed = call(docker.remove_container(id, Some(options))).await;
+        self.implicit.request_cleanup();
+        match removed {
+            Err(error) if !matches!(status(&error), Some(404 | 409)) => {
+                tracing::warn!(id, %error, "the engine did not remove a container");
+                false
+            }
+            _ => true,
+        }
+    }
+
+    /// Lists this node's containers, or one allocation's, running or not. Sorted by allocation and attempt.
+    pub(crate) async fn list(&self, alloc: Option<AllocId>) -> Result<Vec<ContainerInfo>, StartFailure> {
+        let docker = self.client()?;
+        let mut labels = self.own_filter();
+        labels.extend(alloc.map(|alloc| format!("{LABEL}alloc={alloc}")));
+        let listed = call(self.list_labelled(&docker, labels));
+        let mut found: Vec<ContainerInfo> = listed
+            .await
+            .map_err(|error| StartFailure::Other(describe_error(&error)))?
+            .iter()
+            .filter_map(read)
+            .collect();
+        found.sort_by_key(|found| (found.alloc, found.attempt));
+        Ok(found)
+    }
+
+    /// Returns a container's exit status, or none while it runs. Fails if the engine does not answer. A job that exits
+    /// with code 0 because the engine shut down has not completed, and is reported as lost.
+    pub(crate) async fn exit_status(&self, id: &str) -> Result<Option<Exit>, StartFailure> {
+        let docker = self.client()?;
+        match call(self.inspect(&docker, id)).await {
+            Ok(container) => {
+                let state = container.state.unwrap_or_default();
+                let never_ran = state.started_at.as_deref().is_none_or(|at| at.starts_with("0001-"));
+                let exit = match state.running {
+                    Some(true) => return Ok(None),
+                    _ if never_ran => Exit::Lost,
+                    _ => state.exit_code.map_or(Exit::Lost, exit),
+                };
+                // The engine also sets `oom_killed` if only a child was killed and the main process ran on.
+                let exit = if state.oom_killed == Some(true) && exit.is_kill() { Exit::OutOfMemory } else { exit };
+                let labels = container.config.and_then(|config| config.labels).unwrap_or_default();
+                let run = labels.get(&format!("{LABEL}engine")).filter(|run| exit.is_success() && !run.is_empty());
+                let Some(run) = run else { return Ok(Some(exit)) };
+                let now = bridge::engine_run_id(&docker).await;
+                let is_another = *run != now.map_err(|error| StartFailure::Other(describe_error(&error)))?;
+                Ok(Some(if is_another { Exit::Lost } else { exit }))
+            }
+            Err(error) if status(&error) == Some(404) => Ok(Some(Exit::Lost)),
+            Err(error) => {
+                tracing::warn!(id, %error, "cannot get a container's state from the engine");
+                Err(StartFailure::Other(describe_error(&error)))
+            }
+        }
+    }
+
+    /// A container's output.
+    pub(crate) fn output(
+        &self,
+        id: &str,
+        follow: bool,
+        tail: Option<usize>,
+    ) -> Option<impl Stream<Item = Bytes> + Send + use<>> {
+        let docker = self.client().ok()?;
+        let tail = tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
+        let options = LogsOptionsBuilder::default().stdout(true).stderr(true).follow(follow).tail(&tail).build();
+        let pieces = docker.logs(id, Some(options)).map(logging::to_output);
+        Some(pieces.take_while(|piece| std::future::ready(piece.is_some())).filter_map(std::future::ready))
+    }
+}
+
+pub(crate) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(Error::RequestTimeoutError))
+}
+
+fn exit(code: i64) -> Exit {
+    i32::try_from(code).map_or(Exit::Lost, Exit::Code)
+}
+
+pub(crate) fn status(error: &Error) -> Option<u16> {
+    match error {
+        Error::DockerResponseServerError { status_code, .. } => Some(*status_code),
+        _ => None,
+    }
+}
+
+fn text(error: &Error) -> String {
+    match error {
+        Error::DockerResponseServerError { message, .. } => message.clone(),
+        other => other.to_string(),
+    }
+}
+
+pub(crate) fn describe_error(error: &Error) -> String {
+    match error {
+        Error::RequestTimeoutError => format!("the container engine did not answer within {CALL_TIMEOUT:?}"),
+        other => format!("the container engine refused: {}", text(other)),
+    }
+}
+
+fn start_failure(error: &Error, spec: &StartSpec) -> StartFailure {
+    match bindings::taken_port(&text(error), spec) {
+        Some(port) => StartFailure::PortTaken(port, None),
+        None => StartFailure::Other(volumes::redact_options(describe_error(error), spec.workload.mounts())),
+    }
+}
+
+fn read(container: &ContainerSummary) -> Option<ContainerInfo> {
+    let labels = container.labels.as_ref()?;
+    let label = |name: &str| labels.get(&format!("{LABEL}{name}"));
+    Some(ContainerInfo {
+        alloc: AllocId::parse(label("alloc")?)?,
+        attempt: label("attempt")?.parse().ok()?,
+        id: container.id.clone()?,
+        stack: label("replica").and_then(|replica| StackName::new(replica.split_once('/')?.0).ok()),
+        is_leased: label("lease").is_some_and(|lease| !lease.is_empty()),
+        may_be_done: label("engine").is_some_and(|run| !run.is_empty()),
+        data: label("data").cloned().unwrap_or_default(),
+        boot: label("boot").cloned().unwrap_or_default(),
+        interfaces: Interfaces::read(container.network_settings.iter().flat_map(|all| all.networks.iter().flatten())),
+        state: match container.state {
+            Some(ContainerSummaryStateEnum::CREATED) => State::Created,
+            Some(
+                ContainerSummaryStateEnum::EXITED
+                | ContainerSummaryStateEnum::DEAD
+                | ContainerSummaryStateEnum::REMOVING,
+            ) => State::Exited,
+            _ => State::Running,
+        },
+    })
+}
+
+#[cfg(test)]
+mod mock_tests;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn container_is_leased_only_if_label_has_value() {
+        let is_leased = |lease: &str| {
+            let labels = [("alloc", AllocId(7).to_string()), ("attempt", "1".to_owned()), ("lease", lease.to_owned())];
+            let labels = labels.map(|(key, value)| (format!("{LABEL}{key}"), value)).into();
+            let container =
+                ContainerSummary { id: Some("0f".to_owned()), labels: Some(labels), ..ContainerSummary::default() };
+            read(&container).unwrap().is_leased
+        };
+        assert!(is_leased("majority") && !is_leased(""));
+    }
+
+    #[tokio::test]
+    async fn engine_is_unavailable_without_unix_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = ClusterId([1; 16]);
+        let node = NodeId([2; 16]);
+        for host in ["tcp://127.0.0.1:2375", "unix:///nonexistent/docker.sock"] {
+            let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
+            let dirs = AllocDirs::new(dir.path(), cluster, node).unwrap();
+            let engine = Engine::new(cluster, node, host.to_owned(), Vec::new(), resolvers, dirs, PublishOn::Auto);
+            assert!(!engine.ping(PING_TIMEOUT).await);
+            assert_eq!(engine.list(None).await, Err(StartFailure::NoDriver));
+            assert!(!engine.signal("x", "SIGTERM").await);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Creates the container of an attempt.
+
+use bollard::models::{ContainerCreateBody, HostConfig, PortMap};
+use dunlin_core::contract::{StartFailure, StartSpec};
+use dunlin_gossip::model::{Image, Logging, Workload};
+
+use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, image_env, start_failure, status, text};
+use crate::container::{bridge, logging, options};
+use crate::keeper::record;
+
+impl Engine {
+    /// Creates an attempt's container and returns its id. No other container of the allocation may be running.
+    pub(crate) async fn create_container(&self, spec: &StartSpec) -> Result<String, CreateError> {
+        let _creating = self.implicit.pause_cleanup().await;
+        let created = self.create(spec).await;
+        if matches!(created, Err(CreateError::NoImage)) {
+            // Stop tracking the new volumes: if one exists after the pull, someone else has created it.
+            let _unmade = self.release_new_volumes(spec.alloc);
+        }
+        self.implicit.request_cleanup();
+        created
+    }
+
+    async fn create(&self, spec: &StartSpec) -> Result<String, CreateError> {
+        let docker = self.client().map_err(CreateError::Failed)?;
+        let bindings = self.port_map(spec).map_err(CreateError::Failed)?;
+        let name = format!("dunlin-{}-{}", spec.alloc, spec.attempt);
+        self.resolvers.wait_for_first_probe().await;
+        let spec = &self.prepare_mounts(&docker, spec).await.map_err(CreateError::Failed)?;
+        let Workload::Docker(image) = &spec.workload else { return Err(CreateError::Failed(StartFailure::NoDriver)) };
+        let run = match spec.may_be_done {
+            // Without the run id, a job that an engine shutdown stops would count as completed.
+            true => bridge::engine_run_id(&docker).await.map_err(|error| {
+                tracing::warn!(%error, "start postponed: cannot get the engine's run id");
+                CreateError::Failed(StartFailure::NoDriver)
+            })?,
+            false => String::new(),
+        };
+        let mut body = self.create_request(spec, image, run, bindings);
+        body.image = Some(self.find_name(&docker, &image.image).await);
+        let is_pulled = body.image.as_ref() == Some(&image.image);
+        image_env::drop_defaults(&docker, spec, &mut body).await?;
+        self.mount_configs(spec, &mut body).await.map_err(CreateError::Failed)?;
+        self.join_peers(spec, &mut body).await.map_err(CreateError::Failed)?;
+        let unnamed = self.mount_unnamed(&docker, spec, &mut body).await?;
+        self.set_address(&docker, spec, &mut body).await.map_err(CreateError::Failed)?;
+        self.save_options(spec).await.map_err(CreateError::Failed)?;
+        match self.create_with_dns(&docker, &name, spec, body).await {
+            Ok(made) => {
+                if let Err(error) = self.watch_volumes(&docker, spec, &made.id, unnamed).await {
+                    self.remove(&made.id).await;
+                    return Err(error);
+                }
+                self.warnings.record(&spec.replica.service, &made.warnings);
+                if is_pulled {
+                    self.retain_image(&image.image).await;
+                }
+                Ok(made.id)
+            }
+            // A missing volume plugin is a 404 too.
+            Err(error) if status(&error) == Some(404) && !text(&error).contains("volume plugin") => {
+                Err(CreateError::NoImage)
+            }
+            Err(error) => Err(CreateError::Failed(start_failure(&error, spec))),
+        }
+    }
+
+    fn create_request(&self, spec: &StartSpec, image: &Image, run: String, bindings: PortMap) -> ContainerCreateBody {
+        let labels = [
+            ("cluster", self.cluster.to_string()),
+            ("node", self.node.to_string()),
+            // A duplicate node has the same node id, but another data directory.
+            ("data", self.dirs.data().to_owned()),
+            ("boot", record::boot_id().unwrap_or_default()),
+            ("engine", run),
+            ("alloc", spec.alloc.to_string()),
+            ("epoch", spec.environment.get("DUNLIN_EPOCH").cloned().unwrap_or_default()),
+            ("replica", spec.replica.to_string()),
+            ("attempt", spec.attempt.to_string()),
+            // Always set, to override a label of the image. An image committed from a container has one.
+            ("lease", spec.lease.map_or_else(String::new, |_| "majority".to_owned())),
+        ];
+        let labels = labels.into_iter().map(|(key, value)| (format!("{LABEL}{key}"), value));
+        let mut body = ContainerCreateBody {
+            cmd: image.command.clone(),
+            entrypoint: image.entrypoint.clone(),
+            working_dir: image.working_dir.clone(),
+            env: Some(spec.environment.iter().map(|(key, value)| format!("{key}={value}")).collect()),
+            labels: Some(spec.labels.clone().into_iter().chain(labels).collect()),
+            exposed_ports: Some(bindings.keys().cloned().collect()),
+            stop_signal: (spec.stop.signal != DEFAULT_SIGNAL).then(|| spec.stop.signal.clone()),
+            // The engine stops containers by itself when it shuts down.
+            stop_timeout: i64::try_from(spec.stop.grace.as_millis().div_ceil(1_000)).ok(),
+            host_config: Some(HostConfig {
+                port_bindings: Some(bindings),
+                log_config: Some(logging::config(Logging::default())),
+                ..self.bounds(spec)
+            }),
+            ..ContainerCreateBody::default()
+        };
+        options::set(&image.options, &spec.replica.service.stack, &self.host, &mut body);
+        body
+    }
+}

@@ -1,0 +1,140 @@
+//! Manages the retention tags that protect images pulled by digest.
+//!
+//! `docker image prune` deletes an image that has no tag. So a node tags what it runs by digest, and removes that tag
+//! once no revision names the digest any more.
+
+use std::collections::BTreeSet;
+
+use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
+use dunlin_core::images::Reference;
+
+use super::{Engine, call};
+use crate::Drivers;
+
+/// Digits of a digest in a tag, as many as `docker images` shows of an id.
+const SHORT_DIGEST: usize = 12;
+/// Characters of the original tag in a retention tag. A tag has 128 at most.
+const MAX_TAG_PREFIX: usize = 96;
+
+impl Drivers {
+    /// Removes this cluster's retention tags from images that `in_use` does not name. The engine deletes an image with
+    /// its last tag, unless a container uses it.
+    pub async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
+        self.shared.engine.release_images(in_use).await;
+    }
+}
+
+impl Engine {
+    /// Removes the retention tags that no image in `in_use` has.
+    pub(crate) async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
+        let Ok(docker) = self.client() else { return };
+        // List first, so that a concurrent deploy does not lose its new tag.
+        let Ok(images) = call(docker.list_images(None::<ListImagesOptions>)).await else { return };
+        let Some(in_use) = in_use.await else { return };
+        let kept: BTreeSet<String> = in_use.iter().filter_map(|image| self.retention_tag(image)).collect();
+        let is_kept = |name: &str| Reference::parse(name).tag.is_some_and(|tag| kept.contains(tag));
+        let suffix = self.tag_suffix();
+        for name in images.iter().flat_map(|image| &image.repo_tags).filter(|name| name.ends_with(&suffix)) {
+            if !is_kept(name)
+                && let Err(error) = call(docker.remove_image(name, None::<RemoveImageOptions>, None)).await
+            {
+                tracing::debug!(image = name, %error, "an image that no revision names stays for now");
+            }
+        }
+    }
+}
+
+/// Adds `:latest` to an image without a tag or digest. Otherwise the API would pull all tags.
+pub(crate) fn with_default_tag(image: &str) -> String {
+    let tagged = image.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
+    if tagged { image.to_owned() } else { format!("{image}:latest") }
+}
+
+/// Shortens a reference for messages. A full digest of 64 digits would crowd the rest out of a refusal.
+pub(super) fn abbreviate(image: &str) -> &str {
+    let digits = image.find('@').and_then(|_| image.rfind(':')).map(|colon| colon + 1 + SHORT_DIGEST);
+    digits.and_then(|end| image.get(..end)).unwrap_or(image)
+}
+
+impl Engine {
+    /// The suffix of this cluster's retention tags. Agents of other clusters may use the same engine.
+    fn tag_suffix(&self) -> String {
+        let [a, b, ..] = self.cluster.0;
+        format!("-dunlin{a:02x}{b:02x}")
+    }
+
+    /// The retention tag of an image. None if its reference has no digest.
+    pub(super) fn retention_tag(&self, image: &str) -> Option<String> {
+        let Reference { tag, digest, .. } = Reference::parse(image);
+        let (_, digits) = digest?.split_once(':')?;
+        let tag = tag.unwrap_or("sha");
+        Some(format!("{tag:.MAX_TAG_PREFIX$}-{digits:.SHORT_DIGEST$}{}", self.tag_suffix()))
+    }
+
+    /// The repository of an image with its retention tag. None if its reference has no digest.
+    pub(super) fn retention_name(&self, image: &str) -> Option<String> {
+        Some(format!("{}:{}", Reference::parse(image).repository, self.retention_tag(image)?))
+    }
+
+    /// Adds the retention tag to an image that is referenced by digest. A failure only costs a pull later.
+    pub(super) async fn retain_image(&self, image: &str) {
+        if let Some(tag) = self.retention_tag(image) {
+            self.tag_image(image, &tag).await;
+        }
+    }
+
+    /// Gives an image that was just pulled by digest the tag from the Compose file, as a pull by tag would, so that a
+    /// deploy without a registry finds it. The tag is never taken from an image without a retention tag.
+    pub(super) async fn move_plain_tag(&self, image: &str) {
+        let Reference { repository, tag: Some(tag), digest: Some(_) } = Reference::parse(image) else { return };
+        let Ok(docker) = self.client() else { return };
+        let may_move = match call(docker.inspect_image(&format!("{repository}:{tag}"))).await {
+            Ok(found) => found.repo_tags.iter().flatten().any(|name| name.ends_with(&self.tag_suffix())),
+            Err(error) => super::status(&error) == Some(404),
+        };
+        if may_move {
+            self.tag_image(image, tag).await;
+        }
+    }
+
+    /// Removes the Compose file's tag from an earlier image, after `image` came from the cache. A deploy from this node
+    /// could otherwise pin the earlier one. The tag is never taken from an image without a retention tag.
+    pub(super) async fn remove_stale_plain_tag(&self, image: &str) {
+        let Reference { repository, tag: Some(tag), digest: Some(_) } = Reference::parse(image) else { return };
+        let (Ok(docker), Some(current)) = (self.client(), self.retention_tag(image)) else { return };
+        let plain = format!("{repository}:{tag}");
+        let suffix = self.tag_suffix();
+        let Ok(found) = call(docker.inspect_image(&plain)).await else { return };
+        let names = found.repo_tags.unwrap_or_default();
+        let is_retained = names.len() > 1 && names.iter().any(|name| name.ends_with(&suffix));
+        let is_current = names.iter().any(|name| name.ends_with(&current));
+        if is_retained
+            && !is_current
+            && let Err(error) = call(docker.remove_image(&plain, None::<RemoveImageOptions>, None)).await
+        {
+            tracing::warn!(image = plain, %error, "the engine kept a stale tag, so a deploy may pin an earlier image");
+        }
+    }
+
+    async fn tag_image(&self, image: &str, tag: &str) {
+        let Ok(docker) = self.client() else { return };
+        let options = TagImageOptionsBuilder::default().repo(Reference::parse(image).repository).tag(tag).build();
+        if let Err(error) = call(docker.tag_image(image, Some(options))).await {
+            tracing::warn!(image, tag, %error, "the engine did not tag an image, so a prune may delete it");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_without_tag_means_latest() {
+        assert_eq!(with_default_tag("nginx"), "nginx:latest");
+        assert_eq!(with_default_tag("registry.example:5000/a/web"), "registry.example:5000/a/web:latest");
+        for whole in ["nginx:1.29", "registry.example:5000/web:2", "web@sha256:00"] {
+            assert_eq!(with_default_tag(whole), whole);
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Reports which of a deploy's volumes and paths exist on this node, and which containers write to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bollard::Docker;
+use bollard::models::{ContainerSummary, MountPoint, SystemInfo, Volume};
+use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
+use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Occasion, Report, is_within};
+use dunlin_gossip::model::VolumeName;
+
+use super::arrivals::Arrival;
+use super::engine::call;
+use super::volumes::sees_host;
+use crate::Drivers;
+use crate::keeper::record;
+use crate::paths;
+use crate::process::runner::blocking;
+
+/// The label by which Docker Compose knows the containers of a project.
+const PROJECT: &str = "com.docker.compose.project";
+/// A label that every container of dunlin has.
+const OURS: &str = "dunlin.alloc";
+
+type Findings = BTreeMap<VolumeName, Option<Finding>>;
+
+/// The current writer of a volume or folder, if any.
+#[derive(Debug)]
+pub(crate) enum Activity {
+    AtRest,
+    /// It has no content.
+    Empty,
+    /// A replica mounts it for writing.
+    UsedByReplica,
+    /// This container, which dunlin did not start, mounts it for writing.
+    Container(String),
+    /// Its files keep changing.
+    Changing,
+}
+
+impl Drivers {
+    /// Answers an inquiry. Facts that the engine does not provide are left out.
+    pub async fn report(&self, inquiry: &Inquiry) -> Report {
+        let engine = Arc::clone(&self.shared.engine);
+        let stack = match &inquiry.occasion {
+            Occasion::Deploy(stack) => Some(stack.clone()),
+            Occasion::NewHome { is_complete, had_data } => {
+                let arrival = if *had_data { Arrival::Restore } else { Arrival::New };
+                for name in &inquiry.names {
+                    engine.set_arriving(name, (!is_complete).then_some(arrival)).await;
+                }
+                None
+            }
+        };
+        let Ok(docker) = engine.client() else { return Report::default() };
+        let watch = matches!(inquiry.occasion, Occasion::NewHome { is_complete: false, .. });
+        let (findings, running) = tokio::join!(findings(&docker, &inquiry.names, watch), running(&docker));
+        let project = stack.as_ref().map(|stack| stack.as_str());
+        let mut containers: Vec<Container> =
+            running.iter().filter_map(|summary| foreign(summary, project, &inquiry.names)).collect();
+        containers.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut image_volumes = BTreeMap::new();
+        for image in &inquiry.images {
+            image_volumes.extend(engine.find_image_volumes(&docker, image).await.map(|paths| (image.clone(), paths)));
+        }
+        Report { findings, containers, image_volumes, changed: [] }
+    }
+}
+
+/// Finds out who writes to a volume or folder. Takes some seconds if its files have just changed.
+pub(crate) async fn activity(docker: &Docker, name: &VolumeName) -> Activity {
+    let running = running(docker).await;
+    let writers: Vec<&ContainerSummary> = running.iter().filter(|summary| writes(summary, name)).collect();
+    if writers.iter().any(|summary| label(summary, OURS).is_some()) {
+        return Activity::UsedByReplica;
+    }
+    if let Some(writer) = writers.first() {
+        return Activity::Container(container_name(writer));
+    }
+    let found = findings(docker, &BTreeSet::from([name.clone()]), true).await;
+    match found.into_values().flatten().next() {
+        Some(found) if found.is_changing => Activity::Changing,
+        Some(found) if found.kind == Kind::EmptyFolder && !is_elsewhere(docker, name).await => Activity::Empty,
+        Some(_) | None => Activity::AtRest,
+    }
+}
+
+/// True for a volume whose data a plugin or a device keeps outside the engine's folder.
+async fn is_elsewhere(docker: &Docker, name: &VolumeName) -> bool {
+    !name.is_folder() && !call(docker.inspect_volume(&name.0)).await.is_ok_and(|volume| is_local(&volume))
+}
+
+fn is_local(volume: &Volume) -> bool {
+    volume.driver == "local" && !volume.options.contains_key("device")
+}
+
+/// Looks up each volume or folder on this node. With `watch`, also checks whether it is changing.
+async fn findings(docker: &Docker, names: &BTreeSet<VolumeName>, watch: bool) -> Findings {
+    if names.is_empty() {
+        return Findings::new();
+    }
+    let Ok(info) = call(docker.info()).await else { return Findings::new() };
+    let (folders, named): (Vec<VolumeName>, Vec<VolumeName>) = names.iter().cloned().partition(VolumeName::is_folder);
+    let mut findings = volumes(docker, &info, named, watch).await;
+    if sees_host(&info).await {
+        findings.extend(paths(folders, watch).await);
+    }
+    findings
+}
+
+async fn paths(names: Vec<VolumeName>, watch: bool) -> Findings {
+    let look = move |name: VolumeName| {
+        let path = PathBuf::from(&name.0);
+        let found = paths::inspect(&path).ok()?;
+        Some((name, found.map(|(found, _)| Finding { is_changing: watch && paths::is_changing(&path), ..found })))
+    };
+    blocking(move || Ok(names.into_iter().filter_map(look).collect())).await.unwrap_or_default()
+}
+
+async fn volumes(docker: &Docker, info: &SystemInfo, names: Vec<VolumeName>, watch: bool) -> Findings {
+    let mut findings: Findings = names.into_iter().map(|name| (name, None)).collect();
+    if findings.is_empty() {
+        return findings;
+    }
+    let Ok(listed) = call(docker.list_volumes(None::<ListVolumesOptions>)).await else { return Findings::new() };
+    // Cloned machines have the same engine id, and engines in containers the same boot id.
+    let engine = format!("{}:{}", record::boot_id().unwrap_or_default(), info.id.as_deref().unwrap_or_default());
+    let look = move || {
+        let listed = listed.volumes.unwrap_or_default();
+        for (name, finding) in &mut findings {
+            let (wanted, inside) = name.0.split_once('/').unwrap_or((&name.0, ""));
+            let Some(volume) = listed.iter().find(|volume| volume.name == wanted) else { continue };
+            let folder = PathBuf::from(&volume.mountpoint).join(inside);
+            if !inside.is_empty() && !folder.try_exists().is_ok_and(|exists| exists) {
+                continue;
+            }
+            // A plugin or a device keeps the data elsewhere, so that the volume says nothing about this node.
+            let kind = if is_local(volume) && !paths::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
+            let identity = format!("{engine}:{}", volume.mountpoint);
+            *finding =
+                Some(Finding { kind, identity, digest: None, is_changing: watch && paths::is_changing(&folder) });
+        }
+        Ok(findings)
+    };
+    blocking(look).await.unwrap_or_default()
+}
+
+async fn running(docker: &Docker) -> Vec<ContainerSummary> {
+    call(docker.list_containers(None::<ListContainersOptions>)).await.unwrap_or_default()
+}
+
+/// A container that dunlin did not start, if it belongs to the Compose project or writes to one of the names.
+fn foreign(summary: &ContainerSummary, project: Option<&str>, names: &BTreeSet<VolumeName>) -> Option<Container> {
+    let is_of_project = project.is_some() && label(summary, PROJECT) == project;
+    let writes: BTreeSet<VolumeName> = names.iter().filter(|name| writes(summary, name)).cloned().collect();
+    let is_reported = label(summary, OURS).is_none() && (is_of_project || !writes.is_empty());
+    is_reported.then(|| Container { name: container_name(summary), is_of_project, writes })
+}
+
+/// True if a container mounts a volume, or a folder or a path inside it, for writing.
+fn writes(summary: &ContainerSummary, name: &VolumeName) -> bool {
+    let is_it = |mount: &MountPoint| match name.is_folder() {
+        true => mount.source.as_ref().is_some_and(|source| is_within(source, &name.0)),
+        false => mount.name.as_ref() == Some(&name.0),
+    };
+    summary.mounts.iter().flatten().any(|mount| mount.rw == Some(true) && is_it(mount))
+}
+
+fn label<'a>(summary: &'a ContainerSummary, name: &str) -> Option<&'a str> {
+    summary.labels.as_ref()?.get(name).map(String::as_str)
+}
+
+fn container_name(summary: &ContainerSummary) -> String {
+    summary.names.iter().flatten().next().map(|name| name.trim_start_matches('/').to_owned()).unwrap_or_default()
+}

@@ -1,0 +1,184 @@
+//! Unpacks the files and folders that are shipped with a spec, and points the container's mounts at them.
+//!
+//! A file that some service may write to gets the stack's copy on this node ([`provide_copy`]). Other files and folders
+//! get a copy in the allocation's directory. A seed fills a host folder once.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Read, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
+use std::path::{Component, Path};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dunlin_core::contract::{StartFailure, StartSpec};
+use dunlin_core::images::stored::{StoredImage, files_of};
+use dunlin_core::storage::{is_cache, normalize};
+use dunlin_gossip::model::{
+    DataOwner, EntryKind, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, TreeEntry,
+};
+use dunlin_images::files::{self, PackedEntry, PackedKind};
+use dunlin_images::{Digest, Store};
+
+use super::engine::Engine;
+use super::implicit::{Watchlist, provide_copy};
+use super::resolv::set_selinux_label;
+use crate::files::{AllocDirs, make_private};
+use crate::paths;
+use crate::process::runner::blocking;
+
+impl Engine {
+    /// Writes a spec's shipments, and returns the spec with its mounts pointing at them.
+    pub(crate) async fn unpack(&self, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
+        let dirs = self.dirs.clone();
+        let mut spec = spec.clone();
+        if spec.workload.shipments().is_empty() {
+            return Ok(spec);
+        }
+        let store = self.image_store().ok();
+        let stored = files_of(&spec.workload).collect::<Vec<_>>();
+        let disk = store.as_ref().map(|store| store.disk().clone());
+        let watchlist = Arc::clone(&self.implicit.watchlist);
+        let unpacked = blocking(move || unpack(&dirs, &watchlist, disk.as_ref(), &mut spec).map(|()| spec)).await;
+        if let Some(store) = store.filter(|_| unpacked.is_err()) {
+            // Drop damaged files from the store, so that the next start fetches them again.
+            for digest in stored.into_iter().filter_map(|files| Digest::parse(&files.digest)) {
+                store.drop_if_damaged(&digest).await;
+            }
+        }
+        unpacked.map_err(|error| StartFailure::Other(format!("its files could not be written: {error}")))
+    }
+}
+
+/// Takes the lock for writing a shared copy or a seeded folder. Several replicas may start at once.
+pub(super) fn lock_writes() -> MutexGuard<'static, ()> {
+    static WRITING: Mutex<()> = Mutex::new(());
+    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn unpack(dirs: &AllocDirs, watchlist: &Watchlist, store: Option<&Store>, spec: &mut StartSpec) -> io::Result<()> {
+    let shipments = spec.workload.shipments().to_vec();
+    let is_unused = |folder: &str| spec.data.iter().all(|used| used.0 != folder);
+    for seed in shipments.iter().filter(|shipment| shipment.purpose == Purpose::Seed && is_unused(&shipment.source)) {
+        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", seed.source));
+        seed_folder(Path::new(&seed.source), &seed.tree).map_err(named)?;
+    }
+    dirs.make(spec.alloc, spec.attempt)?;
+    let folder = dirs.work(spec.alloc).join("shipments");
+    remove_tree(&folder)?;
+    make_private(&folder)?;
+    let original = spec.clone();
+    for (number, mount) in spec.workload.mounts_mut().iter_mut().enumerate() {
+        let MountSource::Host(host) = &mount.source else { continue };
+        let source = normalize(&host.path);
+        let copied = shipments.iter().find(|shipment| shipment.purpose == Purpose::Copy && shipment.source == source);
+        let Some(shipment) = copied else { continue };
+        let mut path = folder.join(number.to_string());
+        match shipment.tree.as_stored() {
+            Some(reference) => write_stored(store, reference, &path)?,
+            None if may_change(&original, mount, shipment) => {
+                path = provide_copy(watchlist, &original, mount, shipment)?
+            }
+            None => write_tree(&path, &shipment.tree)?,
+        }
+        // The copy has its SELinux label already, and must not be created as a folder if the engine does not see it.
+        let propagation = host.propagation.clone();
+        mount.source =
+            MountSource::Host(HostPath { path: path.display().to_string(), propagation, ..HostPath::default() });
+    }
+    Ok(())
+}
+
+/// True for the mount of a shipped file whose changes are kept, or have been.
+fn may_change(spec: &StartSpec, mount: &Mount, shipment: &Shipment) -> bool {
+    let owner = DataOwner::File { stack: spec.replica.service.stack.clone(), source: shipment.source.clone() };
+    let is_written = !mount.read_only
+        || spec.implicit.written_files.contains(&shipment.source)
+        || spec.implicit.recorded.contains_key(&owner);
+    is_written && shipment.tree.as_file().is_some() && !is_cache(&spec.implicit.caches, &mount.target)
+}
+
+/// Seeds a folder that is missing or empty. It is staged and renamed, so that a crash leaves no partial content.
+fn seed_folder(folder: &Path, tree: &FileTree) -> io::Result<()> {
+    let _lock = lock_writes();
+    if folder.try_exists()? && !paths::is_empty(folder) {
+        return Ok(());
+    }
+    let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else {
+        return Err(ErrorKind::InvalidInput.into());
+    };
+    fs::create_dir_all(parent)?;
+    let staged = parent.join(format!(".{}.dunlin-seed", name.display()));
+    remove_tree(&staged)?;
+    write_tree(&staged, tree)?;
+    if fs::rename(&staged, folder).is_ok() {
+        return Ok(());
+    }
+    // The folder holds a placeholder file, or is a mount point or a link. So fill it in place.
+    remove_tree(&staged)?;
+    let is_missing = |entry: &&TreeEntry| fs::symlink_metadata(folder.join(&entry.path)).is_err();
+    tree.0.iter().filter(is_missing).try_for_each(|entry| write_entry(&folder.join(&entry.path), entry))
+}
+
+/// Writes a tree to a path that does not exist yet.
+pub(crate) fn write_tree(root: &Path, tree: &FileTree) -> io::Result<()> {
+    for entry in &tree.0 {
+        if !Path::new(&entry.path).components().all(|part| matches!(part, Component::Normal(_))) {
+            return Err(io::Error::new(ErrorKind::InvalidData, "a file lies outside of its folder"));
+        }
+        write_entry(&if entry.path.is_empty() { root.to_owned() } else { root.join(&entry.path) }, entry)?;
+    }
+    Ok(())
+}
+
+/// Writes a file or folder from the image store to a new path. Each start rewrites it, so nothing is synced.
+fn write_stored(store: Option<&Store>, reference: &str, root: &Path) -> io::Result<()> {
+    let digest = StoredImage::parse(reference).and_then(|files| Digest::parse(&files.digest));
+    let (store, digest) = store.zip(digest).ok_or_else(|| io::Error::other(format!("no store has {reference}")))?;
+    let write = |entry: PackedEntry, content: &mut dyn Read| {
+        let path = if entry.path.as_os_str().is_empty() { root.to_owned() } else { root.join(&entry.path) };
+        match &entry.kind {
+            PackedKind::File => io::copy(content, &mut create_file(&path)?).map(drop)?,
+            PackedKind::Folder => fs::create_dir(&path)?,
+            PackedKind::Link(target) => symlink(target, &path)?,
+        }
+        set_owner_and_mode(&path, (entry.uid, entry.gid), entry.mode)
+    };
+    files::unpack(store, &digest, write).map_err(io::Error::other)
+}
+
+fn create_file(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn write_entry(path: &Path, entry: &TreeEntry) -> io::Result<()> {
+    match &entry.kind {
+        EntryKind::File(bytes) => {
+            let mut file = create_file(path)?;
+            file.write_all(&bytes.0)?;
+            file.sync_data()?;
+        }
+        EntryKind::Folder => fs::create_dir(path)?,
+        EntryKind::Link(target) => symlink(target, path)?,
+        EntryKind::Stored(_) => return Err(io::Error::other("stored files can only be mounted as a copy")),
+    }
+    set_owner_and_mode(path, (entry.uid, entry.gid), entry.mode)
+}
+
+fn set_owner_and_mode(path: &Path, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
+    // Only root can change a file's owner. Under any other agent, the files keep the agent's user.
+    let _kept_by_the_agent = lchown(path, Some(uid), Some(gid));
+    let kind = fs::symlink_metadata(path)?.file_type();
+    if kind.is_symlink() {
+        return Ok(());
+    }
+    // An agent that is not root needs these permissions to fill and to remove a folder.
+    let mode = if kind.is_dir() { mode | 0o700 } else { mode };
+    set_selinux_label(path)?;
+    fs::set_permissions(path, Permissions::from_mode(mode & 0o777))
+}
+
+fn remove_tree(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}

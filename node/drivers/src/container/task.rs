@@ -1,0 +1,484 @@
+//! The task of one container allocation, which starts, watches and stops its container.
+//!
+//! The engine holds the state: labels show who owns a container, and its status shows how it exited. Containers are
+//! kept for their output: the last attempt's until the allocation is forgotten, the previous one until the next start.
+//!
+//! A leased container has a guard ([`guard`]) from before its start until its exit. Without one it is killed.
+
+mod live;
+mod output;
+mod restarted;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_core::contract::{Adopted, DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_gossip::model::{AllocId, StopPolicy, Workload};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use live::Live;
+pub(crate) use output::send;
+
+use super::engine::{CALL_TIMEOUT, ContainerInfo, CreateError, Engine, RETRY_PAUSE, State};
+use super::guard::{self, Guards, Lease};
+use super::hooks;
+use super::main_process::ProcessWatch;
+use super::saved;
+use crate::TaskCommand;
+use crate::keeper::record;
+
+/// The interval at which SIGKILL is repeated until a container exits.
+const KILL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the engine may take to report that a container has exited.
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Effectively unlimited.
+const YEAR: Duration = Duration::from_secs(31_536_000);
+
+/// The state of one container allocation's task.
+#[derive(Debug)]
+pub(crate) struct ContainerTask {
+    engine: Arc<Engine>,
+    guards: Arc<Guards>,
+    events: mpsc::Sender<DriverEvent>,
+    alloc: AllocId,
+    live: Option<Live>,
+    last: Option<(u32, Exit)>,
+    forget: bool,
+    /// Another node's name server. When it changes, the container's `resolv.conf` is updated.
+    name_servers: watch::Receiver<Option<IpAddr>>,
+}
+
+enum Wake {
+    Exited(Exit),
+    Command(TaskCommand),
+    Overdue,
+    /// The container's guard is gone.
+    Unguarded,
+    /// The name servers have changed.
+    NameServerChanged,
+}
+
+type Inbox = mpsc::UnboundedReceiver<TaskCommand>;
+
+impl ContainerTask {
+    pub(crate) fn new(
+        engine: Arc<Engine>,
+        guards: Arc<Guards>,
+        events: mpsc::Sender<DriverEvent>,
+        alloc: AllocId,
+    ) -> Self {
+        let name_servers = engine.resolvers.watch_servers();
+        Self { engine, guards, events, alloc, live: None, last: None, forget: false, name_servers }
+    }
+
+    /// Adopts a container of an earlier agent. Includes its exit status if the engine reports one by `until`.
+    pub(crate) async fn adopt(mut self, found: ContainerInfo, until: Instant) -> (Self, Adopted) {
+        let alloc = found.alloc;
+        let attempt = found.attempt;
+        let network_address = found.interfaces.address();
+        // A host shutdown may have stopped the container, so exit code 0 from an earlier boot is not a completion.
+        let is_older = !found.boot.is_empty() && record::boot_id().is_ok_and(|boot| boot != found.boot);
+        let exit = match found.state {
+            State::Running => None,
+            State::Created | State::Exited => match timeout_at(until, self.engine.exit_status(&found.id)).await {
+                Ok(Ok(Some(exit))) if is_older && exit.is_success() => Some(Exit::Lost),
+                Ok(Ok(exit)) => exit,
+                // The task reads the status later. If the container never started, that would be a false 0.
+                Ok(Err(_)) | Err(_) => (found.state == State::Created || is_older).then_some(Exit::Lost),
+            },
+        };
+        match exit {
+            Some(exit) => self.last = Some((attempt, exit)),
+            None => {
+                self.live = Some(self.track(found).await);
+                self.save_running().await;
+            }
+        }
+        (self, Adopted { alloc, attempt, instance: None, exit, network_address })
+    }
+
+    /// Starts tracking a running container.
+    async fn track(&self, found: ContainerInfo) -> Live {
+        let lease = if found.is_leased { self.guards.find(&found.id).await } else { None };
+        let is_unguarded = found.is_leased && lease.is_none();
+        let ContainerInfo { attempt, id, stack, may_be_done, interfaces, .. } = found;
+        if interfaces.needs_routes() {
+            let engine = Arc::clone(&self.engine);
+            let id = id.clone();
+            tokio::spawn(async move { engine.restore_routes(&id).await });
+        }
+        let options = self.engine.load_options(self.alloc).await;
+        let _dns = self.engine.register_dns_client(&id, &options, self.engine.expect_dns_client(&options));
+        let process = ProcessWatch::start(&self.engine, self.alloc, &id, may_be_done);
+        let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns };
+        if is_unguarded {
+            live.kill_unguarded().await;
+        }
+        live
+    }
+
+    /// Runs until the allocation is forgotten or the drivers are dropped.
+    pub(crate) async fn run(mut self, mut commands: Inbox, retire: impl Fn(AllocId, &Inbox) -> bool + Send) {
+        loop {
+            if self.forget && self.live.is_none() {
+                self.remove_all().await;
+                if retire(self.alloc, &commands) {
+                    return;
+                }
+                self.forget = false;
+                self.last = None;
+            }
+            let wake = match &mut self.live {
+                None => match commands.recv().await {
+                    Some(command) => Wake::Command(command),
+                    None => return,
+                },
+                Some(live) => {
+                    let deadline = live.deadline();
+                    let may_restart = live.may_restart();
+                    tokio::select! {
+                        biased;
+                        exit = self.engine.wait_for_final_exit(&live.id, may_restart) => Wake::Exited(exit),
+                        () = live.process.wait_until_lost() => Wake::Exited(Exit::Lost),
+                        command = commands.recv() => match command {
+                            Some(command) => Wake::Command(command),
+                            None => return,
+                        },
+                        () = guard::wait_until_gone(&mut live.lease) => Wake::Unguarded,
+                        Ok(()) = self.name_servers.changed() => Wake::NameServerChanged,
+                        () = sleep_until(deadline) => Wake::Overdue,
+                    }
+                }
+            };
+            match wake {
+                Wake::Exited(exit) => self.on_exit(exit).await,
+                Wake::Command(TaskCommand::Start(spec)) => self.start(*spec, &mut commands).await,
+                Wake::Command(TaskCommand::Stop(policy)) => self.stop(&policy).await,
+                Wake::Command(TaskCommand::Extend(until)) => {
+                    if let Some(Live { lease: Some(lease), .. }) = &mut self.live {
+                        lease.extend(until).await;
+                    }
+                }
+                Wake::Command(TaskCommand::Forget) => self.forget(),
+                Wake::Overdue => self.on_overdue(),
+                Wake::Unguarded => {
+                    if let Some(live) = &mut self.live {
+                        live.kill_unguarded().await;
+                    }
+                }
+                Wake::NameServerChanged => {
+                    if let Some(Live { attempt, id, stack: Some(stack), options, _dns, .. }) = &mut self.live {
+                        // The container may have a new address, by which the DNS server must know it.
+                        *_dns = self.engine.register_dns_client(id, options, self.engine.expect_dns_client(options));
+                        self.engine.update_resolv_conf(self.alloc, *attempt, stack, options).await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Records the running container on disk. A leased one is left out: no agent may adopt it without the engine.
+    async fn save_running(&self) {
+        let running = self.live.as_ref().filter(|live| live.lease.is_none() && live.stop.is_none()).map(|live| {
+            let Live { attempt, id, stack, may_be_done, .. } = live;
+            saved::Running { attempt: *attempt, id: id.clone(), stack: stack.clone(), may_be_done: *may_be_done }
+        });
+        self.engine.save_running(self.alloc, running).await;
+    }
+
+    async fn emit(&self, event: DriverEvent) {
+        // Sending fails only while the agent is shutting down. The next agent asks the engine.
+        let _ending = self.events.send(event).await;
+    }
+
+    async fn start(&mut self, spec: StartSpec, commands: &mut Inbox) {
+        let alloc = self.alloc;
+        let attempt = spec.attempt;
+        self.forget = false;
+        let event = match (&self.live, self.last) {
+            (Some(live), _) if live.attempt == attempt => DriverEvent::Started { alloc, attempt, instance: None },
+            (Some(live), _) => {
+                let text = format!("run {} of this allocation has not ended yet", live.attempt);
+                DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::Other(text) }
+            }
+            (None, Some((last, exit))) if last == attempt => DriverEvent::Exited { alloc, attempt, exit },
+            (None, _) => {
+                let launched = self.launch_with_retry(&spec, commands).await;
+                self.engine.finish_start(alloc, matches!(launched, Ok(Some(_)))).await;
+                match launched {
+                    Ok(Some(live)) => {
+                        self.live = Some(live);
+                        self.save_running().await;
+                        DriverEvent::Started { alloc, attempt, instance: None }
+                    }
+                    Ok(None) => {
+                        self.last = Some((attempt, Exit::Lost));
+                        DriverEvent::Exited { alloc, attempt, exit: Exit::Lost }
+                    }
+                    // The engine has gone away since the last ping, so the replica is not at fault.
+                    Err(StartFailure::Other(_)) if self.engine.is_gone().await => {
+                        DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::NoDriver }
+                    }
+                    Err(failure) => DriverEvent::StartFailed { alloc, attempt, failure },
+                }
+            }
+        };
+        self.emit(event).await;
+    }
+
+    /// Creates and starts a container. Returns none if the start was cancelled.
+    async fn launch(&mut self, spec: &StartSpec, commands: &mut Inbox) -> Result<Option<Live>, StartFailure> {
+        if let Some(running) = self.remove_previous(spec.attempt).await? {
+            return Ok(Some(self.track(running).await));
+        }
+        let mut lease = spec.lease.map(Lease::new);
+        let engine = Arc::clone(&self.engine);
+        match self.await_or_cancel(engine.wait_for_rules(spec), spec.attempt, &mut lease, commands).await {
+            Some(applied) => applied?,
+            None => return Ok(None),
+        }
+        match self.await_or_cancel(engine.fetch_files(&spec.workload), spec.attempt, &mut lease, commands).await {
+            Some(fetched) => fetched?,
+            None => return Ok(None),
+        }
+        let id = match self.engine.create_container(spec).await {
+            Ok(id) => id,
+            Err(CreateError::Failed(failure)) => return Err(failure),
+            Err(CreateError::NoImage) => {
+                let Workload::Docker(image) = &spec.workload else { return Err(StartFailure::NoDriver) };
+                match self
+                    .await_or_cancel(engine.pull(&image.image, image.may_pull()), spec.attempt, &mut lease, commands)
+                    .await
+                {
+                    Some(pulled) => pulled?,
+                    None => return Ok(None),
+                }
+                self.engine.create_container(spec).await.map_err(|why| match why {
+                    CreateError::Failed(failure) => failure,
+                    CreateError::NoImage => StartFailure::Other(format!(
+                        "image {} was pulled and is not there: does it exist for this platform?",
+                        image.image
+                    )),
+                })?
+            }
+        };
+        let options = saved::needed_later(spec);
+        let expected = self.engine.expect_dns_client(&options);
+        let mut started = self.start_container(&id, spec, &mut lease, commands).await;
+        let _dns = self.engine.register_dns_client(&id, &options, expected);
+        if matches!(started, Ok(true)) {
+            started = self.post_start(&id, spec, &mut lease, commands).await;
+        }
+        if matches!(started, Ok(true)) {
+            let stack = Some(spec.replica.service.stack.clone());
+            let attempt = spec.attempt;
+            let may_be_done = spec.may_be_done;
+            let process = ProcessWatch::start(&self.engine, self.alloc, &id, may_be_done);
+            return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns }));
+        }
+        let is_gone = self.engine.remove(&id).await;
+        match &mut lease {
+            Some(lease) if is_gone => lease.release().await,
+            // The engine may still start it. So keep the guard, and report nothing until the lease has expired.
+            Some(lease) => lease.wait_for_expiry().await,
+            None => {}
+        }
+        started.map(|_called_off| None)
+    }
+
+    /// Starts a created container, a leased one only after its guard is running. Returns false if cancelled.
+    async fn start_container(
+        &mut self,
+        id: &str,
+        spec: &StartSpec,
+        lease: &mut Option<Lease>,
+        commands: &mut Inbox,
+    ) -> Result<bool, StartFailure> {
+        let engine = Arc::clone(&self.engine);
+        // While the engine created the container, its claim may have been lost or its lease extended.
+        if self.await_or_cancel(std::future::ready(()), spec.attempt, lease, commands).await.is_none() {
+            return Ok(false);
+        }
+        if lease.is_none() {
+            return engine.start_container(id, spec).await.map(|()| true);
+        }
+        if let Some(held) = lease {
+            self.guards.start(id, held).await?;
+        }
+        match self.await_or_cancel(engine.start_container(id, spec), spec.attempt, lease, commands).await {
+            Some(started) => started?,
+            None => return Ok(false),
+        }
+        // The guard cannot see a container that has already exited, which is no error.
+        let is_known = self.guards.find(id).await.is_some()
+            || timeout(EXIT_REPORT_TIMEOUT, engine.wait_for_exit(id)).await.is_ok();
+        if is_known { Ok(true) } else { Err(guard::cannot_guard()) }
+    }
+
+    /// Runs the `post_start` hooks. Stops the container gracefully if one fails or the start is cancelled (false).
+    async fn post_start(
+        &mut self,
+        id: &str,
+        spec: &StartSpec,
+        lease: &mut Option<Lease>,
+        commands: &mut Inbox,
+    ) -> Result<bool, StartFailure> {
+        let engine = Arc::clone(&self.engine);
+        let hooks = hooks::post_start(spec.workload.options());
+        if hooks.is_empty() {
+            return Ok(true);
+        }
+        let outcome = match self.await_or_cancel(engine.run_post_start(id, hooks), spec.attempt, lease, commands).await
+        {
+            Some(Ok(())) => return Ok(true),
+            Some(Err(why)) => Err(StartFailure::Other(why)),
+            None => Ok(false),
+        };
+        if engine.signal(id, &spec.stop.signal).await {
+            // The caller removes the container, which kills it if it still runs.
+            let _ended = timeout(spec.stop.grace.min(YEAR), engine.wait_for_exit(id)).await;
+        }
+        outcome
+    }
+
+    /// Awaits `work`, which may take minutes, while handling stops and lease extensions. Queued commands are handled
+    /// first. Returns none if the start was cancelled.
+    async fn await_or_cancel<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        attempt: u32,
+        lease: &mut Option<Lease>,
+        commands: &mut Inbox,
+    ) -> Option<T> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            let command = tokio::select! {
+                biased;
+                command = commands.recv() => command,
+                done = &mut work => return Some(done),
+            };
+            match command {
+                Some(TaskCommand::Start(again)) if again.attempt == attempt => {}
+                Some(TaskCommand::Extend(until)) => {
+                    if let Some(lease) = lease {
+                        lease.extend(until).await;
+                    }
+                }
+                Some(TaskCommand::Start(other)) => {
+                    let failure = StartFailure::Other(format!("run {attempt} of this allocation has not ended yet"));
+                    self.emit(DriverEvent::StartFailed { alloc: self.alloc, attempt: other.attempt, failure }).await;
+                }
+                Some(TaskCommand::Forget) => {
+                    self.forget = true;
+                    return None;
+                }
+                Some(TaskCommand::Stop(_)) | None => return None,
+            }
+        }
+    }
+
+    /// Stops and removes the allocation's earlier containers, except the newest exited one. Adoption misses a running
+    /// container if the engine is down at that time. If such a container is this very attempt, it is returned.
+    async fn remove_previous(&self, attempt: u32) -> Result<Option<ContainerInfo>, StartFailure> {
+        let mut found = self.engine.list(Some(self.alloc)).await?;
+        if let Some(newest) = found.pop_if(|newest| newest.attempt == attempt && newest.state == State::Running) {
+            return Ok(Some(newest));
+        }
+        let _kept = found.pop_if(|newest| newest.attempt < attempt && newest.state == State::Exited);
+        for old in found {
+            if !self.engine.stop_and_remove(&old).await {
+                let text = format!("run {} of this allocation could not be removed", old.attempt);
+                return Err(StartFailure::Other(text));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn stop(&mut self, policy: &StopPolicy) {
+        let Some(live) = self.live.as_mut() else {
+            let (attempt, exit) = self.last.unwrap_or((0, Exit::Lost));
+            self.emit(DriverEvent::Exited { alloc: self.alloc, attempt, exit }).await;
+            return;
+        };
+        let hooks = hooks::pre_stop(&live.options).to_vec();
+        if !hooks.is_empty() && live.stop.is_none() && !policy.grace.is_zero() {
+            return live.stop_after_hooks(&self.engine, hooks, policy);
+        }
+        let by = Instant::now() + policy.grace.min(YEAR);
+        let kill_at = live.stop.as_ref().map_or(by, |before| before.kill_at.min(by));
+        live.stop_with(&self.engine, &policy.signal, kill_at);
+    }
+
+    /// Kills a container whose grace period is over.
+    fn on_overdue(&mut self) {
+        if let Some(live) = self.live.as_mut().filter(|live| live.stop.is_some()) {
+            live.stop_with(&self.engine, "SIGKILL", Instant::now() + KILL_INTERVAL);
+        }
+    }
+
+    fn forget(&mut self) {
+        self.forget = true;
+        if let Some(live) = self.live.as_mut() {
+            live.stop_with(&self.engine, "SIGKILL", Instant::now() + KILL_INTERVAL);
+        }
+    }
+
+    async fn on_exit(&mut self, exit: Exit) {
+        let Some(mut live) = self.live.take() else { return };
+        let exit = match exit.is_success() && live.may_be_done && live.stop.is_none() {
+            true => self.verify_success(&live.id).await,
+            false if exit.is_kill() && live.stop.is_none() && self.is_out_of_memory(&live.id).await => {
+                Exit::OutOfMemory
+            }
+            false => exit,
+        };
+        self.last = Some((live.attempt, exit));
+        self.save_running().await;
+        // The core must know of the data before it lets another node start the replica.
+        for written in self.engine.find_writes_of(self.alloc).await {
+            self.emit(DriverEvent::Written(Box::new(written))).await;
+        }
+        self.emit(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
+        if let Some(lease) = &mut live.lease {
+            lease.release().await;
+        }
+    }
+
+    /// True if the engine reports in time that the kernel killed a container for lack of memory.
+    async fn is_out_of_memory(&self, id: &str) -> bool {
+        matches!(timeout(EXIT_REPORT_TIMEOUT, self.engine.exit_status(id)).await, Ok(Ok(Some(Exit::OutOfMemory))))
+    }
+
+    /// Verifies an exit with code 0 that this agent did not request. An engine shutdown may have caused it; the engine
+    /// is then away for a while and returns with a new run id. If that is unclear at the timeout, the exit counts as
+    /// lost: running a job twice is better than never.
+    async fn verify_success(&self, id: &str) -> Exit {
+        let confirmed = async {
+            loop {
+                if let Ok(ended) = self.engine.exit_status(id).await {
+                    break ended.unwrap_or(Exit::Code(0));
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        timeout(CALL_TIMEOUT, confirmed).await.unwrap_or(Exit::Lost)
+    }
+
+    /// Removes the files and then the containers. In the other order, a crash in between would leave secrets behind.
+    async fn remove_all(&self) {
+        output::save(&self.engine, self.alloc).await;
+        self.engine.forget(self.alloc).await;
+        match self.engine.list(Some(self.alloc)).await {
+            Ok(found) => {
+                for old in found {
+                    self.engine.remove(&old.id).await;
+                }
+            }
+            Err(failure) => {
+                tracing::warn!(alloc = %self.alloc, ?failure, "cannot remove its containers until the engine answers")
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Watches what the pings of the engine do not show: full disks, and an engine whose runtime hangs.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dunlin_core::contract::{DriverEvent, HostReport};
+use dunlin_host::space::Space;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::Shared;
+
+/// The interval between two measurements of the disks.
+const DISK_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between two checks of the runtime. Each makes Docker run two programs.
+const RUNTIME_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Reports each change of the host's state, until the drivers are dropped.
+pub(crate) async fn watch_host(drivers: Weak<Shared>, data_dir: PathBuf) {
+    let (found, engine_dir) = watch::channel(None);
+    tokio::select! {
+        () = watch_disks(&drivers, &data_dir, engine_dir) => {}
+        () = find_engine_dir(&drivers, found) => {}
+        () = watch_runtime(&drivers) => {}
+    }
+}
+
+async fn watch_disks(drivers: &Weak<Shared>, data_dir: &Path, engine_dir: watch::Receiver<Option<PathBuf>>) {
+    let mut last = HostReport::default();
+    loop {
+        let engine_dir = engine_dir.borrow().clone();
+        let is_disk_full = is_full(Some(data_dir), last.is_disk_full).await;
+        let is_engine_disk_full = is_full(engine_dir.as_deref(), last.is_engine_disk_full).await;
+        let Some(shared) = drivers.upgrade() else { return };
+        let report =
+            HostReport { is_disk_full, is_engine_disk_full, is_engine_disabled: !shared.engine.has_unix_socket() };
+        if std::mem::replace(&mut last, report) != report {
+            shared.emit(DriverEvent::Host(report)).await;
+        }
+        drop(shared);
+        sleep(DISK_INTERVAL).await;
+    }
+}
+
+async fn is_full(dir: Option<&Path>, was_full: bool) -> bool {
+    let Some(dir) = dir else { return false };
+    Space::measure(dir).await.is_some_and(|space| space.is_full(was_full))
+}
+
+/// Asks the engine for the folder of its data, once after each of its starts.
+async fn find_engine_dir(drivers: &Weak<Shared>, found: watch::Sender<Option<PathBuf>>) {
+    let mut is_asked = false;
+    while let Some(engine) = drivers.upgrade().map(|shared| Arc::clone(&shared.engine)) {
+        is_asked &= engine.client().is_ok();
+        if !is_asked && let Ok(description) = engine.describe().await {
+            found.send_replace(description.root_dir.as_ref().map(PathBuf::from));
+            is_asked = true;
+        }
+        sleep(DISK_INTERVAL).await;
+    }
+}
+
+async fn watch_runtime(drivers: &Weak<Shared>) {
+    let mut is_hung = false;
+    loop {
+        if !is_hung {
+            sleep(RUNTIME_INTERVAL).await;
+        }
+        let Some(engine) = drivers.upgrade().map(|shared| Arc::clone(&shared.engine)) else { return };
+        is_hung = engine.check_runtime().await;
+    }
+}

@@ -1,0 +1,511 @@
+//! The drivers start and stop allocations on this node. They implement the core's contract: [`DriverCommand`] in,
+//! [`DriverEvent`] out.
+//!
+//! [`Drivers`] passes each command to its allocation's task, so allocations never wait for each other. Processes run
+//! under keepers ([`keeper`], [`process`]), and containers under an engine. Each workload is marked with its
+//! cluster and node, in its spec, labels and control group. The drivers touch nothing else.
+//!
+//! The drivers make no decisions. The core decides on restarts, back-off and the meaning of a failed probe.
+
+mod cgroup;
+mod container;
+mod files;
+mod health;
+mod images;
+pub mod keeper;
+mod logs;
+pub mod paths;
+mod ports;
+mod probe;
+mod process;
+pub mod quit;
+pub mod removal;
+pub mod resolv_conf;
+pub mod resolvers;
+mod session;
+mod signal;
+mod tasks;
+mod usage;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use bytes::Bytes;
+use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec};
+use dunlin_core::lease::terms::LEASE;
+use dunlin_gossip::id::{ClusterId, NodeId};
+use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy};
+use dunlin_host::gpus::Gpu;
+use futures_util::StreamExt;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc, watch};
+
+use container::adopt::find_containers;
+pub use container::bridge::EngineSurvey;
+use container::engine::Engine;
+pub use container::engine::LOOKUP_TIMEOUT;
+pub use container::engine::Login;
+use container::guard::Guards;
+pub use container::network::{AppliedMap, EngineObstacle, NameTag};
+pub use container::network::{NetworkLink, remove_docker_networks};
+use container::task::ContainerTask;
+use files::AllocDirs;
+pub use images::{Archive, ImageSource, PullAnswer, RegistryEndpoint};
+pub use ports::PublishOn;
+pub use ports::{Publisher, listen_address};
+use process::ProcessDriver;
+use process::runner::{AdoptedProcess, Runner};
+pub use process::terminal::TerminalSize;
+pub use session::{ExecCommand, ExecOutput, RunningCommand};
+use tasks::{NewTask, TaskTable};
+use usage::Meter;
+
+use keeper::mounts;
+use resolvers::Resolvers;
+
+/// The maximum number of concurrent command probes. HTTP and TCP probes cost only a socket and are not limited.
+const MAX_PROBES: usize = 64;
+/// Time beyond a probe's timeout for finding its target and killing a command that runs too long. The core waits half a
+/// second beyond the timeout.
+const PROBE_MARGIN: Duration = Duration::from_millis(400);
+/// How long agent startup waits for the engine. A node that stays silent for longer is considered dead.
+const FIRST_PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit for adopting the workloads of earlier agents, including the first engine ping. It must be shorter
+/// than a lease: until adoption is complete, the core renews no lease and restarts nothing.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
+const _: () = assert!(
+    ADOPTION_TIMEOUT.as_millis() < LEASE.as_millis() && FIRST_PING_TIMEOUT.as_millis() < ADOPTION_TIMEOUT.as_millis()
+);
+/// How often the engine is pinged.
+const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the resource usage of allocations is sampled.
+const USAGE_INTERVAL: Duration = Duration::from_secs(15);
+/// Unclaimed containers are removed once per this many engine pings. A failed removal leaves such containers.
+const POLLS_PER_SWEEP: u32 = 12;
+/// The maximum number of allocations that are adopted concurrently.
+const MAX_ADOPTING: usize = 32;
+/// The number of log chunks that are buffered for a slow reader.
+const LOG_QUEUE: usize = 16;
+
+/// The configuration of the drivers.
+#[derive(Clone, Debug)]
+pub struct DriversConfig {
+    /// Files are kept below `allocs` in this directory.
+    pub data_dir: PathBuf,
+    /// The cluster that owns the workloads.
+    pub cluster: ClusterId,
+    /// The node that owns the workloads.
+    pub node: NodeId,
+    /// The program with the hidden `keep` subcommand, normally `std::env::current_exe`.
+    pub keeper: PathBuf,
+    /// The GPUs of this host, by number. Empty if they were declared instead of detected.
+    pub gpus: Vec<Gpu>,
+    /// The name servers for workloads.
+    pub resolvers: Arc<Resolvers>,
+    /// The address that the agent listens on. Unspecified means all addresses.
+    pub bind: IpAddr,
+    /// Where containers publish ports that name no address.
+    pub publish_on: PublishOn,
+}
+
+/// A command for one allocation's task.
+#[derive(Debug)]
+enum TaskCommand {
+    Start(Box<StartSpec>),
+    Stop(StopPolicy),
+    Extend(dunlin_gossip::time::Instant),
+    Forget,
+}
+
+struct Shared {
+    exec: Arc<ProcessDriver>,
+    engine: Arc<Engine>,
+    guards: Arc<Guards>,
+    is_engine_up: AtomicBool,
+    resolvers: Arc<Resolvers>,
+    bind: IpAddr,
+    table: Mutex<TaskTable>,
+    /// True once adoption is complete and the task table accepts commands.
+    is_open: watch::Sender<bool>,
+    probes: Semaphore,
+    sessions: Arc<Semaphore>,
+    events: mpsc::Sender<DriverEvent>,
+    runtime: Handle,
+}
+
+/// The drivers of one node. Dropping them stops their tasks but leaves workloads running for the next agent to adopt.
+pub struct Drivers {
+    shared: Arc<Shared>,
+}
+
+impl fmt::Debug for Drivers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Drivers").field("kinds", &self.kinds()).finish_non_exhaustive()
+    }
+}
+
+impl Drivers {
+    /// Starts the drivers and the adoption of earlier agents' workloads. `events` receives [`DriverEvent::Adopted`]
+    /// exactly once, before any other event.
+    ///
+    /// # Errors
+    /// If the directory for the allocations' files cannot be created.
+    pub async fn start(config: DriversConfig, events: mpsc::Sender<DriverEvent>) -> io::Result<Self> {
+        Self::start_with_engine(config, container::engine::host_from_environment(), events).await
+    }
+
+    /// Starts the drivers with the container engine at this address (`unix:///path`), ignoring `DOCKER_HOST`.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with_engine(
+        config: DriversConfig,
+        engine: String,
+        events: mpsc::Sender<DriverEvent>,
+    ) -> io::Result<Self> {
+        let DriversConfig { data_dir, cluster, node, keeper, gpus, resolvers, bind, publish_on } = config;
+        let dirs = AllocDirs::new(&data_dir, cluster, node)?;
+        let guards = Arc::new(Guards::new(&data_dir, keeper.clone(), engine.clone())?);
+        let engine = Engine::new(cluster, node, engine, gpus, Arc::clone(&resolvers), dirs.clone(), publish_on);
+        let engine = Arc::new(engine);
+        let exec = Arc::new(ProcessDriver::new(dirs, cluster, node, keeper, Arc::clone(&engine), events.clone()));
+        let is_engine_up = AtomicBool::new(engine.ping(FIRST_PING_TIMEOUT).await);
+        let shared = Arc::new(Shared {
+            exec,
+            engine,
+            guards,
+            is_engine_up,
+            resolvers,
+            bind,
+            table: Mutex::new(TaskTable::new()),
+            is_open: watch::Sender::new(false),
+            probes: Semaphore::new(MAX_PROBES),
+            sessions: Arc::new(Semaphore::new(session::MAX_SESSIONS)),
+            events,
+            runtime: Handle::current(),
+        });
+        shared.runtime.spawn(adopt_and_monitor(Arc::downgrade(&shared)));
+        shared.runtime.spawn(health::watch_host(Arc::downgrade(&shared), data_dir));
+        shared.runtime.spawn(measure(Arc::downgrade(&shared)));
+        shared.runtime.spawn(container::implicit::watch(Arc::downgrade(&shared)));
+        Ok(Self { shared })
+    }
+
+    /// Accepts a command without blocking. Results arrive as events.
+    pub fn command(&self, command: DriverCommand) {
+        match command {
+            DriverCommand::Start(mut spec) => {
+                self.shared.resolvers.set_search_path(&mut spec);
+                ports::set_listen_addresses(&mut spec, self.shared.bind);
+                self.shared.dispatch(spec.alloc, TaskCommand::Start(spec));
+            }
+            DriverCommand::Stop { alloc, stop } => self.shared.dispatch(alloc, TaskCommand::Stop(stop)),
+            DriverCommand::Fetch { alloc, image, may_pull } => {
+                let shared = Arc::clone(&self.shared);
+                self.shared.runtime.spawn(async move {
+                    let outcome = shared.engine.fetch(&image, may_pull).await;
+                    shared.emit(DriverEvent::Fetched { alloc, image, outcome }).await;
+                });
+            }
+            DriverCommand::Attach { alloc, attempt, address } => {
+                let shared = Arc::clone(&self.shared);
+                self.shared.runtime.spawn(async move {
+                    let outcome = shared.engine.attach(alloc, attempt, address).await;
+                    shared.emit(DriverEvent::Attached { alloc, attempt, address, outcome }).await;
+                });
+            }
+            DriverCommand::Extend { alloc, until } => self.shared.dispatch(alloc, TaskCommand::Extend(until)),
+            DriverCommand::Clear { alloc } => {
+                let ended = self.shared.table().clear(alloc);
+                ended.into_iter().for_each(|ended| self.shared.dispatch(ended, TaskCommand::Forget));
+            }
+            DriverCommand::Forget { alloc } => self.shared.dispatch(alloc, TaskCommand::Forget),
+            DriverCommand::Recorded(volume) => {
+                let engine = Arc::clone(&self.shared.engine);
+                self.shared.runtime.spawn(async move { engine.unwatch(volume).await });
+            }
+            DriverCommand::Protect(volumes) => self.shared.engine.protect(volumes),
+            DriverCommand::Probe { alloc, token, trial } => {
+                let ProbeRequest { probe, ports, address, timeout } = *trial;
+                let address = ports::probe_address(address, self.shared.bind);
+                let target = probe::Target { ports, address, found: None, mounts: None };
+                let shared = Arc::clone(&self.shared);
+                self.shared.runtime.spawn(async move {
+                    let outcome = shared.probe(alloc, &probe, target, timeout).await;
+                    shared.emit(DriverEvent::Probed { alloc, token, outcome }).await;
+                });
+            }
+        }
+    }
+
+    /// The drivers that are currently available.
+    #[must_use]
+    pub fn kinds(&self) -> Vec<DriverKind> {
+        self.shared.kinds()
+    }
+
+    /// The address at which containers reach this host. None until an engine has reported it.
+    #[must_use]
+    pub fn bridge(&self) -> Option<IpAddr> {
+        self.shared.engine.bridge()
+    }
+
+    /// Removes a volume of the container engine, with its data. Succeeds if the volume does not exist.
+    ///
+    /// # Errors
+    /// The engine's reason for refusing, for example that a container uses the volume.
+    pub async fn remove_volume(&self, name: &str) -> Result<(), String> {
+        self.shared.engine.remove_volume(name).await
+    }
+
+    /// Checks that the output of an allocation can be read now. [`Self::logs`] cannot report an error.
+    ///
+    /// # Errors
+    /// The allocation is a container, and the engine that has its output does not answer.
+    pub fn check_logs(&self, alloc: AllocId) -> Result<(), HostFault> {
+        let is_container = self.shared.table().kind(alloc) == Some(DriverKind::Docker);
+        if is_container && self.shared.engine.client().is_err() { Err(HostFault::EngineDown) } else { Ok(()) }
+    }
+
+    /// Streams the retained output of all runs of an allocation, or its last `tail` lines, with standard error
+    /// interleaved. The channel closes at the end of the output or, with `follow`, when the allocation has ended for
+    /// good.
+    #[must_use]
+    pub fn logs(&self, alloc: AllocId, follow: bool, tail: Option<usize>) -> mpsc::Receiver<Bytes> {
+        let (to, from) = mpsc::channel(LOG_QUEUE);
+        let engine = Arc::clone(&self.shared.engine);
+        let dirs = self.shared.exec.dirs.clone();
+        let drivers = Arc::downgrade(&self.shared);
+        let mut is_open = self.shared.is_open.subscribe();
+        self.shared.runtime.spawn(async move {
+            // Before adoption is complete, a container would be mistaken for a process without output.
+            if is_open.wait_for(|is_open| *is_open).await.is_err() {
+                return;
+            }
+            let kind = drivers.upgrade().and_then(|shared| shared.table().kind(alloc));
+            match kind {
+                Some(DriverKind::Docker) => {
+                    let is_following =
+                        move || follow && drivers.upgrade().is_some_and(|shared| !shared.table().has_ended(alloc));
+                    container::task::send(engine, alloc, is_following, tail, to).await;
+                }
+                Some(DriverKind::Exec) | None => logs::send(dirs, alloc, follow, tail, to).await,
+            }
+        });
+        from
+    }
+}
+
+/// Adopts existing workloads, then monitors whether the engine is available.
+async fn adopt_and_monitor(drivers: Weak<Shared>) {
+    let Some(shared) = drivers.upgrade() else { return };
+    let exec = Arc::clone(&shared.exec);
+    let engine = Arc::clone(&shared.engine);
+    let guards = Arc::clone(&shared.guards);
+    drop(shared);
+    // The address that the caller of `Drivers::start` has seen.
+    let mut bridge = engine.bridge();
+    let until = tokio::time::Instant::now() + ADOPTION_TIMEOUT.saturating_sub(FIRST_PING_TIMEOUT);
+    let (processes, containers) = tokio::join!(find_processes(exec, until), find_containers(&engine, &guards, until));
+    let Some(shared) = drivers.upgrade() else { return };
+    shared.finish_adoption(processes, containers, until).await;
+    drop(shared);
+    let mut polls = 0_u32;
+    loop {
+        let Some(shared) = drivers.upgrade() else { return };
+        let is_up = engine.client().is_ok();
+        let has_bridge_changed = engine.bridge() != bridge;
+        bridge = engine.bridge();
+        let changed = shared.is_engine_up.swap(is_up, Ordering::Relaxed) != is_up;
+        polls = polls.wrapping_add(1);
+        if is_up && (changed || polls.is_multiple_of(POLLS_PER_SWEEP)) {
+            shared.remove_unknown().await;
+        }
+        if changed && is_up {
+            tracing::info!("the container engine is available");
+        } else if changed {
+            tracing::warn!("the container engine does not answer: this node takes no containers");
+        }
+        if changed || has_bridge_changed {
+            shared.emit(DriverEvent::Drivers(shared.kinds())).await;
+        }
+        drop(shared);
+        tokio::time::sleep(ENGINE_POLL_INTERVAL).await;
+        engine.ping(container::engine::PING_TIMEOUT).await;
+    }
+}
+
+/// Reports the resource usage of allocations until the drivers are dropped.
+async fn measure(drivers: Weak<Shared>) {
+    let mut meter = Meter::default();
+    loop {
+        tokio::time::sleep(USAGE_INTERVAL).await;
+        let Some(shared) = drivers.upgrade() else { return };
+        let known = shared.table().all();
+        let of = |kind| known.iter().filter(move |(_, is)| *is == kind).map(|(alloc, _)| *alloc);
+        let dirs = shared.exec.dirs.clone();
+        let processes = of(DriverKind::Exec).collect();
+        let sampled = tokio::task::spawn_blocking(move || usage::sample_processes(&dirs, processes)).await;
+        let mut samples = sampled.unwrap_or_default();
+        for alloc in of(DriverKind::Docker) {
+            samples.extend(shared.engine.sample_usage(alloc).await.map(|used| (alloc, used)));
+        }
+        let now = Instant::now();
+        for (alloc, sample) in samples {
+            if let Some(used) = meter.add_sample(alloc, sample, now) {
+                shared.emit(DriverEvent::Used { alloc, used }).await;
+            }
+        }
+        meter.retain(&known.into_iter().map(|(alloc, _)| alloc).collect());
+    }
+}
+
+async fn find_processes(exec: Arc<ProcessDriver>, until: tokio::time::Instant) -> Vec<AdoptedProcess> {
+    let scanner = Arc::clone(&exec);
+    let found = tokio::task::spawn_blocking(move || scanner.scan()).await.unwrap_or_default();
+    let taken = futures_util::stream::iter(found).map(|found| Runner::adopt(Arc::clone(&exec), found, until));
+    taken.buffer_unordered(MAX_ADOPTING).collect().await
+}
+
+/// Returns a callback that removes a task from the table, unless a command is queued for it.
+fn retire(shared: &Arc<Shared>) -> impl Fn(AllocId, &mpsc::UnboundedReceiver<TaskCommand>) -> bool + Send + use<> {
+    let shared = Arc::downgrade(shared);
+    move |alloc, commands| shared.upgrade().is_none_or(|shared| shared.table().retire(alloc, commands))
+}
+
+impl Shared {
+    fn table(&self) -> MutexGuard<'_, TaskTable> {
+        // A poisoned lock is safe to use: the table is consistent between any two statements.
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn kinds(&self) -> Vec<DriverKind> {
+        let docker = self.is_engine_up.load(Ordering::Relaxed).then_some(DriverKind::Docker);
+        [DriverKind::Exec].into_iter().chain(docker).collect()
+    }
+
+    /// Registers all adopted tasks before it opens the table, and reports them to the core before any of them runs.
+    async fn finish_adoption(
+        self: &Arc<Self>,
+        processes: Vec<AdoptedProcess>,
+        containers: Vec<container::engine::ContainerInfo>,
+        until: tokio::time::Instant,
+    ) {
+        let mut adopted = Vec::new();
+        let mut runners = Vec::new();
+        let mut tasks = Vec::new();
+        for AdoptedProcess { runner, alloc, attempt, exit } in processes {
+            adopted.push(Adopted { alloc, attempt, instance: None, network_address: None, exit });
+            runners.push((runner, self.table().register(alloc, DriverKind::Exec)));
+        }
+        let taken = futures_util::stream::iter(containers).map(|found| self.container(found.alloc).adopt(found, until));
+        for (task, found) in taken.buffer_unordered(MAX_ADOPTING).collect::<Vec<_>>().await {
+            tasks.push((task, self.table().register(found.alloc, DriverKind::Docker)));
+            adopted.push(found);
+        }
+        adopted.sort_by_key(|adopted| adopted.alloc);
+        self.emit(DriverEvent::Adopted(adopted)).await;
+        for (runner, inbox) in runners {
+            self.runtime.spawn(runner.run(inbox, retire(self)));
+        }
+        for (task, inbox) in tasks {
+            self.runtime.spawn(task.run(inbox, retire(self)));
+        }
+        let new = self.table().open();
+        self.is_open.send_replace(true);
+        new.into_iter().for_each(|new| self.spawn_task(new));
+    }
+
+    /// Removes containers that no task owns: those that adoption missed or whose removal failed. A task is registered
+    /// before its container is created, so a new container is never removed by mistake.
+    async fn remove_unknown(&self) {
+        let found = match self.engine.list(None).await {
+            Ok(found) => found,
+            Err(failure) => {
+                tracing::warn!(?failure, "cannot list containers to remove unclaimed ones");
+                return;
+            }
+        };
+        self.engine.remove_revived(&found).await;
+        let removals = futures_util::stream::iter(found).for_each_concurrent(MAX_ADOPTING, async |found| {
+            let known = self.table().kind(found.alloc) == Some(DriverKind::Docker);
+            if !known && self.engine.stop_and_remove(&found).await {
+                tracing::warn!(alloc = %found.alloc, "stopped and removed an unclaimed container");
+            }
+        });
+        removals.await;
+    }
+
+    fn container(&self, alloc: AllocId) -> ContainerTask {
+        ContainerTask::new(Arc::clone(&self.engine), Arc::clone(&self.guards), self.events.clone(), alloc)
+    }
+
+    async fn emit(&self, event: DriverEvent) {
+        // Sending fails only while the agent is shutting down.
+        let _ending = self.events.send(event).await;
+    }
+
+    fn dispatch(self: &Arc<Self>, alloc: AllocId, command: TaskCommand) {
+        let new = self.table().dispatch(alloc, command);
+        new.into_iter().for_each(|new| self.spawn_task(new));
+    }
+
+    fn spawn_task(self: &Arc<Self>, NewTask { alloc, kind, inbox }: NewTask) {
+        match kind {
+            DriverKind::Exec => {
+                self.runtime.spawn(Runner::new(Arc::clone(&self.exec), alloc).run(inbox, retire(self)));
+            }
+            DriverKind::Docker => {
+                self.runtime.spawn(self.container(alloc).run(inbox, retire(self)));
+            }
+        }
+    }
+
+    async fn probe(
+        &self,
+        alloc: AllocId,
+        probe: &Probe,
+        mut target: probe::Target,
+        time_limit: Duration,
+    ) -> ProbeOutcome {
+        let kind = self.table().kind(alloc);
+        if let (Probe::Command(argv), Some(DriverKind::Docker)) = (probe, kind) {
+            return match self.engine.check_inside(alloc, argv, time_limit).await {
+                Ok(()) => ProbeOutcome::Passed,
+                Err(why) if container::exec::lacked_room_to_start(&why) || self.engine.is_gone().await => {
+                    ProbeOutcome::Unknown
+                }
+                Err(why) => ProbeOutcome::Failed(probe::one_line(&why)),
+            };
+        }
+        let tried = tokio::time::timeout(time_limit.saturating_add(PROBE_MARGIN), async {
+            let _turn = match probe {
+                Probe::Command(_) => Some(self.probes.acquire().await),
+                Probe::Http { .. } | Probe::Tcp { .. } => None,
+            };
+            if matches!(probe, Probe::Command(_)) {
+                let dirs = self.exec.dirs.clone();
+                let look = move || {
+                    let found = dirs.find(alloc)?;
+                    Some((mounts::open_namespace(&dirs.attempt(alloc, found.attempt)), found))
+                };
+                if let Ok(Some((mounts, found))) = tokio::task::spawn_blocking(look).await {
+                    target.mounts = mounts;
+                    target.found = Some(found);
+                }
+            }
+            probe::run(probe, &target, time_limit).await
+        });
+        tried.await.unwrap_or_else(|_| ProbeOutcome::Failed(format!("no answer within {time_limit:?}")))
+    }
+}
+
+// The program `tests/keepers` shares a fixture with these tests, which names this package.
+#[cfg(test)]
+extern crate self as dunlin_drivers;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,180 @@
+//! Inspects a path on this host: its kind, and its content if that is small enough to ship with a deploy.
+//!
+//! The CLI and the agents use the same functions, so that their findings can be compared. Every walk is bounded.
+
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use dunlin_core::storage::{Finding, Kind};
+use dunlin_gossip::limits::MAX_SPEC;
+use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
+
+use crate::keeper::record;
+
+/// Files that only keep an empty folder in a repository.
+const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
+/// Bytes that an entry takes in a record besides its path and content.
+const ENTRY_COST: usize = 16;
+/// Data counts as at rest once no file in it has changed for this long.
+const QUIET: Duration = Duration::from_secs(3);
+/// Maximum number of entries that the search for recent changes visits.
+const MAX_WATCHED: usize = 50_000;
+
+/// Returns what is at a path, and its content if that can be shipped. None if the path does not exist.
+///
+/// # Errors
+/// The path cannot be inspected, so it is unknown whether it exists.
+pub fn inspect(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
+    let metadata = match fs::metadata(path) {
+        Ok(metadata) => metadata,
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let kind = match metadata.is_dir() {
+        true if is_empty(path) => Kind::EmptyFolder,
+        true => Kind::Folder,
+        false if metadata.is_file() => Kind::File,
+        false => Kind::Special,
+    };
+    let tree = read_tree(path, &metadata);
+    let identity = format!("{}:{}:{}", record::boot_id().unwrap_or_default(), metadata.dev(), metadata.ino());
+    let finding = Finding { kind, identity, digest: tree.as_ref().map(FileTree::digest), is_changing: false };
+    Ok(Some((finding, tree)))
+}
+
+/// True if [`inspect`] made a finding on another machine.
+pub fn is_from_other_machine(finding: &Finding) -> bool {
+    finding.identity.split(':').next() != Some(&record::boot_id().unwrap_or_default())
+}
+
+/// True for a folder that can be listed and holds nothing but placeholders.
+pub(crate) fn is_empty(folder: &Path) -> bool {
+    let is_placeholder = |entry: io::Result<fs::DirEntry>| {
+        entry.is_ok_and(|entry| PLACEHOLDERS.iter().any(|name| entry.file_name() == *name))
+    };
+    fs::read_dir(folder).is_ok_and(|mut entries| entries.all(is_placeholder))
+}
+
+/// Reads a whole file or folder. None if it is too large, or has an entry that cannot be read or shipped.
+fn read_tree(root: &Path, metadata: &Metadata) -> Option<FileTree> {
+    // Reading the kernel's files can block, or consume what they hold.
+    if ["/proc", "/sys", "/dev"].iter().any(|kernel| root.starts_with(kernel)) && !root.starts_with("/dev/shm") {
+        return None;
+    }
+    let mut entries = Vec::new();
+    let mut room = MAX_SPEC;
+    let mut open = vec![(String::new(), root.to_owned(), metadata.clone())];
+    while let Some((path, at, metadata)) = open.pop() {
+        let kind = if metadata.is_dir() {
+            let mut below = Vec::new();
+            for entry in fs::read_dir(&at).ok()? {
+                let entry = entry.ok()?;
+                let name = entry.file_name().into_string().ok()?;
+                let name = if path.is_empty() { name } else { format!("{path}/{name}") };
+                room = room.checked_sub(name.len() + ENTRY_COST)?;
+                below.push((name, entry.path(), entry.metadata().ok()?));
+            }
+            below.sort_by(|a, b| b.0.cmp(&a.0));
+            open.extend(below);
+            EntryKind::Folder
+        } else if metadata.is_symlink() {
+            let target = fs::read_link(&at).ok()?.into_os_string().into_string().ok()?;
+            room = room.checked_sub(target.len())?;
+            EntryKind::Link(target)
+        } else if metadata.is_file() {
+            let bytes = read_at_most(&at, room).ok()??;
+            room -= bytes.len();
+            EntryKind::File(FileBytes(bytes))
+        } else {
+            return None;
+        };
+        entries.push(TreeEntry { path, kind, uid: metadata.uid(), gid: metadata.gid(), mode: metadata.mode() & 0o777 });
+    }
+    Some(FileTree(entries))
+}
+
+/// The bytes of a file; none if it has more than `most`.
+pub(crate) fn read_at_most(path: &Path, most: usize) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(most as u64 + 1).read_to_end(&mut bytes)?;
+    Ok((bytes.len() <= most).then_some(bytes))
+}
+
+/// True if files at or below a path keep changing. If one has just changed, blocks for [`QUIET`] and checks again.
+pub(crate) fn is_changing(root: &Path) -> bool {
+    let now = SystemTime::now();
+    has_changed(root, now - QUIET) && {
+        std::thread::sleep(QUIET);
+        has_changed(root, now)
+    }
+}
+
+/// True if an entry has changed since `since`. Uses ctime, because `tar` and `rsync` set mtime.
+fn has_changed(root: &Path, since: SystemTime) -> bool {
+    let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = (i64::try_from(since.as_secs()).unwrap_or(i64::MAX), i64::from(since.subsec_nanos()));
+    let mut open = vec![root.to_owned()];
+    let mut room = MAX_WATCHED;
+    while let Some(path) = open.pop() {
+        let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+        if (metadata.ctime(), metadata.ctime_nsec()) >= since {
+            return true;
+        }
+        if metadata.is_dir() {
+            let below = fs::read_dir(&path).into_iter().flatten().flatten().take(room);
+            let below: Vec<PathBuf> = below.map(|entry| entry.path()).collect();
+            room -= below.len();
+            open.extend(below);
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    fn seen(path: &Path) -> (Finding, Option<FileTree>) {
+        inspect(path).unwrap().expect("it exists")
+    }
+
+    #[test]
+    fn folder_is_read_in_order_with_modes_and_links() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("b")).unwrap();
+        fs::write(root.path().join("b/run.sh"), [0xff, 0]).unwrap();
+        fs::set_permissions(root.path().join("b/run.sh"), fs::Permissions::from_mode(0o750)).unwrap();
+        symlink("/etc/passwd", root.path().join("a")).unwrap();
+        let (finding, tree) = seen(root.path());
+        let entries = tree.expect("it is small").0;
+        assert_eq!(finding.kind, Kind::Folder);
+        assert_eq!(entries.iter().map(|entry| entry.path.as_str()).collect::<Vec<_>>(), ["", "a", "b", "b/run.sh"]);
+        assert_eq!(entries[1].kind, EntryKind::Link("/etc/passwd".into()));
+        assert_eq!((&entries[3].kind, entries[3].mode), (&EntryKind::File(FileBytes(vec![0xff, 0])), 0o750));
+    }
+
+    #[test]
+    fn large_content_and_sockets_have_no_tree() {
+        let root = tempfile::tempdir().unwrap();
+        let _socket = UnixListener::bind(root.path().join("socket")).unwrap();
+        fs::write(root.path().join("large"), vec![0; MAX_SPEC + 1]).unwrap();
+        for (name, kind) in [("socket", Kind::Special), ("large", Kind::File), ("", Kind::Folder)] {
+            let (finding, tree) = seen(&root.path().join(name));
+            assert_eq!((finding.kind, tree), (kind, None), "{name}");
+        }
+        assert_eq!(inspect(&root.path().join("large/below")).unwrap(), None);
+    }
+
+    #[test]
+    fn folder_with_only_a_placeholder_is_empty() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join(".gitkeep"), "").unwrap();
+        assert_eq!(seen(root.path()).0.kind, Kind::EmptyFolder);
+    }
+}

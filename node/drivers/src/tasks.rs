@@ -1,0 +1,175 @@
+//! The task table, which routes each command to its allocation's task.
+//!
+//! Until adoption is complete, it is unknown which allocations are running. So the table starts closed and queues
+//! commands in arrival order. That way no command reaches a task that is unaware of an earlier run.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use dunlin_gossip::model::{AllocId, DriverKind, Workload};
+use tokio::sync::mpsc;
+
+use crate::TaskCommand;
+use crate::files::KEPT_LOGS;
+
+/// The handle of an allocation's task.
+#[derive(Debug)]
+struct Task {
+    kind: DriverKind,
+    /// Unbounded, because a stop must never be lost. The core has only a few commands pending per allocation.
+    commands: mpsc::UnboundedSender<TaskCommand>,
+}
+
+/// A task that the caller has to spawn. Its inbox already holds its first command.
+#[derive(Debug)]
+pub(crate) struct NewTask {
+    pub(crate) alloc: AllocId,
+    pub(crate) kind: DriverKind,
+    pub(crate) inbox: mpsc::UnboundedReceiver<TaskCommand>,
+}
+
+/// The tasks of all allocations.
+#[derive(Debug)]
+pub(crate) struct TaskTable {
+    tasks: BTreeMap<AllocId, Task>,
+    /// Container allocations that have ended for good and are kept for their output, oldest first.
+    ended: VecDeque<AllocId>,
+    /// Commands queued while the table is closed. They are few, because the core starts nothing before adoption.
+    queued: Option<Vec<(AllocId, TaskCommand)>>,
+}
+
+impl TaskTable {
+    /// Creates an empty, closed table.
+    pub(crate) const fn new() -> Self {
+        Self { tasks: BTreeMap::new(), ended: VecDeque::new(), queued: Some(Vec::new()) }
+    }
+
+    /// Registers the task of an adopted allocation and returns its inbox.
+    pub(crate) fn register(&mut self, alloc: AllocId, kind: DriverKind) -> mpsc::UnboundedReceiver<TaskCommand> {
+        let (commands, inbox) = mpsc::unbounded_channel();
+        if self.tasks.insert(alloc, Task { kind, commands }).is_some() {
+            tracing::warn!(%alloc, "replaced the allocation's existing task");
+        }
+        inbox
+    }
+
+    /// Opens the table after adoption, and dispatches the queued commands before any later ones.
+    pub(crate) fn open(&mut self) -> Vec<NewTask> {
+        let queued = self.queued.take().unwrap_or_default();
+        queued.into_iter().filter_map(|(alloc, command)| self.dispatch(alloc, command)).collect()
+    }
+
+    /// Sends a command to its allocation's task. If there is no task yet, returns a new one to spawn.
+    pub(crate) fn dispatch(&mut self, alloc: AllocId, command: TaskCommand) -> Option<NewTask> {
+        if let Some(queued) = self.queued.as_mut() {
+            queued.push((alloc, command));
+            return None;
+        }
+        let command = match self.tasks.get(&alloc) {
+            Some(task) => match task.commands.send(command) {
+                Ok(()) => return None,
+                // The task exited without retiring, which means that it panicked.
+                Err(refused) => refused.0,
+            },
+            None => command,
+        };
+        let kind = match &command {
+            TaskCommand::Start(spec) if matches!(spec.workload, Workload::Docker(_)) => DriverKind::Docker,
+            // Both drivers handle a stop or forget of an unknown allocation in the same way.
+            TaskCommand::Start(_) | TaskCommand::Stop(_) | TaskCommand::Forget => DriverKind::Exec,
+            // An unknown allocation has no lease to extend.
+            TaskCommand::Extend(_) => return None,
+        };
+        self.tasks.remove(&alloc);
+        let (commands, inbox) = mpsc::unbounded_channel();
+        // Cannot fail: the receiver was created in the line above.
+        let _sent = commands.send(command);
+        self.tasks.insert(alloc, Task { kind, commands });
+        Some(NewTask { alloc, kind, inbox })
+    }
+
+    /// Marks an allocation as ended for good, and returns the allocation to forget, if any. A process is forgotten at
+    /// once, since its log stays. Removing a container deletes its output, so the latest containers are kept.
+    pub(crate) fn clear(&mut self, alloc: AllocId) -> Option<AllocId> {
+        if self.kind(alloc) != Some(DriverKind::Docker) {
+            return Some(alloc);
+        }
+        let tasks = &self.tasks;
+        self.ended.retain(|kept| *kept != alloc && tasks.contains_key(kept));
+        self.ended.push_back(alloc);
+        if self.ended.len() > KEPT_LOGS { self.ended.pop_front() } else { None }
+    }
+
+    /// True if an allocation has ended for good and its containers are kept only for their output.
+    pub(crate) fn has_ended(&self, alloc: AllocId) -> bool {
+        self.ended.contains(&alloc)
+    }
+
+    /// Removes a task from the table, unless a command is queued for it. Returns true if the task may exit.
+    pub(crate) fn retire(&mut self, alloc: AllocId, inbox: &mpsc::UnboundedReceiver<TaskCommand>) -> bool {
+        let idle = inbox.is_empty();
+        if idle {
+            self.tasks.remove(&alloc);
+        }
+        idle
+    }
+
+    /// All allocations, each with its driver.
+    pub(crate) fn all(&self) -> Vec<(AllocId, DriverKind)> {
+        self.tasks.iter().map(|(alloc, task)| (*alloc, task.kind)).collect()
+    }
+
+    /// The driver of this allocation, if it is known.
+    pub(crate) fn kind(&self, alloc: AllocId) -> Option<DriverKind> {
+        self.tasks.get(&alloc).map(|task| task.kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALLOC: AllocId = AllocId(7);
+
+    #[test]
+    fn command_before_adoption_reaches_adopted_task() {
+        let mut table = TaskTable::new();
+        assert!(table.dispatch(ALLOC, TaskCommand::Forget).is_none(), "the table is still closed");
+        assert!(table.dispatch(AllocId(8), TaskCommand::Forget).is_none());
+        let mut inbox = table.register(ALLOC, DriverKind::Docker);
+        let new = table.open();
+        assert!(matches!(inbox.try_recv(), Ok(TaskCommand::Forget)));
+        assert_eq!(new.iter().map(|new| new.alloc).collect::<Vec<_>>(), [AllocId(8)], "it was not adopted");
+        assert!(table.dispatch(ALLOC, TaskCommand::Forget).is_none());
+        assert!(matches!(inbox.try_recv(), Ok(TaskCommand::Forget)));
+    }
+
+    #[test]
+    fn task_retires_only_with_empty_inbox() {
+        let mut table = TaskTable::new();
+        assert!(table.open().is_empty());
+        let mut new = table.dispatch(ALLOC, TaskCommand::Forget).expect("a new task");
+        assert!(!table.retire(ALLOC, &new.inbox));
+        assert!(new.inbox.try_recv().is_ok());
+        assert!(table.retire(ALLOC, &new.inbox));
+        assert_eq!(table.kind(ALLOC), None);
+        assert!(table.dispatch(ALLOC, TaskCommand::Forget).is_some());
+    }
+
+    #[test]
+    fn latest_ended_containers_are_kept() {
+        let mut table = TaskTable::new();
+        let kept: Vec<AllocId> = (0..).take(KEPT_LOGS).map(AllocId).collect();
+        for alloc in &kept {
+            drop(table.register(*alloc, DriverKind::Docker));
+            assert!(!table.has_ended(*alloc));
+            assert_eq!(table.clear(*alloc), None);
+            assert!(table.has_ended(*alloc));
+        }
+        assert_eq!(table.clear(kept[1]), None, "clearing is idempotent");
+        let container = AllocId(1_000);
+        let process = AllocId(1_001);
+        drop((table.register(container, DriverKind::Docker), table.register(process, DriverKind::Exec)));
+        assert_eq!(table.clear(container), Some(kept[0]), "the oldest is forgotten");
+        assert_eq!(table.clear(process), Some(process), "a process is forgotten at once");
+    }
+}

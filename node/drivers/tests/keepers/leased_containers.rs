@@ -1,0 +1,220 @@
+//! Tests with a real engine that guards kill leased containers, whatever happens to the agent. Without an engine or
+//! `busybox-static`, each test reports a skip.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use dunlin_core::contract::{DriverCommand, DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_host::clock;
+use dunlin_test_host::engine::docker;
+use dunlin_test_host::wait::until_true;
+
+use crate::block_on;
+use crate::host::{ENGINE, Host, TIMEOUT, image};
+use crate::proxy::EngineProxy;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+/// A workload that ignores SIGTERM, with a child that does too.
+const IGNORES_SIGTERM: &str = "trap '' TERM; (while :; do sleep 0.05; done) & while :; do sleep 0.05; done";
+
+pub(crate) const TESTS: &[(&str, fn())] = &[
+    ("expired_lease_kills_container_without_agent", || block_on(expired_lease_kills_container_without_agent())),
+    ("container_is_killed_when_guard_dies", || block_on(container_is_killed_when_guard_dies())),
+    ("guard_exits_with_its_container", || block_on(guard_exits_with_its_container())),
+    ("unguardable_container_does_not_run", || block_on(unguardable_container_does_not_run())),
+    ("leased_container_is_killed_if_adoption_finds_no_engine", || {
+        block_on(leased_container_is_killed_if_adoption_finds_no_engine());
+    }),
+    ("lease_is_extended_while_engine_hangs", || {
+        block_on(lease_is_extended_while_engine_hangs());
+    }),
+    ("lease_label_of_image_is_ignored", || block_on(lease_label_of_image_is_ignored())),
+];
+
+/// A host whose containers can have guards.
+async fn host(engine: &str) -> Host {
+    let mut host = Host::with_engine(engine).await;
+    assert_eq!(host.adopted().await, []);
+    symlink(std::env::current_exe().unwrap(), host.dir.path().join("keeper")).unwrap();
+    host
+}
+
+fn leased(host: &Host, attempt: u32, image: &str, script: &str, lease: Duration) -> StartSpec {
+    StartSpec { lease: Some(clock::now() + lease), ..host.spec(attempt, image, script) }
+}
+
+/// The process ids of the guards of a data directory.
+fn guards(dir: &Path) -> Vec<String> {
+    let is_guard = |pid: &String| {
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let line = String::from_utf8_lossy(&line);
+        line.contains("--guard") && line.contains(&*dir.to_string_lossy())
+    };
+    let processes =
+        std::fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    processes.filter(is_guard).collect()
+}
+
+async fn no_guards(dir: &Path) {
+    until_true("no guard to be left", TIMEOUT, async || guards(dir).is_empty()).await;
+}
+
+async fn kill_guards(dir: &Path) {
+    let found = guards(dir);
+    assert_eq!(found.len(), 1);
+    assert!(Command::new("/bin/kill").arg("-KILL").args(found).status().unwrap().success());
+    no_guards(dir).await;
+}
+
+async fn expired_lease_kills_container_without_agent() {
+    let Some(image) = image("expired_lease_kills_container_without_agent", &[]) else { return };
+    let mut host = host(ENGINE).await;
+    let start = leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::from_secs(10));
+    let until = start.lease.unwrap() + Duration::from_secs(2);
+    host.run(start).await;
+    let id = host.containers().remove(0);
+    let restarts = docker(&["inspect", "--format", "{{.HostConfig.RestartPolicy.Name}}", &id]).unwrap();
+    assert!(["", "no"].contains(&restarts.as_str()), "the engine must not restart it: {restarts}");
+    let alloc = host.alloc();
+    host.drivers.command(DriverCommand::Extend { alloc, until });
+    host.drivers.command(DriverCommand::Extend { alloc, until: until - Duration::from_secs(5) });
+    host = host.restart(async || assert_eq!(docker(&["wait", &id]).unwrap(), "137")).await;
+    assert!(clock::now() >= until, "the later expiry wins");
+    assert_eq!(host.adopted().await[0].exit, Some(Exit::Code(137)));
+    no_guards(host.dir.path()).await;
+}
+
+async fn container_is_killed_when_guard_dies() {
+    let Some(image) = image("container_is_killed_when_guard_dies", &[]) else { return };
+    let mut host = host(ENGINE).await;
+    host.run(leased(&host, 1, &image.name, IGNORES_SIGTERM, HOUR)).await;
+    kill_guards(host.dir.path()).await;
+    assert_eq!(host.exit(1).await, Exit::Code(137), "killed by the running agent");
+
+    host.run(leased(&host, 2, &image.name, IGNORES_SIGTERM, HOUR)).await;
+    let dir = host.dir.path().to_owned();
+    let before = host.containers();
+    host = host.restart(async || {}).await;
+    assert_eq!(host.adopted().await[0].exit, None);
+    assert_eq!((host.containers(), guards(&dir).len()), (before, 1), "a guarded container keeps running");
+    host = host.restart(async || kill_guards(&dir).await).await;
+    // The previous agent may already have killed the container.
+    let exit = match host.adopted().await[0].exit {
+        Some(exit) => exit,
+        None => host.exit(2).await,
+    };
+    assert_eq!(exit, Exit::Code(137), "killed by the next agent");
+}
+
+async fn guard_exits_with_its_container() {
+    let Some(image) = image("guard_exits_with_its_container", &[]) else { return };
+    let mut host = host(ENGINE).await;
+    host.run(leased(&host, 1, &image.name, "exit 3", HOUR)).await;
+    assert_eq!(host.exit(1).await, Exit::Code(3));
+    no_guards(host.dir.path()).await;
+    host.run(leased(&host, 2, &image.name, IGNORES_SIGTERM, HOUR)).await;
+    host.stop("SIGKILL", TIMEOUT);
+    assert_eq!(host.exit(2).await, Exit::Code(137));
+    no_guards(host.dir.path()).await;
+    assert_eq!(std::fs::read_dir(host.dir.path().join("guards")).unwrap().count(), 0, "no guard directory is left");
+}
+
+async fn unguardable_container_does_not_run() {
+    let Some(image) = image("unguardable_container_does_not_run", &[]) else { return };
+    let mut host = host(ENGINE).await;
+    host.start(leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::ZERO));
+    refused(&mut host, "its lease was over before it could start").await;
+
+    // A mock guard that reports a status but never sees the container, as if the engine were on another machine.
+    let keeper = host.dir.path().join("keeper");
+    std::fs::remove_file(&keeper).unwrap();
+    let nothing = "\\000".repeat(21);
+    let script =
+        format!("#!/bin/sh\nprintf '\\001\\000\\000\\000\\026\\001{nothing}'\nexec head -c 1 <&1 >/dev/null\n");
+    std::fs::write(&keeper, script).unwrap();
+    std::fs::set_permissions(&keeper, PermissionsExt::from_mode(0o700)).unwrap();
+    host.start(leased(&host, 2, &image.name, IGNORES_SIGTERM, HOUR));
+    refused(&mut host, "partition: majority needs an agent that can kill").await;
+}
+
+async fn refused(host: &mut Host, why: &str) {
+    match host.failure().await {
+        StartFailure::Other(text) => assert!(text.contains(why), "{text}"),
+        other => panic!("{other:?}"),
+    }
+    assert_eq!(host.containers(), [""; 0]);
+}
+
+async fn leased_container_is_killed_if_adoption_finds_no_engine() {
+    let Some(image) = image("leased_container_is_killed_if_adoption_finds_no_engine", &[]) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = host(&proxy.address()).await;
+    host.run(leased(&host, 1, &image.name, IGNORES_SIGTERM, HOUR)).await;
+    let main = docker(&["inspect", "--format", "{{.State.Pid}}", &host.containers()[0]]).unwrap();
+    let runs = || {
+        let stat = std::fs::read_to_string(format!("/proc/{main}/stat"));
+        stat.is_ok_and(|stat| !stat.contains(") Z ") && !stat.contains(") X "))
+    };
+    assert!(runs());
+    host = host.restart(async || proxy.close()).await;
+    assert_eq!(host.adopted().await, [], "the engine is down");
+    assert!(!runs(), "another node may start it now");
+    no_guards(host.dir.path()).await;
+}
+
+async fn lease_is_extended_while_engine_hangs() {
+    let Some(image) = image("lease_is_extended_while_engine_hangs", &[]) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = host(&proxy.address()).await;
+    let alloc = host.alloc();
+    let until = clock::now() + HOUR;
+    proxy.hang(true);
+    host.start(leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::ZERO));
+    host.drivers.command(DriverCommand::Extend { alloc, until });
+    proxy.hang(false);
+    assert_eq!(host.event().await, DriverEvent::Started { alloc, attempt: 1, instance: None }, "its lease is not over");
+
+    let guard = host.dir.path().join("guards").join(&host.containers()[0]);
+    let later = until + HOUR;
+    proxy.hang(true);
+    host.stop("SIGTERM", TIMEOUT);
+    host.drivers.command(DriverCommand::Extend { alloc, until: later });
+    // Shorter than the 30 s timeout of an engine call.
+    let patience = Duration::from_secs(20);
+    until_true("its guard to hear of it", patience, async || lease(&guard) == later.as_nanos()).await;
+    proxy.hang(false);
+    host.stop("SIGKILL", Duration::ZERO);
+    assert_eq!(host.exit(1).await, Exit::Code(137));
+}
+
+/// Reads a guard's lease expiry, which is the last field of its first status frame.
+fn lease(guard: &Path) -> u64 {
+    // The full path may not fit into a socket address.
+    let dir = File::open(guard).unwrap();
+    let mut guard = UnixStream::connect(format!("/proc/self/fd/{}/ctl", dir.as_raw_fd())).unwrap();
+    let mut word = [0; 27];
+    guard.read_exact(&mut word).unwrap();
+    u64::from_be_bytes(*word.last_chunk().unwrap())
+}
+
+async fn lease_label_of_image_is_ignored() {
+    let Some(image) = image("lease_label_of_image_is_ignored", &["LABEL dunlin.lease=majority"]) else { return };
+    let mut host = host(ENGINE).await;
+    let script = "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done";
+    host.run(host.spec(1, &image.name, script)).await;
+    host.wait_for_log("ready").await;
+    host = host.restart(async || {}).await;
+    assert_eq!(host.adopted().await[0].exit, None);
+    host.stop("SIGTERM", TIMEOUT);
+    assert_eq!(host.exit(1).await, Exit::Code(7), "it was not killed for lack of a guard");
+}

@@ -1,0 +1,45 @@
+//! Tests of the drivers with real keepers and guards. This program also acts as those (`keepers keep --dir D`), so it
+//! needs no other binary but has its own `main`.
+
+#[allow(dead_code, reason = "the other tests of containers need the rest")]
+#[path = "../../src/tests/docker/host.rs"]
+mod host;
+mod leased_containers;
+mod processes;
+#[path = "../../src/tests/docker/proxy.rs"]
+mod proxy;
+
+use std::panic::catch_unwind;
+use std::process::ExitCode;
+use std::time::Instant;
+
+fn main() -> ExitCode {
+    let mut args = std::env::args().skip(1);
+    let first = args.next();
+    if first.as_deref() == Some("keep") {
+        let code = dunlin_drivers::keeper::main(args);
+        return ExitCode::from(u8::try_from(code).unwrap_or(1));
+    }
+    let filter = first.filter(|word| !word.starts_with('-')).unwrap_or_default();
+    let mut failed = Vec::new();
+    for (module, tests) in [("processes", processes::TESTS), ("leased_containers", leased_containers::TESTS)] {
+        for (name, test) in tests {
+            let name = format!("{module}::{name}");
+            if !name.contains(&filter) {
+                continue;
+            }
+            let begun = Instant::now();
+            let ended = catch_unwind(test);
+            println!("test {name} ... {} ({:?})", if ended.is_ok() { "ok" } else { "FAILED" }, begun.elapsed());
+            if ended.is_err() {
+                failed.push(name);
+            }
+        }
+    }
+    println!("\n{} failed: {failed:?}", failed.len());
+    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn block_on(test: impl Future<Output = ()>) {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(test);
+}
