@@ -26,18 +26,18 @@ pub(crate) type Place = (Slot, NodeId);
 #[derive(Debug, Default)]
 pub(crate) struct Reported {
     /// The instances on live nodes.
-    pub(crate) sure: Vec<Place>,
+    pub(crate) confirmed: Vec<Place>,
     /// The instances on suspect nodes.
-    pub(crate) doubtful: Vec<Place>,
+    pub(crate) fallback: Vec<Place>,
 }
 
 impl Reported {
     pub(crate) fn of(instances: &[Instance]) -> Self {
-        let places = |doubtful| {
-            let meant = instances.iter().filter(|instance| instance.is_suspect == doubtful);
-            meant.map(|instance| (instance.slot, instance.node)).collect()
+        let places = |fallback| {
+            let matching = instances.iter().filter(|instance| instance.is_suspect == fallback);
+            matching.map(|instance| (instance.slot, instance.node)).collect()
         };
-        Self { sure: places(false), doubtful: places(true) }
+        Self { confirmed: places(false), fallback: places(true) }
     }
 }
 
@@ -90,21 +90,21 @@ struct OfService {
     /// The instances that any host answers with.
     places: BTreeMap<Place, Answered>,
     /// For each instance, the hosts that suspect its node.
-    doubts: BTreeMap<Place, HostSet>,
+    fallbacks: BTreeMap<Place, HostSet>,
     /// The hosts that know only suspect instances, and so answer with those.
-    unsure: HostSet,
+    unconfirmed: HostSet,
 }
 
 impl OfService {
     /// Replaces all instances that a host knows. Returns those that it no longer answers with.
     fn replace_all(&mut self, host: HostNo, service: &ServiceKey, reported: &Reported, digest: &mut u64) -> Vec<Place> {
-        self.doubt_none(host);
-        self.doubt(host, &reported.doubtful);
-        if !reported.sure.is_empty() || reported.doubtful.is_empty() {
-            return self.set(host, service, &reported.sure, digest);
+        self.clear_fallbacks(host);
+        self.add_fallback(host, &reported.fallback);
+        if !reported.confirmed.is_empty() || reported.fallback.is_empty() {
+            return self.set(host, service, &reported.confirmed, digest);
         }
-        self.unsure.insert(host);
-        self.set(host, service, &reported.doubtful, digest)
+        self.unconfirmed.insert(host);
+        self.set(host, service, &reported.fallback, digest)
     }
 
     /// Replaces a host's instances at the places `about`. True if its answers at other places change too.
@@ -117,51 +117,51 @@ impl OfService {
         digest: &mut u64,
     ) -> bool {
         for place in about {
-            if self.doubts.get_mut(place).is_some_and(|by| by.remove(host) && by.is_empty()) {
-                self.doubts.remove(place);
+            if self.fallbacks.get_mut(place).is_some_and(|by| by.remove(host) && by.is_empty()) {
+                self.fallbacks.remove(place);
             }
         }
-        self.doubt(host, &reported.doubtful);
+        self.add_fallback(host, &reported.fallback);
         // The first instance on a live node displaces all suspect ones.
-        let is_sure_again = !reported.sure.is_empty() && self.unsure.remove(host);
-        if is_sure_again {
+        let is_confirmed_again = !reported.confirmed.is_empty() && self.unconfirmed.remove(host);
+        if is_confirmed_again {
             self.set(host, service, &[], digest);
         }
-        let present = if self.unsure.contains(host) { &reported.doubtful } else { &reported.sure };
+        let present = if self.unconfirmed.contains(host) { &reported.fallback } else { &reported.confirmed };
         for place in about.iter().filter(|place| present.binary_search(place).is_err()) {
             self.end(host, place, digest);
         }
         for place in present {
             self.begin(host, service, *place, digest);
         }
-        is_sure_again || self.fall_back(host, service, digest)
+        is_confirmed_again || self.fall_back(host, service, digest)
     }
 
     /// Makes a host without answers fall back to its suspect instances. Returns true if it did.
     fn fall_back(&mut self, host: HostNo, service: &ServiceKey, digest: &mut u64) -> bool {
         let has_answer = || self.places.values().any(|answered| answered.by.contains(host));
-        if self.doubts.is_empty() || self.unsure.contains(host) || has_answer() {
+        if self.fallbacks.is_empty() || self.unconfirmed.contains(host) || has_answer() {
             return false;
         }
-        let doubted = self.doubts.iter().filter(|(_, by)| by.contains(host));
-        let doubted: Vec<Place> = doubted.map(|(place, _)| *place).collect();
-        if doubted.is_empty() {
+        let places = self.fallbacks.iter().filter(|(_, by)| by.contains(host));
+        let places: Vec<Place> = places.map(|(place, _)| *place).collect();
+        if places.is_empty() {
             return false;
         }
-        self.unsure.insert(host);
-        self.set(host, service, &doubted, digest);
+        self.unconfirmed.insert(host);
+        self.set(host, service, &places, digest);
         true
     }
 
-    fn doubt(&mut self, host: HostNo, places: &[Place]) {
+    fn add_fallback(&mut self, host: HostNo, places: &[Place]) {
         for place in places {
-            self.doubts.entry(*place).or_default().insert(host);
+            self.fallbacks.entry(*place).or_default().insert(host);
         }
     }
 
-    fn doubt_none(&mut self, host: HostNo) {
-        self.doubts.retain(|_, by| !(by.remove(host) && by.is_empty()));
-        self.unsure.remove(host);
+    fn clear_fallbacks(&mut self, host: HostNo) {
+        self.fallbacks.retain(|_, by| !(by.remove(host) && by.is_empty()));
+        self.unconfirmed.remove(host);
     }
 
     /// Sets a host's answers to the sorted `places`. Returns the instances that it dropped.
@@ -247,7 +247,7 @@ impl Answers {
     pub(crate) fn clear(&mut self, host: HostNo) {
         self.digests[host as usize] = 0;
         self.services.retain(|_, of_service| {
-            of_service.doubt_none(host);
+            of_service.clear_fallbacks(host);
             of_service.places.retain(|_, answered| {
                 answered.by.remove(host);
                 !answered.by.is_empty()
@@ -322,13 +322,15 @@ mod tests {
 
     /// The expected answers of a host that knows these instances. The value is true if the node is suspect.
     fn answered(reported: &BTreeMap<Place, bool>) -> BTreeSet<Place> {
-        let is_sure = reported.values().any(|doubtful| !doubtful);
-        reported.iter().filter(|(_, doubtful)| !(is_sure && **doubtful)).map(|(place, _)| *place).collect()
+        let is_confirmed = reported.values().any(|fallback| !fallback);
+        reported.iter().filter(|(_, fallback)| !(is_confirmed && **fallback)).map(|(place, _)| *place).collect()
     }
 
     fn all(reported: &BTreeMap<Place, bool>) -> Reported {
-        let of = |meant| reported.iter().filter(|(_, doubtful)| **doubtful == meant).map(|(place, _)| *place).collect();
-        Reported { sure: of(false), doubtful: of(true) }
+        let of = |matching| {
+            reported.iter().filter(|(_, fallback)| **fallback == matching).map(|(place, _)| *place).collect()
+        };
+        Reported { confirmed: of(false), fallback: of(true) }
     }
 
     #[test]
@@ -386,7 +388,7 @@ mod tests {
                 assert_eq!(reported.digest(host), digest(all.iter().map(|(replica, node)| (replica, *node))));
             }
             let is_held = |all: &OfService| {
-                let mut sets = all.places.values().map(|answered| &answered.by).chain(all.doubts.values());
+                let mut sets = all.places.values().map(|answered| &answered.by).chain(all.fallbacks.values());
                 sets.all(|by| !by.is_empty())
             };
             assert!(
@@ -400,11 +402,11 @@ mod tests {
     fn different_instances_give_different_digests() {
         let service = service_key("web").expect("a name");
         let mut reported = Answers::new(2);
-        let sure = |places: &[Place]| Reported { sure: places.to_vec(), ..Reported::default() };
-        reported.set(0, &service, &sure(&[place(2), place(3)]));
-        reported.set(1, &service, &sure(&[place(2)]));
+        let confirmed = |places: &[Place]| Reported { confirmed: places.to_vec(), ..Reported::default() };
+        reported.set(0, &service, &confirmed(&[place(2), place(3)]));
+        reported.set(1, &service, &confirmed(&[place(2)]));
         assert_ne!(reported.digest(0), reported.digest(1));
-        reported.change(1, &service, &[place(3)], &sure(&[place(3)]));
+        reported.change(1, &service, &[place(3)], &confirmed(&[place(3)]));
         assert_eq!(reported.digest(0), reported.digest(1));
     }
 }

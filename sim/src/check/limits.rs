@@ -22,24 +22,24 @@ impl World {
 }
 
 /// An example of what a limit counts: its subjects and its description.
-type Witness = (Subjects, String);
+type Example = (Subjects, String);
 
 /// The counts that are taken at the end of the run, each with its name and an example.
-fn counted_now(world: &World) -> [(&'static str, u64, Option<Witness>); 5] {
+fn counted_now(world: &World) -> [(&'static str, u64, Option<Example>); 5] {
     let limits = world.scenario.limits;
     let on = |no: HostNo| (Subjects::of_hosts([no]), format!("host {no}"));
     let renewed = world.hosts.iter().filter_map(|host| Some((host.node.as_ref()?.gossip().renewals(), host.no)));
     // This reads every record of every agent, so it runs only if the scenario sets the limit.
     let remains = limits.remains.and_then(|_| remains(world));
     let left_out: Vec<HostNo> = world.hosts.iter().filter(|host| !host.skip.is_empty()).map(|host| host.no).collect();
-    let unshared = limits.unshared.map_or_else(Vec::new, |_| p7_share::unshared(world));
+    let unbalanced = limits.unbalanced.map_or_else(Vec::new, |_| p7_share::unbalanced(world));
     let lost = if limits.lost_runs.is_some() { p3_crons::lost(world) } else { Vec::new() };
     let run = |replica| (Subjects::of_replica(replica, []), format!("{replica}: {}", world.truth.last_events(replica)));
     [
         ("renewals", world.renewals(), renewed.max().map(|(_, no)| on(no))),
         ("remains", remains.map_or(0, |(most, _)| most), remains.map(|(_, no)| on(no))),
         ("left-out", left_out.len() as u64, left_out.first().copied().map(on)),
-        ("unshared", unshared.len() as u64, unshared.first().copied().map(on)),
+        ("unshared", unbalanced.len() as u64, unbalanced.first().copied().map(on)),
         ("lost-runs", lost.len() as u64, lost.first().map(run)),
     ]
 }
@@ -51,12 +51,12 @@ pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, TimeSpan)> {
     let now = world.now;
     let ends = counted_now(world);
     let figures = &mut world.truth.figures;
-    for (name, _, witness) in &ends {
-        if let Some((about, what)) = witness {
+    for (name, _, example) in &ends {
+        if let Some((about, what)) = example {
             figures.record_case(name, now, about.clone(), what);
         }
     }
-    let [renewals, remains, left_out, unshared, lost_runs] = ends.map(|(_, figure, _)| figure);
+    let [renewals, remains, left_out, unbalanced, lost_runs] = ends.map(|(_, figure, _)| figure);
     let surplus_moves = figures.moves.saturating_sub(figures.moves_minimum);
     let counts = [
         ("false-positives", figures.false_positives, limits.false_positives),
@@ -66,11 +66,11 @@ pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, TimeSpan)> {
         ("outages", figures.outages, limits.outages),
         ("drain-losses", figures.drain_losses, limits.drain_losses),
         ("shares", figures.shares, limits.shares),
-        ("hurried", figures.hurried, limits.hurried),
-        ("unshared", unshared, limits.unshared),
+        ("hurried", figures.rate_limit_violations, limits.rate_limit_violations),
+        ("unshared", unbalanced, limits.unbalanced),
         ("gaps", figures.gaps, limits.gaps),
         ("reruns", figures.reruns, limits.reruns),
-        ("crowded", figures.crowded, limits.crowded),
+        ("crowded", figures.parallelism_violations, limits.parallelism_violations),
         ("overlaps", figures.overlaps, limits.overlaps),
         ("lost-runs", lost_runs, limits.lost_runs),
         ("remains", remains, limits.remains),
@@ -79,7 +79,7 @@ pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, TimeSpan)> {
     ];
     let times = [
         ("failover", figures.failover.quantile(1, 1), limits.failover),
-        ("dark", figures.dark.quantile(1, 1), limits.dark),
+        ("dark", figures.outage.quantile(1, 1), limits.outage),
         ("duplicate", figures.duplicate.quantile(1, 1), limits.duplicate),
         ("deploy", figures.deploy.quantile(1, 1), limits.deploy),
         ("dns-stale", figures.dns_stale.quantile(1, 1), limits.dns_stale),
@@ -128,7 +128,7 @@ mod tests {
         let two = "{name: web, replicas: 2, ready: 2s}";
         for line in ["kill-processes: 1", "hang-processes: 1"] {
             assert!(
-                matches!(broken(one, line, "dark: 1s")?.as_slice(), [dark] if dark.contains("; sim/web from 10 s")),
+                matches!(broken(one, line, "dark: 1s")?.as_slice(), [outage] if outage.contains("; sim/web from 10 s")),
                 "{line}"
             );
             assert_eq!(broken(two, line, "dark: 0s")?, Vec::<String>::new(), "{line}: another one is ready");

@@ -142,10 +142,10 @@ impl World {
     /// Runs the periodic checks, and records convergence times.
     pub(crate) fn run_checks(&mut self) {
         let now = self.now;
-        self.checks.looked = now;
+        self.checks.last_check = now;
         if let Some(since) = self.checks.membership_since {
-            match p1_convergence::members_disagree(self, self.checks.doubted) {
-                Some(host) => self.checks.doubted = host,
+            match p1_convergence::members_disagree(self, self.checks.last_disagreeing) {
+                Some(host) => self.checks.last_disagreeing = host,
                 None => {
                     self.truth.figures.membership_converge.add(now, now - since);
                     self.checks.membership_since = None;

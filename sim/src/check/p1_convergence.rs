@@ -16,7 +16,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         world.checked_hosts().filter_map(|h| h.node.as_ref().map(|node| (h.no, node_view::state_hash(node))));
     let Some((first, expected)) = hashes.next() else { return Ok(()) };
     hashes.find(|(_, hash)| *hash != expected).map_or(Ok(()), |(other, hash)| {
-        let why = if world.net.is_parted(first, other) { "; a cut is still there: end it with `heal`" } else { "" };
+        let why =
+            if world.net.is_partitioned(first, other) { "; a cut is still there: end it with `heal`" } else { "" };
         let states = format!("({expected:016x}, {hash:016x})");
         let detail = format!("host {first} and host {other} hold different states {states}{why}");
         Err(Broken { invariant: "p1-convergence", about: Subjects::of_hosts([first, other]), detail })
@@ -26,8 +27,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
 /// Finds a host whose membership view is wrong. Each agent must see the members that it can reach as alive, and dead or
 /// unreachable ones as down. `first` is checked first, because a host that was just wrong usually still is.
 pub(super) fn members_disagree(world: &World, first: HostNo) -> Option<HostNo> {
-    let doubted = world.hosts.get(first as usize).filter(|host| world.is_judged(host));
-    if doubted.is_some_and(|observer| !has_correct_members(world, observer, admitted(world))) {
+    let observer = world.hosts.get(first as usize).filter(|host| world.is_judged(host));
+    if observer.is_some_and(|observer| !has_correct_members(world, observer, admitted(world))) {
         return Some(first);
     }
     // Building this list costs more than checking one observer, so all observers share it.
@@ -44,15 +45,15 @@ struct Admitted {
     id: NodeId,
     no: HostNo,
     /// True if hosts that can reach it should see it as alive.
-    is_well: bool,
+    is_healthy: bool,
 }
 
 /// All admitted hosts, in order of ids.
 fn admitted(world: &World) -> impl Iterator<Item = Admitted> {
     let all = world.by_id.iter().map(|(id, no)| (*id, &world.hosts[*no as usize]));
     all.filter(|(_, host)| host.is_admitted).map(|(id, host)| {
-        let stands_still = host.paused_until == u64::MAX;
-        Admitted { id, no: host.no, is_well: host.is_up() && !stands_still }
+        let is_stalled = host.paused_until == u64::MAX;
+        Admitted { id, no: host.no, is_healthy: host.is_up() && !is_stalled }
     })
 }
 
@@ -69,7 +70,7 @@ fn has_correct_members(world: &World, observer: &Host, mut hosts: impl Iterator<
         if host.no == observer.no {
             return true;
         }
-        let is_there = host.is_well && !world.net.is_parted(observer.no, host.no);
+        let is_there = host.is_healthy && !world.net.is_partitioned(observer.no, host.no);
         match held.map(|(_, state)| state) {
             Some(MemberState::Alive) => is_there,
             Some(MemberState::Down | MemberState::Left) | None => !is_there,

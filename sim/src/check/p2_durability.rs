@@ -38,7 +38,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                         format!("host {} has lost {register:?}, {place}", host.no),
                     );
                 }
-                if is_beaten(node, write, register) {
+                if is_superseded(node, write, register) {
                     return broken(
                         Subjects::of_hosts([host.no, write.by]),
                         format!("host {} has an earlier write of {register:?} in force, {place}", host.no),
@@ -70,11 +70,11 @@ fn is_collected(world: &World, node: &Node, write: &AckedWrite) -> bool {
 }
 
 /// True if a write was never superseded but lost to a record with an earlier timestamp, or to a removal.
-fn is_beaten(node: &Node, write: &AckedWrite, register: &RecordId) -> bool {
+fn is_superseded(node: &Node, write: &AckedWrite, register: &RecordId) -> bool {
     let siblings = node_view::siblings(node, register);
-    let stands = siblings.iter().any(|record| write.wrote_it(record) && record.payload().is_some());
+    let is_stored = siblings.iter().any(|record| write.wrote_it(record) && record.payload().is_some());
     let winner = node_view::value(node, register).map(|record| record.hlc().0);
-    stands && winner.is_none_or(|hlc| hlc < write.hlc)
+    is_stored && winner.is_none_or(|hlc| hlc < write.hlc)
 }
 
 /// The timestamp of the service that should be in force: its register's value, if the newest deploy includes it.

@@ -34,10 +34,10 @@ fn due_of(slot: Slot) -> Option<u64> {
 }
 
 /// The due times of a service's runs that have a process which matches the filter.
-fn under_way(world: &World, service: &ServiceKey, is_meant: impl Fn(&Run) -> bool) -> Vec<u64> {
+fn runs_in_progress(world: &World, service: &ServiceKey, is_match: impl Fn(&Run) -> bool) -> Vec<u64> {
     let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
     let of_service = world.truth.runs.range(first..).take_while(|(replica, _)| replica.service == *service);
-    let meant = of_service.filter(|(_, runs)| runs.iter().any(&is_meant));
+    let meant = of_service.filter(|(_, runs)| runs.iter().any(&is_match));
     let mut all: Vec<u64> = meant.filter_map(|(replica, _)| due_of(replica.slot)).collect();
     all.dedup();
     all
@@ -46,7 +46,7 @@ fn under_way(world: &World, service: &ServiceKey, is_meant: impl Fn(&Run) -> boo
 /// Records the start of a cron run's process, and counts it if it overlaps another run against its policy.
 pub(super) fn note(world: &mut World, replica: &ReplicaKey) {
     let Some(due) = due_of(replica.slot) else { return };
-    let others = under_way(world, &replica.service, |_| true).into_iter().filter(|other| *other != due).count();
+    let others = runs_in_progress(world, &replica.service, |_| true).into_iter().filter(|other| *other != due).count();
     let is_of = |line: &&crate::scenario::ServiceLine| line.name == replica.service.service.as_str();
     let line = world.scenario.services.iter().find(is_of);
     let model = line.and_then(|line| line.model.as_ref()?.mode.cron().copied());
@@ -67,7 +67,7 @@ fn wanted(world: &World) -> Vec<(ServiceKey, Cron, std::sync::Arc<Service>)> {
 }
 
 /// True if all slots of a run are done, or a slot has just ended and the next is about to start.
-fn is_done_or_going_on(world: &World, key: &ServiceKey, due: u64, slots: u32) -> bool {
+fn is_done_or_running(world: &World, key: &ServiceKey, due: u64, slots: u32) -> bool {
     let finish = |n| world.truth.run_finish(&ReplicaKey { service: key.clone(), slot: Slot::Run(due, n) });
     let ends: Vec<Nanos> = (1..=slots).filter_map(finish).collect();
     ends.len() as u64 >= u64::from(slots) || ends.iter().any(|at| at + PAUSE > world.now)
@@ -76,7 +76,7 @@ fn is_done_or_going_on(world: &World, key: &ServiceKey, due: u64, slots: u32) ->
 /// Checks that the latest due run is done or running, and that runs overlap only where allowed.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     for (key, cron, service) in wanted(world) {
-        let running = under_way(world, &key, |run| world.is_managed(run.host));
+        let running = runs_in_progress(world, &key, |run| world.is_managed(run.host));
         let events = |due| {
             let replica = ReplicaKey { service: key.clone(), slot: Slot::Run(due, 1) };
             world.truth.last_events(&replica)
@@ -95,13 +95,13 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             host.node.as_ref().is_none_or(|node| node_view::refuses(node, host.id, &replica, now))
         };
         let is_excused = running.contains(&due)
-            || is_done_or_going_on(world, &key, due, cron.job.completions)
+            || is_done_or_running(world, &key, due, cron.job.completions)
             // A host whose clock is ahead has already finished later runs.
             || is_past(world, &key, due, &cron)
             // The run was skipped because of an earlier one, or replaced by a later one.
             || (cron.overlap != Overlap::Allow && is_displaced_by_overlap(world, &key, due))
             || (fail_one_in > 0 && world.checked_hosts().all(refuses))
-            || p3_progress::with_room(world, &reserve, service.spec.priority, Some((&replica, &service))).is_none();
+            || p3_progress::with_capacity(world, &reserve, service.spec.priority, Some((&replica, &service))).is_none();
         if !is_excused {
             let detail = format!("{key}: the run due at {due} is neither done nor under way; {}", events(due));
             return Err(Broken { invariant: "p3-cron", about: Subjects::of_service(&key, []), detail });
@@ -145,18 +145,18 @@ pub(super) fn lost(world: &World) -> Vec<ReplicaKey> {
     let now = wall_s(world.now);
     for (key, cron, _) in wanted(world) {
         let since = cron.job.since.wall().0 / 1_000;
-        let running = under_way(world, &key, |_| true);
-        let dues: Vec<u64> = world
+        let running = runs_in_progress(world, &key, |_| true);
+        let due_times: Vec<u64> = world
             .truth
             .cron_starts
             .keys()
             .filter(|(service, due)| *service == key && *due > since)
             .map(|(_, due)| *due)
             .collect();
-        for due in &dues {
-            let is_replaced = cron.overlap == Overlap::Replace && dues.iter().any(|other| other > due);
+        for due in &due_times {
+            let is_replaced = cron.overlap == Overlap::Replace && due_times.iter().any(|other| other > due);
             let is_past = is_past(world, &key, *due, &cron);
-            let is_done = is_done_or_going_on(world, &key, *due, cron.job.completions);
+            let is_done = is_done_or_running(world, &key, *due, cron.job.completions);
             if !is_done && !is_past && !is_replaced && !running.contains(due) && due + BOUND_S < now {
                 lost.push(ReplicaKey { service: key.clone(), slot: Slot::Run(*due, 1) });
             }

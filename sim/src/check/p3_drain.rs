@@ -14,7 +14,7 @@ use crate::world::net::HostNo;
 use crate::world::workload::Behaviour;
 
 /// True if a host is not half dead, cordoned or drained. Any node's view will do, since P1 makes them equal.
-pub(crate) fn takes_work(world: &World, host: &Host) -> bool {
+pub(crate) fn is_schedulable(world: &World, host: &Host) -> bool {
     let node = world.checked_hosts().find_map(|host| host.node.as_ref());
     !host.is_half_dead()
         && node.is_none_or(|node| !node_view::is_cordoned(node, host.id) && !node_view::is_drained(node, host.id))

@@ -57,10 +57,10 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     for (service, specification) in wanted(world) {
         let behaviour = Behaviour::of(&specification.spec.workload);
         if p3_crons::is_cron(specification.mode)
-            || p5_jobs::is_under_way(world, &service, &specification)
+            || p5_jobs::is_in_progress(world, &service, &specification)
             || p3_dependencies::waits(world, &service, &specification)
             || (blocked_rollouts.contains(&service) && !ends_everywhere(specification.mode, &behaviour))
-            || (behaviour.lone && !p6_at_most_one::has_voters(world))
+            || (behaviour.is_exclusive && !p6_at_most_one::has_voters(world))
         {
             continue;
         }
@@ -86,7 +86,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             }
             // A replica that already runs somewhere, at any version, preempts nothing.
             let priority = if world.truth.runs.get(&replica).is_none_or(Vec::is_empty) { priority } else { i32::MIN };
-            if let Some(host) = with_room(world, &behaviour.reserve, priority, Some((&replica, &specification))) {
+            if let Some(host) = with_capacity(world, &behaviour.reserve, priority, Some((&replica, &specification))) {
                 let events = world.truth.last_events(&replica);
                 let version = behaviour.version;
                 let no = host.no;
@@ -136,18 +136,18 @@ fn check_global(world: &World, service: &ServiceKey, specification: &Service) ->
 /// True if a replica exited by itself, and its restart policy makes that exit final or limits the restarts.
 fn may_stay_ended(world: &World, replica: &ReplicaKey, service: &Service) -> bool {
     let restart = &service.spec.restart;
-    let is_final = |is_well: bool| match restart.condition {
+    let is_final = |succeeded: bool| match restart.condition {
         RestartCondition::None => true,
-        RestartCondition::OnFailure => is_well || restart.max_attempts.is_some(),
+        RestartCondition::OnFailure => succeeded || restart.max_attempts.is_some(),
         RestartCondition::Any => restart.max_attempts.is_some(),
     };
     let version = Behaviour::of(&service.spec.workload).version;
     let end = world.truth.self_exited.get(replica).filter(|(self_exited, _)| *self_exited == version);
-    service.mode.job().is_none() && end.is_some_and(|(_, is_well)| is_final(*is_well))
+    service.mode.job().is_none() && end.is_some_and(|(_, succeeded)| is_final(*succeeded))
 }
 
 /// A host that could take one more replica of this size, by preempting lower priorities if necessary.
-pub(super) fn with_room<'a>(
+pub(super) fn with_capacity<'a>(
     world: &'a World,
     reserve: &Resources,
     priority: i32,
@@ -161,7 +161,7 @@ pub(super) fn with_room<'a>(
 /// True if a host is among the [suitable](suitable) nodes, a set that accounts for orders and tolerations. If there is
 /// no such set, the replica has no tolerations, and any host that accepts work qualifies.
 pub(super) fn takes(world: &World, host: &Host, suits: Option<&BTreeSet<NodeId>>) -> bool {
-    suits.map_or_else(|| p3_drain::takes_work(world, host), |suits| suits.contains(&host.id))
+    suits.map_or_else(|| p3_drain::is_schedulable(world, host), |suits| suits.contains(&host.id))
 }
 
 /// The nodes that suit a replica with placement rules, or `None` if any node does. The real placement code evaluates
@@ -358,7 +358,7 @@ mod tests {
             let service = world.scenario.services.first().map(|line| operators::service(line, 1, 1));
             let service = service.ok_or("there is one")?;
             let replica = ReplicaKey { service: operators::service_key("web").ok_or("a name")?, slot: Slot::Number(1) };
-            let found = with_room(&world, &service.spec.reservation, 0, Some((&replica, &service)));
+            let found = with_capacity(&world, &service.spec.reservation, 0, Some((&replica, &service)));
             assert_eq!(found.is_some(), has_room, "{tolerated}");
         }
         Ok(())

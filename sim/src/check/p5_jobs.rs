@@ -46,9 +46,10 @@ pub(crate) fn note(world: &mut World, replica: &ReplicaKey, behaviour: &Behaviou
     let most = world.scenario.services.iter().find(is_of).map_or(0, |line| line.parallelism);
     let first = ReplicaKey { service: replica.service.clone(), slot: Slot::Number(0) };
     let of_service = world.truth.runs.range(first..).take_while(|(other, _)| other.service == replica.service);
-    let under_way = of_service.filter(|(_, runs)| runs.iter().any(|run| run.version == behaviour.version)).count();
-    if most > 0 && !is_run && under_way > usize::try_from(most).unwrap_or(usize::MAX) {
-        world.truth.figures.crowded += 1;
+    let runs_in_progress =
+        of_service.filter(|(_, runs)| runs.iter().any(|run| run.version == behaviour.version)).count();
+    if most > 0 && !is_run && runs_in_progress > usize::try_from(most).unwrap_or(usize::MAX) {
+        world.truth.figures.parallelism_violations += 1;
         world.truth.figures.record_case("crowded", world.now, Subjects::of_replica(replica, []), replica);
         world.truth.note(world.now, replica, "starts beyond the job's parallelism");
     }
@@ -60,7 +61,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     for (key, service) in p3_progress::wanted(world) {
         let (Mode::Job(job) | Mode::GlobalJob(job)) = service.mode else { continue };
         let behaviour = Behaviour::of(&service.spec.workload);
-        let has_room = || p3_progress::with_room(world, &behaviour.reserve, i32::MIN, None).is_some();
+        let has_room = || p3_progress::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some();
         // `p3_progress` checks whether the slots of a global job had to finish.
         let is_bounded = service.mode.count().is_some_and(|count| count > 0) && job.backoff_limit < u32::MAX;
         let what = if node_view::has_failed(node, &key) {
@@ -97,7 +98,7 @@ pub(super) fn is_done(world: &World, replica: &ReplicaKey, service: &Service) ->
 }
 
 /// True while a job with limited parallelism has running slots that its other slots must wait for.
-pub(super) fn is_under_way(world: &World, key: &ServiceKey, service: &Service) -> bool {
+pub(super) fn is_in_progress(world: &World, key: &ServiceKey, service: &Service) -> bool {
     let is_paced = service.mode.job().is_some_and(|job| job.parallelism > 0);
     let version = Behaviour::of(&service.spec.workload).version;
     let mut runs = world.truth.runs.iter().filter(|(replica, _)| replica.service == *key).flat_map(|(_, runs)| runs);

@@ -87,8 +87,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let was_tried = || {
             is_wanted
                 && !p3_dependencies::waits(world, &service, &specification)
-                && (!behaviour.lone || p6_at_most_one::has_voters(world))
-                && p3_progress::with_room(world, &behaviour.reserve, i32::MIN, None).is_some()
+                && (!behaviour.is_exclusive || p6_at_most_one::has_voters(world))
+                && p3_progress::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some()
         };
         let asks_for_it = line.rollout.update.on_failure == FailureAction::Rollback;
         if asks_for_it && behaviour.is_bad() && has_way_back() && was_tried() {
@@ -120,7 +120,7 @@ fn awaits_promotion(world: &World, service: &ServiceKey) -> bool {
     let rollout = node.and_then(|node| Some((node, &node.view().rollout(service)?.1)));
     rollout.is_some_and(|(node, rollout)| {
         let is_by_hand = rollout.policy.canary.is_some_and(|canary| canary.promotion == Promotion::ByHand);
-        let is_under_way = rollout.from.is_some() && !rollout.promoted && !rollout.undo;
-        is_by_hand && is_under_way && !node.view().is_rolled_back(service)
+        let is_in_progress = rollout.from.is_some() && !rollout.promoted && !rollout.undo;
+        is_by_hand && is_in_progress && !node.view().is_rolled_back(service)
     })
 }

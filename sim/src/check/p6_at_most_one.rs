@@ -16,11 +16,12 @@ use crate::world::queue::Nanos;
 
 /// Checks a replica at each process start.
 pub(crate) fn check(world: &mut World, replica: &ReplicaKey) {
-    let lone: Vec<_> = world.truth.runs.get(replica).into_iter().flatten().filter(|run| run.is_exclusive).collect();
-    let judged = lone.iter().filter(|run| !is_excepted(&world.hosts[run.host as usize], run.alloc, world.now));
+    let exclusive: Vec<_> =
+        world.truth.runs.get(replica).into_iter().flatten().filter(|run| run.is_exclusive).collect();
+    let judged = exclusive.iter().filter(|run| !is_excepted(&world.hosts[run.host as usize], run.alloc, world.now));
     if judged.count() > 1 {
-        let about = Subjects::of_replica(replica, lone.iter().map(|run| run.host));
-        let hosts: Vec<_> = lone.iter().map(|run| format!("host {} as {:?}", run.host, run.alloc)).collect();
+        let about = Subjects::of_replica(replica, exclusive.iter().map(|run| run.host));
+        let hosts: Vec<_> = exclusive.iter().map(|run| format!("host {} as {:?}", run.host, run.alloc)).collect();
         let hosts = hosts.join(" and ");
         let events = world.truth.last_events(replica);
         world.violation("p6-at-most-one", about, format!("{replica} runs on {hosts}; {events}"));

@@ -29,7 +29,7 @@ const fn weight(resources: &Resources) -> u64 {
 
 /// The load that a host would have if all hosts were equally full. `None` if it accepts no work.
 fn share(world: &World, no: HostNo) -> Option<u64> {
-    let takes = |host: &&Host| world.is_managed(host.no) && p3_drain::takes_work(world, host);
+    let takes = |host: &&Host| world.is_managed(host.no) && p3_drain::is_schedulable(world, host);
     let mut used = 0;
     let mut all = 0;
     for host in world.checked_hosts().filter(takes) {
@@ -63,18 +63,18 @@ pub(crate) fn note_start(world: &mut World, replica: &ReplicaKey, run: &Run) -> 
     taken.retain(|at| at + 60 * SECOND > now);
     taken.push(now);
     let since = taken.first().map_or(0, |first| now - first);
-    let is_hurried = (taken.len() as u64 - 1) * pause > since + SLACK;
+    let exceeds_rate_limit = (taken.len() as u64 - 1) * pause > since + SLACK;
     let figures = &mut world.truth.figures;
     figures.shares += 1;
     figures.moves_minimum += u64::from(is_due);
-    figures.hurried += u64::from(is_hurried);
+    figures.rate_limit_violations += u64::from(exceeds_rate_limit);
     figures.record_case(
         "shares",
         now,
         Subjects::of_replica(replica, [run.host]),
         format_args!("{replica} taken by host {}", run.host),
     );
-    if is_hurried {
+    if exceeds_rate_limit {
         figures.record_case(
             "hurried",
             now,
@@ -116,7 +116,7 @@ pub(super) fn is_moving(world: &World, replica: &ReplicaKey, runs: &[&Run], vers
 }
 
 /// The new or returned hosts that lack more than a tenth of their fair share, and more than one replica.
-pub(super) fn unshared(world: &World) -> Vec<HostNo> {
+pub(super) fn unbalanced(world: &World) -> Vec<HostNo> {
     let largest = world.truth.runs.values().flatten().map(|run| weight(&run.reserve)).max().unwrap_or(0);
     let lacks = |no: &&HostNo| {
         let used = weight(&world.truth.used(**no));

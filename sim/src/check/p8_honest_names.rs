@@ -36,25 +36,25 @@ fn check_some(world: &mut World, no: HostNo, services: &[ServiceKey]) {
     let node = world.hosts[no as usize].node.as_deref().filter(|_| world.faults.is_judged(no));
     let Some(gone) = node.map(node_view::gone) else { return };
     for service in services {
-        let doubtful = doubtful(world, no, service, &gone);
-        check_answers(world, no, service, &doubtful);
+        let fallback = fallback(world, no, service, &gone);
+        check_answers(world, no, service, &fallback);
     }
 }
 
 /// Finds the answers that need a full check, by merging the sorted answers with the sorted ready instances.
-fn doubtful(world: &World, no: HostNo, service: &ServiceKey, gone: &BTreeSet<NodeId>) -> Vec<Place> {
+fn fallback(world: &World, no: HostNo, service: &ServiceKey, gone: &BTreeSet<NodeId>) -> Vec<Place> {
     let Some(node) = world.hosts[no as usize].node.as_ref() else { return Vec::new() };
     let mut held = world.answers.by(no, service, ..).peekable();
-    let mut doubtful = Vec::new();
+    let mut fallback = Vec::new();
     // `for_each` lets the node iterate over its claims internally, which is faster than calling `next`.
     node_view::ready(node, service).for_each(|ready| {
-        let is_held = answers::seek(&mut held, &ready, |place| doubtful.push(place));
+        let is_held = answers::seek(&mut held, &ready, |place| fallback.push(place));
         if is_held && gone.contains(&ready.1) {
-            doubtful.push(ready);
+            fallback.push(ready);
         }
     });
-    doubtful.extend(held);
-    doubtful
+    fallback.extend(held);
+    fallback
 }
 
 /// Checks the answers for the changed instances and a few of their neighbours.
@@ -189,15 +189,15 @@ mod tests {
         let web = service_key("web").ok_or("a name")?;
         let ready: Vec<Place> = world.answers.by(1, &web, ..).copied().collect();
         assert!(check_complete(&world).is_ok() && ready.len() == 3, "{ready:?}");
-        assert!(doubtful(&world, 1, &web, &BTreeSet::new()).is_empty());
+        assert!(fallback(&world, 1, &web, &BTreeSet::new()).is_empty());
         let gone = BTreeSet::from([ready[1].1]);
         let on_it: Vec<Place> = ready.iter().filter(|(_, on)| gone.contains(on)).copied().collect();
-        assert_eq!(doubtful(&world, 1, &web, &gone), on_it);
+        assert_eq!(fallback(&world, 1, &web, &gone), on_it);
         // Three wrong answers: one sorts before the ready instances, one shares a ready slot, and one sorts last.
         let other = world.hosts.iter().map(|host| host.id).find(|id| *id != ready[1].1).ok_or("there are three")?;
         let wrong = [0, 2, 9].map(|slot| (Slot::Number(slot), other));
-        world.answers.change(1, &web, &[], &Reported { sure: wrong.to_vec(), ..Reported::default() });
-        assert_eq!(doubtful(&world, 1, &web, &BTreeSet::new()), wrong);
+        world.answers.change(1, &web, &[], &Reported { confirmed: wrong.to_vec(), ..Reported::default() });
+        assert_eq!(fallback(&world, 1, &web, &BTreeSet::new()), wrong);
         Ok(())
     }
 }

@@ -49,14 +49,14 @@ pub(crate) struct Checks {
     pub(super) settle_by: Nanos,
     pub(super) membership_since: Option<Nanos>,
     /// The host that disagreed about membership at the last check.
-    pub(super) doubted: HostNo,
+    pub(super) last_disagreeing: HostNo,
     pub(super) state_since: Option<Nanos>,
     /// Whether all invariants held at the last check before `settle_by`, or at any check since.
     pub(super) is_settled: bool,
     pub(super) last_settled: Option<Nanos>,
     pub(super) is_late: bool,
     /// The time of the last check. Hosts count the lifetime of their links up to it.
-    pub(crate) looked: Nanos,
+    pub(crate) last_check: Nanos,
     /// The time of the next check. Other check events in the queue are ignored.
     pub(super) next_check: Nanos,
     /// The host whose DNS answers are checked next.
@@ -82,12 +82,12 @@ impl Checks {
             healed: BTreeMap::new(),
             settle_by: quiet_from + scenario.settle,
             membership_since: Some(0),
-            doubted: 0,
+            last_disagreeing: 0,
             state_since: Some(0),
             is_settled: false,
             last_settled: None,
             is_late: false,
-            looked: 0,
+            last_check: 0,
             next_check: 0,
             turn: 0,
             last_wanted: Vec::new(),

@@ -39,7 +39,7 @@ pub(crate) struct Figures {
     pub(crate) deploy: Samples,
     pub(crate) dns_stale: Samples,
     pub(crate) duplicate: Samples,
-    pub(crate) dark: Samples,
+    pub(crate) outage: Samples,
     pub(crate) false_positives: u64,
     pub(crate) moves: u64,
     pub(crate) moves_minimum: u64,
@@ -48,10 +48,10 @@ pub(crate) struct Figures {
     pub(crate) drain_losses: u64,
     pub(crate) early_signals: u64,
     pub(crate) shares: u64,
-    pub(crate) hurried: u64,
+    pub(crate) rate_limit_violations: u64,
     pub(crate) gaps: u64,
     pub(crate) reruns: u64,
-    pub(crate) crowded: u64,
+    pub(crate) parallelism_violations: u64,
     pub(crate) overlaps: u64,
     /// The worst case for each limit that a scenario can set.
     pub(crate) cases: BTreeMap<&'static str, Case>,
@@ -80,7 +80,7 @@ impl Figures {
 
     /// Records how long a service had no ready replica. `until` is the replica that ended the outage.
     fn record_outage(&mut self, at: Nanos, since: Nanos, service: &ServiceKey, until: Option<&ReplicaKey>) {
-        self.dark.add(at, at - since);
+        self.outage.add(at, at - since);
         self.record_longest("dark", at, since, || {
             let end = until.map_or_else(String::new, |replica| format!(", until {replica} was ready"));
             let about = Subjects { replica: until.cloned(), ..Subjects::of_service(service, []) };
@@ -172,7 +172,7 @@ pub(crate) struct Truth {
     double: BTreeMap<(ReplicaKey, u64), Nanos>,
     lost: BTreeMap<ReplicaKey, Nanos>,
     /// Services without a ready replica, and since when.
-    dark: BTreeMap<ServiceKey, Nanos>,
+    outage_since: BTreeMap<ServiceKey, Nanos>,
     /// Replicas whose last process exited by itself, with its version and whether it succeeded.
     pub(crate) self_exited: BTreeMap<ReplicaKey, (u64, bool)>,
     /// The host and allocation of each replica's last start.
@@ -238,7 +238,7 @@ impl Truth {
 
     /// Records that a process exited successfully.
     pub(crate) fn finished(&mut self, at: Nanos, replica: &ReplicaKey, host: HostNo, version: u64) {
-        self.self_exited.get_mut(replica).into_iter().for_each(|(_, is_well)| *is_well = true);
+        self.self_exited.get_mut(replica).into_iter().for_each(|(_, succeeded)| *succeeded = true);
         self.finished.entry((replica.clone(), version)).or_insert((host, at));
     }
 
@@ -289,7 +289,7 @@ impl Truth {
         if let Some(since) = self.lost.remove(replica) {
             self.figures.record_failover(at, since, replica);
         }
-        if let Some(since) = self.dark.remove(&replica.service) {
+        if let Some(since) = self.outage_since.remove(&replica.service) {
             self.figures.record_outage(at, since, &replica.service, Some(replica));
         }
         let stale = self.stale.get_mut(&replica.service).and_then(|all| all.remove(&(replica.slot, host)));
@@ -349,7 +349,7 @@ impl Truth {
         let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
         let of_service = self.runs.range(first..).take_while(|(replica, _)| replica.service == *service);
         if !of_service.flat_map(|(_, runs)| runs).any(|run| run.ready) {
-            self.dark.entry(service.clone()).or_insert(at);
+            self.outage_since.entry(service.clone()).or_insert(at);
         }
     }
 
@@ -374,7 +374,7 @@ impl Truth {
     /// Stops timing all failovers, outages and deploys.
     pub(crate) fn forget_losses(&mut self) {
         self.lost.clear();
-        self.dark.clear();
+        self.outage_since.clear();
         self.deploying.clear();
     }
 
@@ -384,7 +384,7 @@ impl Truth {
     pub(crate) fn record_write(&mut self, new_mode: impl Fn(&ServiceKey) -> Option<Mode>) {
         let is_missed = |mode: Mode, slot| mode.job().is_none() && mode.has(slot);
         self.lost.retain(|replica, _| new_mode(&replica.service).is_none_or(|mode| is_missed(mode, replica.slot)));
-        self.dark.retain(|service, _| new_mode(service).is_none_or(|mode| mode.count() != Some(0)));
+        self.outage_since.retain(|service, _| new_mode(service).is_none_or(|mode| mode.count() != Some(0)));
         self.deploying.iter_mut().for_each(|d| d.missing.retain(|replica| new_mode(&replica.service).is_none()));
         self.deploying.retain(|d| !d.missing.is_empty());
     }
@@ -453,9 +453,10 @@ impl Truth {
     pub(crate) fn close(&mut self, at: Nanos, wanted: &Wanted) {
         let lost = self.lost.iter().filter(|(replica, _)| wanted.replicas.contains(replica));
         lost.for_each(|(replica, since)| self.figures.record_failover(at, *since, replica));
-        let dark =
-            std::mem::take(&mut self.dark).into_iter().filter(|(service, _)| wanted.services.contains_key(service));
-        dark.for_each(|(service, since)| self.figures.record_outage(at, since, &service, None));
+        let outage = std::mem::take(&mut self.outage_since)
+            .into_iter()
+            .filter(|(service, _)| wanted.services.contains_key(service));
+        outage.for_each(|(service, since)| self.figures.record_outage(at, since, &service, None));
         for deploy in std::mem::take(&mut self.deploying) {
             let is_wanted = |replica: &&ReplicaKey| wanted.services.get(&replica.service) == Some(&deploy.version);
             if let Some(replica) = deploy.missing.iter().find(is_wanted) {

@@ -44,7 +44,7 @@ impl World {
             if !matches!(replica.slot, Slot::Node(_)) {
                 self.truth.start_failover(self.now, &replica);
                 let run_log = self.run_log.iter_mut();
-                run_log.for_each(|run_log| run_log.failovers.record_loss(now, &replica, no, Loss::Death));
+                run_log.for_each(|run_log| run_log.failovers.record_loss(now, &replica, no, Loss::Crash));
                 self.truth.figures.moves_minimum += 1;
             }
         }
@@ -61,17 +61,17 @@ impl World {
         }
     }
 
-    pub(super) fn restart(&mut self, hosts: Vec<HostNo>, fate: DiskState, version: Option<WireVersion>) {
+    pub(super) fn restart(&mut self, hosts: Vec<HostNo>, disk_state: DiskState, version: Option<WireVersion>) {
         for no in hosts {
             self.faults.dead.remove(&no);
             if self.hosts[no as usize].is_up() {
                 continue;
             }
             self.faults.count_effect("restart");
-            if !self.hosts[no as usize].is_on || fate == DiskState::Lost {
+            if !self.hosts[no as usize].is_on || disk_state == DiskState::Lost {
                 self.truth.arrivals.entry(no).or_default();
             }
-            self.disk_after(no, fate);
+            self.disk_after(no, disk_state);
             let host = &mut self.hosts[no as usize];
             let wire = version.unwrap_or(host.wire);
             let changed = wire.cmp(&std::mem::replace(&mut host.wire, wire));
@@ -86,12 +86,12 @@ impl World {
         }
     }
 
-    fn disk_after(&mut self, no: HostNo, fate: DiskState) {
+    fn disk_after(&mut self, no: HostNo, disk_state: DiskState) {
         let host = &mut self.hosts[no as usize];
-        match fate {
+        match disk_state {
             DiskState::Kept => {}
-            DiskState::Old | DiskState::OldAndSlow => {
-                if fate == DiskState::OldAndSlow {
+            DiskState::Old | DiskState::OldWithSlowClock => {
+                if disk_state == DiskState::OldWithSlowClock {
                     host.clock.skew_ms -= SET_BACK_MS;
                 }
                 let Some(mut image) = host.disk.saved.take() else { return };
@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Applies a step, such as a kill or a hang, to the running processes that the target selects.
-    pub(super) fn strike_processes(&mut self, target: &Target, word: &'static str, step: ProcessStep, rng: &mut Rng) {
+    pub(super) fn fault_processes(&mut self, target: &Target, word: &'static str, step: ProcessStep, rng: &mut Rng) {
         let mut running: Vec<(HostNo, ReplicaKey, AllocId)> = self
             .truth
             .runs
@@ -149,20 +149,20 @@ impl World {
 
     /// The largest group of these hosts that can discover each other. Two hosts are connected if either one's disk
     /// lists the other as a member. One direction is enough, because all other copies of an admission may be lost.
-    fn acquainted(&mut self, mut hosts: BTreeSet<HostNo>) -> BTreeSet<HostNo> {
+    fn connected_by_roster(&mut self, mut hosts: BTreeSet<HostNo>) -> BTreeSet<HostNo> {
         let newcomers: BTreeSet<HostNo> =
             hosts.iter().copied().filter(|no| !self.hosts[*no as usize].is_admitted).collect();
         hosts.retain(|no| !newcomers.contains(no));
         let ids: BTreeMap<HostNo, NodeId> = hosts.iter().map(|no| (*no, self.hosts[*no as usize].id)).collect();
         let knows: BTreeMap<HostNo, BTreeSet<NodeId>> =
             hosts.iter().map(|no| (*no, self.hosts[*no as usize].disk.image.roster())).collect();
-        let acquainted = |a: &HostNo, b: &HostNo| knows[a].contains(&ids[b]) || knows[b].contains(&ids[a]);
+        let are_connected = |a: &HostNo, b: &HostNo| knows[a].contains(&ids[b]) || knows[b].contains(&ids[a]);
         let mut largest = BTreeSet::new();
         while let Some(first) = hosts.pop_first() {
             let mut part = BTreeSet::from([first]);
             let mut next = vec![first];
             while let Some(known) = next.pop() {
-                let more: Vec<HostNo> = hosts.iter().copied().filter(|other| acquainted(&known, other)).collect();
+                let more: Vec<HostNo> = hosts.iter().copied().filter(|other| are_connected(&known, other)).collect();
                 hosts.retain(|other| !more.contains(other));
                 part.extend(more.iter().copied());
                 next.extend(more);
@@ -178,11 +178,11 @@ impl World {
     /// Starts the calm phase. All faults in the core end, and all other hosts are cut off and paused forever. The core
     /// must then converge without help, as in TigerBeetle's liveness mode.
     pub(super) fn calm(&mut self, core: Vec<HostNo>) {
-        let core = self.acquainted(core.into_iter().collect());
+        let core = self.connected_by_roster(core.into_iter().collect());
         let rest: Vec<HostNo> = self.hosts.iter().map(|host| host.no).filter(|no| !core.contains(no)).collect();
         self.net.heal();
         self.net.conditions = crate::world::net::Conditions::default();
-        self.net.cut(Cut::Apart, &rest);
+        self.net.cut(Cut::Partition, &rest);
         self.record_unreachable(&rest, Loss::Cut);
         self.cuts_changed();
         for no in rest {

@@ -6,8 +6,8 @@
 
 mod choose;
 mod crash;
+mod host;
 mod network;
-mod spoil;
 pub(crate) mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
-use crate::scenario::{Action, Crash, Cut, DiskState, ServiceLine, Spoil, Start, Step, Target};
+use crate::scenario::{Action, Crash, Cut, DiskState, HostFault, ServiceLine, Start, Step, Target};
 use crate::trace::measure::seconds;
 use crate::world::World;
 use crate::world::event::Event;
@@ -37,15 +37,15 @@ impl World {
         // A step from the scenario must hit a host, unless it names only hosts that this world lacks. A step that was
         // added during the run may miss, because a later step can make it obsolete.
         let lacks = |hosts: &[HostNo]| !hosts.is_empty() && hosts.iter().all(|no| *no >= self.host_count());
-        let is_meant = index < self.scenario.timeline.len()
+        let is_match = index < self.scenario.timeline.len()
             && !matches!(wanted.target(), Some(Target::Hosts(hosts)) if lacks(hosts));
-        if is_meant && matches!(action.target(), Some(Target::Hosts(hosts)) if hosts.is_empty()) {
+        if is_match && matches!(action.target(), Some(Target::Hosts(hosts)) if hosts.is_empty()) {
             self.faults.missed.insert((self.now, word));
         }
         let turns = matches!(
             action,
             Action::Cut { how: Cut::FlipFlop { .. } | Cut::Swizzle { .. }, .. }
-                | Action::Crash { what: Crash::InTurn { .. }, .. }
+                | Action::Crash { what: Crash::Rolling { .. }, .. }
         );
         if !turns {
             self.faults.script.push(Step { at: self.now, action: action.clone() });
@@ -58,8 +58,11 @@ impl World {
         let is_about_busy = matches!(
             action,
             Action::Crash { what: Crash::Hosts, .. }
-                | Action::Spoil {
-                    how: Spoil::SaveDisk | Spoil::Suspend(_) | Spoil::HangDrivers(_) | Spoil::LoseCommands(_),
+                | Action::HostFault {
+                    how: HostFault::SaveDisk
+                        | HostFault::Suspend(_)
+                        | HostFault::HangDrivers(_)
+                        | HostFault::LoseCommands(_),
                     ..
                 }
         );
@@ -117,10 +120,10 @@ impl World {
                     .for_each(|host| self.write_again(host, crate::world::event::Loop { until, every, kib }));
             }
             Action::Crash { what: Crash::Processes, hosts } => {
-                self.strike_processes(&hosts, word, ProcessStep::End(Exit::Signal(9)), rng);
+                self.fault_processes(&hosts, word, ProcessStep::End(Exit::Signal(9)), rng);
             }
             Action::Crash { what: Crash::HungProcesses, hosts } => {
-                self.strike_processes(&hosts, word, ProcessStep::Hang, rng)
+                self.fault_processes(&hosts, word, ProcessStep::Hang, rng)
             }
             Action::Crash { what: Crash::Agents, hosts } => {
                 for no in named(hosts) {
@@ -128,7 +131,7 @@ impl World {
                     self.stop_agent(no);
                 }
             }
-            Action::Crash { what: Crash::InTurn { within, down, version }, hosts } => {
+            Action::Crash { what: Crash::Rolling { within, down, version }, hosts } => {
                 self.roll(&named(hosts), within, down, version);
             }
             Action::Crash { what: Crash::Hosts, hosts } => named(hosts).into_iter().for_each(|no| self.crash_host(no)),
@@ -147,7 +150,7 @@ impl World {
                 self.cuts_changed();
             }
             Action::Network(conditions) => self.net.conditions = conditions,
-            Action::Spoil { how, hosts } => named(hosts).into_iter().for_each(|no| self.spoil(word, how, no)),
+            Action::HostFault { how, hosts } => named(hosts).into_iter().for_each(|no| self.inject(word, how, no)),
             Action::Calm { core } => self.calm(named(core)),
         }
     }
@@ -163,17 +166,20 @@ impl World {
             match &step.action {
                 Action::Restart { disk: DiskState::Kept | DiskState::Lost, .. } => drop(words.insert("restart")),
                 Action::Restart { disk: DiskState::Old, .. } => drop(words.insert("old-disk")),
-                Action::Restart { disk: DiskState::OldAndSlow, .. } => words.extend(["old-disk", "old-disk-noticed"]),
-                Action::Spoil { how: Spoil::SaveDisk | Spoil::FreeDisk, .. } | Action::Heal(_) | Action::Network(_) => {
+                Action::Restart { disk: DiskState::OldWithSlowClock, .. } => {
+                    words.extend(["old-disk", "old-disk-noticed"])
                 }
+                Action::HostFault { how: HostFault::SaveDisk | HostFault::FreeDisk, .. }
+                | Action::Heal(_)
+                | Action::Network(_) => {}
                 // A node whose clock is this far off must have refused a write because of its clock.
-                Action::Spoil { how: Spoil::JumpClock(ms), .. }
+                Action::HostFault { how: HostFault::JumpClock(ms), .. }
                     if u128::from(ms.unsigned_abs()) > MAX_CLOCK_AHEAD.as_millis() =>
                 {
                     words.extend(["jump-clocks", "clocks-refused"]);
                 }
                 // A rolling restart consists of single crashes and restarts. The periodic cuts below consist of clogs.
-                Action::Crash { what: Crash::InTurn { version, .. }, .. } => {
+                Action::Crash { what: Crash::Rolling { version, .. }, .. } => {
                     words.extend(["crash-agents", "restart"]);
                     words.extend(version.map(|to| if to == WireVersion::NEXT { "upgrade" } else { "downgrade" }));
                 }
@@ -192,8 +198,8 @@ impl World {
             (u32::from(network.bandwidth > 0), "bandwidth"),
         ];
         words.extend(needs.iter().filter(|(num, _)| *num > 0).map(|(_, word)| *word));
-        let bites = self.bites();
-        let missed = words.into_iter().filter(|word| !bites.contains_key(word));
+        let effect_counts = self.effect_counts();
+        let missed = words.into_iter().filter(|word| !effect_counts.contains_key(word));
         let without_effect =
             missed.map(|word| (word, format!("`{word}` has had no effect, so the scenario does not test it")));
         let missed_lines = self.faults.missed.iter().map(|(at, word)| {
@@ -223,10 +229,10 @@ impl World {
     }
 
     /// How often each kind of fault had an effect, including the network's counters.
-    pub(crate) fn bites(&self) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn effect_counts(&self) -> BTreeMap<&'static str, u64> {
         let net = &self.net.counters;
-        let mut bites = self.faults.bites.clone();
-        bites.extend(self.net.bites.iter().map(|(word, count)| (*word, *count)));
+        let mut effect_counts = self.faults.effect_counts.clone();
+        effect_counts.extend(self.net.effect_counts.iter().map(|(word, count)| (*word, *count)));
         let rehearsed =
             self.hosts.iter().filter_map(|host| host.node.as_ref()).map(|n| n.gossip().rehearsal_frames()).sum();
         let of_net = [
@@ -248,8 +254,8 @@ impl World {
                     .count() as u64,
             ),
         ];
-        bites.extend(of_net.into_iter().filter(|(_, count)| *count > 0));
-        bites
+        effect_counts.extend(of_net.into_iter().filter(|(_, count)| *count > 0));
+        effect_counts
     }
 
     /// Appends a step to the timeline during the run.
@@ -279,7 +285,7 @@ mod tests {
     use crate::world::queue::{MS, SECOND};
 
     /// Starts forty hosts within a millisecond, and runs until `up` of them are up.
-    fn crowd(up: usize) -> Result<World, String> {
+    fn world_with_join_queue(up: usize) -> Result<World, String> {
         let text = "name: x\nabout: y\nhosts: 40\nstart: {cold: {within: 1ms}}\nnetwork: {latency: [2ms, 4ms]}\n\
                     timeline: []\nsettle: 10s\nend: 60s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
@@ -291,7 +297,7 @@ mod tests {
     fn restart_includes_hosts_that_crashed_while_joining() -> Result<(), String> {
         // Case 1: the host returns after its turn. Case 2: it is reinstalled while its join reply is in flight.
         for (disk, down) in [(DiskState::Kept, 10 * SECOND), (DiskState::Lost, 0)] {
-            let mut world = crowd(2)?;
+            let mut world = world_with_join_queue(2)?;
             let newcomers: Vec<_> = world.hosts.iter().filter(|host| !host.is_admitted).map(|host| host.no).collect();
             assert!(!newcomers.is_empty(), "all hosts have joined already");
             newcomers.into_iter().for_each(|no| world.crash_host(no));
@@ -308,9 +314,9 @@ mod tests {
 
     #[test]
     fn newcomers_find_another_seed_when_theirs_is_paused() -> Result<(), String> {
-        let mut world = crowd(2)?;
+        let mut world = world_with_join_queue(2)?;
         assert!(world.hosts.iter().any(|host| !host.is_admitted), "nobody waits");
-        world.spoil("pause", Spoil::Pause(30 * SECOND), 0);
+        world.inject("pause", HostFault::Pause(30 * SECOND), 0);
         world.advance(10 * SECOND);
         assert!(world.hosts.iter().all(Host::is_up), "some newcomers still wait for the paused seed");
         Ok(())

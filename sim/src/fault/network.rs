@@ -62,12 +62,12 @@ impl World {
         let numbers: Vec<u64> = net.links.numbers().collect();
         for number in numbers {
             let Some([a, b]) = net.links.get(number).map(|link| link.ends) else { continue };
-            let parted = net.is_parted(a, b);
+            let partitioned = net.is_partitioned(a, b);
             let latency = net.latency(a, b);
-            let Some(link) = net.links.get_mut(number).filter(|link| link.parted != parted) else { continue };
-            link.parted = parted;
+            let Some(link) = net.links.get_mut(number).filter(|link| link.partitioned != partitioned) else { continue };
+            link.partitioned = partitioned;
             link.cut += 1;
-            if parted {
+            if partitioned {
                 queue.push(*now + IDLE_TIMEOUT, Event::LinkIdle { link: number, cut: link.cut });
                 continue;
             }

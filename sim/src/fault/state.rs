@@ -12,7 +12,7 @@ use crate::world::queue::Nanos;
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     /// How often each kind of fault had an effect, by its keyword in scenario files.
-    pub(crate) bites: BTreeMap<&'static str, u64>,
+    pub(crate) effect_counts: BTreeMap<&'static str, u64>,
     /// The time and keyword of each scenario step that hit no host.
     pub(super) missed: BTreeSet<(Nanos, &'static str)>,
     /// The timeline as it happened, with all random choices made.
@@ -32,7 +32,7 @@ pub(crate) struct Faults {
 impl Faults {
     /// Counts one effect of a fault.
     pub(crate) fn count_effect(&mut self, word: &'static str) {
-        *self.bites.entry(word).or_default() += 1;
+        *self.effect_counts.entry(word).or_default() += 1;
     }
 
     /// Records that `by` declared a host down. Returns the time since the crash, if it is dead and `by` did not know.

@@ -57,7 +57,7 @@ pub(crate) fn service(line: &ServiceLine, version: u64, replicas: u32) -> Servic
             limits: Resources::default(),
             constraints: Vec::new(),
             priority: line.priority,
-            prefer: if behaviour.lone { Prefer::Majority } else { Prefer::Ready },
+            prefer: if behaviour.is_exclusive { Prefer::Majority } else { Prefer::Ready },
             ..ServiceSpec::bare(behaviour.workload())
         },
     }

@@ -360,8 +360,11 @@ impl World {
     /// Requests admission for a host at the first responsive member. The host starts after the reply.
     pub(crate) fn admit(&mut self, newcomer: HostNo) {
         let answers = |host: &&Host| host.no != newcomer && host.answers(self.now) && host.is_admitted;
-        let seed =
-            self.hosts.iter().find(|host| answers(host) && !self.net.is_parted(newcomer, host.no)).map(|host| host.no);
+        let seed = self
+            .hosts
+            .iter()
+            .find(|host| answers(host) && !self.net.is_partitioned(newcomer, host.no))
+            .map(|host| host.no);
         let Some(seed) = seed else {
             self.retry_join(newcomer);
             return;

@@ -33,7 +33,8 @@ struct Document<'a> {
     doubts_left_out: u64,
     slowest: Option<Slowest<'a>>,
     accusations: Vec<FalsePositiveJson>,
-    pasts: Vec<CausesJson<'a>>,
+    #[serde(rename = "pasts")]
+    causes: Vec<CausesJson<'a>>,
     placements: Vec<Placement<'a>>,
     placements_left_out: usize,
 }
@@ -185,7 +186,7 @@ pub(super) fn text(input: &ReportInput<'_>) -> serde_json::Result<String> {
         let [p50, p90, p99, max] = [50, 90, 99, 100].map(|percent| of.quantile(percent));
         (of.field, Times { samples: of.sorted.len(), quantiles: Quantiles { p50, p90, p99, max } })
     };
-    let told = |stay: &Stay| StayJson {
+    let to_json = |stay: &Stay| StayJson {
         host: stay.host,
         from_s: seconds(stay.from),
         ready_s: stay.ready.map(seconds),
@@ -211,11 +212,11 @@ pub(super) fn text(input: &ReportInput<'_>) -> serde_json::Result<String> {
             failovers: failovers(recording),
         }),
         accusations: recording.run_log.accusations.iter().map(FalsePositiveJson::of).collect(),
-        pasts: recording.run_log.pasts.iter().map(CausesJson::of).collect(),
+        causes: recording.run_log.causes.iter().map(CausesJson::of).collect(),
         placements: input
             .rows
             .iter()
-            .map(|(replica, stays)| Placement { replica, stays: stays.iter().map(told).collect() })
+            .map(|(replica, stays)| Placement { replica, stays: stays.iter().map(to_json).collect() })
             .collect(),
         placements_left_out: recording.stays.of.len() - input.rows.len(),
     };

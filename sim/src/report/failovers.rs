@@ -169,9 +169,13 @@ fn table(page: &mut Markup, all: &[Failover]) {
         let mut times: Vec<Nanos> =
             all.iter().flat_map(steps).filter(|(of, ..)| *of == index).map(|(_, from, to)| to - from).collect();
         times.sort_unstable();
-        let told = |at: Option<&Nanos>| at.map_or_else(|| "-".to_owned(), |at| time(seconds(*at)));
-        let cells =
-            [times.len().to_string(), told(times.get(times.len() / 2)), told(times.last()), step.about.to_owned()];
+        let format_time = |at: Option<&Nanos>| at.map_or_else(|| "-".to_owned(), |at| time(seconds(*at)));
+        let cells = [
+            times.len().to_string(),
+            format_time(times.get(times.len() / 2)),
+            format_time(times.last()),
+            step.about.to_owned(),
+        ];
         row(page, "words", step.name, &cells);
     }
     end(page);
@@ -288,8 +292,8 @@ fn summary(of: &Failover, names: &HostNames) -> String {
 fn lines(page: &mut Markup, of: &Failover, names: &HostNames, top: f64) {
     let mut y = top + 8.0;
     let after = |at| seconds(at) - seconds(of.lost);
-    let said = last_notes(of).iter().map(|n| format!("{:+.1} s, {}: {}", after(n.at), names.of(n.host), n.text));
-    for text in std::iter::once(summary(of, names)).chain(said) {
+    let notes = last_notes(of).iter().map(|n| format!("{:+.1} s, {}: {}", after(n.at), names.of(n.host), n.text));
+    for text in std::iter::once(summary(of, names)).chain(notes) {
         page.tooltip_text(
             &[("x", &px(LEFT + 4.0)), ("y", &px(y)), ("class", &"said")],
             ellipsize(&text, MAX_WORDS),

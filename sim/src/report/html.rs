@@ -105,8 +105,8 @@ fn broken_promise(page: &mut Markup, input: &ReportInput<'_>, seed: u64, (number
     page.leaf("h3", &[], format!("{} at {:.3} s, seed {seed}", violation.invariant, violation.at_s));
     page.leaf("p", &[], ellipsize(&violation.what, MAX_DETAIL));
     page.leaf("pre", &[], input.command(seed));
-    let pasts = input.recording.run_log.pasts.iter();
-    let causes = pasts.filter(|causes| seed == input.shown.seed && causes.violation == number);
+    let causes = input.recording.run_log.causes.iter();
+    let causes = causes.filter(|causes| seed == input.shown.seed && causes.violation == number);
     causes.for_each(|causes| lamport::draw(page, causes, &input.recording.names));
     page.close();
 }

@@ -51,7 +51,8 @@ pub struct Outcome {
     /// The time from an instance's exit until a node drops it from DNS, with one sample per node that had it.
     pub dns_stale_s: Quantiles,
     /// The time for which a service had no ready replica after a fault took its last one.
-    pub dark_s: Quantiles,
+    #[serde(rename = "dark_s")]
+    pub outage_s: Quantiles,
     /// The time for which a replica ran twice at the same version.
     pub duplicate_s: Quantiles,
     /// Times that a node marked a live, reachable node down.
@@ -93,8 +94,8 @@ pub struct DurationSamples {
     pub deploy: Vec<Sample>,
     /// The samples of `dns_stale_s`.
     pub dns_stale: Vec<Sample>,
-    /// The samples of `dark_s`.
-    pub dark: Vec<Sample>,
+    /// The samples of `outage_s`.
+    pub outage: Vec<Sample>,
     /// The samples of `duplicate_s`.
     pub duplicate: Vec<Sample>,
 }
@@ -108,7 +109,7 @@ impl DurationSamples {
             state_converge: figures.state_converge.timed(),
             deploy: figures.deploy.timed(),
             dns_stale: figures.dns_stale.timed(),
-            dark: figures.dark.timed(),
+            outage: figures.outage.timed(),
             duplicate: figures.duplicate.timed(),
         }
     }
@@ -126,14 +127,14 @@ impl Outcome {
         let mut messages = 0;
         let mut counts = Counts::default();
         for host in &world.hosts {
-            sent.add(world.now, a_second(host.sent(world.checks.looked)));
-            received.add(world.now, a_second(host.received(world.checks.looked)));
+            sent.add(world.now, a_second(host.sent(world.checks.last_check)));
+            received.add(world.now, a_second(host.received(world.checks.last_check)));
             messages += host.messages_sent;
             counts = counts.plus(&host.counts());
         }
         let replicas = world.wanted_replicas();
         let unready = p3_progress::unready(&world);
-        let faults = world.bites();
+        let faults = world.effect_counts();
         let renewals = world.renewals();
         let mut figures = world.truth.figures;
         let samples = DurationSamples::of(&figures);
@@ -156,7 +157,7 @@ impl Outcome {
             state_converge_s: figures.state_converge.seconds(),
             deploy_s: figures.deploy.seconds(),
             dns_stale_s: figures.dns_stale.seconds(),
-            dark_s: figures.dark.seconds(),
+            outage_s: figures.outage.seconds(),
             duplicate_s: figures.duplicate.seconds(),
             false_positives: figures.false_positives,
             renewals,

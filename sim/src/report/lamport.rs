@@ -75,9 +75,9 @@ pub(super) fn draw(page: &mut Markup, causes: &Causes, names: &HostNames) {
     lanes(page, &places, causes, height);
     causes.messages.iter().for_each(|message| arrow(page, &places, message, causes.at));
     // Notes of one host at the same time share one point.
-    let mut said: BTreeMap<(HostNo, Nanos), Vec<&str>> = BTreeMap::new();
-    causes.notes.iter().for_each(|note| said.entry((note.host, note.at)).or_default().push(&note.text));
-    for ((host, at), texts) in said {
+    let mut notes: BTreeMap<(HostNo, Nanos), Vec<&str>> = BTreeMap::new();
+    causes.notes.iter().for_each(|note| notes.entry((note.host, note.at)).or_default().push(&note.text));
+    for ((host, at), texts) in notes {
         let Some(x) = places.x(host) else { continue };
         let y = places.y(at);
         page.shape("circle", &[("cx", &px(x)), ("cy", &px(y)), ("r", &3.2), ("class", &"point")]);
@@ -133,13 +133,13 @@ fn arrow(page: &mut Markup, places: &Places<'_>, message: &Message, end: Nanos) 
     let (to, until) = if arrives.is_some() { (to, until) } else { (f64::midpoint(from, to), f64::midpoint(y, until)) };
     let class = format!("arrow {}{}", message.kind.word(), if arrives.is_some() { "" } else { " lost" });
     page.open("g", &[("class", &class)]);
-    let came =
+    let arrival =
         message.arrives.map_or_else(|| "not received".to_owned(), |at| format!("received at {:.6} s", seconds(at)));
     page.leaf(
         "title",
         &[],
         format!(
-            "{} from {} to {}: sent at {:.6} s, {came}",
+            "{} from {} to {}: sent at {:.6} s, {arrival}",
             message.kind.word(),
             places.names.of(message.from),
             places.names.of(message.to),

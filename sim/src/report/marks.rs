@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use crate::scenario::{Action, Crash, Spoil, Step, Target};
+use crate::scenario::{Action, Crash, HostFault, Step, Target};
 use crate::trace::measure::seconds;
 use crate::world::host_names::HostNames;
 use crate::world::net::{Conditions, HostNo};
@@ -16,23 +16,23 @@ pub(super) enum Kind {
     /// An operator's request.
     Write,
     /// A crash, pause or suspension.
-    Death,
+    Crash,
     /// A network fault.
     Cut,
     /// A disk, clock or driver fault.
-    Spoil,
+    HostFault,
     /// A recovery from a fault.
-    Relief,
+    Recovery,
 }
 
 impl Kind {
     pub(super) const fn class(self) -> &'static str {
         match self {
             Self::Write => "write",
-            Self::Death => "death",
+            Self::Crash => "death",
             Self::Cut => "cut",
-            Self::Spoil => "spoil",
-            Self::Relief => "relief",
+            Self::HostFault => "spoil",
+            Self::Recovery => "relief",
         }
     }
 }
@@ -49,7 +49,8 @@ pub(super) struct Mark {
     /// The action's value in a scenario file, with all random choices of hosts and pairs resolved.
     pub(super) argument: String,
     /// `argument` with host names instead of numbers, for display.
-    pub(super) told: String,
+    #[serde(rename = "told")]
+    pub(super) label: String,
     #[serde(skip)]
     pub(super) kind: Kind,
 }
@@ -57,10 +58,10 @@ pub(super) struct Mark {
 impl Mark {
     /// Formats the mark for display, in at most `most` characters.
     pub(super) fn text(&self, most: usize) -> String {
-        let text = if self.told.is_empty() {
+        let text = if self.label.is_empty() {
             self.action.to_owned()
         } else {
-            format!("{} {}", self.action, self.told.replace(['{', '}', '"'], ""))
+            format!("{} {}", self.action, self.label.replace(['{', '}', '"'], ""))
         };
         ellipsize(&text, most)
     }
@@ -83,7 +84,7 @@ pub(super) fn marks(script: &[Step], network: &Conditions, names: &HostNames) ->
             at_s: seconds(step.at),
             until_s: until(step, script.get(index + 1..).unwrap_or_default()).map(seconds),
             action: step.action.word(),
-            told: names.listed(&argument),
+            label: names.listed(&argument),
             argument,
             kind: kind(&step.action),
         }
@@ -95,13 +96,15 @@ const fn kind(action: &Action) -> Kind {
     match action {
         Action::Deploy { .. } | Action::Scale { .. } | Action::Rollout { .. } | Action::Remove { .. } => Kind::Write,
         Action::WriteLoop { .. } | Action::Poison { .. } | Action::Order { .. } => Kind::Write,
-        Action::Crash { .. } | Action::Spoil { how: Spoil::Pause(_) | Spoil::Suspend(_), .. } => Kind::Death,
+        Action::Crash { .. } | Action::HostFault { how: HostFault::Pause(_) | HostFault::Suspend(_), .. } => {
+            Kind::Crash
+        }
         Action::Cut { .. } | Action::Network(_) => Kind::Cut,
-        Action::Spoil { how: Spoil::FreeDisk | Spoil::StartEngine | Spoil::SaveDisk, .. }
+        Action::HostFault { how: HostFault::FreeDisk | HostFault::StartEngine | HostFault::SaveDisk, .. }
         | Action::Restart { .. }
         | Action::Heal(_)
-        | Action::Calm { .. } => Kind::Relief,
-        Action::Spoil { .. } => Kind::Spoil,
+        | Action::Calm { .. } => Kind::Recovery,
+        Action::HostFault { .. } => Kind::HostFault,
     }
 }
 
@@ -116,7 +119,7 @@ fn until(step: &Step, later: &[Step]) -> Option<Nanos> {
 
 fn undoes(next: &Action, action: &Action) -> bool {
     if matches!(next, Action::Calm { .. }) {
-        return matches!(kind(action), Kind::Cut | Kind::Death | Kind::Spoil);
+        return matches!(kind(action), Kind::Cut | Kind::Crash | Kind::HostFault);
     }
     match (action, next) {
         (Action::Cut { .. }, Action::Heal(None)) => true,
@@ -124,10 +127,14 @@ fn undoes(next: &Action, action: &Action) -> bool {
         (Action::Crash { what: Crash::Agents | Crash::Hosts, hosts }, Action::Restart { hosts: Some(back), .. }) => {
             share_a_host(hosts, back)
         }
-        (Action::Spoil { how: Spoil::FillDisk, hosts }, Action::Spoil { how: Spoil::FreeDisk, hosts: freed })
-        | (Action::Spoil { how: Spoil::StopEngine, hosts }, Action::Spoil { how: Spoil::StartEngine, hosts: freed }) => {
-            share_a_host(hosts, freed)
-        }
+        (
+            Action::HostFault { how: HostFault::FillDisk, hosts },
+            Action::HostFault { how: HostFault::FreeDisk, hosts: freed },
+        )
+        | (
+            Action::HostFault { how: HostFault::StopEngine, hosts },
+            Action::HostFault { how: HostFault::StartEngine, hosts: freed },
+        ) => share_a_host(hosts, freed),
         (Action::Network(_), Action::Network(_)) => true,
         _ => false,
     }
@@ -162,7 +169,7 @@ mod tests {
             step(3, Action::Restart { hosts: Some(hosts(&[7])), disk: DiskState::Kept, version: None }),
             step(4, Action::Restart { hosts: Some(hosts(&[2])), disk: DiskState::Kept, version: None }),
             step(5, Action::Heal(None)),
-            step(6, Action::Spoil { how: Spoil::Pause(2 * SECOND), hosts: hosts(&[1]) }),
+            step(6, Action::HostFault { how: HostFault::Pause(2 * SECOND), hosts: hosts(&[1]) }),
         ];
         let ends: Vec<Option<f64>> =
             marks(&script, &Conditions::default(), &HostNames::default()).iter().map(|mark| mark.until_s).collect();

@@ -131,7 +131,7 @@ fn distributions(outcomes: &[Outcome]) -> Vec<Distribution> {
         of("membership_converge_s", "Membership", "From a membership change until every node knows it", |t| {
             &t.membership_converge
         }),
-        of("dark_s", "Dark", "How long a fault left a service without a ready replica", |t| &t.dark),
+        of("dark_s", "Dark", "How long a fault left a service without a ready replica", |t| &t.outage),
         of("duplicate_s", "Duplicates", "How long a replica ran twice at one version", |t| &t.duplicate),
     ]
 }
@@ -233,7 +233,7 @@ mod tests {
         let quiet_from = 60 * SECOND;
         let settle_by = 80 * SECOND;
         let heat = HeatMap { hosts: (0..60).collect(), letters: vec![".x".repeat(300); 60], left_out: 0 };
-        let run_log = RunLog { pasts: (0..20).map(largest_causes).collect(), ..RunLog::default() };
+        let run_log = RunLog { causes: (0..20).map(largest_causes).collect(), ..RunLog::default() };
         let names = HostNames::default();
         Recording { about, end, network, quiet_from, settle_by, series, heat, stays, run_log, script, names }
     }
@@ -257,7 +257,7 @@ mod tests {
         let service = ServiceKey { stack: stack(), service: ServiceName::new("web").expect("a name") };
         let replica = ReplicaKey { service, slot: Slot::Number(1) };
         let mut slow = recording();
-        slow.run_log.failovers.record_loss(SECOND, &replica, 3, Loss::Death);
+        slow.run_log.failovers.record_loss(SECOND, &replica, 3, Loss::Crash);
         slow.run_log.failovers.ready(26 * SECOND, &replica, 4, []);
         let outcomes = [outcome(3), Outcome { violations: Vec::new(), ..outcome(17) }];
         let options = RunOptions { scenario: "kill-one".to_owned(), nodes: None, seeds: 3..=17, jobs: 1, json: false };

@@ -31,10 +31,10 @@ pub(super) fn rows<'a>(recording: &'a Recording, suspects: &[&ReplicaKey]) -> Ve
     let mut rows: Vec<(bool, usize, usize, Row<'a>)> = Vec::new();
     for (order, (replica, stays)) in recording.stays.of.iter().enumerate() {
         let name = replica.to_string();
-        let is_told = suspects.contains(&replica);
-        rows.push((!is_told, usize::MAX - stays.len(), order, (name, stays)));
+        let is_suspect = suspects.contains(&replica);
+        rows.push((!is_suspect, usize::MAX - stays.len(), order, (name, stays)));
     }
-    rows.sort_by_key(|(untold, few, order, _)| (*untold, *few, *order));
+    rows.sort_by_key(|(is_other, few, order, _)| (*is_other, *few, *order));
     rows.truncate(MAX_ROWS);
     rows.sort_by_key(|(_, _, order, _)| *order);
     rows.into_iter().map(|(_, _, _, row)| row).collect()

@@ -210,14 +210,14 @@ fn table(page: &mut Markup, sweep: &Sweep) {
         ],
     );
     for of in &sweep.rows {
-        let told = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), time);
-        let both = |q: &Quantiles| [told(q.p50), told(q.p99)];
+        let format_time = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), time);
+        let both = |q: &Quantiles| [format_time(q.p50), format_time(q.p99)];
         let mut cells = vec![grouped(u64::from(of.replicas)), of.seeds.to_string(), of.broken.to_string()];
         cells.push(grouped(of.deaths));
         cells.extend(both(&of.detect_s));
         cells.push(of.failovers.to_string());
         cells.extend(both(&of.failover_s));
-        cells.push(told(of.dns_stale_s.p99));
+        cells.push(format_time(of.dns_stale_s.p99));
         cells.extend([grouped(of.bytes_per_node_s_p50), format!("{:.1}", of.messages_per_node_s)]);
         row(page, "", &grouped(u64::from(of.nodes)), &cells);
     }

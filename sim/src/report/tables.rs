@@ -175,7 +175,7 @@ pub(super) fn events(page: &mut Markup, input: &ReportInput<'_>) {
     begin(page, &["at", "until", "what", "to whom"]);
     for mark in input.marks.iter().take(MAX_EVENTS) {
         let until = mark.until_s.map(|until| format!("{until:.3} s")).unwrap_or_default();
-        let cells = [until, mark.action.to_owned(), ellipsize(&mark.told, MAX_ARGUMENT)];
+        let cells = [until, mark.action.to_owned(), ellipsize(&mark.label, MAX_ARGUMENT)];
         row(page, "left", &format!("{:.3} s", mark.at_s), &cells);
     }
     end(page);
@@ -227,8 +227,8 @@ pub(super) fn accusations(page: &mut Markup, input: &ReportInput<'_>) {
     page.leaf("summary", &[], text);
     begin(page, &["when", "by", "about"]);
     for of in all.iter().take(MAX_LISTED) {
-        let told = [of.by, of.about].map(|host| input.recording.names.of(host).into_owned());
-        row(page, "", &format!("{:.3} s", seconds(of.at)), &told);
+        let label = [of.by, of.about].map(|host| input.recording.names.of(host).into_owned());
+        row(page, "", &format!("{:.3} s", seconds(of.at)), &label);
     }
     end(page);
     page.close();

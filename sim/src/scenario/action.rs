@@ -1,4 +1,4 @@
-//! The actions of a timeline: deploy, scale, remove, crash, restart, cut, heal, spoil, calm and others. An action only
+//! The actions of a timeline: deploy, scale, remove, crash, restart, cut, heal, host faults, calm and others. An action only
 //! describes what happens. The `fault` and `operators` modules carry it out.
 
 use dunlin_gossip::model::TaintEffect;
@@ -123,9 +123,9 @@ pub enum Action {
     /// Changes the network conditions for all hosts.
     Network(Conditions),
     /// Applies a disk, clock, CPU or driver fault to some hosts.
-    Spoil {
+    HostFault {
         /// The kind of fault.
-        how: Spoil,
+        how: HostFault,
         /// The affected hosts.
         hosts: Target,
     },
@@ -208,7 +208,7 @@ pub enum Crash {
     /// Crashes agents. Their hosts and workloads keep running.
     Agents,
     /// Restarts agents one after the other.
-    InTurn {
+    Rolling {
         /// The time over which the restarts are spread.
         within: Nanos,
         /// How long each agent is down.
@@ -229,10 +229,10 @@ pub enum Crash {
 pub enum DiskState {
     /// The disk holds everything that was synced.
     Kept,
-    /// The disk is restored from the image that `Spoil::SaveDisk` took.
+    /// The disk is restored from the image that `HostFault::SaveDisk` took.
     Old,
     /// The disk is restored like `Old`, and the wall clock is two minutes behind, as without a time server.
-    OldAndSlow,
+    OldWithSlowClock,
     /// The disk is empty. The host joins as a new node with a new name.
     Lost,
 }
@@ -241,7 +241,7 @@ pub enum DiskState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cut {
     /// The hosts are partitioned from the others but still reach each other.
-    Apart,
+    Partition,
     /// The hosts cannot send.
     Mute,
     /// The hosts cannot receive.
@@ -275,7 +275,7 @@ pub enum Cut {
 
 /// The kinds of disk, clock, CPU and driver fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Spoil {
+pub enum HostFault {
     /// Takes a disk image for `restart: old-disk`. Later crashes choose this host first.
     SaveDisk,
     /// The next fsync fails, and the data that it covered is lost.
@@ -322,7 +322,7 @@ impl Action {
             Self::WriteLoop { .. } => "write-loop",
             Self::Poison { .. } => "poison",
             Self::Crash { what: Crash::Agents, .. } => "crash-agents",
-            Self::Crash { what: Crash::InTurn { .. }, .. } => "roll",
+            Self::Crash { what: Crash::Rolling { .. }, .. } => "roll",
             Self::Crash { what: Crash::Hosts, .. } => "crash-hosts",
             Self::Crash { what: Crash::Processes, .. } => "kill-processes",
             Self::Crash { what: Crash::HungProcesses, .. } => "hang-processes",
@@ -330,7 +330,7 @@ impl Action {
             Self::Cut { how, .. } => how.word(),
             Self::Heal(_) => "heal",
             Self::Network(_) => "network",
-            Self::Spoil { how, .. } => how.word(),
+            Self::HostFault { how, .. } => how.word(),
             Self::Calm { .. } => "calm",
         }
     }
@@ -339,12 +339,16 @@ impl Action {
     #[must_use]
     pub const fn lasts(&self) -> Nanos {
         match self {
-            Self::Spoil {
-                how: Spoil::Pause(time) | Spoil::Suspend(time) | Spoil::HangDrivers(time) | Spoil::LoseCommands(time),
+            Self::HostFault {
+                how:
+                    HostFault::Pause(time)
+                    | HostFault::Suspend(time)
+                    | HostFault::HangDrivers(time)
+                    | HostFault::LoseCommands(time),
                 ..
             } => *time,
             Self::WriteLoop { time, .. } | Self::Order { how: Order::Drain(Some(time)), .. } => *time,
-            Self::Crash { what: Crash::InTurn { within, down, .. }, .. } => *within + *down,
+            Self::Crash { what: Crash::Rolling { within, down, .. }, .. } => *within + *down,
             Self::Cut { how: Cut::Swizzle { within }, .. } => *within,
             Self::Cut { how: Cut::FlipFlop { on, off, times }, .. } => (*on + *off) * *times as u64,
             _ => 0,
@@ -365,7 +369,7 @@ impl Action {
             | Self::Restart { hosts: Some(target), .. }
             | Self::Cut { hosts: target, .. }
             | Self::Heal(Some(target))
-            | Self::Spoil { hosts: target, .. }
+            | Self::HostFault { hosts: target, .. }
             | Self::Calm { core: target } => Some(target),
             Self::Restart { hosts: None, .. } | Self::Heal(None) | Self::Network(_) => None,
         }
@@ -375,7 +379,7 @@ impl Action {
 impl Cut {
     const fn word(self) -> &'static str {
         match self {
-            Self::Apart => "partition",
+            Self::Partition => "partition",
             Self::Mute => "mute",
             Self::Deaf => "deafen",
             Self::Clog => "clog",
@@ -389,7 +393,7 @@ impl Cut {
     }
 }
 
-impl Spoil {
+impl HostFault {
     const fn word(self) -> &'static str {
         match self {
             Self::SaveDisk => "save-disks",

@@ -25,15 +25,15 @@ pub struct Limits {
     /// Replicas that hosts took over to rebalance.
     pub shares: Option<Count>,
     /// Rebalancing moves that came sooner than the rate limit allows.
-    pub hurried: Option<Count>,
+    pub rate_limit_violations: Option<Count>,
     /// New hosts that do not have their share of replicas at the end.
-    pub unshared: Option<Count>,
+    pub unbalanced: Option<Count>,
     /// Stops of a wanted, ready replica that was ready nowhere else.
     pub gaps: Option<Count>,
     /// Job slots that were started again although their result had had time to reach all nodes.
     pub reruns: Option<Count>,
     /// Job slots that were started while the job was already at its parallelism.
-    pub crowded: Option<Count>,
+    pub parallelism_violations: Option<Count>,
     /// Cron runs that were started during another run, although the service forbids overlaps.
     pub overlaps: Option<Count>,
     /// Cron runs that were started and never finished, and that no other run replaced.
@@ -47,7 +47,7 @@ pub struct Limits {
     /// The time from a host's crash until its last replica is ready elsewhere.
     pub failover: Option<Nanos>,
     /// The time for which a service had no ready replica after a fault.
-    pub dark: Option<Nanos>,
+    pub outage: Option<Nanos>,
     /// The time for which a replica ran twice.
     pub duplicate: Option<Nanos>,
     /// The time from a deploy until its last replica is ready.
@@ -71,18 +71,18 @@ impl Limits {
             outages: number(&mut map, "outages")?,
             drain_losses: number(&mut map, "drain-losses")?,
             shares: number(&mut map, "shares")?,
-            hurried: number(&mut map, "hurried")?,
-            unshared: number(&mut map, "unshared")?,
+            rate_limit_violations: number(&mut map, "hurried")?,
+            unbalanced: number(&mut map, "unshared")?,
             gaps: number(&mut map, "gaps")?,
             reruns: number(&mut map, "reruns")?,
-            crowded: number(&mut map, "crowded")?,
+            parallelism_violations: number(&mut map, "crowded")?,
             overlaps: number(&mut map, "overlaps")?,
             lost_runs: number(&mut map, "lost-runs")?,
             remains: number(&mut map, "remains")?,
             left_out: number(&mut map, "left-out")?,
             early_signals: number(&mut map, "early-signals")?,
             failover: map.optional("failover", None, |v| v.time().map(Some))?,
-            dark: map.optional("dark", None, |v| v.time().map(Some))?,
+            outage: map.optional("dark", None, |v| v.time().map(Some))?,
             duplicate: map.optional("duplicate", None, |v| v.time().map(Some))?,
             deploy: map.optional("deploy", None, |v| v.time().map(Some))?,
             dns_stale: map.optional("dns-stale", None, |v| v.time().map(Some))?,
@@ -99,11 +99,11 @@ impl Limits {
             ("outages", self.outages),
             ("drain-losses", self.drain_losses),
             ("shares", self.shares),
-            ("hurried", self.hurried),
-            ("unshared", self.unshared),
+            ("hurried", self.rate_limit_violations),
+            ("unshared", self.unbalanced),
             ("gaps", self.gaps),
             ("reruns", self.reruns),
-            ("crowded", self.crowded),
+            ("crowded", self.parallelism_violations),
             ("overlaps", self.overlaps),
             ("lost-runs", self.lost_runs),
             ("remains", self.remains),
@@ -112,7 +112,7 @@ impl Limits {
         ];
         let times = [
             ("failover", self.failover),
-            ("dark", self.dark),
+            ("dark", self.outage),
             ("duplicate", self.duplicate),
             ("deploy", self.deploy),
             ("dns-stale", self.dns_stale),

@@ -77,10 +77,10 @@ pub(super) fn tasks(value: Value<'_>) -> Result<Vec<ServiceLine>, String> {
         return Ok((1..).zip(asked).map(|(number, (spec, count))| task(number, spec, count)).collect());
     };
     let stays = list::stays(&file, &text)?;
-    let first = stays.iter().map(|(came, _)| *came).min().unwrap_or(0);
+    let first = stays.iter().map(|(arrival, _)| *arrival).min().unwrap_or(0);
     let visits = read.tasks.into_iter().zip(stays);
-    let visits = visits.filter_map(|(spec, (came, went))| {
-        let when = pace.when(came - first, went.map(|went| went - first))?;
+    let visits = visits.filter_map(|(spec, (arrival, departure))| {
+        let when = pace.when(arrival - first, departure.map(|departure| departure - first))?;
         Some((read.specs.get(spec)?.clone(), when))
     });
     let visits: Vec<(ServiceSpec, Lifetime)> = sample_evenly(visits.collect(), take).collect();
@@ -137,17 +137,17 @@ impl TimeMapping {
 
     /// Returns the lifetime of a task in scenario time. `came` and `went` are seconds after the first task's start.
     /// Returns `None` if the task is outside the replayed span or lasts less than a millisecond.
-    fn when(&self, came: u64, went: Option<u64>) -> Option<Lifetime> {
+    fn when(&self, arrival: u64, departure: Option<u64>) -> Option<Lifetime> {
         let moment = |seconds: u64| {
             let after = u128::from(seconds.saturating_sub(self.skip)) * u128::from(SECOND) / u128::from(self.faster);
             let after = u64::try_from(after).unwrap_or(Nanos::MAX) / MS * MS;
             self.from.saturating_add(after).min(self.to)
         };
-        let from = moment(came);
-        let to = went.map(moment);
+        let from = moment(arrival);
+        let to = departure.map(moment);
         let is_there = from < self.to && to.is_none_or(|to| to > from);
         // Tasks that were already running start with the deploy, instead of in a burst when the replay starts.
-        let from = if came <= self.skip { 0 } else { from };
+        let from = if arrival <= self.skip { 0 } else { from };
         is_there.then_some(Lifetime { from, to: to.filter(|to| *to < self.to) })
     }
 }

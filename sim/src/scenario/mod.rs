@@ -31,7 +31,7 @@ use std::sync::Arc;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::model::{Cron, Resources, RolloutPolicy, Service, UpdatePolicy};
 
-pub use action::{Action, Crash, Cut, DiskState, Files, Order, PoisonStage, Spoil, Step, Target};
+pub use action::{Action, Crash, Cut, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
 pub use churn::{Churn, Source};
 pub use lifetime::Lifetime;
 pub use limits::Limits;

@@ -68,7 +68,7 @@ pub(super) fn behaviour(service: &Service) -> Behaviour {
         ready_ms: if is_unchecked { 0 } else { usual.ready_ms },
         finish_ms: if service.mode.job().is_some() { JOB_MS } else { 0 },
         unchecked: is_unchecked,
-        lone: spec.prefer == Prefer::Majority,
+        is_exclusive: spec.prefer == Prefer::Majority,
         reserve: spec.reservation,
         ..usual
     }

@@ -216,7 +216,7 @@ pub(crate) const fn default_behaviour() -> Behaviour {
         stop_ms: 5,
         fail_one_in: 0,
         bad_version: 0,
-        lone: false,
+        is_exclusive: false,
         unchecked: false,
         reserve: Resources::DEFAULT_REQUEST,
         uses_milli: 0,
@@ -288,7 +288,7 @@ pub(super) fn service(value: Value<'_>) -> Result<ServiceLine, String> {
     let replicas = map.require("replicas")?.count()?;
     let usual = times(&mut map, default_behaviour())?;
     let behaviour = Behaviour {
-        lone: map.optional("partition", usual.lone, |v| match v.text()?.as_str() {
+        is_exclusive: map.optional("partition", usual.is_exclusive, |v| match v.text()?.as_str() {
             "majority" => Ok(true),
             "available" => Ok(false),
             _ => Err(v.error("must be available or majority")),

@@ -4,7 +4,7 @@ use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::Ratio;
 use dunlin_gossip::wire::WireVersion;
 
-use super::action::{Action, Crash, Cut, DiskState, Files, Order, PoisonStage, Spoil, Step, Target};
+use super::action::{Action, Crash, Cut, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
 use super::parse::conditions;
 use super::policy;
 use super::yaml::{Map, Value, parse_u32};
@@ -58,7 +58,7 @@ pub(super) fn timeline(value: Value<'_>, network: &Conditions) -> Result<Vec<Ste
 
 fn action(word: &str, value: Value<'_>, network: &Conditions) -> Result<Action, String> {
     let cut = |value: &Value<'_>, how| Ok(Action::Cut { how, hosts: target(value)? });
-    let spoil = |value: &Value<'_>, how| Ok(Action::Spoil { how, hosts: target(value)? });
+    let host_fault = |value: &Value<'_>, how| Ok(Action::HostFault { how, hosts: target(value)? });
     let crash = |value: &Value<'_>, what| Ok(Action::Crash { what, hosts: target(value)? });
     if let Some(how) = ORDERS.into_iter().find(|how| how.word() == word) {
         return Ok(Action::Order { how, hosts: target(&value)? });
@@ -82,7 +82,7 @@ fn action(word: &str, value: Value<'_>, network: &Conditions) -> Result<Action, 
         "kill-processes" => crash(&value, Crash::Processes),
         "hang-processes" => crash(&value, Crash::HungProcesses),
         "restart" => restart(value),
-        "partition" => cut(&value, Cut::Apart),
+        "partition" => cut(&value, Cut::Partition),
         "mute" => cut(&value, Cut::Mute),
         "deafen" => cut(&value, Cut::Deaf),
         "clog" => cut(&value, Cut::Clog),
@@ -101,20 +101,20 @@ fn action(word: &str, value: Value<'_>, network: &Conditions) -> Result<Action, 
         "heal" if value.is_null() => Ok(Action::Heal(None)),
         "heal" => Ok(Action::Heal(Some(target(&value)?))),
         "network" => Ok(Action::Network(conditions(value, network.clone())?)),
-        "save-disks" => spoil(&value, Spoil::SaveDisk),
-        "fail-syncs" => spoil(&value, Spoil::FailSync),
-        "fill-disks" => spoil(&value, Spoil::FillDisk),
-        "free-disks" => spoil(&value, Spoil::FreeDisk),
-        "stop-engines" => spoil(&value, Spoil::StopEngine),
-        "start-engines" => spoil(&value, Spoil::StartEngine),
-        "slow-disks" => spoil_action(target_with(value, "by", |v| v.time())?, Spoil::SlowDisk),
-        "jump-clocks" => spoil_action(target_with(value, "by", jump)?, Spoil::JumpClock),
-        "drift-clocks" => spoil_action(target_with(value, "ppm", drift)?, Spoil::DriftClock),
-        "pause" => spoil_action(target_with(value, "time", |v| v.time())?, Spoil::Pause),
-        "suspend" => spoil_action(target_with(value, "time", |v| v.time())?, Spoil::Suspend),
-        "slow" => spoil_action(target_with(value, "times", |v| v.number())?, Spoil::Slow),
-        "hang-drivers" => spoil_action(target_with(value, "time", |v| v.time())?, Spoil::HangDrivers),
-        "lose-commands" => spoil_action(target_with(value, "time", |v| v.time())?, Spoil::LoseCommands),
+        "save-disks" => host_fault(&value, HostFault::SaveDisk),
+        "fail-syncs" => host_fault(&value, HostFault::FailSync),
+        "fill-disks" => host_fault(&value, HostFault::FillDisk),
+        "free-disks" => host_fault(&value, HostFault::FreeDisk),
+        "stop-engines" => host_fault(&value, HostFault::StopEngine),
+        "start-engines" => host_fault(&value, HostFault::StartEngine),
+        "slow-disks" => host_fault_action(target_with(value, "by", |v| v.time())?, HostFault::SlowDisk),
+        "jump-clocks" => host_fault_action(target_with(value, "by", jump)?, HostFault::JumpClock),
+        "drift-clocks" => host_fault_action(target_with(value, "ppm", drift)?, HostFault::DriftClock),
+        "pause" => host_fault_action(target_with(value, "time", |v| v.time())?, HostFault::Pause),
+        "suspend" => host_fault_action(target_with(value, "time", |v| v.time())?, HostFault::Suspend),
+        "slow" => host_fault_action(target_with(value, "times", |v| v.number())?, HostFault::Slow),
+        "hang-drivers" => host_fault_action(target_with(value, "time", |v| v.time())?, HostFault::HangDrivers),
+        "lose-commands" => host_fault_action(target_with(value, "time", |v| v.time())?, HostFault::LoseCommands),
         "calm" => Ok(Action::Calm { core: target(&value)? }),
         _ => Err(value.error(&format!("is not known; the actions are {ACTIONS}"))),
     }
@@ -158,8 +158,8 @@ fn target_with<'a, T>(
 }
 
 #[allow(clippy::unnecessary_wraps, reason = "an arm among arms that can fail")]
-fn spoil_action<T>((hosts, by): (Target, T), how: impl FnOnce(T) -> Spoil) -> Result<Action, String> {
-    Ok(Action::Spoil { how: how(by), hosts })
+fn host_fault_action<T>((hosts, by): (Target, T), how: impl FnOnce(T) -> HostFault) -> Result<Action, String> {
+    Ok(Action::HostFault { how: how(by), hosts })
 }
 
 fn jump(value: Value<'_>) -> Result<i64, String> {
@@ -242,7 +242,7 @@ fn roll(value: Value<'_>) -> Result<Action, String> {
     let within = map.require("within")?.time()?;
     let down = map.require("down")?.time()?;
     let version = map.optional("version", None, |v| version(&v).map(Some))?;
-    Ok(Action::Crash { what: Crash::InTurn { within, down, version }, hosts })
+    Ok(Action::Crash { what: Crash::Rolling { within, down, version }, hosts })
 }
 
 fn version(value: &Value<'_>) -> Result<WireVersion, String> {
@@ -268,7 +268,7 @@ fn disk_state(value: &Value<'_>) -> Result<DiskState, String> {
     match value.text()?.as_str() {
         "kept-disk" => Ok(DiskState::Kept),
         "old-disk" => Ok(DiskState::Old),
-        "old-disk-and-clock" => Ok(DiskState::OldAndSlow),
+        "old-disk-and-clock" => Ok(DiskState::OldWithSlowClock),
         "lost-disk" => Ok(DiskState::Lost),
         _ => Err(value.error("must be kept-disk, old-disk, old-disk-and-clock or lost-disk")),
     }

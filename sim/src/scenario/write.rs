@@ -6,7 +6,7 @@ use dunlin_gossip::model::{Resources, RolloutPolicy};
 use dunlin_gossip::rng::Ratio;
 use dunlin_gossip::wire::WireVersion;
 
-use super::action::{Action, Crash, Cut, DiskState, Order, Spoil, Target};
+use super::action::{Action, Crash, Cut, DiskState, HostFault, Order, Target};
 use super::latency::table;
 use super::notation::{count, quoted, time, zone_letter};
 use super::{Limits, Recorded, Scenario, ServiceLine, Start, Zones};
@@ -181,7 +181,7 @@ pub(crate) fn service_line(service: &ServiceLine) -> String {
         parts.push(format!("spec: {spec}"));
         return format!("{{{}}}", parts.join(", "));
     }
-    if b.lone {
+    if b.is_exclusive {
         parts.push("partition: majority".to_owned());
     }
     if b.reserve.cpu_milli != defaults.reserve.cpu_milli {
@@ -221,7 +221,7 @@ fn action(action: &Action, network: &Conditions) -> String {
     match action {
         Action::Deploy { at, .. } if action.word() == "deploy" => place(at),
         Action::Remove { at } => place(at),
-        Action::Crash { what: Crash::InTurn { within, down, version: of }, hosts } => {
+        Action::Crash { what: Crash::Rolling { within, down, version: of }, hosts } => {
             format!("{{hosts: {}, within: {}, down: {}{}}}", target(hosts), time(*within), time(*down), version(*of))
         }
         Action::Order { how: Order::Drain(Some(deadline)), hosts } => {
@@ -257,7 +257,7 @@ fn action(action: &Action, network: &Conditions) -> String {
         Action::Cut { how, hosts } => cut(*how, &target(hosts)),
         Action::Heal(hosts) => hosts.as_ref().map_or_else(String::new, target),
         Action::Network(now) => conditions(now, network),
-        Action::Spoil { how, hosts } => spoil(*how, &target(hosts)),
+        Action::HostFault { how, hosts } => host_fault(*how, &target(hosts)),
     }
 }
 
@@ -270,7 +270,7 @@ const fn disk_state(disk: DiskState) -> &'static str {
     match disk {
         DiskState::Kept => "kept-disk",
         DiskState::Old => "old-disk",
-        DiskState::OldAndSlow => "old-disk-and-clock",
+        DiskState::OldWithSlowClock => "old-disk-and-clock",
         DiskState::Lost => "lost-disk",
     }
 }
@@ -284,7 +284,9 @@ impl Action {
 
 fn cut(how: Cut, hosts: &str) -> String {
     match how {
-        Cut::Apart | Cut::Mute | Cut::Deaf | Cut::Clog | Cut::Pairs | Cut::HalfPairs | Cut::Refuse => hosts.to_owned(),
+        Cut::Partition | Cut::Mute | Cut::Deaf | Cut::Clog | Cut::Pairs | Cut::HalfPairs | Cut::Refuse => {
+            hosts.to_owned()
+        }
         Cut::Lossy(loss) => format!("{{hosts: {hosts}, loss: {}}}", percent_text(loss)),
         Cut::FlipFlop { on, off, times } => {
             format!("{{hosts: {hosts}, on: {}, off: {}, times: {times}}}", time(on), time(off))
@@ -293,26 +295,26 @@ fn cut(how: Cut, hosts: &str) -> String {
     }
 }
 
-fn spoil(how: Spoil, hosts: &str) -> String {
+fn host_fault(how: HostFault, hosts: &str) -> String {
     let with = |name: &str, value: String| format!("{{hosts: {hosts}, {name}: {value}}}");
     match how {
-        Spoil::SaveDisk
-        | Spoil::FailSync
-        | Spoil::FillDisk
-        | Spoil::FreeDisk
-        | Spoil::StopEngine
-        | Spoil::StartEngine => hosts.to_owned(),
-        Spoil::SlowDisk(by) => with("by", time(by)),
-        Spoil::JumpClock(ms) => {
+        HostFault::SaveDisk
+        | HostFault::FailSync
+        | HostFault::FillDisk
+        | HostFault::FreeDisk
+        | HostFault::StopEngine
+        | HostFault::StartEngine => hosts.to_owned(),
+        HostFault::SlowDisk(by) => with("by", time(by)),
+        HostFault::JumpClock(ms) => {
             let sign = if ms < 0 { "-" } else { "" };
             with("by", format!("{sign}{}", time(ms.unsigned_abs() * MS)))
         }
-        Spoil::DriftClock(ppm) => with("ppm", ppm.to_string()),
-        Spoil::Pause(time_of)
-        | Spoil::Suspend(time_of)
-        | Spoil::HangDrivers(time_of)
-        | Spoil::LoseCommands(time_of) => with("time", time(time_of)),
-        Spoil::Slow(times) => with("times", times.to_string()),
+        HostFault::DriftClock(ppm) => with("ppm", ppm.to_string()),
+        HostFault::Pause(time_of)
+        | HostFault::Suspend(time_of)
+        | HostFault::HangDrivers(time_of)
+        | HostFault::LoseCommands(time_of) => with("time", time(time_of)),
+        HostFault::Slow(times) => with("times", times.to_string()),
     }
 }
 

@@ -13,7 +13,7 @@ use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
 
 use crate::check::state::Violation;
-use crate::scenario::{Action, Count, Cut, Recorded, Scenario, Spoil, Start, Step, Target, Zones};
+use crate::scenario::{Action, Count, Cut, HostFault, Recorded, Scenario, Start, Step, Target, Zones};
 use crate::world::World;
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::{MS, Nanos, SECOND};
@@ -118,9 +118,9 @@ fn with_calm(mut scenario: Scenario) -> Scenario {
 const fn is_needed(action: &Action, has_calm: bool) -> bool {
     match action {
         Action::Calm { .. } => true,
-        Action::Heal(_) | Action::Restart { .. } | Action::Spoil { how: Spoil::FreeDisk | Spoil::StartEngine, .. } => {
-            !has_calm
-        }
+        Action::Heal(_)
+        | Action::Restart { .. }
+        | Action::HostFault { how: HostFault::FreeDisk | HostFault::StartEngine, .. } => !has_calm,
         _ => false,
     }
 }
@@ -188,8 +188,8 @@ impl Search<'_> {
             self.runs += 1;
             let mut world = World::new(Arc::clone(&candidate), Seed(seed));
             world.run();
-            let is_meant = |index: &usize| Failure::of(&world, *index).as_ref() == Some(&self.failure);
-            let broken = (0..world.checks.violations.len()).find(is_meant);
+            let is_match = |index: &usize| Failure::of(&world, *index).as_ref() == Some(&self.failure);
+            let broken = (0..world.checks.violations.len()).find(is_match);
             if let Some(violation) = broken.and_then(|index| world.checks.violations.get(index)).cloned() {
                 let recorded = Some(recorded(&world, seed));
                 let scenario = Scenario { recorded, ..candidate.as_ref().clone() };
@@ -212,13 +212,13 @@ impl Search<'_> {
 
     fn run_to_fixpoint(&mut self) {
         loop {
-            let mut helped = self.fewer_lines();
-            helped |= self.fewer_hosts();
-            helped |= self.smaller_lines();
-            helped |= self.smaller_services();
-            helped |= self.simplify_world();
-            helped |= self.shorten_gaps();
-            if !helped || self.runs >= self.budget {
+            let mut has_shrunk = self.fewer_lines();
+            has_shrunk |= self.fewer_hosts();
+            has_shrunk |= self.smaller_lines();
+            has_shrunk |= self.smaller_services();
+            has_shrunk |= self.simplify_world();
+            has_shrunk |= self.shorten_gaps();
+            if !has_shrunk || self.runs >= self.budget {
                 return;
             }
         }
@@ -226,7 +226,7 @@ impl Search<'_> {
 
     /// Removes blocks of steps, from long blocks down to single steps.
     fn fewer_lines(&mut self) -> bool {
-        let mut helped = false;
+        let mut has_shrunk = false;
         let mut length = self.lines().div_ceil(2);
         while length > 0 {
             let mut from = 0;
@@ -240,13 +240,13 @@ impl Search<'_> {
                     });
                     Some(())
                 });
-                helped |= left_out;
+                has_shrunk |= left_out;
                 // If the block has to stay, move past it.
                 from += if left_out { 0 } else { length };
             }
             length /= 2;
         }
-        helped
+        has_shrunk
     }
 
     fn lines(&self) -> usize {
@@ -255,25 +255,25 @@ impl Search<'_> {
 
     /// Removes half of the hosts at a time, then single hosts.
     fn fewer_hosts(&mut self) -> bool {
-        let mut helped = false;
+        let mut has_shrunk = false;
         let least = self.failure.least_hosts();
         while self.change(|scenario| {
             let keep = scenario.hosts.div_ceil(2).max(least);
             (keep..scenario.hosts).rev().try_for_each(|host| without_host(scenario, host))
         }) {
-            helped = true;
+            has_shrunk = true;
         }
         let mut host = self.best.as_ref().map_or(0, |best| best.scenario.hosts);
         while host > 0 {
             host -= 1;
-            helped |= self.change(|scenario| without_host(scenario, host).filter(|()| scenario.hosts >= least));
+            has_shrunk |= self.change(|scenario| without_host(scenario, host).filter(|()| scenario.hosts >= least));
         }
-        helped
+        has_shrunk
     }
 
     /// Removes single hosts from the target of each step.
     fn smaller_lines(&mut self) -> bool {
-        let mut helped = false;
+        let mut has_shrunk = false;
         for line in 0..self.lines() {
             let mut index = 0;
             loop {
@@ -289,7 +289,7 @@ impl Search<'_> {
                     hosts.remove(index);
                     Some(())
                 });
-                helped |= smaller;
+                has_shrunk |= smaller;
                 if !is_there {
                     break;
                 }
@@ -298,11 +298,11 @@ impl Search<'_> {
                 }
             }
         }
-        helped
+        has_shrunk
     }
 
     fn smaller_services(&mut self) -> bool {
-        let mut helped = false;
+        let mut has_shrunk = false;
         let mut service = self.best.as_ref().map_or(0, |best| best.scenario.services.len());
         while service > 0 {
             service -= 1;
@@ -315,11 +315,11 @@ impl Search<'_> {
                 scenario.services.remove(service);
                 Some(())
             });
-            helped |= left_out;
+            has_shrunk |= left_out;
             if left_out {
                 continue;
             }
-            helped |= self.change(|scenario| {
+            has_shrunk |= self.change(|scenario| {
                 let line = scenario.services.get_mut(service)?;
                 line.behaviour = line.default_behaviour();
                 Some(())
@@ -330,11 +330,11 @@ impl Search<'_> {
                     *n = divide(*n).max(1);
                     Some(())
                 }) {
-                    helped = true;
+                    has_shrunk = true;
                 }
             }
         }
-        helped
+        has_shrunk
     }
 
     /// Resets the network, zone and clock settings to their defaults, one at a time.
@@ -351,27 +351,27 @@ impl Search<'_> {
             |s| s.zones = Zones::default(),
             |s| (s.skew_ms, s.drift_ppm) = (0, 0),
         ];
-        let mut helped = false;
+        let mut has_shrunk = false;
         for change in changes {
-            helped |= self.change(|scenario| {
+            has_shrunk |= self.change(|scenario| {
                 change(scenario);
                 Some(())
             });
         }
         // A cold start is the most complex. The other two are equally simple.
         for start in [Start::Warm, Start::Joined] {
-            helped |= self.change(|scenario| {
+            has_shrunk |= self.change(|scenario| {
                 let is_cold = matches!(scenario.start, Start::Cold { .. });
                 scenario.start = start;
                 is_cold.then_some(())
             });
         }
-        helped
+        has_shrunk
     }
 
     /// Rounds the times of the steps down to seconds, and shortens the gaps between them.
     fn shorten_gaps(&mut self) -> bool {
-        let mut helped = self.change(|scenario| {
+        let mut has_shrunk = self.change(|scenario| {
             scenario.timeline.iter_mut().for_each(|step| step.at -= step.at % SECOND);
             Some(())
         });
@@ -383,13 +383,13 @@ impl Search<'_> {
                     scenario.timeline.iter_mut().skip(line).for_each(|step| step.at -= surplus);
                     Some(())
                 });
-                helped |= closed;
+                has_shrunk |= closed;
                 if closed {
                     break;
                 }
             }
         }
-        helped
+        has_shrunk
     }
 }
 

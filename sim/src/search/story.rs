@@ -1,5 +1,5 @@
 //! Stories: scenarios written as short builder chains that read like an incident report. `cluster` starts one.
-//! `deploy`, `scale`, `remove`, `crash`, `restart`, `cut`, `heal` and `spoil` add steps. `settle` runs it and checks
+//! `deploy`, `scale`, `remove`, `crash`, `restart`, `cut`, `heal` and `inject` add steps. `settle` runs it and checks
 //! the invariants. Methods such as `at`, `seed`, `start`, `network` and `service` set times and options.
 //!
 //! A story can express only what a scenario file can. [`tell`] prints a shrunk failure as a story, ready to be added to
@@ -12,7 +12,7 @@ pub use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::{Ratio, Seed};
 pub use dunlin_gossip::wire::WireVersion;
 
-pub use crate::scenario::{Crash, Cut, DiskState, Order, PoisonStage, RolloutCommand, Spoil, Start, Target};
+pub use crate::scenario::{Crash, Cut, DiskState, HostFault, Order, PoisonStage, RolloutCommand, Start, Target};
 
 use crate::scenario::{
     Action, Count, Files, Limits, Recorded, Scenario, Step, Zones, conditions_text, read_conditions, read_limits,
@@ -319,8 +319,8 @@ impl Story {
 
     /// Applies a disk, clock, CPU or driver fault to these hosts.
     #[must_use]
-    pub fn spoil(self, how: Spoil, hosts: impl Into<Vec<HostNo>>) -> Self {
-        self.add_step(Action::Spoil { how, hosts: Target::Hosts(hosts.into()) })
+    pub fn inject(self, how: HostFault, hosts: impl Into<Vec<HostNo>>) -> Self {
+        self.add_step(Action::HostFault { how, hosts: Target::Hosts(hosts.into()) })
     }
 
     /// Runs the story. From the current time on, only the `core` hosts run; an empty list means all hosts. They must
@@ -425,12 +425,12 @@ fn verb(action: &Action) -> String {
         Action::WriteLoop { at, time, every, kib } => {
             format!("write_loop({}, ms({}), ms({}), {kib})", hosts(at), time / MS, every / MS)
         }
-        Action::Crash { what: Crash::InTurn { within, down, version }, hosts: of } => {
+        Action::Crash { what: Crash::Rolling { within, down, version }, hosts: of } => {
             let within = within / MS;
             let down = down / MS;
             let hosts = hosts(of);
             let version = version.map_or_else(|| "None".to_owned(), |version| format!("Some({})", wire(version)));
-            format!("crash(Crash::InTurn {{ within: ms({within}), down: ms({down}), version: {version} }}, {hosts})")
+            format!("crash(Crash::Rolling {{ within: ms({within}), down: ms({down}), version: {version} }}, {hosts})")
         }
         Action::Crash { what, hosts: of } => format!("crash(Crash::{what:?}, {})", hosts(of)),
         Action::Restart { hosts: of, disk: DiskState::Kept, version: Some(version) } => {
@@ -442,7 +442,7 @@ fn verb(action: &Action) -> String {
         Action::Cut { how, hosts: of } => format!("cut({}, {})", cut(*how), hosts(of)),
         Action::Heal(of) => format!("heal({})", of.as_ref().map_or_else(|| "[]".to_owned(), hosts)),
         Action::Network(conditions) => format!("network({:?})", conditions_text(conditions)),
-        Action::Spoil { how, hosts: of } => format!("spoil({}, {})", spoil(*how), hosts(of)),
+        Action::HostFault { how, hosts: of } => format!("inject({}, {})", host_fault(*how), hosts(of)),
         Action::Calm { core } => format!("settle({})", hosts(core)),
     }
 }
@@ -471,13 +471,13 @@ fn cut(how: Cut) -> String {
     }
 }
 
-fn spoil(how: Spoil) -> String {
+fn host_fault(how: HostFault) -> String {
     match how {
-        Spoil::SlowDisk(by) => format!("Spoil::SlowDisk(ms({}))", by / MS),
-        Spoil::Pause(time) => format!("Spoil::Pause(ms({}))", time / MS),
-        Spoil::Suspend(time) => format!("Spoil::Suspend(ms({}))", time / MS),
-        Spoil::HangDrivers(time) => format!("Spoil::HangDrivers(ms({}))", time / MS),
-        Spoil::LoseCommands(time) => format!("Spoil::LoseCommands(ms({}))", time / MS),
-        plain => format!("Spoil::{plain:?}"),
+        HostFault::SlowDisk(by) => format!("HostFault::SlowDisk(ms({}))", by / MS),
+        HostFault::Pause(time) => format!("HostFault::Pause(ms({}))", time / MS),
+        HostFault::Suspend(time) => format!("HostFault::Suspend(ms({}))", time / MS),
+        HostFault::HangDrivers(time) => format!("HostFault::HangDrivers(ms({}))", time / MS),
+        HostFault::LoseCommands(time) => format!("HostFault::LoseCommands(ms({}))", time / MS),
+        plain => format!("HostFault::{plain:?}"),
     }
 }

@@ -22,8 +22,8 @@ use features::{
 
 use crate::scenario::latency::preset;
 use crate::scenario::{
-    Action, Count, Crash, Cut, DiskState, Files, Limits, Order, RolloutCommand, Scenario, ServiceLine, Spoil, Start,
-    Step, Target, Zones, policy,
+    Action, Count, Crash, Cut, DiskState, Files, HostFault, Limits, Order, RolloutCommand, Scenario, ServiceLine,
+    Start, Step, Target, Zones, policy,
 };
 use crate::world::net::Conditions;
 use crate::world::queue::{MS, Nanos, SECOND};
@@ -284,7 +284,7 @@ impl Draw {
             let within = self.pick(&[900, 5_000, 20_000]) * MS;
             let down = self.pick(&[100, 500, 3_000]) * MS;
             let hosts = fixed(self.some(hosts));
-            self.push(at, Action::Crash { what: Crash::InTurn { within, down, version }, hosts });
+            self.push(at, Action::Crash { what: Crash::Rolling { within, down, version }, hosts });
         }
         std::mem::swap(&mut self.rng, &mut rng);
     }
@@ -383,7 +383,7 @@ impl Draw {
     fn fault(&mut self, kind: Kind, at: Nanos, lasts: Nanos, hosts: Target) {
         let end = at + lasts;
         let cut = |how| Action::Cut { how, hosts: hosts.clone() };
-        let spoil = |how| Action::Spoil { how, hosts: hosts.clone() };
+        let inject = |how| Action::HostFault { how, hosts: hosts.clone() };
         let crash = |what| Action::Crash { what, hosts: hosts.clone() };
         let restart = |disk| Action::Restart { hosts: None, disk, version: None };
         match kind {
@@ -397,16 +397,16 @@ impl Draw {
             }
             Kind::Processes => self.push(at, crash(Crash::Processes)),
             Kind::OldDisks => {
-                self.push(at, spoil(Spoil::SaveDisk));
+                self.push(at, inject(HostFault::SaveDisk));
                 self.push(end, crash(Crash::Hosts));
-                let disk = self.pick(&[DiskState::Old, DiskState::OldAndSlow]);
+                let disk = self.pick(&[DiskState::Old, DiskState::OldWithSlowClock]);
                 self.push(end + 5 * SECOND, restart(disk));
             }
             Kind::LostDisks => {
                 self.push(at, Action::Crash { what: Crash::Hosts, hosts: Target::ONE });
                 self.push(end, restart(DiskState::Lost));
             }
-            Kind::Partition => self.cut_for(at, end, cut(Cut::Apart)),
+            Kind::Partition => self.cut_for(at, end, cut(Cut::Partition)),
             Kind::OneWay => {
                 let how = self.pick(&[Cut::Mute, Cut::Deaf]);
                 self.cut_for(at, end, cut(how));
@@ -426,27 +426,27 @@ impl Draw {
                 let loss = Ratio::percent(self.pick(&[30, 80]));
                 self.cut_for(at, end, cut(Cut::Lossy(loss)));
             }
-            Kind::Syncs => self.push(at, spoil(Spoil::FailSync)),
+            Kind::Syncs => self.push(at, inject(HostFault::FailSync)),
             Kind::FullDisks => {
-                self.push(at, spoil(Spoil::FillDisk));
-                self.push(end, spoil(Spoil::FreeDisk));
+                self.push(at, inject(HostFault::FillDisk));
+                self.push(end, inject(HostFault::FreeDisk));
             }
             Kind::SlowDisks => {
                 let by = self.pick(&[10, 200, 2_000]) * MS;
-                self.push(at, spoil(Spoil::SlowDisk(by)));
+                self.push(at, inject(HostFault::SlowDisk(by)));
             }
             Kind::Clocks => {
-                let jump = Spoil::JumpClock(self.pick(&[-200_000, -30_000, -1_000, 1_000, 30_000, 200_000]));
-                let drift = Spoil::DriftClock(self.pick(&[-9_000, -500, 500, 9_000]));
+                let jump = HostFault::JumpClock(self.pick(&[-200_000, -30_000, -1_000, 1_000, 30_000, 200_000]));
+                let drift = HostFault::DriftClock(self.pick(&[-9_000, -500, 500, 9_000]));
                 let how = self.pick(&[jump, drift]);
-                self.push(at, spoil(how));
+                self.push(at, inject(how));
             }
-            Kind::Stalls => self.push(at, spoil(Spoil::Pause(lasts))),
+            Kind::Stalls => self.push(at, inject(HostFault::Pause(lasts))),
             Kind::Slowness => {
                 let times = self.pick(&[10, 300, 3_000]);
-                self.push(at, spoil(Spoil::Slow(times)));
+                self.push(at, inject(HostFault::Slow(times)));
             }
-            Kind::Drivers => self.push(at, spoil(Spoil::HangDrivers(lasts.min(20 * SECOND)))),
+            Kind::Drivers => self.push(at, inject(HostFault::HangDrivers(lasts.min(20 * SECOND)))),
             Kind::Operators => self.collision(at),
         }
     }

@@ -206,10 +206,10 @@ fn exceeded_limit_shows_its_causes_although_checked_a_minute_later() -> Result<(
         past.map(|past| (violations[number]["detail"].to_string(), past)).ok_or_else(|| format!("{limit} has no past"))
     };
     let (text, slow) = past("failover: ")?;
-    let is_meant =
+    let is_match =
         |of: &&Value| of["replica"].as_str().is_some_and(|name| text.contains(&format!("; {name} from 5 s")));
     let failovers = list(&document["failovers"]);
-    let of = failovers.iter().find(is_meant).ok_or_else(|| format!("{text}: {failovers:?}"))?;
+    let of = failovers.iter().find(is_match).ok_or_else(|| format!("{text}: {failovers:?}"))?;
     let hosts = list(&slow["hosts"]);
     assert!(hosts.contains(&of["from"]) && hosts.contains(&of["to"]) && hosts.len() <= 8, "{of}: {slow}");
     // The messages span the time until the replica was ready again, and not the minute after it.

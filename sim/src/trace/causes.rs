@@ -107,17 +107,17 @@ pub(crate) fn find_causes(
     watch.start_seed(last);
     let mut world = World::new(scenario, seed);
     world.start_tracking(&scopes);
-    let mut pasts = Vec::new();
+    let mut causes = Vec::new();
     for scope in &scopes {
         while world.now < scope.at {
             let before = world.now;
             world.advance((scope.at - before).min(SECOND));
             watch.advance(before, world.now);
         }
-        pasts.extend(world.causes_of(scope));
+        causes.extend(world.causes_of(scope));
     }
-    pasts.sort_by_key(|causes| causes.violation);
-    pasts
+    causes.sort_by_key(|causes| causes.violation);
+    causes
 }
 
 impl World {
@@ -164,10 +164,10 @@ impl World {
             Output::Names(change) => {
                 let replicas: Vec<ReplicaKey> = tracker.replicas.keys().cloned().collect();
                 for replica in replicas {
-                    for (node, is_told) in changed_answers(answers, by, &replica, change) {
+                    for (node, is_answered) in changed_answers(answers, by, &replica, change) {
                         let on =
                             by_id.get(&node).map_or_else(String::new, |on| format!(" on {}", tracker.names.of(*on)));
-                        let word = if is_told { "answers" } else { "no longer answers" };
+                        let word = if is_answered { "answers" } else { "no longer answers" };
                         let text = format!("{word} with {replica}{on}");
                         let messages = tracker.incoming_message(by);
                         tracker.observe_replica(&replica, Observation { at: *now, host: by, text, messages });
@@ -242,7 +242,7 @@ fn changed_answers(answers: &Answers, by: HostNo, replica: &ReplicaKey, change: 
     nodes.extend(&now);
     let told = nodes.into_iter().map(|node| (node, now.contains(&node)));
     let has = |node| answers.has(by, service, &(replica.slot, node));
-    told.filter(|(node, is_told)| has(*node) != *is_told).collect()
+    told.filter(|(node, is_answered)| has(*node) != *is_answered).collect()
 }
 
 impl CauseTracker {
@@ -273,9 +273,9 @@ impl CauseTracker {
     /// Returns the index in `sent` of the message being delivered. If several messages are identical, returns the last
     /// one that `can_be` accepts.
     fn arriving(&self, can_be: impl Fn(&Message) -> bool) -> Option<usize> {
-        let (from, to, says) = self.arriving?;
-        let is_meant = |message: &Message| message.to == to && from.is_none_or(|from| message.from == from);
-        self.sent.iter().rposition(|(hash, message)| *hash == says && is_meant(message) && can_be(message))
+        let (from, to, arriving_hash) = self.arriving?;
+        let is_match = |message: &Message| message.to == to && from.is_none_or(|from| message.from == from);
+        self.sent.iter().rposition(|(hash, message)| *hash == arriving_hash && is_match(message) && can_be(message))
     }
 
     fn track_arrival(&mut self, now: Nanos, at: Option<Nanos>) {
@@ -298,10 +298,10 @@ impl CauseTracker {
     }
 
     /// Returns the last messages that host `by` sent to `whom`, which it finds unresponsive.
-    fn unanswered_messages(&self, at: Nanos, by: HostNo, whom: HostNo) -> Vec<Message> {
+    fn unanswered_messages(&self, at: Nanos, by: HostNo, target: HostNo) -> Vec<Message> {
         let sent = self.sent.iter().rev().map(|(_, message)| *message);
         let of_late = sent.take_while(|message| message.sent + UNANSWERED_AGE >= at);
-        of_late.filter(|message| (message.from, message.to) == (by, whom)).take(UNANSWERED).collect()
+        of_late.filter(|message| (message.from, message.to) == (by, target)).take(UNANSWERED).collect()
     }
 
     /// Tracks an event of the node on host `by`. `about` is the host that the event names.
@@ -338,8 +338,8 @@ impl CauseTracker {
             None if is_own && matches!(event.reason, EventReason::Node(_)) => Vec::new(),
             None => return,
         };
-        let whom = if is_own { String::new() } else { format!("{} ", self.names.of(host)) };
-        let entry = observe(format!("{whom}{}", event.reason), messages);
+        let target = if is_own { String::new() } else { format!("{} ", self.names.of(host)) };
+        let entry = observe(format!("{target}{}", event.reason), messages);
         self.hosts.entry(host).or_default().push(entry);
     }
 }
@@ -482,7 +482,7 @@ mod tests {
             replicas: Vec::new(),
         }]);
         // Returns the arrival times of messages sent to a host in a time span, including the copies in observations.
-        let came = |world: &World, to: HostNo, sent: Range<Nanos>| -> Vec<Option<Nanos>> {
+        let arrival = |world: &World, to: HostNo, sent: Range<Nanos>| -> Vec<Option<Nanos>> {
             let tracker = world.checks.tracker.as_deref();
             let all = tracker.into_iter().flat_map(|tracker| tracker.sent.iter().map(|(_, message)| message));
             let observations = tracker
@@ -493,14 +493,14 @@ mod tests {
             all.filter(|message| sent.contains(&(message.sent / MS))).map(|message| message.arrives).collect()
         };
         world.advance(15 * SECOND);
-        assert!(came(&world, 0, 5_000..9_000).iter().any(Option::is_some));
-        let dead = came(&world, 0, 10_000..14_000);
+        assert!(arrival(&world, 0, 5_000..9_000).iter().any(Option::is_some));
+        let dead = arrival(&world, 0, 10_000..14_000);
         assert!(!dead.is_empty() && dead.iter().all(Option::is_none), "{dead:?}");
         world.advance(20_900 * MS - world.now);
-        let cut_off = came(&world, 1, 20_000..20_700);
+        let cut_off = arrival(&world, 1, 20_000..20_700);
         assert!(!cut_off.is_empty() && cut_off.iter().all(Option::is_none), "{cut_off:?}");
         world.advance(2 * SECOND);
-        let late = came(&world, 1, 20_000..20_700).into_iter().flatten().min();
+        let late = arrival(&world, 1, 20_000..20_700).into_iter().flatten().min();
         assert!(late.is_some_and(|at| at >= 21 * SECOND), "{late:?}");
         Ok(())
     }

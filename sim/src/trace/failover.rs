@@ -30,7 +30,7 @@ const ASK_DELAY: Nanos = 2 * SECOND;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Loss {
     /// The host crashed.
-    Death,
+    Crash,
     /// A network fault separates the host from others.
     Cut,
     /// The host's agent is paused.
@@ -40,7 +40,7 @@ pub(crate) enum Loss {
 impl Loss {
     pub(crate) const fn word(self) -> &'static str {
         match self {
-            Self::Death => "died",
+            Self::Crash => "died",
             Self::Cut => "cut off",
             Self::Stall => "stood still",
         }
@@ -229,11 +229,11 @@ impl Failovers {
     /// Records that a cut or stall starts for these hosts.
     pub(crate) fn record_fault(&mut self, at: Nanos, hosts: &[HostNo], loss: Loss) {
         for host in hosts {
-            let strikes = self.faults.entry(*host).or_default();
-            if strikes.len() == MAX_FAULTS {
-                strikes.pop_front();
+            let faults = self.faults.entry(*host).or_default();
+            if faults.len() == MAX_FAULTS {
+                faults.pop_front();
             }
-            strikes.push_back((at, loss));
+            faults.push_back((at, loss));
         }
     }
 
@@ -253,8 +253,8 @@ impl Failovers {
     /// partition is recorded for only one of its sides.
     fn fault_before(&self, from: HostNo, by: HostNo) -> Option<(Nanos, Loss)> {
         let known = self.suspicions.of(by, from).down().unwrap_or(Nanos::MAX);
-        let strikes = [from, by].into_iter().filter_map(|host| self.faults.get(&host)).flatten();
-        strikes.filter(|(at, _)| *at <= known).max_by_key(|(at, _)| *at).copied()
+        let faults = [from, by].into_iter().filter_map(|host| self.faults.get(&host)).flatten();
+        faults.filter(|(at, _)| *at <= known).max_by_key(|(at, _)| *at).copied()
     }
 
     /// Records a host's crash, which fails the takeovers that it had in progress.
@@ -273,9 +273,9 @@ impl Failovers {
     pub(crate) fn record_loss(&mut self, at: Nanos, replica: &ReplicaKey, from: HostNo, loss: Loss) {
         if let Some(before) = self.open.get(replica).and_then(|index| self.all.get_mut(*index)) {
             // An unreachable host may have recovered and kept the replica in between. Its latest loss counts.
-            if before.loss != Loss::Death && before.from == from && before.lost < at {
+            if before.loss != Loss::Crash && before.from == from && before.lost < at {
                 *before = Failover::new(replica.clone(), from, loss, at);
-            } else if before.from != from && before.to == Some(from) && loss != Loss::Death {
+            } else if before.from != from && before.to == Some(from) && loss != Loss::Crash {
                 before.failed = Some(at);
                 before.add_note(at, from, format!("took over, then was lost too ({})", loss.word()));
             }
@@ -295,7 +295,7 @@ impl Failovers {
     /// count, because the rest of the cluster cannot use that instance.
     fn open_failover(&mut self, replica: &ReplicaKey, on: HostNo) -> Option<&mut Failover> {
         let failover = self.all.get_mut(*self.open.get(replica)?)?;
-        Some(failover).filter(|failover| failover.loss == Loss::Death || failover.from != on)
+        Some(failover).filter(|failover| failover.loss == Loss::Crash || failover.from != on)
     }
 
     fn record_claim(&mut self, at: Nanos, by: HostNo, replica: &ReplicaKey) {
@@ -354,7 +354,7 @@ impl Failovers {
         }
         let lost = failover.lost;
         let loss = failover.loss;
-        if loss != Loss::Death {
+        if loss != Loss::Crash {
             self.back.insert(replica.clone(), lost);
         }
         if let Some(index) = self.open.remove(replica) {
@@ -459,7 +459,7 @@ mod tests {
         let mut failovers = Failovers::default();
         let replica = replica();
         failovers.record_crash(10, 7);
-        failovers.record_loss(10, &replica, 7, Loss::Death);
+        failovers.record_loss(10, &replica, 7, Loss::Crash);
         failovers.suspicions.record_member_state(20, 2, 7, MemberState::Suspect);
         failovers.suspicions.record_member_state(30, 2, 7, MemberState::Down);
         failovers.event(40, 2, None, &claimed(5));
@@ -486,7 +486,7 @@ mod tests {
     fn failed_claim_is_recorded_with_time_and_reason() {
         let mut failovers = Failovers::default();
         let replica = replica();
-        failovers.record_loss(10, &replica, 7, Loss::Death);
+        failovers.record_loss(10, &replica, 7, Loss::Crash);
         failovers.event(20, 1, None, &claimed(5));
         failovers.started(30, &replica, 1);
         let refused =
@@ -513,7 +513,7 @@ mod tests {
         failovers.event(second, 1, None, &hold);
         failovers.event(2 * second, 2, None, &hold);
         // The replica is lost during the pause.
-        failovers.record_loss(5 * second, &replica, 7, Loss::Death);
+        failovers.record_loss(5 * second, &replica, 7, Loss::Crash);
         failovers.event(32 * second, 2, None, &claimed(5));
         let hosts = |failovers: &Failovers| failovers.all[0].notes.iter().map(|note| note.host).collect::<Vec<_>>();
         assert_eq!(hosts(&failovers), [2]);
@@ -525,7 +525,7 @@ mod tests {
     fn claim_of_crashed_host_fails_when_successor_marks_it_down() {
         let mut failovers = Failovers::default();
         let replica = replica();
-        failovers.record_loss(10, &replica, 7, Loss::Death);
+        failovers.record_loss(10, &replica, 7, Loss::Crash);
         failovers.event(20, 1, None, &claimed(5));
         failovers.record_crash(30, 1);
         failovers.suspicions.record_member_state(45, 2, 1, MemberState::Down);
@@ -547,7 +547,7 @@ mod tests {
         let mut failovers = Failovers::default();
         let replica = replica();
         let back = replica_event(ClaimEvent::Restored);
-        failovers.record_loss(10, &replica, 7, Loss::Death);
+        failovers.record_loss(10, &replica, 7, Loss::Crash);
         failovers.event(20, 1, None, &claimed(5));
         failovers.started(25, &replica, 1);
         failovers.record_crash(30, 1);

@@ -193,7 +193,7 @@ impl World {
         if let Some(replica) = event.replica.as_ref().filter(|_| matches!(event.reason, EventReason::Claim(_))) {
             // A claim is a takeover if the replica runs on a host that the claimant cannot reach and has marked down.
             // If it has not marked that host down, the claim is for a new revision.
-            let is_away = |host: HostNo| net.is_parted(host, by) || hosts[host as usize].paused_until > *now;
+            let is_away = |host: HostNo| net.is_partitioned(host, by) || hosts[host as usize].paused_until > *now;
             let node = hosts[by as usize].node.as_ref();
             let holds = |host: HostNo| node.and_then(|node| node_view::member(node, hosts[host as usize].id));
             let on = truth.runs.get(replica).into_iter().flatten().map(|run| run.host).filter(|host| *host != by);
@@ -264,7 +264,7 @@ impl World {
     }
 
     fn sample_bytes(&self, recorder: &mut Recorder) {
-        let all = self.hosts.iter().map(|host| host.sent(self.checks.looked)).sum::<u64>();
+        let all = self.hosts.iter().map(|host| host.sent(self.checks.last_check)).sum::<u64>();
         let sent = self.run_log.as_ref().map(|run_log| run_log.sent.clone()).unwrap_or_default();
         let (before, sent_before) = std::mem::replace(&mut recorder.bytes_before, (all, sent.clone()));
         let a_second = |bytes: u64| bytes * (SECOND / MS) / (recorder.step / MS);

@@ -97,7 +97,7 @@ pub(crate) struct RunLog {
     /// The subjects of the broken promises.
     pub(crate) scopes: Vec<ViolationScope>,
     /// The causes of the broken promises.
-    pub(crate) pasts: Vec<Causes>,
+    pub(crate) causes: Vec<Causes>,
 }
 
 impl RunLog {

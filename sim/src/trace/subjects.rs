@@ -28,8 +28,8 @@ impl ViolationScope {
         if hosts.is_empty() && replicas.is_empty() {
             return None;
         }
-        let amiss = || replicas.iter().filter_map(|replica| world.truth.unhealthy_since(replica)).min();
-        Some(Self { violation, since: when.since.or_else(amiss).unwrap_or(0), at: when.at, hosts, replicas })
+        let unhealthy_since = || replicas.iter().filter_map(|replica| world.truth.unhealthy_since(replica)).min();
+        Some(Self { violation, since: when.since.or_else(unhealthy_since).unwrap_or(0), at: when.at, hosts, replicas })
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
         world.advance(2 * SECOND);
         let web = service_key("web").ok_or("a name")?;
         let place = (Slot::Number(9), world.hosts[2].id);
-        world.answers.change(1, &web, &[], &Reported { sure: vec![place], ..Reported::default() });
+        world.answers.change(1, &web, &[], &Reported { confirmed: vec![place], ..Reported::default() });
         p8_honest_names::check(&mut world, 1, &web);
         assert_eq!(world.checks.scopes.first().map(|of| of.hosts.as_slice()), Some([1, 2].as_slice()));
         Ok(())

@@ -226,7 +226,7 @@ impl World {
         };
         let time = self.net.handshake(from, to);
         let after = time.unwrap_or(IDLE_TIMEOUT);
-        let reachable = !self.net.is_parted(from, to) && self.hosts[to as usize].is_on;
+        let reachable = !self.net.is_partitioned(from, to) && self.hosts[to as usize].is_on;
         let answers = reachable || self.net.is_firewalled(from, to);
         let (after, in_time) = if answers { (after, time.is_some()) } else { (IDLE_TIMEOUT, false) };
         self.queue.push(self.now + self.lag + after, Event::DialEnds { from, boot, to, in_time });
@@ -243,8 +243,8 @@ impl World {
         }
         let dialler = self.hosts[from as usize].id;
         let dialled = self.hosts[to as usize].id;
-        let stands = in_time && self.hosts[to as usize].is_up() && !self.net.is_parted(from, to);
-        if !stands {
+        let is_connected = in_time && self.hosts[to as usize].is_up() && !self.net.is_partitioned(from, to);
+        if !is_connected {
             self.hosts[from as usize].bytes_sent += if in_time { DIAL_DATAGRAM } else { DIAL_DATAGRAM * DIAL_ATTEMPTS };
             let reason = if in_time { "refused" } else { "timed out" }.to_owned();
             self.feed(from, Input::Gossip(GossipInput::LinkDown { link: None, peer: dialled, reason }));
@@ -256,7 +256,7 @@ impl World {
         }
         let number = self.net.join([from, to], self.now);
         for end in [from, to] {
-            self.hosts[end as usize].links(self.checks.looked).insert(number);
+            self.hosts[end as usize].links(self.checks.last_check).insert(number);
         }
         let link = LinkId(number);
         self.feed(to, Input::Gossip(GossipInput::LinkUp { link, peer: dialler, inbound: true }));
@@ -283,7 +283,7 @@ impl World {
         let from = link.ends[1 - end];
         let open = link.open[end];
         let was_cut = link.cut > 0;
-        let cut = self.net.is_parted(from, to);
+        let cut = self.net.is_partitioned(from, to);
         if !open || !self.hosts[to as usize].is_on {
             return self.track_arrival(None);
         }
@@ -339,20 +339,20 @@ impl World {
         let end = link.end_of(no);
         link.open[end] = false;
         let at = (self.now + after).max(link.last[1 - end]);
-        self.hosts[no as usize].links(self.checks.looked).remove(&number);
+        self.hosts[no as usize].links(self.checks.last_check).remove(&number);
         self.queue.push(at, Event::LinkLost { link: number, to: peer, reason });
     }
 
     /// Closes an exited agent's links. Peers that its host reaches notice at once, and others after the idle timeout.
     pub(crate) fn drop_links(&mut self, no: HostNo) {
-        for number in std::mem::take(self.hosts[no as usize].links(self.checks.looked)) {
+        for number in std::mem::take(self.hosts[no as usize].links(self.checks.last_check)) {
             let Some(peer) = self.net.links.get(number).map(|link| link.ends[1 - link.end_of(no)]) else { continue };
             let after = if self.hosts[no as usize].is_on { self.net.latency(no, peer) } else { IDLE_TIMEOUT };
             let Some(link) = self.net.links.get_mut(number) else { continue };
             let end = link.end_of(no);
             link.open[end] = false;
-            let parted = self.net.is_parted(no, peer);
-            let after = if parted { IDLE_TIMEOUT } else { after };
+            let partitioned = self.net.is_partitioned(no, peer);
+            let after = if partitioned { IDLE_TIMEOUT } else { after };
             self.queue.push(self.now + after, Event::LinkLost { link: number, to: peer, reason: "lost" });
         }
     }
@@ -365,7 +365,7 @@ impl World {
         if link.open == [false, false] {
             self.net.links.remove(number);
         }
-        if was_open && self.hosts[to as usize].links(self.checks.looked).remove(&number) {
+        if was_open && self.hosts[to as usize].links(self.checks.last_check).remove(&number) {
             let peer = self.hosts[other as usize].id;
             // The close reason tells the other end that it was removed from the cluster.
             if reason == REMOVED {
@@ -430,9 +430,9 @@ impl World {
         for place in before.iter().filter(is_own) {
             let replica = ReplicaKey { service: service.clone(), slot: place.0 };
             let run = truth.runs.get(&replica).into_iter().flatten().find(|run| run.host == no);
-            if let Some(is_well) = run.map(|run| run.ready) {
+            if let Some(is_healthy) = run.map(|run| run.ready) {
                 let answering = answers.answering(service, place).cloned().unwrap_or_default();
-                if !is_well {
+                if !is_healthy {
                     truth.stale_names(*now, &replica, no, answering.clone());
                 }
                 withdrawals.begins(*now, service, (place.0, no), answering);
@@ -501,7 +501,7 @@ mod tests {
         );
         let mut world = World::new(Arc::new(parse("x", &text)?), Seed(1));
         let all = |world: &World, of: fn(&Host, Nanos) -> u64| {
-            world.hosts.iter().map(|host| of(host, world.checks.looked)).sum::<u64>()
+            world.hosts.iter().map(|host| of(host, world.checks.last_check)).sum::<u64>()
         };
         world.advance(20 * SECOND);
         let before = (all(&world, Host::sent), all(&world, Host::received));

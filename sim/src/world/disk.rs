@@ -137,7 +137,7 @@ pub(crate) struct Disk {
     /// An earlier image, which the `old-disk` fault restores.
     pub(crate) saved: Option<Image>,
     waiting: VecDeque<Commit>,
-    under_way: VecDeque<Commit>,
+    runs_in_progress: VecDeque<Commit>,
     /// The generation of a boot on a full disk, until the first commit stores it.
     unsaved: Option<Generation>,
     /// Set by a fault: commits wait until there is room again.
@@ -168,12 +168,12 @@ impl Disk {
     /// Queues a commit. Returns true if an fsync must be started.
     pub(crate) fn take(&mut self, seq: PersistSeq, ops: Vec<PersistOp>) -> bool {
         self.waiting.push_back((seq, ops));
-        self.under_way.is_empty()
+        self.runs_in_progress.is_empty()
     }
 
     /// Starts an fsync of all waiting commits. Returns its number and its duration.
     pub(crate) fn start(&mut self, rng: &mut Rng) -> (u64, Nanos) {
-        self.under_way = std::mem::take(&mut self.waiting);
+        self.runs_in_progress = std::mem::take(&mut self.waiting);
         self.sync += 1;
         // One fsync in fifty is slow, as on a shared disk.
         let slow = if rng.below(50) == 0 { 20 * MS } else { 0 };
@@ -184,7 +184,7 @@ impl Disk {
     pub(crate) fn finish(&mut self) -> (Option<PersistSeq>, bool) {
         self.image.generation = self.image.generation.max(self.unsaved.take());
         let mut last = None;
-        for (seq, ops) in self.under_way.drain(..) {
+        for (seq, ops) in self.runs_in_progress.drain(..) {
             last = Some(seq);
             for op in ops {
                 self.image.apply(op);
@@ -195,7 +195,7 @@ impl Disk {
 
     /// Makes all queued commits durable, as when an agent waits for its disk before it restarts.
     pub(crate) fn settle(&mut self) {
-        let commits: Vec<Commit> = self.under_way.drain(..).chain(self.waiting.drain(..)).collect();
+        let commits: Vec<Commit> = self.runs_in_progress.drain(..).chain(self.waiting.drain(..)).collect();
         for op in commits.into_iter().flat_map(|(_, ops)| ops) {
             self.image.apply(op);
         }
@@ -211,16 +211,16 @@ impl Disk {
 
     /// Simulates a power loss or crash: a prefix of the commits in flight is durable, and the rest is lost.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
-        let possible = if self.full || self.unsaved.is_some() { 0 } else { self.under_way.len() };
+        let possible = if self.full || self.unsaved.is_some() { 0 } else { self.runs_in_progress.len() };
         let made_it = usize::try_from(rng.below(possible as u64 + 1)).unwrap_or(0);
         self.unsaved = None;
-        self.lost += (self.under_way.len() - made_it + self.waiting.len()) as u64;
-        for (_, ops) in self.under_way.drain(..).take(made_it) {
+        self.lost += (self.runs_in_progress.len() - made_it + self.waiting.len()) as u64;
+        for (_, ops) in self.runs_in_progress.drain(..).take(made_it) {
             for op in ops {
                 self.image.apply(op);
             }
         }
-        self.under_way.clear();
+        self.runs_in_progress.clear();
         self.waiting.clear();
         self.sync += 1;
     }

@@ -223,29 +223,29 @@ impl Host {
     }
 
     /// Returns the host's links for changes. First adds their lifetime up to the last check to the total.
-    pub(crate) fn links(&mut self, looked: Nanos) -> &mut BTreeSet<u64> {
-        self.link_time = self.total_link_time(looked);
-        self.linked = looked;
+    pub(crate) fn links(&mut self, last_check: Nanos) -> &mut BTreeSet<u64> {
+        self.link_time = self.total_link_time(last_check);
+        self.linked = last_check;
         &mut self.links
     }
 
     /// The total lifetime of its links until the given check.
-    fn total_link_time(&self, looked: Nanos) -> Nanos {
-        self.link_time + self.links.len() as u64 * (looked - self.linked)
+    fn total_link_time(&self, last_check: Nanos) -> Nanos {
+        self.link_time + self.links.len() as u64 * (last_check - self.linked)
     }
 
     /// All bytes sent: its agents' messages, plus keep-alives until the given check.
-    pub(crate) fn sent(&self, looked: Nanos) -> u64 {
-        self.bytes_sent + self.keep_alive_bytes(looked)
+    pub(crate) fn sent(&self, last_check: Nanos) -> u64 {
+        self.bytes_sent + self.keep_alive_bytes(last_check)
     }
 
     /// All bytes received. Peers send as many keep-alives as this host does.
-    pub(crate) fn received(&self, looked: Nanos) -> u64 {
-        self.bytes_received + self.keep_alive_bytes(looked)
+    pub(crate) fn received(&self, last_check: Nanos) -> u64 {
+        self.bytes_received + self.keep_alive_bytes(last_check)
     }
 
-    fn keep_alive_bytes(&self, looked: Nanos) -> u64 {
-        self.total_link_time(looked) / KEEP_ALIVE * KEEP_ALIVE_BYTES
+    fn keep_alive_bytes(&self, last_check: Nanos) -> u64 {
+        self.total_link_time(last_check) / KEEP_ALIVE * KEEP_ALIVE_BYTES
     }
 
     /// The output counts of all its agents.
@@ -275,8 +275,8 @@ impl Host {
 
     /// True if its last pause ended at least `since` ago, or was short enough to count as healthy.
     pub(crate) const fn is_awake(&self, now: Nanos, since: Nanos) -> bool {
-        let stood_still = self.paused_until.saturating_sub(self.paused_from);
-        stood_still <= SHORT_STALL || self.paused_until.saturating_add(since) <= now
+        let stall = self.paused_until.saturating_sub(self.paused_from);
+        stall <= SHORT_STALL || self.paused_until.saturating_add(since) <= now
     }
 
     /// Ends all faults of the host.

@@ -64,8 +64,8 @@ impl World {
         let mut base = Image::base_of(roster);
         // A newcomer that was reinstalled since its request is a new node, and sends its own request.
         if base.values().map(Record::id).any(|id| id.kind == Kind::ROSTER && id.key.starts_with(&host.id.0)) {
-            let owed = copy_marker(host.id);
-            base.insert(owed.slot(), owed);
+            let marker = copy_marker(host.id);
+            base.insert(marker.slot(), marker);
             host.disk.image = Image::with(Arc::new(base));
             host.is_admitted = true;
             // Adds the round trip of the handshake, which preceded the request.
@@ -110,7 +110,7 @@ mod tests {
     use crate::world::host::Host;
 
     /// Forty hosts that all start within a millisecond.
-    fn crowd() -> Result<World, String> {
+    fn world_with_join_queue() -> Result<World, String> {
         let text = "name: x\nabout: y\nhosts: 40\nstart: {cold: {within: 1ms}}\nnetwork: {latency: [2ms, 4ms]}\n\
                     timeline: []\nsettle: 10s\nend: 60s\n";
         Ok(World::new(Arc::new(parse("x", text)?), Seed(1)))
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn all_newcomers_join_with_limited_concurrency() -> Result<(), String> {
-        let mut world = crowd()?;
+        let mut world = world_with_join_queue()?;
         let mut most = 0_usize;
         while !world.hosts.iter().all(Host::is_up) && world.advance(MS) {
             most = most.max(world.operator.join_queues.values().map(|joins| joins.inside.len()).sum());
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn newcomers_retry_after_seed_exits() -> Result<(), String> {
-        let mut world = crowd()?;
+        let mut world = world_with_join_queue()?;
         world.advance(5 * MS);
         assert!(world.operator.join_queues.get(&0).is_some_and(|joins| !joins.waiting.is_empty()));
         world.stop_agent(0);

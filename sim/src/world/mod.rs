@@ -404,7 +404,7 @@ impl World {
                 let version = behaviour.version;
                 let reserve = behaviour.reserve;
                 let boot = self.hosts[no as usize].boot;
-                let is_exclusive = behaviour.lone;
+                let is_exclusive = behaviour.is_exclusive;
                 let run = Run { host: no, alloc, version, reserve, boot, ready: false, is_exclusive };
                 let is_due = p7_share::note_start(self, &replica, &run) || self.is_evicted(&replica);
                 self.truth.started(self.now, &replica, run, is_due);

@@ -75,7 +75,7 @@ pub(crate) struct Link {
     /// Frames to each end that a cut holds back.
     pub(crate) held: [VecDeque<Frame>; 2],
     /// Whether its ends are cut off from each other.
-    pub(crate) parted: bool,
+    pub(crate) partitioned: bool,
     /// Counts the starts and ends of cuts. A change cancels any idle timeout that was set before.
     pub(crate) cut: u32,
 }
@@ -132,7 +132,7 @@ pub(crate) struct NetCounters {
 
 /// The network faults that affect one host.
 #[derive(Clone, Copy, Debug, Default)]
-struct HostFaults {
+struct NetFaults {
     /// The host's side of the partitions. Hosts that no partition has named are on side 0.
     side: u32,
     /// Nothing gets out.
@@ -159,7 +159,7 @@ struct Line {
 pub(crate) struct Net {
     pub(crate) conditions: Conditions,
     rng: Rng,
-    around: Vec<HostFaults>,
+    around: Vec<NetFaults>,
     /// Pairs (sender, receiver) between which nothing passes. A two-way cut has both directions here.
     severed: BTreeSet<(HostNo, HostNo)>,
     /// True if there is no cut or lossy host.
@@ -174,7 +174,7 @@ pub(crate) struct Net {
     pub(crate) links: Links,
     pub(crate) counters: NetCounters,
     /// How many packets each kind of cut has blocked, by its keyword in scenario files.
-    pub(crate) bites: BTreeMap<&'static str, u64>,
+    pub(crate) effect_counts: BTreeMap<&'static str, u64>,
 }
 
 impl Net {
@@ -183,7 +183,7 @@ impl Net {
         Self {
             conditions,
             rng,
-            around: vec![HostFaults::default(); hosts],
+            around: vec![NetFaults::default(); hosts],
             severed: BTreeSet::new(),
             is_healed: true,
             connected: vec![None; hosts],
@@ -192,11 +192,11 @@ impl Net {
             lines: vec![Line::default(); hosts],
             links: Links { all: vec![None] },
             counters: NetCounters::default(),
-            bites: BTreeMap::new(),
+            effect_counts: BTreeMap::new(),
         }
     }
 
-    fn faults_of(&self, host: HostNo) -> HostFaults {
+    fn faults_of(&self, host: HostNo) -> NetFaults {
         self.around.get(host as usize).copied().unwrap_or_default()
     }
 
@@ -229,11 +229,11 @@ impl Net {
     }
 
     fn count_effect(&mut self, word: &'static str) {
-        *self.bites.entry(word).or_default() += 1;
+        *self.effect_counts.entry(word).or_default() += 1;
     }
 
     /// True if either direction is cut.
-    pub(crate) fn is_parted(&self, a: HostNo, b: HostNo) -> bool {
+    pub(crate) fn is_partitioned(&self, a: HostNo, b: HostNo) -> bool {
         self.is_cut(a, b) || self.is_cut(b, a)
     }
 
@@ -246,7 +246,7 @@ impl Net {
             return known;
         }
         let others = || (0..).zip(&self.around).map(|(other, _)| other).filter(|other| *other != host);
-        let reached = others().filter(|other| !self.is_parted(host, *other)).count();
+        let reached = others().filter(|other| !self.is_partitioned(host, *other)).count();
         let loss = self.faults_of(host).loss;
         let is_connected = reached * 2 >= others().count() && (loss.num == 0 || loss.num * 2 < loss.den);
         if let Some(slot) = self.connected.get_mut(host as usize) {
@@ -303,7 +303,7 @@ impl Net {
         if matches!(how, Cut::Pairs | Cut::HalfPairs) {
             return self.sever(hosts, how == Cut::Pairs);
         }
-        if how == Cut::Apart {
+        if how == Cut::Partition {
             self.partition(hosts);
         }
         for host in hosts {
@@ -312,7 +312,7 @@ impl Net {
                 Cut::Mute => around.mute = true,
                 Cut::Deaf => around.deaf = true,
                 Cut::Clog | Cut::FlipFlop { .. } | Cut::Swizzle { .. } => (around.mute, around.deaf) = (true, true),
-                Cut::Apart | Cut::Pairs | Cut::HalfPairs => {}
+                Cut::Partition | Cut::Pairs | Cut::HalfPairs => {}
                 Cut::Refuse => around.firewalled = true,
                 Cut::Lossy(loss) => around.loss = loss,
             }
@@ -323,7 +323,7 @@ impl Net {
     /// Ends all cuts.
     pub(crate) fn heal(&mut self) {
         self.connected.fill(None);
-        self.around.fill(HostFaults::default());
+        self.around.fill(NetFaults::default());
         self.severed.clear();
         self.is_healed = true;
     }
@@ -333,11 +333,11 @@ impl Net {
         self.connected.fill(None);
         for host in hosts {
             if let Some(around) = self.around.get_mut(*host as usize) {
-                *around = HostFaults::default();
+                *around = NetFaults::default();
             }
         }
         self.severed.retain(|(a, b)| !hosts.contains(a) && !hosts.contains(b));
-        let nothing = |around: &HostFaults| {
+        let nothing = |around: &NetFaults| {
             around.side == 0 && !around.mute && !around.deaf && !around.firewalled && around.loss.num == 0
         };
         self.is_healed = self.severed.is_empty() && self.around.iter().all(nothing);
@@ -482,7 +482,7 @@ impl Net {
     /// Creates a link and returns its number.
     pub(crate) fn join(&mut self, ends: [HostNo; 2], now: Nanos) -> u64 {
         let held = [VecDeque::new(), VecDeque::new()];
-        let link = Link { ends, open: [true, true], last: [now, now], taken: [0, 0], held, parted: false, cut: 0 };
+        let link = Link { ends, open: [true, true], last: [now, now], taken: [0, 0], held, partitioned: false, cut: 0 };
         self.links.all.push(Some(Box::new(link)));
         self.links.all.len() as u64 - 1
     }
@@ -545,12 +545,12 @@ mod tests {
     fn cut_blocks_only_requested_direction() {
         let mut net = net(Conditions::default());
         net.cut(Cut::Mute, &[0]);
-        assert!(net.is_cut(0, 1) && !net.is_cut(1, 0) && net.is_parted(1, 0));
+        assert!(net.is_cut(0, 1) && !net.is_cut(1, 0) && net.is_partitioned(1, 0));
         net.heal();
         net.cut(Cut::Deaf, &[0]);
         assert!(!net.is_cut(0, 1) && net.is_cut(1, 0));
         net.heal();
-        net.cut(Cut::Apart, &[0, 1]);
+        net.cut(Cut::Partition, &[0, 1]);
         assert!(!net.is_cut(0, 1) && net.is_cut(0, 2) && net.is_cut(3, 1) && !net.is_cut(2, 3));
         net.heal_around(&[0, 1]);
         net.cut(Cut::Pairs, &[3, 1]);
@@ -558,18 +558,18 @@ mod tests {
         net.heal_around(&[3]);
         assert!(!net.is_cut(1, 3) && net.is_healed);
         net.cut(Cut::HalfPairs, &[3, 1]);
-        assert!(net.is_cut(3, 1) && !net.is_cut(1, 3) && net.is_parted(1, 3) && net.why_cut(3, 1) == "half-sever");
+        assert!(net.is_cut(3, 1) && !net.is_cut(1, 3) && net.is_partitioned(1, 3) && net.why_cut(3, 1) == "half-sever");
     }
 
     #[test]
     fn partitions_are_independent_of_each_other() {
         let mut net = net(Conditions::default());
-        net.cut(Cut::Apart, &[0]);
-        net.cut(Cut::Apart, &[1]);
+        net.cut(Cut::Partition, &[0]);
+        net.cut(Cut::Partition, &[1]);
         assert!(net.is_cut(0, 1) && net.is_cut(0, 2) && net.is_cut(1, 2) && !net.is_cut(2, 3));
         net.heal_around(&[0]);
         assert!(!net.is_cut(0, 2) && net.is_cut(0, 1) && !net.is_healed);
-        net.cut(Cut::Apart, &[1, 2, 3]);
+        net.cut(Cut::Partition, &[1, 2, 3]);
         assert!(
             !net.is_cut(2, 3) && net.is_cut(0, 2) && net.is_cut(1, 2),
             "a new partition must not heal an earlier one"

@@ -64,7 +64,7 @@ fn written(host: &Host, ago: u64, register: RecordId, value: &[u8]) -> Record {
     Record::write(register, stamp, hlc, Some(value))
 }
 
-pub(super) const fn nobody() -> Actor {
+pub(super) const fn anonymous_actor() -> Actor {
     Actor { node: NodeId([0; 16]), generation: Generation(0) }
 }
 

@@ -77,12 +77,12 @@ impl<E> Queue<E> {
     }
 
     /// Delays the matching events by `by`. A negative value moves them earlier, but not before `now`.
-    pub(crate) fn postpone(&mut self, now: Nanos, by: i64, is_meant: impl Fn(&E) -> bool) {
+    pub(crate) fn postpone(&mut self, now: Nanos, by: i64, is_match: impl Fn(&E) -> bool) {
         // The key of the popped event must go first, because it might not stay at the top.
         self.settle();
         let Self { heap, slab, .. } = self;
         let moved = |Reverse(key): Reverse<u128>| {
-            let moves = slab[place(key)].as_ref().is_some_and(&is_meant);
+            let moves = slab[place(key)].as_ref().is_some_and(&is_match);
             let at = if moves { time(key).saturating_add_signed(by).max(now) } else { time(key) };
             Reverse(u128::from(at) << 64 | key & u128::from(u64::MAX))
         };

@@ -35,7 +35,9 @@ use crate::world::World;
 use crate::world::host::Host;
 use crate::world::initial_orders;
 use crate::world::net::HostNo;
-use crate::world::past_records::{DEPLOYED, before, close_hours, generation, header, home, nobody, roster, voters};
+use crate::world::past_records::{
+    DEPLOYED, anonymous_actor, before, close_hours, generation, header, home, roster, voters,
+};
 use crate::world::workload::{Effect, ProcessStep};
 
 /// An agent that is isolated for longer than this starts to suspect the others.
@@ -61,7 +63,7 @@ impl Past {
     /// Builds the initial state that the scenario requests.
     pub(crate) fn of(world: &mut World) -> Self {
         let hosts = &world.hosts;
-        let mut held = State::new(nobody());
+        let mut held = State::new(anonymous_actor());
         let headers = hosts.iter().map(|host| header(host, world.cluster));
         roster(hosts).into_iter().chain(headers).chain(voters(hosts)).for_each(|record| held.restore(record));
         let mut deployed = None;
@@ -96,7 +98,7 @@ impl Past {
         let is_as_it_was = host.skip.is_empty() && host.disk.image.is_unchanged(&self.records);
         is_as_it_was.then(|| {
             self.common.get_or_init(|| {
-                let mut held = State::new(nobody());
+                let mut held = State::new(anonymous_actor());
                 self.records.values().for_each(|record| held.restore(record.clone()));
                 Base::new(held, &[], host.clock.wall(0))
             })

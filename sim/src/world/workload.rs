@@ -48,7 +48,7 @@ pub struct Behaviour {
     /// The version that exits with code 1 as soon as it runs.
     pub bad_version: u64,
     /// At most one process may run for each replica (`partition: majority`).
-    pub lone: bool,
+    pub is_exclusive: bool,
     /// The process has no health check, so a hang goes unnoticed.
     pub unchecked: bool,
     /// Its reservation, for the overcommit check.
@@ -82,7 +82,7 @@ impl Behaviour {
             ("stop", self.stop_ms),
             ("fail", self.fail_one_in),
             ("bad", self.bad_version),
-            ("lone", u64::from(self.lone)),
+            ("lone", u64::from(self.is_exclusive)),
             ("cpu", self.reserve.cpu_milli),
             ("memory", self.reserve.memory_bytes),
         ];
@@ -115,7 +115,7 @@ impl Behaviour {
                 "stop" => found.stop_ms = value,
                 "fail" => found.fail_one_in = value,
                 "bad" => found.bad_version = value,
-                "lone" => found.lone = value > 0,
+                "lone" => found.is_exclusive = value > 0,
                 "unchecked" => found.unchecked = value > 0,
                 "cpu" => found.reserve.cpu_milli = value,
                 "memory" => found.reserve.memory_bytes = value,
@@ -449,7 +449,7 @@ mod tests {
             stop_ms: 6,
             fail_one_in: 7,
             bad_version: 8,
-            lone: true,
+            is_exclusive: true,
             unchecked: true,
             reserve,
             uses_milli: 10,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use dunlin_sim::Conditions;
-use dunlin_sim::scenario::{Action, Count, Crash, Cut, DiskState, Files, Scenario, Spoil, Target};
+use dunlin_sim::scenario::{Action, Count, Crash, Cut, DiskState, Files, HostFault, Scenario, Target};
 
 /// An operation on a real cluster. Hosts are numbered from 0.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -88,8 +88,10 @@ fn translate(action: &Action, hosts: usize) -> Result<Operation, String> {
         },
         Action::Crash { what: Crash::Processes, hosts: Target::Count(count) } => Operation::KillProcesses(among(count)),
         Action::Restart { hosts: None, disk: DiskState::Kept, version: None } => Operation::Restart,
-        Action::Spoil { how: Spoil::Pause(time), hosts } => Operation::Pause(last(hosts)?, Duration::from_nanos(*time)),
-        Action::Cut { how: Cut::Apart, hosts } => Operation::Partition(last(hosts)?),
+        Action::HostFault { how: HostFault::Pause(time), hosts } => {
+            Operation::Pause(last(hosts)?, Duration::from_nanos(*time))
+        }
+        Action::Cut { how: Cut::Partition, hosts } => Operation::Partition(last(hosts)?),
         Action::Cut { how: Cut::Mute, hosts } => Operation::Mute(last(hosts)?),
         Action::Heal(None) => Operation::Heal,
         Action::Network(conditions) => Operation::Network(conditions.clone()),

@@ -262,9 +262,9 @@ fn deaths(hosts: u32) -> String {
 }
 
 /// A restarted process takes 4 s to become ready, so every node sees the failure before the recovery.
-fn names(hosts: u32, strike: &str) -> String {
+fn names(hosts: u32, fault: &str) -> String {
     let services = format!("services:\n{}", service(hosts, "web", 2, "ready: 4s, "));
-    let timeline: Vec<String> = (0..50).map(|n| format!("at: {}s, {strike}: 1", 20 + n)).collect();
+    let timeline: Vec<String> = (0..50).map(|n| format!("at: {}s, {fault}: 1", 20 + n)).collect();
     text(hosts, "names", "running", &format!("{NEAR}, loss: 1%"), &services, &timeline, 110)
 }
 

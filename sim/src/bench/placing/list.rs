@@ -116,14 +116,14 @@ pub(crate) fn places(file: &str, text: &str) -> Result<Vec<Place>, String> {
 pub(crate) fn stays(file: &str, text: &str) -> Result<Vec<Stay>, String> {
     let table = Table::read(file, text, &["creation_time", "deletion_time"])?;
     let stay = |row: Row<'_>| {
-        let came = row.number("creation_time", MAX_AMOUNT)?;
-        let came =
-            came.ok_or_else(|| row.error("creation_time", "is empty; write the task's start time in seconds"))?;
-        let went = row.number("deletion_time", MAX_AMOUNT)?;
-        if went.is_some_and(|went| went < came) {
+        let arrival = row.number("creation_time", MAX_AMOUNT)?;
+        let arrival =
+            arrival.ok_or_else(|| row.error("creation_time", "is empty; write the task's start time in seconds"))?;
+        let departure = row.number("deletion_time", MAX_AMOUNT)?;
+        if departure.is_some_and(|departure| departure < arrival) {
             return Err(row.error("deletion_time", "is before creation_time; swap the two"));
         }
-        Ok((came, went))
+        Ok((arrival, departure))
     };
     table.rows().map(stay).collect()
 }

@@ -67,7 +67,10 @@ pub(super) fn add_placement_rule(scenario: &mut Scenario, mut rng: Rng) {
         return;
     }
     let is_plain = |line: &ServiceLine| {
-        line.behaviour.finish_ms == 0 && line.cron.is_none() && !line.behaviour.lone && line.behaviour.bad_version == 0
+        line.behaviour.finish_ms == 0
+            && line.cron.is_none()
+            && !line.behaviour.is_exclusive
+            && line.behaviour.bad_version == 0
     };
     let Some(index) = scenario.services.iter().position(is_plain) else { return };
     let other = scenario.services.iter().enumerate().find(|(at, _)| *at != index).map(|(_, line)| line.name.clone());
@@ -129,7 +132,7 @@ pub(super) fn priorities(services: &mut [ServiceLine], mut rng: Rng) {
 pub(super) fn require_majority(services: &mut [ServiceLine], mut rng: Rng) {
     let index = usize::try_from(rng.below(9)).unwrap_or(usize::MAX);
     if let Some(line) = services.get_mut(index).filter(|line| line.behaviour.finish_ms == 0 && line.cron.is_none()) {
-        line.behaviour.lone = true;
+        line.behaviour.is_exclusive = true;
     }
 }
 

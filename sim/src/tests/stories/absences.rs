@@ -1,6 +1,6 @@
 //! Long absences: a node that returns must not bring deleted data back.
 
-use crate::search::story::{Crash, Cut, DiskState, Spoil, Story};
+use crate::search::story::{Crash, Cut, DiskState, HostFault, Story};
 
 stories! {
     /// A host is partitioned while a stack is removed and the hour of the removal ends. The others must keep the
@@ -10,7 +10,7 @@ stories! {
             .forget("1800s")
             .service("{name: web, replicas: 2}")
             .at("12s").deploy([0])
-            .at("1600s").cut(Cut::Apart, [2])
+            .at("1600s").cut(Cut::Partition, [2])
             .at("1650s").remove([0])
             .at("2600s").heal([])
             .settle("60s", [])
@@ -49,7 +49,7 @@ stories! {
             .forget("600s")
             .service("{name: web, replicas: 2}")
             .at("12s").deploy([3])
-            .at("60s").cut(Cut::Apart, [3])
+            .at("60s").cut(Cut::Partition, [3])
             .at("120s").remove([0])
             .at("3000s").heal([])
             .settle("60s", [])
@@ -62,7 +62,7 @@ stories! {
             .forget("600s")
             .service("{name: web, replicas: 2}")
             .at("12s").deploy([0])
-            .at("60s").spoil(Spoil::SaveDisk, [0])
+            .at("60s").inject(HostFault::SaveDisk, [0])
             .at("90s").remove([1])
             .at("3000s").crash(Crash::Hosts, [0, 1, 2])
             .at("31539000s").restart(DiskState::Old, [0])

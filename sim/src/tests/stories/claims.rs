@@ -9,7 +9,7 @@ stories! {
             .seed(3)
             .service("{name: web, replicas: 4}")
             .at("5s").deploy([0])
-            .at("15s").cut(Cut::Apart, [2, 3])
+            .at("15s").cut(Cut::Partition, [2, 3])
             .at("60s")
             .settle("120s", [0, 1, 2, 3])
     }
@@ -63,7 +63,7 @@ stories! {
             .at("100ms").crash(Crash::Hosts, [2])
             .at("7875ms").deploy([3])
             .at("7975ms").deploy(Same([7]))
-            .at("8075ms").cut(Cut::Apart, [0])
+            .at("8075ms").cut(Cut::Partition, [0])
             .at("10574ms").deploy(Same([6]))
             .at("11574ms")
             .settle("172290ms", [7, 0])

@@ -11,7 +11,7 @@ stories! {
             .service("{name: long, replicas: 1, finish-after: 70s, schedule: {cron: '* * * * *', overlap: forbid}}")
             .limits("{lost-runs: 0, overlaps: 0}")
             .at("5s").deploy([0])
-            .at("40s").cut(Cut::Apart, [3, 4, 5])
+            .at("40s").cut(Cut::Partition, [3, 4, 5])
             .at("150s").heal([])
             .settle("200s", [])
     }

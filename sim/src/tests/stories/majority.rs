@@ -1,6 +1,6 @@
 //! Majority leases: faults that could let two processes of one replica run at the same time.
 
-use crate::search::story::{Crash, Cut, DiskState, Spoil, Start, Story};
+use crate::search::story::{Crash, Cut, DiskState, HostFault, Start, Story};
 
 /// A pause, in nanoseconds, that is too short to make the agent stop its replicas at once when it resumes.
 const STALL: u64 = 4_500_000_000;
@@ -43,7 +43,7 @@ stories! {
             .service("{name: db, replicas: 10, partition: majority}")
             .at("11s").deploy([0])
             .at("90s").crash(Crash::Hosts, [0])
-            .at("110s").cut(Cut::Apart, [1, 2])
+            .at("110s").cut(Cut::Partition, [1, 2])
             .at("130s").heal([])
             .at("130100ms").restart(DiskState::Kept, [0])
             .at("131s")
@@ -58,9 +58,9 @@ stories! {
             .at("11s").deploy([0])
             .at("60s").scale("db", 0, [0])
             .at("65s").crash(Crash::Hosts, [0, 1, 2])
-            .at("65100ms").spoil(Spoil::JumpClock(-290_000), [0, 1, 2])
-            .at("65200ms").spoil(Spoil::JumpClock(-290_000), [0, 1, 2])
-            .at("65300ms").spoil(Spoil::JumpClock(-290_000), [0, 1, 2])
+            .at("65100ms").inject(HostFault::JumpClock(-290_000), [0, 1, 2])
+            .at("65200ms").inject(HostFault::JumpClock(-290_000), [0, 1, 2])
+            .at("65300ms").inject(HostFault::JumpClock(-290_000), [0, 1, 2])
             .at("67s").restart(DiskState::Kept, [0, 1, 2])
             .at("80s").scale("db", 3, [0])
             .at("81s")
@@ -74,7 +74,7 @@ stories! {
             .clocks(500, 9_900)
             .service("{name: db, replicas: 7, partition: majority}")
             .at("11s").deploy([0])
-            .at("40s").cut(Cut::Apart, [0, 1, 2])
+            .at("40s").cut(Cut::Partition, [0, 1, 2])
             .at("80s").heal([])
             .settle("60s", [0, 1, 2, 3, 4, 5, 6])
     }
@@ -86,7 +86,7 @@ stories! {
             .clocks(500, 9_900)
             .service("{name: db, replicas: 6, partition: majority}")
             .at("11s").deploy([0])
-            .at("40s").cut(Cut::Apart, [0, 1])
+            .at("40s").cut(Cut::Partition, [0, 1])
             .at("160s").heal([])
             .settle("90s", [0, 1, 2, 3, 4, 5])
     }
@@ -99,9 +99,9 @@ stories! {
             .network("{latency: [400ms, 450ms]}")
             .service("{name: db, replicas: 14, partition: majority}")
             .at("11s").deploy([0])
-            .at("60s").spoil(Spoil::Pause(STALL), [0])
-            .at("60500ms").spoil(Spoil::Pause(STALL), [1])
-            .at("61s").spoil(Spoil::Pause(STALL), [2])
+            .at("60s").inject(HostFault::Pause(STALL), [0])
+            .at("60500ms").inject(HostFault::Pause(STALL), [1])
+            .at("61s").inject(HostFault::Pause(STALL), [2])
             .at("62s").cut(Cut::Mute, [0, 1, 2])
             .at("64550ms").crash(Crash::Agents, [0])
             .at("64600ms").heal([0])
@@ -123,8 +123,8 @@ stories! {
             .clocks(500, 9_900)
             .service("{name: db, replicas: 10, partition: majority, stop: 8s}")
             .at("11s").deploy([0])
-            .at("150s").spoil(Spoil::Suspend(SUSPENDED), [1])
-            .at("220s").spoil(Spoil::Suspend(SUSPENDED), [2])
+            .at("150s").inject(HostFault::Suspend(SUSPENDED), [1])
+            .at("220s").inject(HostFault::Suspend(SUSPENDED), [2])
             .at("260s")
             .settle("60s", [0, 1, 2, 3, 4])
     }

@@ -1,6 +1,6 @@
 //! Membership: failure detection, false positives and recovery from partitions.
 
-use crate::search::story::{Crash, Cut, DiskState, Spoil, Start, Story, ms, percent};
+use crate::search::story::{Crash, Cut, DiskState, HostFault, Start, Story, ms, percent};
 
 stories! {
     /// A node goes silent permanently. The suspicion must time out, or its replica is never taken over.
@@ -53,7 +53,7 @@ stories! {
             .service("{name: web, replicas: 8}")
             .limits("{false-positives: 0}")
             .at("10s").cut(Cut::Mute, [2, 3, 4])
-            .at("11600ms").spoil(Spoil::Pause(ms(30_000)), [0, 1])
+            .at("11600ms").inject(HostFault::Pause(ms(30_000)), [0, 1])
             .at("11700ms").heal([])
             .settle("60s", [])
     }
@@ -87,11 +87,11 @@ stories! {
         Story::cluster(4)
             .service("{name: web, replicas: 8}")
             .at("12s").deploy([0])
-            .at("18s").spoil(Spoil::SaveDisk, [1])
+            .at("18s").inject(HostFault::SaveDisk, [1])
             .at("20s").crash(Crash::Hosts, [1])
             .at("25s").restart(DiskState::Kept, [1])
             .at("40s").crash(Crash::Hosts, [1])
-            .at("45s").restart(DiskState::OldAndSlow, [1])
+            .at("45s").restart(DiskState::OldWithSlowClock, [1])
             .settle("60s", [])
     }
 
@@ -101,10 +101,10 @@ stories! {
             .start(Start::Running)
             .service("{name: web, replicas: 8}")
             .limits("{surplus-moves: 2}")
-            .at("15s").spoil(Spoil::Pause(ms(20_000)), [1])
-            .at("55s").spoil(Spoil::Pause(ms(20_000)), [1])
+            .at("15s").inject(HostFault::Pause(ms(20_000)), [1])
+            .at("55s").inject(HostFault::Pause(ms(20_000)), [1])
             .at("80s").crash(Crash::Hosts, [2])
-            .at("95s").spoil(Spoil::Pause(ms(20_000)), [1])
+            .at("95s").inject(HostFault::Pause(ms(20_000)), [1])
             .at("130s").restart(DiskState::Kept, [2])
             .settle("60s", [])
     }
@@ -115,9 +115,9 @@ stories! {
             .start(Start::Running)
             .service("{name: web, replicas: 8}")
             .limits("{surplus-moves: 2}")
-            .at("15s").spoil(Spoil::Pause(ms(20_000)), [1])
+            .at("15s").inject(HostFault::Pause(ms(20_000)), [1])
             .at("45s").crash(Crash::Hosts, [2])
-            .at("60s").spoil(Spoil::Pause(ms(20_000)), [1])
+            .at("60s").inject(HostFault::Pause(ms(20_000)), [1])
             .settle("60s", [])
     }
 
@@ -198,7 +198,7 @@ stories! {
         Story::cluster(8)
             .start(Start::Running)
             .service("{name: web, replicas: 8}")
-            .at("10s").cut(Cut::Apart, [0, 1, 2])
+            .at("10s").cut(Cut::Partition, [0, 1, 2])
             // Lost members are also dialled occasionally. No such dial falls in the 30 s after this heal.
             .at("75s").heal([])
             .settle("30s", [])
@@ -210,7 +210,7 @@ stories! {
             .start(Start::Running)
             .service("{name: web, replicas: 8}")
             .limits("{false-positives: 0}")
-            .at("10s").cut(Cut::Apart, [0, 1, 2])
+            .at("10s").cut(Cut::Partition, [0, 1, 2])
             .at("40s").heal([])
             .settle("60s", [])
     }

@@ -1,6 +1,6 @@
 //! Node removal: a removed node may only stop its replicas and exit.
 
-use crate::search::story::{Crash, Cut, DiskState, Order, Spoil, Story, ms};
+use crate::search::story::{Crash, Cut, DiskState, HostFault, Order, Story, ms};
 
 stories! {
     /// A node is removed and its agent is restarted. The agent exits both times, and no peer talks to the second boot.
@@ -19,7 +19,7 @@ stories! {
         Story::cluster(6)
             .service("{name: web, replicas: 6}")
             .at("5s").deploy([0])
-            .at("15s").cut(Cut::Apart, [4, 5])
+            .at("15s").cut(Cut::Partition, [4, 5])
             .at("35s").order(Order::Remove, [5])
             .at("45s").heal([])
             .at("100s").restart(DiskState::Kept, [5])
@@ -38,8 +38,8 @@ stories! {
     /// retried at another node, and the first write later completes without harm.
     node_removal_is_retried_after_timeout {
         Story::cluster(5)
-            .at("15s").spoil(Spoil::SlowDisk(ms(15_000)), [4]).order(Order::Remove, [3])
-            .at("16s").spoil(Spoil::SlowDisk(0), [4])
+            .at("15s").inject(HostFault::SlowDisk(ms(15_000)), [4]).order(Order::Remove, [3])
+            .at("16s").inject(HostFault::SlowDisk(0), [4])
             .settle("30s", [])
     }
 
@@ -50,7 +50,7 @@ stories! {
         Story::cluster(5)
             .service("{name: web, replicas: 10}")
             .at("5s").deploy([0])
-            .at("15s").spoil(Spoil::SlowDisk(ms(1_000)), [4]).spoil(Spoil::HangDrivers(ms(20_000)), [4])
+            .at("15s").inject(HostFault::SlowDisk(ms(1_000)), [4]).inject(HostFault::HangDrivers(ms(20_000)), [4])
             .at("15s").order(Order::Remove, [3, 4])
             .settle("30s", [])
     }

@@ -34,7 +34,7 @@ stories! {
             .service("{name: web, replicas: 4, bad-version: 2, rollout: {order: start-first, on-failure: rollback}}")
             .at("1s").deploy([0])
             .at("20s").deploy([1])
-            .at("21s").cut(Cut::Apart, [2])
+            .at("21s").cut(Cut::Partition, [2])
             .at("40s").heal([2])
             .at("41s")
             .settle("120s", [0, 1, 2, 3, 4])

@@ -47,7 +47,7 @@ stories! {
         Story::cluster(4)
             .start(Start::Running)
             .service(&db(0, ""))
-            .at("5s").cut(Cut::Apart, [2, 3])
+            .at("5s").cut(Cut::Partition, [2, 3])
             .at("20s").scale("db", 2, [0, 2])
             .at("90s").heal([])
             .settle("120s", [])

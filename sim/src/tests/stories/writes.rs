@@ -1,6 +1,6 @@
 //! Concurrent writes, and programs that write in a loop.
 
-use crate::search::story::{Crash, Cut, Spoil, Start, Story, ms};
+use crate::search::story::{Crash, Cut, HostFault, Start, Story, ms};
 
 stories! {
     /// Each side of a partition deploys its own version. The later one takes effect everywhere, and the other is kept
@@ -9,7 +9,7 @@ stories! {
         Story::cluster(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
-            .at("5s").cut(Cut::Apart, [2, 3])
+            .at("5s").cut(Cut::Partition, [2, 3])
             .at("8s").deploy([0])
             .at("10s").deploy([2])
             .at("20s").heal([])
@@ -22,7 +22,7 @@ stories! {
         Story::cluster(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
-            .at("5s").cut(Cut::Apart, [2, 3])
+            .at("5s").cut(Cut::Partition, [2, 3])
             .at("8s").deploy([0])
             .at("10s").deploy([2])
             .at("20s").heal([])
@@ -38,7 +38,7 @@ stories! {
             .faults_may_miss()
             .service("{name: web, replicas: 2}")
             .at("2s").deploy([0])
-            .at("10s").cut(Cut::Apart, [2, 3])
+            .at("10s").cut(Cut::Partition, [2, 3])
             .at("13s").scale("web", 3, [0])
             .at("15s").remove([2])
             .at("25s").heal([])
@@ -51,7 +51,7 @@ stories! {
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
             .at("2s").deploy([0])
-            .at("10s").cut(Cut::Apart, [2, 3])
+            .at("10s").cut(Cut::Partition, [2, 3])
             .at("13s").deploy([0])
             .at("15s").scale("web", 4, [2])
             .at("17s").scale("web", 3, [3])
@@ -80,10 +80,10 @@ stories! {
         Story::cluster(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
-            .at("5s").spoil(Spoil::JumpClock(600_000), [1])
+            .at("5s").inject(HostFault::JumpClock(600_000), [1])
             .at("15s").deploy([1])
             .at("20s").deploy([0])
-            .at("30s").spoil(Spoil::JumpClock(-600_000), [1])
+            .at("30s").inject(HostFault::JumpClock(-600_000), [1])
             .settle("60s", [])
     }
 

@@ -1,6 +1,6 @@
 //! Faults of a single host's disk, clock, CPU, engine and drivers.
 
-use crate::scenario::Spoil;
+use crate::scenario::HostFault;
 use crate::trace::failover::Loss;
 use crate::world::World;
 use crate::world::join_queue::JOIN_TIMEOUT;
@@ -8,32 +8,32 @@ use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
 
 impl World {
-    pub(super) fn spoil(&mut self, word: &'static str, how: Spoil, no: HostNo) {
+    pub(super) fn inject(&mut self, word: &'static str, how: HostFault, no: HostNo) {
         let now = self.now;
         let host = &mut self.hosts[no as usize];
         match how {
-            Spoil::SaveDisk => {
+            HostFault::SaveDisk => {
                 host.disk.saved = Some(host.disk.image.clone());
                 self.faults.saved.push(no);
                 self.faults.count_effect(word);
             }
             // Disk faults count as effective at the next write to the disk.
-            Spoil::FailSync => host.disk.fails = true,
-            Spoil::SlowDisk(by) => host.disk.slower = by,
-            Spoil::FillDisk | Spoil::FreeDisk => {
-                host.disk.full = how == Spoil::FillDisk;
+            HostFault::FailSync => host.disk.fails = true,
+            HostFault::SlowDisk(by) => host.disk.slower = by,
+            HostFault::FillDisk | HostFault::FreeDisk => {
+                host.disk.full = how == HostFault::FillDisk;
                 self.report_health(no);
             }
-            Spoil::StopEngine | Spoil::StartEngine if host.network.has_engine => {
-                host.is_engine_stopped = how == Spoil::StopEngine;
+            HostFault::StopEngine | HostFault::StartEngine if host.network.has_engine => {
+                host.is_engine_stopped = how == HostFault::StopEngine;
                 self.faults.count_effect(word);
                 self.report_health(no);
             }
-            Spoil::StopEngine | Spoil::StartEngine => {}
+            HostFault::StopEngine | HostFault::StartEngine => {}
             // A pause counts as effective when it delays an event.
-            Spoil::Pause(time) | Spoil::Suspend(time) => {
+            HostFault::Pause(time) | HostFault::Suspend(time) => {
                 host.pause(now, time);
-                if matches!(how, Spoil::Suspend(_)) {
+                if matches!(how, HostFault::Suspend(_)) {
                     host.suspended = Some(host.clock.local(now));
                     let until = host.clock.suspended_until.max(now + time);
                     self.suspend(no, until);
@@ -43,17 +43,17 @@ impl World {
                     self.close_join_queue(no);
                 }
             }
-            Spoil::Slow(times) => {
+            HostFault::Slow(times) => {
                 host.slow = times.max(1);
                 self.faults.count_effect(word);
             }
-            Spoil::HangDrivers(time) => host.hung_until = host.hung_until.max(now + time),
-            Spoil::LoseCommands(time) => host.drops_commands_until = host.drops_commands_until.max(now + time),
-            Spoil::JumpClock(ms) => {
+            HostFault::HangDrivers(time) => host.hung_until = host.hung_until.max(now + time),
+            HostFault::LoseCommands(time) => host.drops_commands_until = host.drops_commands_until.max(now + time),
+            HostFault::JumpClock(ms) => {
                 host.clock.skew_ms += ms;
                 self.faults.count_effect(word);
             }
-            Spoil::DriftClock(ppm) => {
+            HostFault::DriftClock(ppm) => {
                 host.clock.drift(now, ppm);
                 // The clock change moves the agent's next deadline to another world time.
                 let due = host.node.as_ref().and_then(|node| node.next_deadline());
