@@ -5,12 +5,12 @@
 //! 1. The node checks a [`Request::Deploy`](contract::Request) against the cluster and writes it as one batch of
 //!    records.
 //! 2. Every node that receives the batch applies it to its [`View`](view::View) and looks for unclaimed replicas.
-//! 3. The first node on a replica's ladder ([`placement`], [`claims`]) claims the replica if it fits. It writes the
-//!    claim to disk, and only then has its driver start the workload.
+//! 3. The first node on a replica's ladder ([`dunlin_placement`], [`claims`]) claims the replica if it fits. It writes
+//!    the claim to disk, and only then has its driver start the workload.
 //! 4. When the workload runs, or passes its health check, the node publishes that in the allocation's record. DNS names
 //!    then resolve to it.
 //!
-//! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`placement`], [`claims`], `allocation`, `rollout`,
+//! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`claims`], `allocation`, `rollout`,
 //! [`requests`], `nodes`, [`jobs`], [`storage`], [`lease`], `network`, `boot`, `forecast`, [`query`].
 //!
 //! This crate must never read a clock or use a file, a socket or a process. Two nodes that hold the same records must
@@ -38,7 +38,6 @@ mod journal;
 pub mod lease;
 mod network;
 mod nodes;
-pub mod placement;
 mod poison;
 pub mod query;
 pub mod registries;

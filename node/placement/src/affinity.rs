@@ -37,7 +37,7 @@ impl AntiAffinities {
     }
 
     /// The rules of other services against this one.
-    pub(crate) fn against(&self, service: &ServiceKey) -> &[AntiAffinityRule] {
+    pub fn against(&self, service: &ServiceKey) -> &[AntiAffinityRule] {
         self.0.get(service).map(Vec::as_slice).unwrap_or_default()
     }
 }
@@ -52,7 +52,7 @@ fn hard_anti_affinities<'a>(
 }
 
 /// True if a service has a required anti-affinity to another. Whatever its label, the two cannot share a node.
-pub(crate) fn must_avoid(own: &ServiceKey, placing: &PlacementRules, other: &ServiceKey) -> bool {
+pub fn must_avoid(own: &ServiceKey, placing: &PlacementRules, other: &ServiceKey) -> bool {
     hard_anti_affinities(own, placing).any(|(service, _)| service == *other)
 }
 
@@ -63,7 +63,7 @@ pub(super) fn requires_near(own: &ServiceKey, placing: &PlacementRules, other: &
 }
 
 /// True if a service has any required affinity.
-pub(crate) fn must_be_near(placing: &PlacementRules) -> bool {
+pub fn must_be_near(placing: &PlacementRules) -> bool {
     placing.affinities.iter().any(|affinity| !affinity.anti && affinity.weight.is_none())
 }
 
@@ -119,7 +119,7 @@ pub(super) fn has_rules(placing: &PlacementRules) -> bool {
 }
 
 /// True if a rule that depends on other replicas can keep a replica off a node.
-pub(crate) fn has_hard_rules(placing: &PlacementRules) -> bool {
+pub fn has_hard_rules(placing: &PlacementRules) -> bool {
     placing.max_per_node.is_some()
         || !placing.skews.is_empty()
         || placing.affinities.iter().any(|affinity| affinity.weight.is_none())
@@ -289,4 +289,4 @@ impl<'a> AffinityState<'a> {
 }
 
 /// The most labels over which one service can spread.
-pub const MAX_SPREAD: usize = 3;
+const MAX_SPREAD: usize = 3;

@@ -20,7 +20,7 @@ const EXPECTED_NODES: usize = 16 * K;
 /// The plan for new replicas (not `old` in [`plan`](super::plan)), if this node is certainly not among the first [`K`]
 /// for any of them. None if it may be among them, or if placement depends on more than room and eligibility. `others`
 /// yields all candidates in any order.
-pub(crate) fn bystander_plan<'a>(
+pub fn bystander_plan<'a>(
     me: &Candidate<'_>,
     mut others: impl Iterator<Item = Candidate<'a>>,
     waiting: &[WaitingReplica<'_>],

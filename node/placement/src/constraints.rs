@@ -101,7 +101,7 @@ pub fn find_contradiction<'a>(constraints: impl Iterator<Item = &'a Constraint> 
 }
 
 /// The values that the constraints on one attribute allow. None if no constraint lists values.
-pub(crate) fn values<'a>(constraints: impl Iterator<Item = &'a Constraint> + Clone) -> Option<Vec<&'a str>> {
+pub fn values<'a>(constraints: impl Iterator<Item = &'a Constraint> + Clone) -> Option<Vec<&'a str>> {
     let named = |constraint: &'a Constraint| match (constraint.op, test(constraint)) {
         (ConstraintOp::Equal, Matcher::Is(value)) => Some(Vec::from([value])),
         (ConstraintOp::In, Matcher::OneOf(values)) => Some(values),
@@ -156,7 +156,7 @@ fn allows(op: ConstraintOp, test: &Matcher<'_>, actual: Option<&str>) -> bool {
 }
 
 /// The value of an attribute on a node.
-pub(crate) fn attribute<'a>(name: &str, id: Option<&'a str>, header: &'a NodeHeader) -> Option<&'a str> {
+pub fn attribute<'a>(name: &str, id: Option<&'a str>, header: &'a NodeHeader) -> Option<&'a str> {
     match name {
         "node.hostname" => Some(header.name.as_str()),
         "node.id" => id,

@@ -110,7 +110,7 @@ pub enum Misfit {
 impl Candidate<'_> {
     /// The candidate with its learnt reservations released. Used for a replica that fits nowhere else.
     #[must_use]
-    pub(crate) fn without_learnt(self) -> Self {
+    pub fn without_learnt(self) -> Self {
         let room = Room { base: self.room.base.plus(&self.learnt), ..self.room };
         Self { room, learnt: Resources::default(), ..self }
     }
@@ -308,7 +308,7 @@ pub(super) fn eligibility_misfit(
 }
 
 /// The drain, cordon or taint that keeps new replicas of a specification off a node.
-pub(crate) fn orders_misfit(spec: &ServiceSpec, orders: &NodeOrders) -> Option<Misfit> {
+pub fn orders_misfit(spec: &ServiceSpec, orders: &NodeOrders) -> Option<Misfit> {
     if orders.drain.is_some() {
         return Some(Misfit::Drained);
     }

@@ -19,7 +19,7 @@ pub fn required_volumes<'a>(replica: &'a ReplicaKey, spec: &'a ServiceSpec) -> i
 }
 
 /// The misfit if one of a replica's volumes has its home on another node.
-pub(crate) fn elsewhere(
+pub fn elsewhere(
     mut volumes: impl Iterator<Item = VolumeName>,
     node: NodeId,
     home: impl Fn(&VolumeName) -> Option<NodeId>,
@@ -29,7 +29,7 @@ pub(crate) fn elsewhere(
 }
 
 /// Why a peer cannot run on a node. Only the first of these volumes that has a home counts.
-pub(crate) fn first_home_elsewhere(
+pub fn first_home_elsewhere(
     volumes: &[VolumeName],
     node: NodeId,
     home: impl Fn(&VolumeName) -> Option<NodeId>,
@@ -61,19 +61,20 @@ impl Homes {
         preferred: BTreeMap::new(),
     };
 
-    pub(crate) fn new(at: BTreeMap<VolumeName, NodeId>, tied: Vec<Vec<VolumeName>>) -> Self {
+    /// Takes the recorded homes, and the groups of volumes that one service mounts together.
+    pub fn new(at: BTreeMap<VolumeName, NodeId>, tied: Vec<Vec<VolumeName>>) -> Self {
         let mut homes = Self { at, tied, ..Self::NONE };
         homes.propagate();
         homes
     }
 
     /// Adds the rule that each of these peers runs on the home node of its users' volumes.
-    pub(crate) fn with_peers(self, of_users: BTreeMap<ServiceKey, Vec<VolumeName>>) -> Self {
+    pub fn with_peers(self, of_users: BTreeMap<ServiceKey, Vec<VolumeName>>) -> Self {
         Self { of_users, ..self }
     }
 
     /// Adds the data that no specification names: that which ties services, and that which replicas only prefer.
-    pub(crate) fn with_implicit_data(
+    pub fn with_implicit_data(
         self,
         implicit: BTreeMap<ServiceKey, Vec<VolumeName>>,
         preferred: BTreeMap<ReplicaKey, NodeId>,
@@ -92,7 +93,7 @@ impl Homes {
     }
 
     /// Why a replica cannot be on a node, if its data is on another.
-    pub(crate) fn elsewhere(&self, (replica, spec): (&ReplicaKey, &ServiceSpec), node: NodeId) -> Option<Misfit> {
+    pub fn elsewhere(&self, (replica, spec): (&ReplicaKey, &ServiceSpec), node: NodeId) -> Option<Misfit> {
         let home = |volume: &VolumeName| self.at.get(volume).copied();
         let implicit = self.implicit.get(&replica.service).into_iter().flatten().cloned();
         elsewhere(required_volumes(replica, spec).chain(implicit), node, home)

@@ -454,7 +454,7 @@ impl<'a> PlanLedger<'a> {
     }
 
     /// True if the affinity rules would let a replica start on the candidate on which it already runs.
-    pub(crate) fn rules_allow_restart(&mut self, index: usize, waiting: &WaitingReplica<'a>) -> bool {
+    pub fn rules_allow_restart(&mut self, index: usize, waiting: &WaitingReplica<'a>) -> bool {
         let prepared = self.prepare(waiting);
         self.count_removed(prepared.service, index, &waiting.replica.service);
         self.input.nodes.get(index).is_some_and(|candidate| self.check_rules(&prepared, index, candidate).is_ok())

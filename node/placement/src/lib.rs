@@ -4,7 +4,11 @@
 //! again by score, and the others follow them. This list is the replica's *ladder*. [`plan`] places many replicas in
 //! [`order`], and assumes that each goes to the first node of its ladder.
 //!
-//! This module claims nothing; [`claims`](crate::claims) does. The owner checks again that a claim fits.
+//! This crate claims nothing; `claims` in `node/core` does. The owner checks again that a claim fits.
+#![no_std]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
 
 mod affinity;
 mod bystander;
@@ -20,7 +24,7 @@ mod mix;
 pub mod preempt;
 pub mod rank;
 mod room;
-pub(crate) mod utilization;
+pub mod utilization;
 mod waiting;
 
 use alloc::collections::BTreeSet;
@@ -29,16 +33,12 @@ use core::cmp::{Ordering, Reverse};
 
 use dunlin_gossip::id::NodeId;
 
-pub use affinity::{AntiAffinities, MAX_SPREAD};
-pub(crate) use affinity::{has_hard_rules, must_avoid, must_be_near};
-pub(crate) use bystander::bystander_plan;
-pub use constraints::{ConstraintSet, find_contradiction, value_error};
-pub(crate) use constraints::{attribute, values};
-pub(crate) use filter::orders_misfit;
-pub use filter::{Candidate, Misfit, misfit, request_text};
+pub use affinity::{AntiAffinities, has_hard_rules, must_avoid, must_be_near};
+pub use bystander::bystander_plan;
+pub use constraints::{ConstraintSet, attribute, find_contradiction, value_error, values};
+pub use filter::{Candidate, Misfit, misfit, orders_misfit, request_text};
 pub use fit::{Score, ScoredCandidate};
-pub use home::{Homes, required_volumes};
-pub(crate) use home::{elsewhere, first_home_elsewhere};
+pub use home::{Homes, elsewhere, first_home_elsewhere, required_volumes};
 pub use ledger::{PlanInput, PlanLedger, PreparedReplica};
 pub use mix::{DEVICE_PARTS, WorkloadMix};
 use rank::replica_hash;
@@ -200,7 +200,5 @@ fn place_one<'a>(
     (position, !best.is_empty())
 }
 
-#[cfg(test)]
-mod oracle;
 #[cfg(test)]
 mod tests;

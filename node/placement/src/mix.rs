@@ -88,7 +88,8 @@ impl WorkloadMix {
     }
 
     /// The idle device capacity of a node that typical requests cannot use, in thousandths of a device times 65,536.
-    pub(super) fn fragments(&self, room: &Room, supply: &ExtraCapacity, units: &Units) -> u64 {
+    #[must_use]
+    pub fn fragments(&self, room: &Room, supply: &ExtraCapacity, units: &Units) -> u64 {
         self.classes.iter().map(|class| class.weight * class.unusable(room, supply, units)).sum()
     }
 }

@@ -13,11 +13,11 @@ use super::filter::{Candidate, eligibility_misfit};
 use super::rank::weight;
 
 /// The utilization of a full node.
-pub(crate) const FULL: u64 = 1_000_000;
+pub const FULL: u64 = 1_000_000;
 
 /// The utilization of all candidates.
 #[derive(Debug)]
-pub(crate) struct Utilization<'a> {
+pub struct Utilization<'a> {
     nodes: &'a [Candidate<'a>],
     /// By candidate index: the weight of its reservations.
     taken: Vec<u64>,
@@ -37,19 +37,19 @@ fn weight_of(reserved: &Resources) -> u64 {
 
 impl<'a> Utilization<'a> {
     /// Computes the utilization of each candidate from its free room.
-    pub(crate) fn new(nodes: &'a [Candidate<'a>]) -> Self {
+    pub fn new(nodes: &'a [Candidate<'a>]) -> Self {
         let taken = |c: &Candidate<'_>| weight_of(&c.header.allocatable.minus(&c.room.base));
         Self { nodes, taken: nodes.iter().map(taken).collect(), means: Vec::new() }
     }
 
     /// The utilization of a candidate with an additional reservation.
-    pub(crate) fn with(&self, index: usize, more: &Resources) -> u64 {
+    pub fn with(&self, index: usize, more: &Resources) -> u64 {
         let taken = self.taken.get(index).copied().unwrap_or(0).saturating_add(weight_of(more));
         self.nodes.get(index).map_or(0, |candidate| share(taken, candidate.weight))
     }
 
     /// The mean utilization of the nodes that are eligible for a specification. None if this candidate is not eligible.
-    pub(crate) fn mean(&mut self, spec: &'a ServiceSpec, index: usize) -> Option<u64> {
+    pub fn mean(&mut self, spec: &'a ServiceSpec, index: usize) -> Option<u64> {
         let requirements = NodeRequirements::of(spec);
         let at = self.means.iter().position(|(known, ..)| *known == requirements).unwrap_or_else(|| {
             let terms = ConstraintSet::of(spec);
@@ -71,7 +71,7 @@ impl<'a> Utilization<'a> {
     }
 
     /// Moves a reservation from one candidate to another.
-    pub(crate) fn move_one(&mut self, from: usize, to: usize, reserved: &Resources) {
+    pub fn move_one(&mut self, from: usize, to: usize, reserved: &Resources) {
         let size = weight_of(reserved);
         self.taken.get_mut(from).into_iter().for_each(|taken| *taken = taken.saturating_sub(size));
         self.taken.get_mut(to).into_iter().for_each(|taken| *taken = taken.saturating_add(size));

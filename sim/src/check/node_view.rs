@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_core::contract::{RolloutOrder, WaitReason};
-use dunlin_core::placement::{self, Misfit, PlanInput, PlanLedger, WaitingReplica};
 use dunlin_core::view::KnownNode;
 use dunlin_core::{Node, query};
 use dunlin_gossip::contract::MemberState;
@@ -15,6 +14,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId};
+use dunlin_placement::{self as placement, Misfit, PlanInput, PlanLedger, WaitingReplica};
 
 use crate::scenario::RolloutCommand;
 use crate::world::host::Host;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_core::placement::Room;
 use dunlin_gossip::model::{ReplicaKey, ServiceSpec, WHOLE_DEVICE};
+use dunlin_placement::Room;
 
 use super::Broken;
 use crate::check::node_view;

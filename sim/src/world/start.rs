@@ -12,7 +12,6 @@ use dunlin_core::claims::{ports, rules};
 use dunlin_core::contract::{
     Ack, DriverCommand, DriverEvent, Input, NodeConfig, Output, Outputs, ProbeOutcome, Request, RequestId,
 };
-use dunlin_core::placement::{self, PlanInput, PlanLedger, WaitingReplica};
 use dunlin_core::view::InForce;
 use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
@@ -24,6 +23,7 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 use dunlin_names::NameChange;
+use dunlin_placement::{self as placement, PlanInput, PlanLedger, WaitingReplica};
 
 use crate::check::answers::{Answers, Reported};
 use crate::check::truth::Run;

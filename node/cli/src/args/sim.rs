@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use dunlin_core::placement::{DEVICE_PARTS, rank};
 use dunlin_gossip::model::Strategy;
+use dunlin_placement::{DEVICE_PARTS, rank};
 use dunlin_sim::bench::placing::Criterion;
 
 use super::ProjectOptions;

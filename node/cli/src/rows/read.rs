@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_agent::api::types::Verdict;
-use dunlin_core::placement::Score;
 use dunlin_gossip::contract::MemberState;
+use dunlin_placement::Score;
 use serde_json::{Map, Value};
 
 /// A row, or a field of one.

@@ -5,7 +5,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use dunlin_core::claims::rules;
 use dunlin_core::contract::{Ack, Adopted, DriverEvent, Input, NodeConfig, Output, Outputs, Request, RequestId};
-use dunlin_core::placement::{self, PlanInput, WaitingReplica};
 use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;
@@ -17,6 +16,7 @@ use dunlin_gossip::rng::Seed;
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, Stamp, WireVersion, codec};
+use dunlin_placement::{self as placement, PlanInput, WaitingReplica};
 
 const WALL: Wall = Wall(1_800_000_000_000);
 const GENERATION: Generation = Generation(1_799_999_000_000);

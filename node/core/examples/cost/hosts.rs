@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use dunlin_core::placement::{Candidate, PlanInput, Room, WaitingReplica, order_key, plan, planned_owners, rank};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DriverKind, Mode, NodeHeader, NodeName, Platform, Protocol, ReplicaKey, Resources, Service, ServiceKey,
     ServiceName, ServiceSpec, Slot, StackName, Workload,
 };
+use dunlin_placement::{Candidate, PlanInput, Room, WaitingReplica, order_key, plan, planned_owners, rank};
 
 use super::cluster::Cluster;
 

@@ -40,8 +40,8 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
+use dunlin_placement::{self as placement, Room};
 
-use crate::placement::{self, Room};
 use crate::view::held;
 
 use dunlin_gossip::hlc::Hlc;

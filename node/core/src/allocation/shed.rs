@@ -1,11 +1,11 @@
 //! Gives up allocations when the node has fewer resources than they reserve.
 
 use dunlin_gossip::time::Instant;
+use dunlin_placement::Room;
 
 use super::OwnAllocation;
 use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::placement::Room;
 use crate::view::{held, offered};
 
 impl Node {

@@ -10,11 +10,11 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{AllocId, DeviceHold, Epoch, Phase, PublishedPort, ReplicaKey, Resources};
 use dunlin_gossip::time::{Instant, Wall};
+use dunlin_placement::{Room, device};
 
 use super::judge::has_ended;
 use super::{ports, rules};
 use crate::allocation::{Durability, OwnAllocation, learn};
-use crate::placement::{Room, device};
 use crate::poison;
 use crate::rollout::failure;
 use crate::snapshot::Snapshot;

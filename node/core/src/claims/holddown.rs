@@ -18,8 +18,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Flaps, NodeHeader};
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
+use dunlin_placement::Candidate;
 
-use crate::placement::Candidate;
 use crate::view::View;
 
 /// The hold after the first flap. It doubles with each further flap.

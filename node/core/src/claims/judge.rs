@@ -11,13 +11,15 @@ use dunlin_gossip::model::{
     TaintEffect, UpdateOrder, Workload,
 };
 use dunlin_gossip::time::Instant;
+use dunlin_placement::{
+    self as placement, Candidate, Misfit, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix,
+};
 
 use super::rules::{self, ClaimView};
 use super::scheduler::Scheduler;
 use super::stand_in;
 use crate::allocation::OwnAllocation;
 use crate::nodes::drain;
-use crate::placement::{self, Candidate, Misfit, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix};
 use crate::poison;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;

@@ -17,6 +17,8 @@ pub(crate) mod admission;
 pub(crate) mod holddown;
 mod isolation;
 pub(crate) mod judge;
+#[cfg(test)]
+mod oracle;
 mod plan;
 pub mod ports;
 mod preempt;

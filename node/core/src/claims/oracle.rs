@@ -5,18 +5,20 @@
 mod history;
 mod preemption;
 
-use super::rank::replica_hash;
-use super::*;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec;
+use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Affinity, AllocId, Allocation, Constraint, ConstraintOp, DriverKind, Epoch, NodeHeader, NodeOrders, Phase,
     PortSpec, Protocol, PublishedPort, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot, Strategy,
 };
 use dunlin_gossip::time::{Instant, Wall};
+use dunlin_placement::rank::replica_hash;
+use dunlin_placement::*;
 
 use crate::claims::rules;
 use crate::view::{InForce, held, offered};

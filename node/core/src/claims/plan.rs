@@ -4,11 +4,11 @@ use alloc::collections::BTreeMap;
 
 use dunlin_gossip::model::Slot;
 use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_placement::{self as placement, Candidate, Plan, PlanInput, WaitingReplica};
 
 use super::preempt::{self, Prospect};
 use super::schedule::Schedule;
 use super::{holddown, rules};
-use crate::placement::{self, Candidate, Plan, PlanInput, WaitingReplica};
 use crate::snapshot::Snapshot;
 use crate::view::View;
 

@@ -10,8 +10,7 @@ use core::ops::RangeInclusive;
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Protocol, PublishedPort, RefusalReason, ReplicaKey, ServiceSpec};
-
-use crate::placement::rank;
+use dunlin_placement::rank;
 
 /// Chooses the ports of an allocation. Skips `held` (used by other allocations) and `avoid` (used by other programs).
 ///

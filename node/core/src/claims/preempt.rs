@@ -12,12 +12,12 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Phase, ReplicaKey, RevisionId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
+use dunlin_placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant, find_victims};
+use dunlin_placement::{K, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix};
 
 use crate::allocation::OwnAllocation;
 use crate::claims::rules;
 use crate::claims::schedule::Schedule;
-use crate::placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant, find_victims};
-use crate::placement::{K, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix};
 use crate::snapshot::Snapshot;
 use crate::view::{View, held};
 

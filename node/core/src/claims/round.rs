@@ -11,12 +11,12 @@ use core::iter::{Enumerate, Zip};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{AllocId, Prefer, RefusalReason, ReplicaKey, ServiceSpec, Slot, UpdateOrder};
 use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_placement::{self as placement, Candidate, PlanInput, PlanLedger, WaitingReplica};
 
 use super::plan::plan;
 use super::preempt::{self, Prospect};
 use super::rules;
 use super::scheduler::Scheduler;
-use crate::placement::{self, Candidate, PlanInput, PlanLedger, WaitingReplica};
 use crate::rollout::wave;
 use crate::snapshot::Snapshot;
 use crate::view::{ActiveRefusals, InForce, Ownership};

@@ -14,8 +14,8 @@ use dunlin_gossip::model::{
     AllocId, Allocation, DeviceHold, Epoch, ExtraReservation, Phase, Prefer, PublishedPort, ReplicaKey,
 };
 use dunlin_gossip::time::{Duration, Wall};
+use dunlin_placement::K;
 
-use crate::placement::K;
 use crate::view::InForce;
 
 /// The shortest step. Below it, ordinary scheduling noise would make two nodes race.

@@ -15,9 +15,9 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant};
+use dunlin_placement::{K, Plan, WaitingReplica};
 
 use crate::claims::rules;
-use crate::placement::{K, Plan, WaitingReplica};
 
 /// The shortest pause between two sweeps. One sweep handles all cluster changes that may improve this node's positions.
 const SWEEP_PAUSE: Duration = Duration::from_millis(250);

@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::ServiceSpec;
+use dunlin_placement::{Misfit, Room};
 
-use crate::placement::{Misfit, Room};
 use crate::text::{bytes, cpus, node_name, published_name};
 use crate::view::View;
 

@@ -18,6 +18,8 @@ use core::cmp::Reverse;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Prefer, ReplicaKey, ServiceKey, Slot, VoterList};
 use dunlin_gossip::time::Instant;
+use dunlin_placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant};
+use dunlin_placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica, order_key};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -25,8 +27,6 @@ pub(crate) use plan::warnings_of;
 pub use plan::{Planned, plan};
 pub use whatif::{Change, Supposed, suppose};
 
-use crate::placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant};
-use crate::placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica, order_key};
 use crate::rollout::Turns;
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
@@ -421,6 +421,6 @@ pub(crate) fn index_of(nodes: &[Candidate<'_>], node: NodeId) -> Option<usize> {
 }
 
 /// An empty placement ledger for these candidates.
-pub(crate) fn empty_ledger<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::WorkloadMix) -> PlanLedger<'a> {
+pub(crate) fn empty_ledger<'a>(nodes: &'a [Candidate<'a>], mix: &'a dunlin_placement::WorkloadMix) -> PlanLedger<'a> {
     PlanLedger::new(PlanInput { nodes, mix })
 }

@@ -12,6 +12,8 @@ use dunlin_gossip::model::{
     UpdateOrder, UpdatePolicy,
 };
 use dunlin_gossip::wire::codec;
+use dunlin_placement::orders_misfit;
+use dunlin_placement::preempt::Preemption;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -22,8 +24,6 @@ use super::{
 use crate::contract::Problem;
 use crate::network;
 use crate::nodes::drain::max_parallel_moves;
-use crate::placement::orders_misfit;
-use crate::placement::preempt::Preemption;
 use crate::requests::validate;
 use crate::rollout::pause_warning;
 use crate::text::{node_name, replica_text};

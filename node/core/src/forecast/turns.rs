@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
+use dunlin_placement::preempt::{Preemption, Tenant};
+use dunlin_placement::{Candidate, PlanLedger, WaitingReplica};
 
 use super::{Move, QueuedReplica, index_of};
-use crate::placement::preempt::{Preemption, Tenant};
-use crate::placement::{Candidate, PlanLedger, WaitingReplica};
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
 

@@ -12,6 +12,8 @@ use dunlin_gossip::model::{
     AllocId, Allocation, Drain, NodeName, NodeOrders, Prefer, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot,
 };
 use dunlin_gossip::time::Wall;
+use dunlin_placement::preempt::Preemption;
+use dunlin_placement::{ConstraintSet, WaitingReplica};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,8 +26,6 @@ use crate::claims::rebalance::plan_moves;
 use crate::contract::{Problem, RequestProblem};
 use crate::dns_names;
 use crate::nodes::drain::max_parallel_moves;
-use crate::placement::preempt::Preemption;
-use crate::placement::{ConstraintSet, WaitingReplica};
 use crate::text::{node_name, replica_text};
 use crate::view::View;
 

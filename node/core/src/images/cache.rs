@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DriverKind, Mode, Service};
+use dunlin_placement::{Candidate, ConstraintSet, orders_misfit};
 
 use super::{container, stored};
-use crate::placement::{Candidate, ConstraintSet, orders_misfit};
 use crate::view::View;
 
 /// The most nodes that this node requests a pull from before it pulls the image itself.

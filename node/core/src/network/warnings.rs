@@ -6,9 +6,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{Service, ServiceName, ServiceNetworks, StackName};
+use dunlin_placement::Candidate;
 
 use super::Namespace;
-use crate::placement::Candidate;
 use crate::text::listed;
 
 /// True if all of these nodes take part, so that every name resolves to its replicas even without published ports.

@@ -11,6 +11,9 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Prefer, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceSpec, StackName, VolumeName,
 };
+use dunlin_placement::preempt::find_victims;
+use dunlin_placement::rank::{rank, replica_hash};
+use dunlin_placement::{Candidate, ConstraintSet, Misfit, PlanLedger, Score, WaitingReplica, attribute, request_text};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -20,9 +23,6 @@ use crate::engine::Node;
 use crate::forecast::misses::{describe_data_home, describe_misfit};
 pub use crate::forecast::{Change, Headroom, Move, Planned, Supposed, plan, suppose};
 use crate::forecast::{due, empty_ledger, index_of, refusal_text, untaken};
-use crate::placement::preempt::find_victims;
-use crate::placement::rank::{rank, replica_hash};
-use crate::placement::{Candidate, ConstraintSet, Misfit, PlanLedger, Score, WaitingReplica, attribute, request_text};
 use crate::rollout::dependency;
 use crate::text::{bytes, cpus, node_name, replica_text};
 use crate::view::{InForce, View};
@@ -162,7 +162,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
         }),
         on: claims.iter().map(|(_, node, _)| node_name(view, *node)).collect(),
         taken: claims.first().and_then(|(_, node, id)| taken(view, *node, *id)),
-        k: crate::placement::K,
+        k: dunlin_placement::K,
         nodes: rows,
     })
 }

@@ -9,6 +9,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Phase, Prefer, ReplicaKey, RevisionId, ServiceKey, Slot};
+use dunlin_placement::preempt::MAX_AT_ONCE;
+use dunlin_placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica};
 
 use super::{rollouts, unclaimed};
 use crate::contract::WaitReason;
@@ -16,8 +18,6 @@ use crate::engine::Node;
 use crate::forecast;
 use crate::forecast::misses::{Tally, describe_data_home};
 use crate::nodes::drain;
-use crate::placement::preempt::MAX_AT_ONCE;
-use crate::placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica};
 use crate::rollout::dependency;
 use crate::text::node_name;
 use crate::view::{InForce, View};

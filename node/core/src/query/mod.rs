@@ -34,6 +34,7 @@ use dunlin_gossip::model::{
     Allocation, DeviceGroup, DriverKind, PortSpec, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, Workload,
 };
 use dunlin_gossip::time::{Instant, Wall};
+use dunlin_placement::{self as placement, WaitingReplica};
 
 pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};
 pub use allocations::{allocations, allocations_of};
@@ -59,7 +60,6 @@ use waves::{wave_row, wave_text};
 use crate::contract::Fault;
 use crate::engine::Node;
 use crate::images;
-use crate::placement::{self, WaitingReplica};
 use crate::text::{node_name, register_text, token_text};
 use crate::view::{InForce, View};
 

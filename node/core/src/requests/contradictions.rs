@@ -10,8 +10,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::{Affinity, Constraint, Mode, PortRange, Service, ServiceName, ServiceSpec, StackName};
 use dunlin_names::RESERVED;
-
-use crate::placement;
+use dunlin_placement as placement;
 
 /// The maximum number of constraints of a service. Each is checked against every node.
 const MAX_CONSTRAINTS: usize = 64;

@@ -15,11 +15,11 @@ use dunlin_gossip::model::{
     StartCondition, UpdateOrder, Workload,
 };
 use dunlin_gossip::time::Duration;
+use dunlin_placement::{self as placement, Candidate, Misfit, WaitingReplica, device};
 
 use crate::contract::{Problem, StackProblem};
 use crate::jobs::cron::{Dates, is_ever_due};
 use crate::network;
-use crate::placement::{self, Candidate, Misfit, WaitingReplica, device};
 use crate::text::{bytes, cpus};
 use crate::view;
 

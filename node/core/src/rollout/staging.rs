@@ -12,10 +12,10 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
+use dunlin_placement::{self as placement, Candidate, WaitingReplica};
 
 use super::editor::RolloutEditor;
 use crate::contract::{Reply, StackProblem};
-use crate::placement::{self, Candidate, WaitingReplica};
 use crate::snapshot::Batch;
 use crate::view;
 

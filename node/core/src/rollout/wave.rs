@@ -18,11 +18,11 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Outcome, Phase, ReplicaKey, Requester, Slot, StackName, Verdict, Wave};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::RecordId;
+use dunlin_placement::{self as placement, WaitingReplica};
 
 use super::editor::RolloutEditor;
 use super::staging::staged_registers;
 use crate::allocation::earliest;
-use crate::placement::{self, WaitingReplica};
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::{InForce, View};
 

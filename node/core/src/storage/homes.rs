@@ -19,10 +19,10 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Home, Mount, MountSource, ReplicaKey, ServiceSpec, VolumeName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
+use dunlin_placement as placement;
 
 use crate::allocation::OwnAllocation;
 use crate::contract::Adopted;
-use crate::placement;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
 

@@ -4,7 +4,7 @@
 //! [`Deploy::decide`] turns the replies into specifications and homes, which the agent writes. Only this step looks at
 //! disks. Placement uses records alone.
 //!
-//! A folder with a home is a volume whose name is its path, so [`crate::placement`] treats both alike.
+//! A folder with a home is a volume whose name is its path, so [`dunlin_placement`] treats both alike.
 //!
 //! Reading order: `facts`, `mounts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity` (services keep
 //! their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the changed

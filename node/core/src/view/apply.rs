@@ -14,9 +14,9 @@ use dunlin_gossip::model::{
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
+use dunlin_placement::{self as placement, AntiAffinities};
 
 use super::{InForce, Register, View};
-use crate::placement::{self, AntiAffinities};
 use crate::poison;
 use crate::view::merged;
 

@@ -14,9 +14,9 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Allocation, Dependency, Phase, ReplicaKey, RevisionId, ServiceKey, Slot, StackName, StartCondition,
 };
+use dunlin_placement::{self as placement, Candidate, WaitingReplica};
 
 use super::{InForce, View};
-use crate::placement::{self, Candidate, WaitingReplica};
 
 /// An allocation with its node and id.
 type Claim<'a> = (NodeId, AllocId, &'a Allocation);

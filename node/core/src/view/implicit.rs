@@ -11,9 +11,9 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DataOwner, Home, Mode, Phase, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName, Workload,
 };
+use dunlin_placement::{self as placement, ConstraintSet};
 
 use super::View;
-use crate::placement::{self, ConstraintSet};
 use crate::storage::mounts::mounts_implicitly;
 
 /// The volumes and files of each owner.

@@ -38,6 +38,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::wire::{RecordId, codec};
+use dunlin_placement::{Candidate, WorkloadMix, rank};
 
 pub use in_force::InForce;
 pub use job::Tally;
@@ -53,7 +54,6 @@ pub(crate) use rollout::merged_rollout;
 use self::claims::{Claim, Claims};
 use self::rollout::Rollouts;
 use crate::contract::{CurrentRecord, NodeConfig};
-use crate::placement::{Candidate, WorkloadMix, rank};
 use crate::poison::Skip;
 
 #[derive(Clone, Debug)]

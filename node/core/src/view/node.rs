@@ -10,9 +10,9 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Protocol, ReplicaKey, Resources, ServiceKey, Slot};
 use dunlin_gossip::small_map::SmallMap;
+use dunlin_placement::{Room, device, rank};
 
 use super::View;
-use crate::placement::{Room, device, rank};
 
 /// Up to this many claims of a node are scanned linearly for a slot (a guess). With more, looking up every slot of the
 /// node would take quadratic time.

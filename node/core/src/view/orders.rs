@@ -9,10 +9,10 @@ use dunlin_gossip::model::{Allocation, NodeHeader, NodeOrders, ReplicaKey, Revis
 use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
+use dunlin_placement::Room;
 
 use super::apply::Change;
 use super::{View, offered, rank};
-use crate::placement::Room;
 
 /// Merges the concurrent records of a node's orders, given in canonical order. None if one is unreadable.
 ///

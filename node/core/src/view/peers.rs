@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ServiceKey, VolumeName};
+use dunlin_placement::Misfit;
 
 use super::View;
-use crate::placement::Misfit;
 
 impl View {
     /// For each peer with one replica, the volumes of the services that use it, directly or through other peers.
@@ -52,6 +52,6 @@ impl View {
             return None;
         }
         let volumes = self.volumes_of_users().remove(peer)?;
-        crate::placement::first_home_elsewhere(&volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
+        dunlin_placement::first_home_elsewhere(&volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
     }
 }

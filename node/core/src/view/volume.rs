@@ -9,10 +9,10 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Home, ReplicaKey, ServiceKey, ServiceSpec, VolumeName};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
+use dunlin_placement::{self as placement, Homes, Misfit};
 
 use super::apply::Change;
 use super::{InForce, View};
-use crate::placement::{self, Homes, Misfit};
 use crate::storage::{Decided, FoundHome};
 
 impl View {

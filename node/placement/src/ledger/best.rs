@@ -11,7 +11,7 @@ use super::super::room::Room;
 use super::{PlanLedger, PreparedReplica};
 
 impl PlanLedger<'_> {
-    /// The first [`K`](crate::placement::K) nodes by preference and rank on which a replica fits, best score first.
+    /// The first [`K`](crate::K) nodes by preference and rank on which a replica fits, best score first.
     pub fn best_k(&mut self, prepared: &PreparedReplica<'_>) -> Vec<ScoredCandidate> {
         let (mut first, mut is_sparse) = self.top_nodes(prepared, self.k);
         if first.is_empty() && self.counts_learnt && self.fits_without_learnt(prepared) {

@@ -21,7 +21,7 @@ impl<'a> PlanLedger<'a> {
     /// True if a replica fits on `to` and is placed there at least as well as on `from`. That means: its preferences
     /// are met equally well, it shares the node with no more replicas of its service, and it does not move from a node
     /// without devices to one with devices that it does not use.
-    pub(crate) fn is_no_worse(&mut self, waiting: &WaitingReplica<'a>, from: usize, to: usize) -> bool {
+    pub fn is_no_worse(&mut self, waiting: &WaitingReplica<'a>, from: usize, to: usize) -> bool {
         let prepared = self.prepare(waiting);
         let service = &waiting.replica.service;
         let (Some(old), Some(new)) = (self.input.nodes.get(from), self.input.nodes.get(to)) else { return false };
@@ -44,7 +44,7 @@ impl<'a> PlanLedger<'a> {
     }
 
     /// Removes a replica from a candidate, and frees its room, ports and devices.
-    pub(crate) fn remove_tenant(&mut self, index: usize, tenant: &Tenant<'_>) {
+    pub fn remove_tenant(&mut self, index: usize, tenant: &Tenant<'_>) {
         let (Some(summary), Some(candidate)) = (self.summaries.get_mut(index), self.input.nodes.get(index)) else {
             return;
         };
@@ -58,17 +58,17 @@ impl<'a> PlanLedger<'a> {
     }
 
     /// True if the candidate that runs a replica can also run its update.
-    pub(crate) fn can_update(&self, prepared: &PreparedReplica<'a>, index: usize) -> bool {
+    pub fn can_update(&self, prepared: &PreparedReplica<'a>, index: usize) -> bool {
         self.eligible_set(prepared).is_some_and(|set| set.allows_updates(index)) && self.can_take(prepared, index)
     }
 
     /// False for the slot of a global service on a node that is not eligible.
-    pub(crate) fn slot_suits(&self, prepared: &PreparedReplica<'_>) -> bool {
+    pub fn slot_suits(&self, prepared: &PreparedReplica<'_>) -> bool {
         prepared.only.is_none_or(|index| self.eligible_set(prepared).is_some_and(|set| set.suits(index)))
     }
 
     /// The candidates on which a replica could fit if other replicas were preempted, in rendezvous order.
-    pub(in crate::placement) fn preemption_candidates(&mut self, waiting: &WaitingReplica<'a>) -> Vec<(Rank, usize)> {
+    pub(crate) fn preemption_candidates(&mut self, waiting: &WaitingReplica<'a>) -> Vec<(Rank, usize)> {
         let prepared = self.prepare(waiting);
         let suits = |index: usize| {
             let candidate = self.input.nodes.get(index);
@@ -111,7 +111,7 @@ impl<'a> PlanLedger<'a> {
     }
 
     /// Why a replica does not fit on each candidate in a range of indexes.
-    pub(crate) fn misfits_of(&mut self, which: Range<usize>, waiting: &WaitingReplica<'a>) -> Vec<Option<Misfit>> {
+    pub fn misfits_of(&mut self, which: Range<usize>, waiting: &WaitingReplica<'a>) -> Vec<Option<Misfit>> {
         let prepared = self.prepare(waiting);
         let terms = ConstraintSet::of(waiting.spec);
         let all = self.input.nodes.iter().zip(&self.summaries).enumerate().take(which.end).skip(which.start);
@@ -138,7 +138,7 @@ impl<'a> PlanLedger<'a> {
         (penalty, rank, self.node(index))
     }
 
-    /// The candidates behind the first [`K`](crate::placement::K), by preference and rank.
+    /// The candidates behind the first [`K`](crate::K), by preference and rank.
     fn unscored_nodes(&self, prepared: &PreparedReplica<'_>, best: &[ScoredCandidate]) -> Vec<(Rank, NodeId)> {
         let ranks = self.rows(prepared).into_iter().flat_map(|rows| rows.ranks(prepared.hash));
         let behind = ranks.filter(|(index, _)| best.iter().all(|b| b.index != *index) && self.admits(prepared, *index));

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use dunlin_core::placement::{Candidate, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix, device, order_key};
 use dunlin_gossip::model::{DeviceHold, ReplicaKey, Resources, ServiceKey, ServiceName, ServiceSpec, Slot, StackName};
 use dunlin_gossip::rng::Rng;
+use dunlin_placement::{Candidate, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix, device, order_key};
 
 use super::list::Host;
 use super::ranking::Ranking;

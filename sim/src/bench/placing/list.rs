@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use dunlin_core::placement::{device, rank};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DeviceGroup, DeviceRequest, DriverKind, ExtraCapacity, MAX_DEVICES, NodeHeader, NodeName, PlacementRules, Platform,
     Resources, ServiceSpec, Strategy, WHOLE_DEVICE, Workload,
 };
+use dunlin_placement::{device, rank};
 
 use super::csv::{Row, Table};
 

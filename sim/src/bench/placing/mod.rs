@@ -10,9 +10,9 @@ mod csv;
 pub(crate) mod list;
 mod ranking;
 
-use dunlin_core::placement::WorkloadMix;
 use dunlin_gossip::model::{ServiceSpec, Strategy};
 use dunlin_gossip::rng::Seed;
+use dunlin_placement::WorkloadMix;
 use serde::Serialize;
 
 use cluster::{Cluster, Task};

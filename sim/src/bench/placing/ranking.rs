@@ -1,8 +1,8 @@
 //! Variants of the placement ranking that omit or reweight one criterion, to measure what each criterion is worth. The
 //! scores come from the real placement code.
 
-use dunlin_core::placement::{DEVICE_PARTS, K, PlanLedger, PreparedReplica, Score, ScoredCandidate, rank};
 use dunlin_gossip::model::Resources;
+use dunlin_placement::{DEVICE_PARTS, K, PlanLedger, PreparedReplica, Score, ScoredCandidate, rank};
 use serde::Serialize;
 
 /// The settings for ranking nodes. The defaults are those of a real cluster. Field names are stable.

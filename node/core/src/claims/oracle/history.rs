@@ -7,13 +7,12 @@ use alloc::sync::Arc;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{
     DeviceGroup, DeviceRequest, Drain, ExtraCapacity, ExtraResources, Mode, PortRange, Preemptible, RefusalReason,
-    Resources, Service, Skew, Strategy, Taint, Toleration,
+    Resources, Service, Skew, NodeName, ServiceName, StackName, Workload, Strategy, Taint, Toleration,
 };
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::Duration;
 use proptest::prelude::*;
 
-use super::super::tests::{header_of, port_of, service_key, spec};
 use crate::view::{RefusalView, View};
 
 /// How many services there are.
@@ -45,11 +44,14 @@ struct History {
 }
 
 fn service(n: u64) -> ServiceKey {
-    service_key(&alloc::format!("s{n}"))
+    let service = ServiceName::new(&alloc::format!("s{n}")).unwrap();
+    ServiceKey { stack: StackName::new("shop").unwrap(), service }
 }
 
 fn random_node(n: u8, rng: &mut Rng) -> NodeHeader {
-    let mut header = header_of(n);
+    let name = NodeName::new(&alloc::format!("n{n}")).unwrap();
+    let mut header = NodeHeader { name, ..crate::test_node::header() };
+    header.labels.insert("disk".into(), if n.is_multiple_of(2) { "ssd" } else { "hdd" }.into());
     let size = 1 + rng.below(4);
     header.allocatable = Resources { cpu_milli: 2_000 * size, memory_bytes: (4 + rng.below(3) * 4) << 30 };
     if rng.below(4) > 0 {
@@ -84,7 +86,8 @@ fn random_orders(rng: &mut Rng) -> NodeOrders {
 
 /// A random specification without affinity, skew or spread rules.
 fn random_spec(rng: &mut Rng) -> ServiceSpec {
-    let mut spec = spec();
+    let mut spec = ServiceSpec::bare(Workload::program("true"));
+    let http = PortSpec { name: "http".into(), target: None, published: Some(80), protocol: Protocol::Tcp };
     spec.reservation = Resources { cpu_milli: 100 * (1 + rng.below(12)), memory_bytes: (1 + rng.below(20)) << 27 };
     spec.priority = rng.below(3) as i32;
     let constraint = CONSTRAINTS.get(rng.below(40) as usize);
@@ -96,9 +99,9 @@ fn random_spec(rng: &mut Rng) -> ServiceSpec {
     let few = rng.below(2) as u32;
     let placing = &mut spec.placing;
     match rng.below(6) {
-        0 => spec.ports.push(port_of(80)),
+        0 => spec.ports.push(http),
         1 => {
-            let port = |_| PortSpec { published: None, ..port_of(80) };
+            let port = |_| PortSpec { published: None, ..http.clone() };
             spec.ports.extend((0..=few).map(port));
             let last = 81 + rng.below(2) as u16;
             spec.port_ranges.extend((0..=few).map(|port| PortRange { port, first: 80, last }));
@@ -267,7 +270,7 @@ impl History {
         let is_free = |candidate: &Candidate<'_>| !held.contains(&candidate.node);
         let mine = candidates.iter().find(|candidate| candidate.node == me && is_free(candidate));
         let others = candidates.iter().copied().filter(is_free);
-        if let Some(short) = mine.and_then(|mine| bystander_plan(mine, others, &waiting, &mix.avoided)) {
+        if let Some(short) = mine.and_then(|mine| bystander_plan(mine, others, &waiting, &view.anti_affinities())) {
             assert_eq!(short, plan_without(me, &waiting, input, &held, |_| false), "{me:?} {waiting:?}, {held:?}");
         }
         let heads = planned_owners(&waiting, input);

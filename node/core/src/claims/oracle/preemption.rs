@@ -1,7 +1,8 @@
 //! A naive reference implementation of preemption: it removes possible victims and checks whether the replica fits.
 
+use dunlin_placement::preempt::{Preemption, VictimSet};
+
 use super::*;
-use crate::placement::preempt::{Preemption, VictimSet};
 use crate::view::View;
 
 /// A possible victim: its priority, weight, name and allocation.

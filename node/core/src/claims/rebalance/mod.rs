@@ -23,10 +23,10 @@ use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{AllocId, Epoch, Mode, RebalanceSource, ReplicaKey, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
+use dunlin_placement::WaitingReplica;
+use dunlin_placement::utilization::FULL;
 
 use crate::allocation::{OwnAllocation, Relieves};
-use crate::placement::WaitingReplica;
-use crate::placement::utilization::FULL;
 use crate::snapshot::Snapshot;
 use crate::view::InForce;
 pub(crate) use search::plan_moves;

@@ -12,10 +12,10 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Allocation, ConstraintOp, Epoch, Mode, Phase, Prefer, ReplicaKey, ServiceKey, ServiceSpec, Strategy,
 };
+use dunlin_placement::rank::{Rank, rank, replica_hash};
+use dunlin_placement::utilization::Utilization;
+use dunlin_placement::{Candidate, PlanInput, PlanLedger, WaitingReplica};
 
-use crate::placement::rank::{Rank, rank, replica_hash};
-use crate::placement::utilization::Utilization;
-use crate::placement::{Candidate, PlanInput, PlanLedger, WaitingReplica};
 use crate::view::{InForce, View};
 
 /// The most replicas that one search remembers.
@@ -256,6 +256,6 @@ pub(crate) fn plan_moves<'a>(
 }
 
 /// Creates a ledger for these candidates.
-pub(crate) fn new_ledger<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::WorkloadMix) -> PlanLedger<'a> {
+pub(crate) fn new_ledger<'a>(nodes: &'a [Candidate<'a>], mix: &'a dunlin_placement::WorkloadMix) -> PlanLedger<'a> {
     PlanLedger::new(PlanInput { nodes, mix })
 }
