@@ -10,9 +10,9 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use crate::diagnostic::{Diagnostic, Log, Mark};
 use crate::interpolate::{self, MAX_EXPANDED, Variables};
 use crate::parse::Source;
-use crate::problem::{Log, Mark, Problem};
 
 const FORM: &str = "write NAME=value, or start the line with '#'";
 const NO_NAME: &str = "this line does not start with a variable name";
@@ -23,14 +23,14 @@ pub struct Dotenv {
     /// The variables, by name.
     pub variables: BTreeMap<String, String>,
     /// The warnings, sorted by position.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<Diagnostic>,
 }
 
 /// Parses `.env` files. Later files win. `given` looks up the variables that take precedence in expansions.
 ///
 /// # Errors
 /// Returns all errors in the files, sorted by position. The list is never empty.
-pub fn dotenv(sources: &[Source<'_>], given: &dyn Fn(&str) -> Option<String>) -> Result<Dotenv, Vec<Problem>> {
+pub fn dotenv(sources: &[Source<'_>], given: &dyn Fn(&str) -> Option<String>) -> Result<Dotenv, Vec<Diagnostic>> {
     let mut log = Log::new("");
     let mut found = VariableMap::new();
     let mut budget = MAX_EXPANDED;
@@ -166,7 +166,7 @@ fn read_quoted(text: &str, quote: char) -> Option<(String, usize)> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Dotenv, Vec<Problem>> {
+    fn read(text: &str) -> Result<Dotenv, Vec<Diagnostic>> {
         dotenv(&[Source { file: ".env", text }], &|name| (name == "GIVEN").then(|| "here".into()))
     }
 
@@ -198,7 +198,8 @@ mod tests {
             ("A=x$$GIVEN", "x$GIVEN"),
         ];
         for (text, expect) in cases {
-            let Dotenv { variables, warnings } = read(text).unwrap_or_else(|problems| panic!("{text}: {problems:?}"));
+            let Dotenv { variables, warnings } =
+                read(text).unwrap_or_else(|diagnostics| panic!("{text}: {diagnostics:?}"));
             assert_eq!((variables["A"].as_str(), warnings.len()), (expect, 0), "{text}");
         }
         let Dotenv { variables, warnings } = read("A=b\nB=$NO").expect("an unset variable is empty");
@@ -221,8 +222,11 @@ mod tests {
             ("A=${B:?say it}", ".env:1:1: A: the required variable B is not set: say it"),
         ];
         for (text, expect) in cases {
-            let problems = read(text).expect_err(text);
-            assert!(problems.len() == 1 && problems[0].to_string().starts_with(expect), "{text}: {problems:?}");
+            let diagnostics = read(text).expect_err(text);
+            assert!(
+                diagnostics.len() == 1 && diagnostics[0].to_string().starts_with(expect),
+                "{text}: {diagnostics:?}"
+            );
         }
     }
 
@@ -236,7 +240,7 @@ mod tests {
             found.iter().map(|(name, (value, _))| (name.as_str(), value.as_str())).collect();
         assert_eq!(values, [("A", "\"b\" # c"), ("B", "'$A' "), ("C", ""), ("GIVEN", "here")]);
         read_raw(("A=b\nsome words=c", 0), &|_| None, &mut found, &mut log);
-        assert_eq!(log.finish().0.iter().map(|problem| problem.line).collect::<Vec<_>>(), [2]);
+        assert_eq!(log.finish().0.iter().map(|diagnostic| diagnostic.line).collect::<Vec<_>>(), [2]);
     }
 
     #[test]
@@ -244,9 +248,9 @@ mod tests {
         let secrets =
             ["A=hunter2${", "A=hunter2${x!hunter2}", "A='b' hunter2", "A=\"hunter2", "hunter2 hunter2", "A=$hunter2"];
         for text in secrets {
-            let messages = read(text).map_or_else(|problems| problems, |found| found.warnings);
+            let messages = read(text).map_or_else(|diagnostics| diagnostics, |found| found.warnings);
             assert!(
-                !messages.is_empty() && messages.iter().all(|problem| !problem.to_string().contains("hunter2")),
+                !messages.is_empty() && messages.iter().all(|diagnostic| !diagnostic.to_string().contains("hunter2")),
                 "{messages:?}"
             );
         }

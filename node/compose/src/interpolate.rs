@@ -7,7 +7,7 @@
 use alloc::format;
 use alloc::string::String;
 
-use crate::problem::{Log, Mark};
+use crate::diagnostic::{Log, Mark};
 use crate::tree::{Kind, Node};
 use crate::value::quoted;
 
@@ -45,7 +45,7 @@ pub(crate) fn expand_secret(
     let mut pass = Expander { variables, log, budget: *budget, is_secret: true };
     let found = pass.expand_text(text, path, mark);
     *budget = pass.budget;
-    found.map_err(|Fault { what, remedy }| log.error_and_mute(mark, path, what, remedy)).ok()
+    found.map_err(|ExpandError { what, remedy }| log.error_and_mute(mark, path, what, remedy)).ok()
 }
 
 struct Expander<'v, 'l, 'f> {
@@ -57,13 +57,13 @@ struct Expander<'v, 'l, 'f> {
 }
 
 /// An error in an expression, with its remedy.
-struct Fault {
+struct ExpandError {
     what: String,
     remedy: String,
 }
 
-fn fault<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault { what: what.into(), remedy: remedy.into() })
+fn fail<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T, ExpandError> {
+    Err(ExpandError { what: what.into(), remedy: remedy.into() })
 }
 
 impl Expander<'_, '_, '_> {
@@ -87,18 +87,18 @@ impl Expander<'_, '_, '_> {
                     scalar.plain = false;
                     scalar.text = text;
                 }
-                Err(Fault { what, remedy }) => self.log.error_and_mute(mark, path, what, remedy),
+                Err(ExpandError { what, remedy }) => self.log.error_and_mute(mark, path, what, remedy),
             },
             Kind::Scalar(_) => {}
         }
     }
 
-    fn expand_text(&mut self, text: &str, path: &str, mark: Mark) -> Result<String, Fault> {
+    fn expand_text(&mut self, text: &str, path: &str, mark: Mark) -> Result<String, ExpandError> {
         let mut rest = text;
         let out = self.expand_template(&mut rest, 0, path, mark)?;
         self.budget = self.budget.saturating_sub(out.len());
         if self.budget == 0 {
-            return fault(
+            return fail(
                 format!("the variables of this file expand to more than {MAX_EXPANDED} bytes"),
                 "move large values into files that the service reads",
             );
@@ -107,7 +107,13 @@ impl Expander<'_, '_, '_> {
     }
 
     /// Expands up to the end of the text, or inside braces (`depth > 0`) up to the closing brace.
-    fn expand_template(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
+    fn expand_template(
+        &mut self,
+        rest: &mut &str,
+        depth: usize,
+        path: &str,
+        mark: Mark,
+    ) -> Result<String, ExpandError> {
         let mut out = String::new();
         let mut braces = 0_usize;
         while let Some(c) = rest.chars().next() {
@@ -118,7 +124,7 @@ impl Expander<'_, '_, '_> {
                     let value = self.expand_variable(rest, depth, path, mark)?;
                     out.push_str(&value);
                     if out.len() > MAX_EXPANDED {
-                        return fault("this value expands to too many bytes", "shorten the variables");
+                        return fail("this value expands to too many bytes", "shorten the variables");
                     }
                     continue;
                 }
@@ -129,18 +135,24 @@ impl Expander<'_, '_, '_> {
             out.push(c);
             *rest = rest.get(c.len_utf8()..).unwrap_or_default();
         }
-        if depth > 0 { fault("a '${' is never closed", "add the missing '}'") } else { Ok(out) }
+        if depth > 0 { fail("a '${' is never closed", "add the missing '}'") } else { Ok(out) }
     }
 
     /// Expands the expression after a dollar sign.
-    fn expand_variable(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
+    fn expand_variable(
+        &mut self,
+        rest: &mut &str,
+        depth: usize,
+        path: &str,
+        mark: Mark,
+    ) -> Result<String, ExpandError> {
         if let Some(after) = rest.strip_prefix('$') {
             *rest = after;
             return Ok("$".into());
         }
         if let Some(inner) = rest.strip_prefix('{') {
             if depth >= MAX_NESTING {
-                return fault(format!("variables are nested more than {MAX_NESTING} deep"), "reduce the nesting");
+                return fail(format!("variables are nested more than {MAX_NESTING} deep"), "reduce the nesting");
             }
             *rest = inner;
             return self.expand_braced(rest, depth + 1, path, mark);
@@ -153,11 +165,11 @@ impl Expander<'_, '_, '_> {
     }
 
     /// Expands the expression after `${`, and consumes the closing brace.
-    fn expand_braced(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
+    fn expand_braced(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, ExpandError> {
         let begin = *rest;
         let name = take_name(rest);
         if name.is_empty() {
-            return fault(
+            return fail(
                 format!("'${{' is not followed by a variable's name in {}", self.quote_expression(begin)),
                 DOLLAR,
             );
@@ -169,7 +181,7 @@ impl Expander<'_, '_, '_> {
         let (empty_counts, after) = rest.strip_prefix(':').map_or((true, *rest), |after| (false, after));
         let operator = after.chars().next();
         let Some(operator @ ('-' | '?' | '+')) = operator else {
-            return fault(
+            return fail(
                 format!("{} is not a valid variable expression", self.quote_expression(begin)),
                 "write ${V}, ${V:-default}, ${V-default}, ${V:?message} or ${V:+replacement}",
             );
@@ -186,7 +198,7 @@ impl Expander<'_, '_, '_> {
             ('-', Some(value)) | ('?', Some(value)) => Ok(value),
             ('?', None) => {
                 let why = if word.is_empty() { String::new() } else { format!(": {word}") };
-                fault(format!("the required variable {name} is not set{why}"), format!("set {name} and try again"))
+                fail(format!("the required variable {name} is not set{why}"), format!("set {name} and try again"))
             }
             // `word` is the expansion for `-` with an unset variable, or for `+` with a set one. Otherwise it is empty.
             (_, _) => Ok(word),
@@ -214,7 +226,7 @@ impl Expander<'_, '_, '_> {
 }
 
 /// Skips an unused default or replacement up to its closing brace. Its variables need not be set.
-fn skip(rest: &mut &str) -> Result<String, Fault> {
+fn skip(rest: &mut &str) -> Result<String, ExpandError> {
     let mut braces = 0_usize;
     for (i, c) in rest.char_indices() {
         match c {
@@ -227,7 +239,7 @@ fn skip(rest: &mut &str) -> Result<String, Fault> {
             _ => {}
         }
     }
-    fault("a '${' is never closed", "add the missing '}'")
+    fail("a '${' is never closed", "add the missing '}'")
 }
 
 fn take_name<'t>(rest: &mut &'t str) -> &'t str {
@@ -256,8 +268,8 @@ mod tests {
         let scalar = Scalar { text: text.to_string(), plain: true };
         let mut node = Node { mark: Mark::start(0), kind: Kind::Scalar(scalar) };
         expand_tree(&mut node, "k", &variables, &mut { MAX_EXPANDED }, &mut log);
-        if let Some(problem) = log.finish().0.into_iter().next() {
-            return Err(problem.what);
+        if let Some(diagnostic) = log.finish().0.into_iter().next() {
+            return Err(diagnostic.what);
         }
         match node.kind {
             Kind::Scalar(s) => Ok(s.text),

@@ -27,6 +27,7 @@
 extern crate alloc;
 
 mod build;
+pub mod diagnostic;
 mod dotenv;
 mod encoding;
 mod external;
@@ -35,7 +36,6 @@ mod files;
 mod interpolate;
 mod layout;
 mod parse;
-pub mod problem;
 mod resets;
 mod schema;
 #[cfg(test)]
@@ -45,10 +45,10 @@ mod value;
 mod words;
 
 pub use build::{Build, BuildContext, BuildSecret, Dockerfile};
+pub use diagnostic::Diagnostic;
 pub use dotenv::{Dotenv, dotenv};
 pub use encoding::{EncodingError, decode_compose, decode_utf8};
 pub use external::{ExternalKind, is_external_name};
 pub use fields::is_reference;
 pub use files::Proxies;
 pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, service_names, stack_name};
-pub use problem::Problem;

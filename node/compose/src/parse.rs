@@ -16,10 +16,10 @@ use dunlin_gossip::model::{
 };
 
 use crate::build::Build;
+use crate::diagnostic::{Diagnostic, Log, Mark};
 use crate::fields::{self, Dependencies, FileContext, ParsedService, Port, RulePlaces};
 use crate::files::{self, InactiveServices, MergedProject, Proxies};
 use crate::interpolate::Variables;
-use crate::problem::{Log, Mark, Problem};
 use crate::schema::{self, Fields};
 use crate::tree::{Kind, Node};
 use crate::value::{Member, Place, Value, quoted};
@@ -68,7 +68,7 @@ pub struct Project {
     /// How to build the image of each service that has `build`, and of the inactive services that those need.
     pub builds: BTreeMap<ServiceName, Build>,
     /// The warnings, sorted by position.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<Diagnostic>,
 }
 
 /// Parses a Compose file.
@@ -83,7 +83,7 @@ pub fn parse(
     source: Source<'_>,
     variables: &dyn Fn(&str) -> Option<String>,
     reader: &dyn Fn(&str) -> Result<Option<String>, String>,
-) -> Result<Project, Vec<Problem>> {
+) -> Result<Project, Vec<Diagnostic>> {
     parse_with(source, ParseOptions::default(), variables, reader)
 }
 
@@ -96,7 +96,7 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     options: ParseOptions<'_>,
     variables: &dyn Fn(&str) -> Option<String>,
     reader: &dyn Fn(&str) -> Result<Option<Content>, String>,
-) -> Result<Project, Vec<Problem>> {
+) -> Result<Project, Vec<Diagnostic>> {
     let reader = &|path: &str| Ok(reader(path)?.map(Into::into));
     let mut log = Log::new(source.file);
     let folder = options.folder.map(ToString::to_string);
@@ -269,17 +269,17 @@ fn report_contradictions(
     log: &mut Log<'_>,
 ) {
     let services = found.iter().map(|(name, (service, _))| (name.clone(), service.clone())).collect();
-    for fault in find_contradictions(stack, &services) {
-        let Some(ServicePlaces { service, places, ports }) = written.get(&fault.service) else { continue };
+    for contradiction in find_contradictions(stack, &services) {
+        let Some(ServicePlaces { service, places, ports }) = written.get(&contradiction.service) else { continue };
         let port = |number: usize| ports.get(number).map(|port| Place { mark: port.mark, path: port.path.clone() });
-        let place = match fault.part {
+        let place = match contradiction.part {
             Part::Constraint(number) => places.constraints.get(number).cloned(),
             Part::Affinity(number) => places.affinities.get(number).cloned(),
             Part::Port(number) => port(number),
             Part::PerNode => places.per_node.clone(),
         };
         let place = place.as_ref().unwrap_or(service);
-        log.error(place.mark, &place.path, fault.what, fault.remedy);
+        log.error(place.mark, &place.path, contradiction.what, contradiction.remedy);
     }
 }
 

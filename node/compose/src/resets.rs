@@ -6,7 +6,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::problem::Mark;
+use crate::diagnostic::Mark;
 use crate::tree::{Entry, Kind, Node};
 
 /// One of the two tags.

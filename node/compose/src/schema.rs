@@ -7,7 +7,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::value::{Member, Value};
 
 /// How dunlin treats a key.

@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span, Tag};
 
+use crate::diagnostic::{Log, Mark};
 use crate::layout::{self, LineShifts};
-use crate::problem::{Log, Mark};
 use crate::resets::{MergeTag, Resets, Shape, Tagged};
 use crate::value::{ScalarType, scalar_type};
 
@@ -326,7 +326,7 @@ impl Builder<'_, '_> {
         Err(Stop)
     }
 
-    /// The path of the current value, in the format of [`Problem::key`](crate::Problem::key).
+    /// The path of the current value, in the format of [`Diagnostic::key`](crate::Diagnostic::key).
     fn path(&self) -> String {
         let mut path = String::new();
         for open in &self.stack {

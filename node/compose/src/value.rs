@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use crate::problem::{Log, Mark};
+use crate::diagnostic::{Log, Mark};
 use crate::tree::{Kind, Node};
 
 /// A value of the document and its path.

@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use dunlin_core::contract::Fault;
+use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::ProblemRow;
 use dunlin_dns::{AnswerTimes, DnsAnswers};
 use dunlin_gossip::contract::MemberState;
@@ -143,7 +143,7 @@ fn samples(family: &str, snapshot: &StatusSnapshot) -> Vec<Sample> {
 /// One sample for each reason, so that zero differs from a missing value.
 fn count_problems(problems: &[ProblemRow]) -> Vec<Sample> {
     let count = |code: &str| problems.iter().filter(|problem| problem.reason == code).count();
-    Fault::CODES.iter().map(|(code, _)| by("reason", code, count(code))).collect()
+    ProblemReason::CODES.iter().map(|(code, _)| by("reason", code, count(code))).collect()
 }
 
 /// Samples about the node itself.

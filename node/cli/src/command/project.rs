@@ -8,7 +8,9 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use dunlin_compose::{ParseOptions, Problem, Project, Proxies, Source, decode_compose, is_reference, normalize_name};
+use dunlin_compose::{
+    Diagnostic, ParseOptions, Project, Proxies, Source, decode_compose, is_reference, normalize_name,
+};
 use dunlin_gossip::model::{Service, Workload};
 
 use crate::args::ProjectOptions;
@@ -201,22 +203,22 @@ fn read_bounded(source: impl Read) -> std::io::Result<Vec<u8>> {
 
 /// Finds unset variables that make an image name invalid or should supply a config or secret. The parser only warns
 /// about them, because a simulation does not need them.
-fn find_missing_variables(project: &Project) -> Vec<Problem> {
+fn find_missing_variables(project: &Project) -> Vec<Diagnostic> {
     let is_cut =
         |service: &Service| matches!(&service.spec.workload, Workload::Docker(image) if !is_reference(&image.image));
     let cut = project.services.iter().filter(|(_, service)| is_cut(service));
     let keys: BTreeSet<String> = cut.map(|(name, _)| format!("services.{name}.image")).collect();
     // The variable may be in another service from which this one inherits its image.
-    let place = |warning: &Problem| (warning.file.clone(), warning.line, warning.column);
+    let place = |warning: &Diagnostic| (warning.file.clone(), warning.line, warning.column);
     let places: BTreeSet<_> =
         project.warnings.iter().filter(|warning| keys.contains(&warning.key)).map(place).collect();
     let is_text =
         |key: &str| (key.starts_with("configs.") || key.starts_with("secrets.")) && key.ends_with(".environment");
-    let is_missed = |warning: &&Problem| places.contains(&place(warning)) || is_text(&warning.key);
+    let is_missed = |warning: &&Diagnostic| places.contains(&place(warning)) || is_text(&warning.key);
     project.warnings.iter().filter(is_missed).cloned().collect()
 }
 
-fn problems_failure(problems: Vec<Problem>) -> Failure {
+fn problems_failure(problems: Vec<Diagnostic>) -> Failure {
     let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
     Failure::usage(lines.join("\n"), "correct the file; nothing was changed")
 }

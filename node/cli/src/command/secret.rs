@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use dunlin_compose::{ExternalKind, Problem, Project, is_external_name};
+use dunlin_compose::{Diagnostic, ExternalKind, Project, is_external_name};
 use dunlin_gossip::limits::MAX_RECORD;
 use serde::Serialize;
 
@@ -64,7 +64,7 @@ pub(super) fn run(args: &Secret) -> CommandResult {
 /// # Errors
 /// A usage failure that names the command for each missing value.
 pub(super) fn require_values(project: &Project) -> Result<(), Failure> {
-    let is_missing = |Problem { key, .. }: &&Problem| {
+    let is_missing = |Diagnostic { key, .. }: &&Diagnostic| {
         (key.starts_with("secrets.") || key.starts_with("configs.")) && key.ends_with(".external")
     };
     let lines: Vec<String> = project.warnings.iter().filter(is_missing).map(ToString::to_string).collect();

@@ -5,7 +5,7 @@ use alloc::format;
 use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
 use dunlin_gossip::time::Duration;
 
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::value::Value;
 
 /// The longest accepted duration. A longer one probably has the wrong unit.

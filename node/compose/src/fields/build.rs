@@ -9,8 +9,8 @@ use dunlin_gossip::model::{Content, ServiceName};
 
 use super::{amounts, container, is_reference, labels};
 use crate::build::{Build, BuildContext, BuildSecret, Dockerfile, is_address};
+use crate::diagnostic::Log;
 use crate::files::MergedProject;
-use crate::problem::Log;
 use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::tree::{Entry, Kind, Node};
 use crate::value::{Value, quoted};

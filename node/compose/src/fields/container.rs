@@ -11,7 +11,7 @@ use core::net::IpAddr;
 use dunlin_gossip::model::{ContainerOption, Content, EngineDevices, HostDevice, Logging, Ulimit};
 
 use super::{amounts, dns, engine, files, health, hooks, labels, limits, peers};
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields, KeySupport::Used, Table};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};

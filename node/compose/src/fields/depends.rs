@@ -13,9 +13,9 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{Dependency, RevisionId, Service, ServiceName, StartCondition};
 use dunlin_gossip::wire::codec;
 
+use crate::diagnostic::Log;
 use crate::files::InactiveServices;
 use crate::parse::Services;
-use crate::problem::Log;
 use crate::schema::{Fields, KeySupport::Used, Table, nearest_name};
 use crate::tree::{Entry, Kind};
 use crate::value::{Member, Place, Value, quoted};

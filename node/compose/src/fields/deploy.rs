@@ -9,7 +9,7 @@ use dunlin_gossip::model::{Constraint, ConstraintOp, Cron, Job, Mode, Resources,
 use dunlin_gossip::time::Duration;
 
 use super::amounts::{bytes, cpu_milli, duration, positive_duration};
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields};
 use crate::value::{Place, Value, quoted};
 

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 

@@ -6,7 +6,7 @@ use alloc::string::ToString;
 use dunlin_gossip::model::DnsPolicy;
 
 use super::amounts::duration;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::value::Value;
 
 pub(super) fn dns_policy(value: &Value<'_>, log: &mut Log<'_>) -> Option<DnsPolicy> {

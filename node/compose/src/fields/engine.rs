@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::ContainerOption;
 
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::value::{Value, quoted};
 
 const MAC: &str = "write six pairs of hexadecimal digits, as in \"02:42:ac:11:00:02\"";

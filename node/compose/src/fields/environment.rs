@@ -7,8 +7,8 @@ use alloc::string::{String, ToString};
 use dunlin_gossip::model::{ContainerOption, PortSpec, Workload};
 
 use super::ports::Port;
+use crate::diagnostic::{Log, Mark};
 use crate::interpolate::Variables;
-use crate::problem::{Log, Mark};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::{ContainerFile, Content};
 
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::tree::{Kind, Node};
 use crate::value::{Value, quoted};

@@ -12,7 +12,7 @@ use dunlin_gossip::model::{ContainerOption, DeviceRequest, EngineDevices, MAX_DE
 
 use super::labels;
 use super::placement::rules;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields};
 use crate::tree::Kind;
 use crate::value::Value;

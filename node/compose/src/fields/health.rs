@@ -10,7 +10,7 @@ use dunlin_gossip::time::Duration;
 
 use super::amounts::{duration, positive_duration};
 use super::ports::Port;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};

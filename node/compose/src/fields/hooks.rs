@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{Content, Hook};
 
 use super::{labels, workload};
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::value::Value;
 

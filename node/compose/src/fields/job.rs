@@ -7,7 +7,7 @@ use dunlin_gossip::model::{Job, RestartCondition};
 
 use super::amounts::positive_duration;
 use super::deploy::Deploy;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields};
 
 const REMEDY: &str = "remove it, or write deploy.mode: replicated-job";

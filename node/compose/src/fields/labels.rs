@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use dunlin_names::unreadable_label;
 
 use super::ports::Port;
-use crate::problem::{Log, Mark};
+use crate::diagnostic::{Log, Mark};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
@@ -69,7 +69,7 @@ pub(super) fn each(
 }
 
 fn check_label(name: &str, text: &str, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
-    let fault = if name.trim().is_empty() {
+    let error = if name.trim().is_empty() {
         Some((format!("{} is not a valid label name", quoted(name)), FORMS))
     } else if name.starts_with(RESERVED) {
         Some((
@@ -79,8 +79,8 @@ fn check_label(name: &str, text: &str, at: &Value<'_>, mark: Mark, log: &mut Log
     } else {
         unreadable_label(name, text).map(|remedy| (format!("{} is not a valid {name}", quoted(text)), remedy))
     };
-    if let Some((what, remedy)) = &fault {
+    if let Some((what, remedy)) = &error {
         log.error(mark, &at.path, what.clone(), *remedy);
     }
-    fault.is_none()
+    error.is_none()
 }

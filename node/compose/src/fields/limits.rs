@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 use dunlin_gossip::model::{BlockIo, ContainerOption, CpuScheduling, ServiceSpec};
 
 use super::amounts;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::value::{Value, quoted};
 

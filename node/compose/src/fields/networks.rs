@@ -10,7 +10,7 @@ use core::net::Ipv4Addr;
 
 use dunlin_gossip::model::{Attachment, EndpointMode, NetworkName, NetworkRef, ServiceName, ServiceNetworks};
 
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{Fields, KeySupport::Used, Table, nearest_name};
 use crate::tree::Kind;
 use crate::value::{Member, Place, Value, quoted};

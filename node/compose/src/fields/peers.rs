@@ -13,8 +13,8 @@ use dunlin_gossip::model::{
     VolumesFrom, Workload,
 };
 
+use crate::diagnostic::Log;
 use crate::parse::Services;
-use crate::problem::Log;
 use crate::schema::{Fields, nearest_name};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};

@@ -12,7 +12,7 @@ use dunlin_gossip::model::{
 use super::amounts::bytes;
 use super::deploy::{constraint, is_label, node_attribute};
 use super::gpus::gpus;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields};
 use crate::value::{Place, Value, quoted};
 

@@ -8,7 +8,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::model::{Constraint, HostIps, PortSpec, Protocol};
 
-use crate::problem::{Log, Mark};
+use crate::diagnostic::{Log, Mark};
 use crate::schema::{self, Fields};
 use crate::tree::Kind;
 use crate::value::{Place, Value, quoted};
@@ -110,13 +110,13 @@ impl Item {
         if inner == 1 {
             return Vec::from([draft(target.map(|span| span.first), single, published.filter(|_| single.is_none()))]);
         }
-        let fault = match (inner == outer, inner > u32::from(MAX_SPAN), name.is_some()) {
+        let error = match (inner == outer, inner > u32::from(MAX_SPAN), name.is_some()) {
             (false, ..) => Some(format!("the ranges differ in length: {outer} published ports for {inner} targets")),
             (_, true, _) => Some(format!("{inner} ports in one item, but the limit is {MAX_SPAN}")),
             (_, _, true) => Some(format!("{inner} ports cannot share one name")),
             (true, false, false) => None,
         };
-        if let Some(what) = fault {
+        if let Some(what) = error {
             value.error(log, what, "write ranges of the same length, or each port on its own line");
             return Vec::new();
         }
@@ -433,7 +433,7 @@ fn default_name(draft: &Draft, single: bool, context: PortContext, taken: &UsedN
 /// Builds the final port. A host process has no port mapping, so its target must equal its published port.
 fn finish(draft: Draft, name: String, context: PortContext, log: &mut Log<'_>) -> Option<Port> {
     let Draft { app_protocol, target: written, published, range, mut host_ips, protocol, mark, path, .. } = draft;
-    let fault = match (context.is_exec, written, published) {
+    let error = match (context.is_exec, written, published) {
         (false, ..) => None,
         (true, Some(target), _) if range.is_some() => Some((
             format!("a host process has no port mapping: it must listen on the chosen port, not on {target}"),
@@ -445,7 +445,7 @@ fn finish(draft: Draft, name: String, context: PortContext, log: &mut Log<'_>) -
         )),
         (true, ..) => None,
     };
-    if let Some((what, remedy)) = fault {
+    if let Some((what, remedy)) = error {
         log.error(mark, &path, what, remedy);
         return None;
     }

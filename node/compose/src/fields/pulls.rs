@@ -9,7 +9,7 @@ use dunlin_core::images::PullPolicy;
 use dunlin_gossip::model::{ContainerOption, ServiceName};
 
 use super::amounts::duration;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::tree::{Entry, Kind};
 use crate::value::{Value, quoted};
 

@@ -10,7 +10,7 @@ use dunlin_gossip::model::{Canary, FailureAction, Mode, Promotion, RolloutPolicy
 use dunlin_gossip::time::Duration;
 
 use super::amounts::duration;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields};
 use crate::value::{Value, quoted};
 

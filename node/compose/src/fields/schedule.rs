@@ -6,7 +6,7 @@ use dunlin_core::jobs::cron;
 use dunlin_gossip::model::{Calendar, Cron, Job, MissedPolicy, Overlap, ZoneName};
 
 use super::amounts::positive_duration;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
@@ -54,8 +54,8 @@ fn calendar(value: &Value<'_>, log: &mut Log<'_>) -> Calendar {
     let Some(text) = value.text(log, "write a cron expression between quotes, as in '30 3 * * *'") else {
         return REFUSED;
     };
-    cron::parse(text).unwrap_or_else(|fault| {
-        value.error(log, format!("{}: {}", quoted(text), fault.what), fault.remedy);
+    cron::parse(text).unwrap_or_else(|error| {
+        value.error(log, format!("{}: {}", quoted(text), error.what), error.remedy);
         REFUSED
     })
 }

@@ -12,7 +12,7 @@ use dunlin_core::storage::normalize;
 use dunlin_gossip::model::{Constraint, ContainerOption, HostPath, Mount, MountSource, Volume, Workload};
 
 use super::{amounts, labels};
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{
     Fields,
     KeySupport::{Refused, Used},

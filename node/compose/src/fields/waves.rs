@@ -6,7 +6,7 @@ use dunlin_gossip::model::{WaveSize, Waves};
 use dunlin_gossip::time::Duration;
 
 use super::amounts::positive_duration;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{self, Fields};
 use crate::value::Value;
 

@@ -9,7 +9,7 @@ use dunlin_gossip::time::Duration;
 
 use super::amounts::duration;
 use super::container;
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::Fields;
 use crate::tree::Kind;
 use crate::value::{Member, Value, quoted};

@@ -9,9 +9,9 @@ use alloc::vec::Vec;
 use core::mem;
 
 use super::{Files, Format, Unreadable, merge};
+use crate::diagnostic::Log;
 use crate::external::{ExternalKind, is_external_name};
 use crate::interpolate::Variables;
-use crate::problem::Log;
 use crate::schema::{
     Fields,
     KeySupport::{Refused, Used},

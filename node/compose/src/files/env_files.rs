@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 
 use super::merge::{overlay, pair, pairs};
 use super::{Files, Format, Scope, items};
+use crate::diagnostic::Log;
 use crate::dotenv::{self, VariableMap};
 use crate::interpolate::Variables;
-use crate::problem::Log;
 use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::tree::{Cost, Entry, Kind, Node, Scalar};
 use crate::value::{Value, quoted};

@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::{Files, Layer, Scope, folder, merge, path_of};
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::tree::{Entry, Kind, Node, cost};
 use crate::value::{Value, quoted};

@@ -5,8 +5,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::{Files, Format, Layer, Scope, folder, items, join, merge, path_of};
+use crate::diagnostic::Log;
 use crate::dotenv::{self, VariableMap};
-use crate::problem::Log;
 use crate::schema::{self, Fields, KeySupport::Used, Table};
 use crate::tree::{Cost, Entry, Kind};
 use crate::value::{Value, quoted};

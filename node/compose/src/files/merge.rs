@@ -9,7 +9,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::problem::Mark;
+use crate::diagnostic::Mark;
 use crate::tree::{Entry, Kind, Node, Scalar};
 use crate::value::{ScalarType, scalar_type};
 

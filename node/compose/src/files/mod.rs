@@ -29,9 +29,9 @@ pub use proxy::Proxies;
 
 use self::binds::PathUses;
 use self::texts::{Format, Loaded, Unreadable};
+use crate::diagnostic::Log;
 use crate::interpolate::{self, MAX_EXPANDED, Variables};
 use crate::parse::{ParseOptions, Source, normalize_name};
-use crate::problem::Log;
 use crate::resets::Resets;
 use crate::tree::{self, Cost, Document, Entry, Kind, Node, SizeBudget, TOO_MUCH};
 use crate::value::{ScalarType, Value, quoted, scalar_type};

@@ -9,7 +9,7 @@ use core::fmt;
 
 use super::Files;
 use super::merge::{overlay, pair, pairs};
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::tree::{Entry, Kind, Node, cost};
 use crate::value::Value;
 

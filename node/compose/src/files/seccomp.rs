@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::string::String;
 
 use super::{Files, Format};
-use crate::problem::Log;
+use crate::diagnostic::Log;
 use crate::tree::{Cost, Entry, Kind, Node};
 use crate::value::Value;
 

@@ -5,8 +5,8 @@ use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 
 use super::{Files, Reader};
+use crate::diagnostic::Log;
 use crate::encoding::{decode_compose, decode_utf8};
-use crate::problem::Log;
 use crate::tree::MAX_TEXT;
 use crate::value::Value;
 

@@ -5,7 +5,7 @@ use dunlin_gossip::model::{ContainerFile, Content};
 
 const SECRET: &str = "hunter2\n";
 
-fn read_named(text: &str) -> Result<Project, Vec<Problem>> {
+fn read_named(text: &str) -> Result<Project, Vec<Diagnostic>> {
     let reader = |path: &str| match path {
         "x/db.txt" => Ok(Some(SECRET.to_string())),
         "x/binary" => Err("stream did not contain valid UTF-8".to_string()),

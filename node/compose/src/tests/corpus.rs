@@ -41,7 +41,7 @@ fn compose_files(folder: &Path) -> Vec<String> {
 }
 
 /// Reads a project as the reference did. `extra` holds files that the folder lacks.
-fn read_project(folder: &Path, extra: &BTreeMap<String, String>) -> Result<Project, Vec<Problem>> {
+fn read_project(folder: &Path, extra: &BTreeMap<String, String>) -> Result<Project, Vec<Diagnostic>> {
     let reader = |path: &str| {
         let on_disk = || fs::read_to_string(folder.join(Path::new(path).strip_prefix(PROJECT).ok()?)).ok();
         Ok::<_, String>(on_disk().or_else(|| extra.get(path).cloned()))

@@ -7,7 +7,7 @@ use super::*;
 use dunlin_gossip::model::{ContainerOption, MountSource};
 
 /// Parses the first of these files, which may reference the others.
-fn read_with(files: &[(&str, &str)], given: &dyn Fn(&str) -> Option<String>) -> Result<Project, Vec<Problem>> {
+fn read_with(files: &[(&str, &str)], given: &dyn Fn(&str) -> Option<String>) -> Result<Project, Vec<Diagnostic>> {
     let (file, text) = files[0];
     let named = |path: &str| files.iter().find(|(name, _)| *name == path).map(|(_, text)| text.to_string());
     parse(Source { file, text }, given, &|path| Ok(named(path)))

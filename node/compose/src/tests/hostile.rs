@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::{Problem, Source, parse};
+use crate::{Diagnostic, Source, parse};
 use proptest::prelude::*;
 
 const GOOD: &str = include_str!("good.compose.yaml");
@@ -14,7 +14,7 @@ fn line_breaks(text: &str) -> usize {
 }
 
 /// Parses arbitrary text with the files that it references, and asserts that every error has a position and a key.
-fn read(file: &str, text: &str) -> Result<(), Vec<Problem>> {
+fn read(file: &str, text: &str) -> Result<(), Vec<Diagnostic>> {
     let lines = u32::try_from(line_breaks(text)).expect("a small file") + 1;
     let variable = |name: &str| name.len().is_multiple_of(2).then(|| name.to_string());
     let result = parse(Source { file, text }, &variable, &|path| Ok(fs::read_to_string(path).ok()));

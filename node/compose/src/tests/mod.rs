@@ -26,7 +26,7 @@ mod workloads;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::{ParseOptions, Problem, Project, Source, parse, parse_with};
+use crate::{Diagnostic, ParseOptions, Project, Source, parse, parse_with};
 use dunlin_gossip::model::{
     Affinity, Canary, Constraint, ConstraintOp, DeviceRequest, FailureAction, HealthCheck, Job, MissedPolicy, Mode,
     Overlap, PortSpec, Preemptible, Prefer, Probe, Promotion, Protocol, Resources, RestartCondition, RolloutPolicy,
@@ -43,7 +43,7 @@ fn variables(name: &str) -> Option<String> {
     }
 }
 
-fn read(text: &str) -> Result<Project, Vec<Problem>> {
+fn read(text: &str) -> Result<Project, Vec<Diagnostic>> {
     parse(Source { file: "f", text }, &variables, &|_| Ok(None))
 }
 
@@ -78,7 +78,7 @@ fn problems(text: &str) -> String {
     for problem in &found {
         assert!(!problem.key.is_empty() && !problem.what.is_empty() && !problem.remedy.is_empty(), "{problem:?}");
     }
-    let line = |p: &Problem| format!("{}:{}: {}: {}", p.line, p.column, p.key, p.what);
+    let line = |p: &Diagnostic| format!("{}:{}: {}: {}", p.line, p.column, p.key, p.what);
     found.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 

@@ -5,7 +5,7 @@ use crate::Proxies;
 use super::*;
 
 /// Reads `text` with the file `over` merged into it, if `files` has one.
-fn read_project(text: &str, files: &[(&str, &[u8])], proxies: Option<&Proxies>) -> Result<Project, Vec<Problem>> {
+fn read_project(text: &str, files: &[(&str, &[u8])], proxies: Option<&Proxies>) -> Result<Project, Vec<Diagnostic>> {
     let over: Vec<String> =
         files.iter().filter(|(name, _)| name.starts_with("over")).map(|(name, _)| name.to_string()).collect();
     let reader = |path: &str| Ok(files.iter().find(|(name, _)| *name == path).map(|(_, bytes)| *bytes));

@@ -5,10 +5,10 @@
 mod codes;
 mod driver;
 mod event;
-mod fault;
 mod input;
 mod output;
 mod problem;
+mod problem_reason;
 mod request;
 mod wait;
 
@@ -21,13 +21,13 @@ pub use event::{
     AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NetworkEvent, NodeEvent, RefusalEvent,
     TrustEvent,
 };
-pub use fault::Fault;
 pub use input::{CurrentRecord, Input, NodeConfig, PathReport, RouteReport};
 pub use output::{Output, Outputs};
 pub use problem::{
     AgentProblem, ImageProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind,
     RegistryProblem, RequestProblem, ServiceProblem, StackProblem, TokenProblem, VolumeProblem,
 };
+pub use problem_reason::ProblemReason;
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,
 };

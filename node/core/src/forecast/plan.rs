@@ -53,7 +53,7 @@ pub struct Planned {
 /// for room by priority.
 ///
 /// # Errors
-/// The deploy would be refused. The problem lists every fault, one per line.
+/// The deploy would be refused. The problem lists every error, one per line.
 pub fn plan(
     view: &View,
     voters: &[NodeId],

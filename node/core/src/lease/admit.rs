@@ -13,17 +13,17 @@ use crate::engine::Node;
 
 /// Checks the services that have `partition: majority`.
 pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for (name, service) in services.iter().filter(|(_, service)| service.spec.prefer == Prefer::Majority) {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
         if service.mode.job().is_some() {
-            faults.push(StackProblem::JobWithMajority { key: key.clone() });
+            errors.push(StackProblem::JobWithMajority { key: key.clone() });
         }
         if service.mode == Mode::Global {
-            faults.push(StackProblem::GlobalWithMajority { key });
+            errors.push(StackProblem::GlobalWithMajority { key });
         }
     }
-    Problem::check(faults)
+    Problem::check(errors)
 }
 
 impl Node {

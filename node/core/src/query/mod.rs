@@ -57,7 +57,7 @@ pub use volumes::{VolumeRow, volumes};
 use miss::Wait;
 use waves::{wave_row, wave_text};
 
-use crate::contract::Fault;
+use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::images;
 use crate::text::{node_name, register_text, token_text};
@@ -99,7 +99,7 @@ fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
         allocations: known.allocations.len(),
         devices: header.map(|h| h.supply.devices.iter().map(device_text).collect()).unwrap_or_default(),
         drivers: header.map(|h| h.drivers.iter().map(|d| driver_word(*d)).collect()).unwrap_or_default(),
-        faults: view.faults_of(id).map(|(fault, _)| Fault::from(fault).code()).collect(),
+        faults: view.faults_of(id).map(|(fault, _)| ProblemReason::from(fault).code()).collect(),
         version: text(header.map(|h| &h.version)),
         me: id == view.me(),
         voter: node.voters().voters.contains(&id),

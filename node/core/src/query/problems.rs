@@ -1,6 +1,6 @@
 //! Lists the cluster's current problems, worst first: the rows of `GET /v1/problems`.
 //!
-//! A service has one row for each kind of fault, however many replicas have it. The row names one affected replica as
+//! A service has one row for each kind of problem, however many replicas have it. The row names one affected replica as
 //! an example, and the allocation whose log has the details.
 
 mod data;
@@ -24,7 +24,7 @@ use super::allocations::{Waiting, waiting_replicas};
 use super::waves::wave_row;
 use super::{ConflictRow, RolloutRow, conflicts, rollouts};
 use crate::allocation::ending::exit_code_in;
-use crate::contract::Fault;
+use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::text::{listed, node_name, replica_text};
 use crate::view::InForce;
@@ -70,12 +70,12 @@ pub struct ProblemRow {
 }
 
 impl ProblemRow {
-    fn new(fault: &Fault, kind: &'static str, subject: String, text: String) -> Self {
+    fn new(reason: &ProblemReason, kind: &'static str, subject: String, text: String) -> Self {
         Self {
-            key: format!("{}:{subject}", fault.code()),
-            rank: fault.rank(),
-            severity: fault.severity(),
-            reason: fault.code(),
+            key: format!("{}:{subject}", reason.code()),
+            rank: reason.rank(),
+            severity: reason.severity(),
+            reason: reason.code(),
             kind,
             subject,
             count: 1,
@@ -122,12 +122,15 @@ fn suggest_doctor(host: &str) -> String {
 pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
     let known = node.view().nodes().get(&id)?;
     let live = known.allocations.values().filter(|alloc| alloc.phase.is_live()).count();
-    let (fault, text) = match known.state? {
-        MemberState::Down if node.lacks_agent(id) => {
-            (Fault::NodeDown, format!("answers, but its agent does not; {} may still run", count_of(live, "replica")))
+    let (reason, text) = match known.state? {
+        MemberState::Down if node.lacks_agent(id) => (
+            ProblemReason::NodeDown,
+            format!("answers, but its agent does not; {} may still run", count_of(live, "replica")),
+        ),
+        MemberState::Down => (ProblemReason::NodeDown, format!("is down; it had {}", count_of(live, "replica"))),
+        MemberState::Suspect => {
+            (ProblemReason::NodeSuspect, format!("does not answer; it has {}", count_of(live, "replica")))
         }
-        MemberState::Down => (Fault::NodeDown, format!("is down; it had {}", count_of(live, "replica"))),
-        MemberState::Suspect => (Fault::NodeSuspect, format!("does not answer; it has {}", count_of(live, "replica"))),
         MemberState::Alive | MemberState::Left => return None,
     };
     if node.gossip().roster().is_removed(id) {
@@ -136,11 +139,11 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
     let name = node_name(node.view(), id);
     Some(ProblemRow {
         // Two nodes can have one name.
-        key: format!("{}:{name}:{id}", fault.code()),
+        key: format!("{}:{name}:{id}", reason.code()),
         node: Some(name.clone()),
         remedy: suggest_doctor(&name),
         since_ms: node.journal.absent_since(id).map(|since| since.0),
-        ..ProblemRow::new(&fault, "node", name, text)
+        ..ProblemRow::new(&reason, "node", name, text)
     })
 }
 
@@ -171,22 +174,22 @@ fn of_rollout(
     let (asked, _) = view.last_written(key)?;
     let failure = view.failures(key, asked).min_by_key(|failure| failure.at);
     let failed_at = failure.map(|failure| failure.at);
-    let (fault, verb, since) = match rollout.state {
-        "failed" => (Fault::RolloutFailed, "has failed", failed_at),
-        "rolling-back" => (Fault::RolledBack, "is rolling back", failed_at),
-        "rolled-back" => (Fault::RolledBack, "was rolled back", failed_at),
+    let (reason, verb, since) = match rollout.state {
+        "failed" => (ProblemReason::RolloutFailed, "has failed", failed_at),
+        "rolling-back" => (ProblemReason::RolledBack, "is rolling back", failed_at),
+        "rolled-back" => (ProblemReason::RolledBack, "was rolled back", failed_at),
         "paused" if rollout.updated < rollout.replicas => {
-            (Fault::RolloutPaused, "has stopped", view.rollout(key).map(|(hlc, _)| hlc.wall()))
+            (ProblemReason::RolloutPaused, "has stopped", view.rollout(key).map(|(hlc, _)| hlc.wall()))
         }
         "updating" if rollout.from.is_some() && !rollout.detail.is_empty() => {
             let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == force.revision && alloc.ready_once);
             let progress = new.map(|(.., alloc)| alloc.since).fold(force.hlc.wall(), Wall::max);
-            (Fault::RolloutStuck, "is stuck", Some((progress.plus(STUCK_AFTER) <= wall).then_some(progress)?))
+            (ProblemReason::RolloutStuck, "is stuck", Some((progress.plus(STUCK_AFTER) <= wall).then_some(progress)?))
         }
         _ => return None,
     };
-    let progress = match fault {
-        Fault::RolledBack => String::new(),
+    let progress = match reason {
+        ProblemReason::RolledBack => String::new(),
         _ => format!(" at {} of {}", rollout.updated, rollout.replicas),
     };
     let text = format!("the rollout {verb}{progress}: {}", rollout.detail);
@@ -199,7 +202,7 @@ fn of_rollout(
         exit_code: failure.and_then(|failure| exit_code_in(&failure.reason)),
         allocation: log.map(|log| log.id.to_string()),
         previous: log.is_some_and(|log| log.is_gone),
-        ..ProblemRow::new(&fault, "service", key.to_string(), text)
+        ..ProblemRow::new(&reason, "service", key.to_string(), text)
     })
 }
 
@@ -207,7 +210,7 @@ fn of_rollout(
 pub(super) fn of_stack(node: &Node, stack: &StackName) -> Option<ProblemRow> {
     let wave = wave_row(node, stack).filter(|wave| wave.stays)?;
     let since_ms = node.view().wave(stack).map(|wave| wave.deployed.wall().0);
-    Some(ProblemRow { since_ms, ..ProblemRow::new(&Fault::WaveStopped, "stack", stack.to_string(), wave.text) })
+    Some(ProblemRow { since_ms, ..ProblemRow::new(&ProblemReason::WaveStopped, "stack", stack.to_string(), wave.text) })
 }
 
 /// One problem for each conflict.
@@ -218,7 +221,7 @@ pub(super) fn of_conflicts(node: &Node) -> Vec<ProblemRow> {
         ProblemRow {
             remedy: "dunlin conflicts".to_string(),
             since_ms: conflict.versions.iter().map(|version| version.at_ms).max(),
-            ..ProblemRow::new(&Fault::Conflict, "conflict", conflict.what, text)
+            ..ProblemRow::new(&ProblemReason::Conflict, "conflict", conflict.what, text)
         }
     };
     conflicts(node).into_iter().map(row).collect()

@@ -93,13 +93,14 @@ impl Node {
             self.view.services_of(&key.stack).map(|(key, force)| (key.service.clone(), (*force.service).clone()));
         let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect();
         stacked.insert(key.service.clone(), Service { mode, spec: asked.spec });
-        if let Some(fault) =
-            find_contradictions(Some(&key.stack), &stacked).iter().find(|fault| fault.service == key.service)
+        if let Some(contradiction) = find_contradictions(Some(&key.stack), &stacked)
+            .iter()
+            .find(|contradiction| contradiction.service == key.service)
         {
             return Err(StackProblem::Contradiction {
                 key: key.clone(),
-                what: fault.what.clone(),
-                remedy: fault.remedy,
+                what: contradiction.what.clone(),
+                remedy: contradiction.remedy,
             }
             .into());
         }

@@ -23,23 +23,23 @@ use crate::network;
 use crate::text::{bytes, cpus};
 use crate::view;
 
-/// Finds all faults of a stack that do not depend on the nodes.
+/// Finds all errors of a stack that do not depend on the nodes.
 pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     if services.len() > MAX_SERVICES {
-        faults.push(StackProblem::TooManyServices { count: services.len() });
+        errors.push(StackProblem::TooManyServices { count: services.len() });
     }
-    for fault in crate::requests::contradictions::find_contradictions(Some(stack), services) {
-        let key = key_of(stack, &fault.service);
-        faults.push(StackProblem::Contradiction { key, what: fault.what, remedy: fault.remedy });
+    for found in crate::requests::contradictions::find_contradictions(Some(stack), services) {
+        let key = key_of(stack, &found.service);
+        errors.push(StackProblem::Contradiction { key, what: found.what, remedy: found.remedy });
     }
     for (name, service) in services {
         let key = key_of(stack, name);
-        faults.extend(replicas(&key, service.mode).err());
-        check_command_and_ports(&key, &service.spec, &mut faults);
-        job(&key, service, &mut faults);
+        errors.extend(replicas(&key, service.mode).err());
+        check_command_and_ports(&key, &service.spec, &mut errors);
+        job(&key, service, &mut errors);
     }
-    Problem::check(faults)
+    Problem::check(errors)
 }
 
 /// The warnings about a valid service: why it may not run on these nodes, or not as its author expects.
@@ -105,23 +105,23 @@ pub(crate) fn replicas(key: &ServiceKey, mode: Mode) -> Result<(), StackProblem>
 }
 
 /// Validates a job or a cron service.
-fn job(key: &ServiceKey, service: &Service, faults: &mut Vec<StackProblem>) {
+fn job(key: &ServiceKey, service: &Service, errors: &mut Vec<StackProblem>) {
     let Some(job) = service.mode.job() else { return };
     if service.spec.restart.condition == RestartCondition::Any {
-        faults.push(StackProblem::JobRestartsAlways { key: key.clone() });
+        errors.push(StackProblem::JobRestartsAlways { key: key.clone() });
     }
     if job.timeout == Some(Duration::ZERO) {
-        faults.push(StackProblem::ZeroTimeout { key: key.clone() });
+        errors.push(StackProblem::ZeroTimeout { key: key.clone() });
     }
     if service.mode.is_global() && job.parallelism > 0 {
-        faults.push(StackProblem::GlobalJobWithParallelism { key: key.clone() });
+        errors.push(StackProblem::GlobalJobWithParallelism { key: key.clone() });
     }
 
     let Some(cron) = service.mode.cron() else { return };
     if Dates::of(cron).is_none() {
-        faults.push(StackProblem::UnknownTimeZone { key: key.clone(), zone: cron.zone.to_string() });
+        errors.push(StackProblem::UnknownTimeZone { key: key.clone(), zone: cron.zone.to_string() });
     } else if !is_ever_due(&cron.calendar) {
-        faults.push(StackProblem::NeverDue { key: key.clone(), calendar: cron.calendar.to_string() });
+        errors.push(StackProblem::NeverDue { key: key.clone(), calendar: cron.calendar.to_string() });
     }
 }
 
@@ -129,8 +129,8 @@ fn job(key: &ServiceKey, service: &Service, faults: &mut Vec<StackProblem>) {
 pub(crate) fn naming(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
     let ttls = services.iter().map(|(name, service)| (name, service.spec.naming.ttl));
     let longer = ttls.filter(|(_, ttl)| *ttl > DnsPolicy::MAX_TTL);
-    let fault = |(name, ttl): (&ServiceName, u32)| StackProblem::TtlTooLong { key: key_of(stack, name), seconds: ttl };
-    Problem::check(longer.map(fault))
+    let error = |(name, ttl): (&ServiceName, u32)| StackProblem::TtlTooLong { key: key_of(stack, name), seconds: ttl };
+    Problem::check(longer.map(error))
 }
 
 /// Validates the `depends_on` of a stack's new services. A dependency that can never be met would block forever.
@@ -139,13 +139,13 @@ pub(crate) fn order(
     services: &BTreeMap<ServiceName, Service>,
     is_new: impl Fn(&ServiceName) -> bool,
 ) -> Result<(), Problem> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for (name, service) in services.iter().filter(|(name, _)| is_new(name)) {
         for Dependency { service: first, until, .. } in &service.spec.depends_on {
             let mode = services.get(first).map(|service| service.mode);
             let key = key_of(stack, name);
             let first = first.clone();
-            faults.push(match mode {
+            errors.push(match mode {
                 _ if first == *name => StackProblem::DependsOnItself { key },
                 None => StackProblem::DependsOnUnknown { key, first },
                 Some(Mode::Cron(_)) => StackProblem::DependsOnCron { key, first },
@@ -157,7 +157,7 @@ pub(crate) fn order(
             });
         }
     }
-    Problem::check(faults)
+    Problem::check(errors)
 }
 
 /// True if a service cannot start before another, because of a chain of dependencies and hard affinities.
@@ -193,11 +193,11 @@ pub(crate) fn unordered(services: &BTreeMap<ServiceName, Service>) -> Option<Str
     has_order.then(|| "the nodes of the first wave ignore 'depends_on' and start all services at once".to_string())
 }
 
-fn check_command_and_ports(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Vec<StackProblem>) {
+fn check_command_and_ports(key: &ServiceKey, spec: &ServiceSpec, errors: &mut Vec<StackProblem>) {
     if let Workload::Exec(exec) = &spec.workload
         && exec.argv.is_empty()
     {
-        faults.push(StackProblem::EmptyCommand { key: key.clone() });
+        errors.push(StackProblem::EmptyCommand { key: key.clone() });
     }
     let mut fixed = BTreeSet::new();
     let mut names = BTreeSet::new();
@@ -205,10 +205,10 @@ fn check_command_and_ports(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Ve
         if let Some(number) = port.published
             && !fixed.insert((port.protocol, number))
         {
-            faults.push(StackProblem::DuplicatePort { key: key.clone(), number, protocol: port.protocol });
+            errors.push(StackProblem::DuplicatePort { key: key.clone(), number, protocol: port.protocol });
         }
         if !names.insert(port.name.as_str()) {
-            faults.push(StackProblem::DuplicatePortName { key: key.clone(), name: port.name.to_string() });
+            errors.push(StackProblem::DuplicatePortName { key: key.clone(), name: port.name.to_string() });
         }
     }
 }

@@ -6,8 +6,8 @@ use alloc::sync::Arc;
 
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{
-    DeviceGroup, DeviceRequest, Drain, ExtraCapacity, ExtraResources, Mode, PortRange, Preemptible, RefusalReason,
-    Resources, Service, Skew, NodeName, ServiceName, StackName, Workload, Strategy, Taint, Toleration,
+    DeviceGroup, DeviceRequest, Drain, ExtraCapacity, ExtraResources, Mode, NodeName, PortRange, Preemptible,
+    RefusalReason, Resources, Service, ServiceName, Skew, StackName, Strategy, Taint, Toleration, Workload,
 };
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::Duration;

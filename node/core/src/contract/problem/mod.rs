@@ -40,7 +40,7 @@ macro_rules! problem_subjects {
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub enum Problem {
             $($(#[$doc])+ $variant($type),)+
-            /// All faults that a check found, one line each. The first gives the code and the last the remedy.
+            /// All errors that a check found, one line each. The first gives the code and the last the remedy.
             Several(Vec<Problem>),
         }
 
@@ -115,14 +115,14 @@ impl Problem {
         self.entry().code
     }
 
-    /// Turns the faults that a check found into its result.
+    /// Turns the errors that a check found into its result.
     ///
     /// # Errors
     ///
-    /// There is at least one fault.
-    pub fn check(faults: impl IntoIterator<Item = impl Into<Self>>) -> Result<(), Self> {
-        let faults: Vec<Self> = faults.into_iter().map(Into::into).collect();
-        if faults.is_empty() { Ok(()) } else { Err(Self::Several(faults)) }
+    /// There is at least one error.
+    pub fn check(errors: impl IntoIterator<Item = impl Into<Self>>) -> Result<(), Self> {
+        let errors: Vec<Self> = errors.into_iter().map(Into::into).collect();
+        if errors.is_empty() { Ok(()) } else { Err(Self::Several(errors)) }
     }
 }
 
@@ -158,9 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn several_faults_have_the_first_code_and_the_last_remedy() {
-        let faults = [TokenProblem::NoUses, TokenProblem::WrongSecret];
-        let problem = Problem::check(faults).expect_err("two faults");
+    fn several_errors_have_the_first_code_and_the_last_remedy() {
+        let errors = [TokenProblem::NoUses, TokenProblem::WrongSecret];
+        let problem = Problem::check(errors).expect_err("two errors");
         assert_eq!(problem.code(), "invalid-token-request");
         assert_eq!(problem.kind(), ProblemKind::BadRequest);
         let Message { error, remedy } = problem.message();

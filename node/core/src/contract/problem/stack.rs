@@ -1,4 +1,4 @@
-//! Problems with a stack as a whole, and the faults that the checks before a deploy find.
+//! Problems with a stack as a whole, and the errors that the checks before a deploy find.
 
 use alloc::string::String;
 

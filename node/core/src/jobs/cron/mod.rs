@@ -14,5 +14,5 @@ mod timers;
 
 pub(crate) use dates::is_ever_due;
 pub use dates::{Dates, zone};
-pub use parse::{Fault, parse};
+pub use parse::{ParseError, parse};
 pub(crate) use timers::Crons;

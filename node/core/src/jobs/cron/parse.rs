@@ -12,7 +12,7 @@ use super::dates;
 
 /// An error in an expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Fault {
+pub struct ParseError {
     /// The problem.
     pub what: String,
     /// How to fix it.
@@ -47,25 +47,25 @@ const SHORT: [(&str, &str); 7] = [
 ];
 const REMEDY: &str = "write minute, hour, day of the month, month and day of the week, as in '30 3 * * 1-5', or @daily";
 
-fn fault(what: impl Into<String>, remedy: impl Into<String>) -> Fault {
-    Fault { what: what.into(), remedy: remedy.into() }
+fn error(what: impl Into<String>, remedy: impl Into<String>) -> ParseError {
+    ParseError { what: what.into(), remedy: remedy.into() }
 }
 
 /// Parses an expression: five fields, or a shorthand such as `@hourly`.
 ///
 /// # Errors
 /// The expression is malformed, or is never due.
-pub fn parse(text: &str) -> Result<Calendar, Fault> {
+pub fn parse(text: &str) -> Result<Calendar, ParseError> {
     let lower = text.trim().to_ascii_lowercase();
-    if let Some(fault) = check_dialect(&lower) {
-        return Err(fault);
+    if let Some(error) = check_dialect(&lower) {
+        return Err(error);
     }
     let full = SHORT.iter().find(|(short, _)| *short == lower).map_or(lower.as_str(), |(_, full)| full);
     let words: Vec<&str> = full.split_ascii_whitespace().collect();
     let [minute, hour, day, month, weekday] = words.as_slice() else {
         let fields = if words.len() == 1 { "1 field".to_string() } else { format!("{} fields", words.len()) };
         let remedy = if words.len() > 5 { "seconds and years are not supported: write five fields" } else { REMEDY };
-        return Err(fault(format!("the expression has {fields} instead of five"), remedy));
+        return Err(error(format!("the expression has {fields} instead of five"), remedy));
     };
     let mut sets = [0_u64; 5];
     let mut stars = [false; 5];
@@ -90,34 +90,34 @@ pub fn parse(text: &str) -> Result<Calendar, Fault> {
     if dates::is_ever_due(&calendar) {
         return Ok(calendar);
     }
-    Err(fault("this never comes due: none of these months has such a day", "choose a day that these months have"))
+    Err(error("this never comes due: none of these months has such a day", "choose a day that these months have"))
 }
 
 /// The error for syntax that belongs to another cron dialect.
-fn check_dialect(lower: &str) -> Option<Fault> {
+fn check_dialect(lower: &str) -> Option<ParseError> {
     if lower.starts_with("@every") {
-        return Some(fault(
+        return Some(error(
             "'@every' counts from a start time, which differs between nodes",
             "write */N, as in '*/15 * * * *'",
         ));
     }
     if lower.starts_with("@reboot") {
-        return Some(fault(
+        return Some(error(
             "'@reboot' refers to one host and has no meaning in a cluster",
             "deploy a job: deploy.mode: replicated-job",
         ));
     }
     if lower.starts_with("tz=") || lower.starts_with("cron_tz=") {
-        return Some(fault("a time zone does not belong in the expression", "write {cron: ..., timezone: ...}"));
+        return Some(error("a time zone does not belong in the expression", "write {cron: ..., timezone: ...}"));
     }
     let is_unknown = lower.starts_with('@') && SHORT.iter().all(|(short, _)| *short != lower);
     is_unknown.then(|| {
         let known: Vec<&str> = SHORT.iter().map(|(short, _)| *short).collect();
-        fault(format!("unknown shorthand '{lower}'"), format!("write one of {}, or five fields", known.join(", ")))
+        error(format!("unknown shorthand '{lower}'"), format!("write one of {}, or five fields", known.join(", ")))
     })
 }
 
-fn read(text: &str, field: &Field) -> Result<u64, Fault> {
+fn read(text: &str, field: &Field) -> Result<u64, ParseError> {
     let mut set = 0;
     for part in text.split(',') {
         set |= range(part, field)?;
@@ -125,7 +125,7 @@ fn read(text: &str, field: &Field) -> Result<u64, Fault> {
     Ok(set)
 }
 
-fn range(part: &str, field: &Field) -> Result<u64, Fault> {
+fn range(part: &str, field: &Field) -> Result<u64, ParseError> {
     let Field { name, least, most, .. } = field;
     let named = |what: String| format!("{name}: {what}");
     let (range, step) = match part.split_once('/') {
@@ -137,7 +137,7 @@ fn range(part: &str, field: &Field) -> Result<u64, Fault> {
         _ if range == "*" => (*least, highest),
         None if step.is_some() => {
             let remedy = format!("write {range}-{highest}/N, or */N");
-            return Err(fault(named(format!("'{part}' steps from a single value")), remedy));
+            return Err(error(named(format!("'{part}' steps from a single value")), remedy));
         }
         None => {
             let value = value(range, field)?;
@@ -150,7 +150,7 @@ fn range(part: &str, field: &Field) -> Result<u64, Fault> {
             let last = if last == 0 && first > 0 && *most == 7 { 7 } else { last };
             if first > last {
                 let remedy = format!("write {first}-{highest},{least}-{last}");
-                return Err(fault(named(format!("'{range}' goes backwards")), remedy));
+                return Err(error(named(format!("'{range}' goes backwards")), remedy));
             }
             (first, last)
         }
@@ -160,16 +160,16 @@ fn range(part: &str, field: &Field) -> Result<u64, Fault> {
         Some((_, Ok(step))) if step >= 1 && (step <= last - first || first == last) => step,
         Some((step, Ok(_))) => {
             let what = named(format!("a step of {step} leaves only {first}"));
-            return Err(fault(what, format!("write {first}, or a smaller step")));
+            return Err(error(what, format!("write {first}, or a smaller step")));
         }
         Some((step, Err(_))) => {
-            return Err(fault(named(format!("'{step}' is not a valid step")), "write a number after '/'"));
+            return Err(error(named(format!("'{step}' is not a valid step")), "write a number after '/'"));
         }
     };
     Ok((first..=last).filter(|n| (n - first).is_multiple_of(step)).fold(0, |set, n| set | 1 << n))
 }
 
-fn value(text: &str, field: &Field) -> Result<u32, Fault> {
+fn value(text: &str, field: &Field) -> Result<u32, ParseError> {
     let Field { name, least, most, words } = field;
     let word = words.iter().zip(*least..).find(|(word, _)| **word == text).map(|(_, n)| n);
     let is_number = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
@@ -180,7 +180,7 @@ fn value(text: &str, field: &Field) -> Result<u32, Fault> {
             true => format!("L, W, # and ? are not supported: write numbers from {least} to {most}{or}"),
             false => format!("write numbers from {least} to {most}{or}"),
         };
-        fault(format!("{name}: '{text}' is not a valid {name}"), remedy)
+        error(format!("{name}: '{text}' is not a valid {name}"), remedy)
     })
 }
 
@@ -247,7 +247,7 @@ mod tests {
             ("@often", "unknown shorthand '@often'; write one of @yearly"),
             ("TZ=UTC 0 0 * * *", "timezone"),
         ] {
-            let Fault { what: message, remedy } = parse(text).expect_err(text);
+            let ParseError { what: message, remedy } = parse(text).expect_err(text);
             let message = alloc::format!("{message}; {remedy}");
             assert!(message.contains(what), "{text}: {message}");
         }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{DataOwner, Home, ServiceKey, Slot};
 
 use super::ProblemRow;
-use crate::contract::Fault;
+use crate::contract::ProblemReason;
 use crate::forecast::misses::home_name;
 use crate::storage::is_provided;
 use crate::view::implicit::{is_superseded, may_tie};
@@ -30,7 +30,7 @@ fn of_unused_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<Prob
          {volume} {node}` returns to it{undrain}",
         volume.describe()
     );
-    Some(ProblemRow { count: unused.len(), ..row(view, &Fault::DataSetAside, key, home, text) })
+    Some(ProblemRow { count: unused.len(), ..row(view, &ProblemReason::DataSetAside, key, home, text) })
 }
 
 /// The problem of a service whose last container wrote to an unnamed volume after a deploy had replaced that mount.
@@ -45,7 +45,7 @@ fn of_covered_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<Pro
         .find(|(volume, home)| is_superseded(home) && view.services_mounting(volume).next().is_none())?;
     let node = home_name(view, home.node);
     let text = format!("does not use its data in volume {volume} on {node}; `dunlin volume rm {volume}` gives it up");
-    Some(row(view, &Fault::DataSetAside, key, home, text))
+    Some(row(view, &ProblemReason::DataSetAside, key, home, text))
 }
 
 /// False if a service has a copy of a file on each of its nodes. It then leaves one behind with every move.
@@ -65,14 +65,14 @@ fn of_separate_file(view: &View, key: &ServiceKey, force: &InForce) -> Option<Pr
              file under `x-dunlin.cache`",
             home_name(view, home.node)
         );
-        Some(row(view, &Fault::FileNotShared, key, home, text))
+        Some(row(view, &ProblemReason::FileNotShared, key, home, text))
     })
 }
 
-fn row(view: &View, fault: &Fault, key: &ServiceKey, home: &Home, text: String) -> ProblemRow {
+fn row(view: &View, reason: &ProblemReason, key: &ServiceKey, home: &Home, text: String) -> ProblemRow {
     ProblemRow {
         node: Some(home_name(view, home.node)),
         since_ms: Some(home.since.wall().0),
-        ..ProblemRow::new(fault, "service", key.to_string(), text)
+        ..ProblemRow::new(reason, "service", key.to_string(), text)
     }
 }

@@ -7,7 +7,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::HostFault;
 
 use super::{ProblemRow, count_of, suggest_doctor};
-use crate::contract::Fault;
+use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::text::node_name;
 
@@ -35,20 +35,20 @@ pub(in crate::query) fn of_host(node: &Node, id: NodeId) -> Vec<ProblemRow> {
             HostFault::EngineDiskFull => "starts no container, because the disk of its container engine is full",
         };
         let text = format!("{what}; it has {}", count_of(affected.count(), "replica"));
-        let fault = Fault::from(fault);
+        let reason = ProblemReason::from(fault);
         rows.push(ProblemRow {
             // Two nodes can have one name.
-            key: format!("{}:{name}:{id}", fault.code()),
+            key: format!("{}:{name}:{id}", reason.code()),
             node: Some(name.clone()),
             remedy: suggest_doctor(&name),
             since_ms: Some(since.0),
-            ..ProblemRow::new(&fault, "node", name.clone(), text)
+            ..ProblemRow::new(&reason, "node", name.clone(), text)
         });
     }
     rows
 }
 
-impl From<HostFault> for Fault {
+impl From<HostFault> for ProblemReason {
     fn from(fault: HostFault) -> Self {
         match fault {
             HostFault::EngineDown => Self::EngineDown,

@@ -9,7 +9,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, NetworkFaults};
 
 use super::{ProblemRow, suggest_doctor};
-use crate::contract::Fault;
+use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::text::{listed, node_name};
 use crate::view::View;
@@ -30,26 +30,26 @@ fn of_host(view: &View, node: NodeId) -> Vec<ProblemRow> {
     let Some(faults) = faults_of(view, node) else { return Vec::new() };
     let mut found = Vec::new();
     if let Some(failure) = &faults.failure {
-        found.push((Fault::NetworkFailed, format!("cannot update its service network: {failure}")));
+        found.push((ProblemReason::NetworkFailed, format!("cannot update its service network: {failure}")));
     }
     if let Some(peers) = name_own_peers(view, node, |faults| &faults.unreachable) {
-        found.push((Fault::HostsUnreachable, format!("is cut off from the containers on {peers}")));
+        found.push((ProblemReason::HostsUnreachable, format!("is cut off from the containers on {peers}")));
     }
     if let Some(peers) = name_own_peers(view, node, |faults| &faults.relayed) {
-        found.push((Fault::HostsRelayed, format!("reaches {peers} only through another host")));
+        found.push((ProblemReason::HostsRelayed, format!("reaches {peers} only through another host")));
     }
     if faults.lacks_engine_rules {
         let text = "has lost Docker's firewall rules, so published ports may not work; restart Docker there";
-        found.push((Fault::EngineRulesMissing, text.to_string()));
+        found.push((ProblemReason::EngineRulesMissing, text.to_string()));
     }
-    let rows = found.into_iter().map(|(fault, text)| {
+    let rows = found.into_iter().map(|(reason, text)| {
         let name = node_name(view, node);
         ProblemRow {
             // Two nodes can have one name.
-            key: format!("{}:{name}:{node}", fault.code()),
+            key: format!("{}:{name}:{node}", reason.code()),
             node: Some(name.clone()),
             remedy: suggest_doctor(&name),
-            ..ProblemRow::new(&fault, "node", name, text)
+            ..ProblemRow::new(&reason, "node", name, text)
         }
     });
     rows.collect()

@@ -1,4 +1,4 @@
-//! Finds the faults of a service's replicas, and merges equal ones into one row.
+//! Finds the problems of a service's replicas, and merges equal ones into one row.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -13,7 +13,7 @@ use dunlin_gossip::wire::RecordId;
 use super::{ProblemRow, count_of};
 use crate::allocation::ending::exit_code_in;
 use crate::allocation::outage::describe_past_wait;
-use crate::contract::{Fault, WaitReason};
+use crate::contract::{ProblemReason, WaitReason};
 use crate::engine::Node;
 use crate::query::allocations::Waiting;
 use crate::text::{node_name, replica_text};
@@ -24,30 +24,30 @@ const CRASH_SHOWN: Duration = Duration::from_secs(60);
 /// A replica that has never been ready counts as slow after this long (a guess).
 const SLOW_START: Duration = Duration::from_secs(300);
 
-/// The allocation whose log explains a fault.
+/// The allocation whose log explains a problem.
 #[derive(Clone, Copy)]
 pub(super) struct Log {
     pub(super) id: AllocId,
     pub(super) is_gone: bool,
 }
 
-/// The fault of one replica.
+/// The problem of one replica.
 struct Case<'a> {
-    fault: Fault,
+    reason: ProblemReason,
     replica: &'a ReplicaKey,
     since: Option<Wall>,
     source: Source<'a>,
 }
 
-/// The record that shows a fault.
+/// The record that shows a problem.
 enum Source<'a> {
-    /// An allocation, and the text that describes its fault.
+    /// An allocation, and the text that describes its problem.
     Allocation(NodeId, AllocId, &'a Allocation, &'a str),
     End(&'a SlotResult),
     Waiting(&'a Waiting),
 }
 
-/// One row for each kind of fault that replicas of the service have. `wanted` is the desired number of replicas.
+/// One row for each kind of problem that replicas of the service have. `wanted` is the desired number of replicas.
 pub(super) fn problems(
     node: &Node,
     (key, force): (&ServiceKey, &InForce),
@@ -58,7 +58,7 @@ pub(super) fn problems(
     let view = node.view();
     let placed = view.of_service(key).filter_map(|(at, id, alloc)| of_allocation(node, force, (at, id, alloc), wall));
     let ended = failed_slots(node, key, force).into_iter().map(|end| Case {
-        fault: Fault::JobFailed,
+        reason: ProblemReason::JobFailed,
         replica: &end.replica,
         since: Some(end.at),
         source: Source::End(end),
@@ -69,7 +69,7 @@ pub(super) fn problems(
     let mut groups: BTreeMap<usize, (Case<'_>, usize)> = BTreeMap::new();
     for case in placed.chain(ended).chain(unplaced) {
         let since = case.since;
-        let (example, count) = groups.entry(case.fault.rank()).or_insert((case, 0));
+        let (example, count) = groups.entry(case.reason.rank()).or_insert((case, 0));
         example.since = example.since.into_iter().chain(since).min();
         *count += 1;
     }
@@ -91,24 +91,24 @@ fn of_allocation<'a>(
     let crashes = node.journal.crashes(id).filter(|crashes| is_down || wall < crashes.last.plus(CRASH_SHOWN));
     // Without a journal entry, the crashes happened before this agent started.
     let count = crashes.map_or(if is_down { alloc.restarts } else { 0 }, |crashes| crashes.count);
-    let (fault, since, why) = match alloc.phase {
+    let (reason, since, why) = match alloc.phase {
         Phase::Failed if alloc.revision == force.revision && force.service.mode.job().is_none() => {
-            (Fault::ReplicaFailed, written(), &alloc.detail)
+            (ProblemReason::ReplicaFailed, written(), &alloc.detail)
         }
         Phase::Failed | Phase::Exited | Phase::Stopping => return None,
-        Phase::Unhealthy if count < 2 => (Fault::Unhealthy, written(), &alloc.detail),
+        Phase::Unhealthy if count < 2 => (ProblemReason::Unhealthy, written(), &alloc.detail),
         _ if count > 0 => {
             let is_loop = count > 1 || (!alloc.ready_once && alloc.restarts > 1);
             let since = if alloc.ready_once { crashes.map(|c| c.first).or_else(written) } else { Some(alloc.since) };
             let why = crashes.map(|c| &c.detail).filter(|why| !why.is_empty()).unwrap_or(&alloc.detail);
-            (if is_loop { Fault::CrashLoop } else { Fault::Crashed }, since, why)
+            (if is_loop { ProblemReason::CrashLoop } else { ProblemReason::Crashed }, since, why)
         }
         _ if !alloc.ready_once && alloc.since.plus(SLOW_START) <= wall => {
-            (Fault::SlowStart, Some(alloc.since), &alloc.detail)
+            (ProblemReason::SlowStart, Some(alloc.since), &alloc.detail)
         }
         _ => return None,
     };
-    Some(Case { fault, replica: &alloc.replica, since, source: Source::Allocation(at, id, alloc, why) })
+    Some(Case { reason, replica: &alloc.replica, since, source: Source::Allocation(at, id, alloc, why) })
 }
 
 /// The failed slots of a job. For a cron service only the last run with results counts, so a success clears them.
@@ -138,17 +138,17 @@ fn has_start_failures(node: &Node, key: &ServiceKey, revision: RevisionId) -> bo
 }
 
 fn of_waiting<'a>(node: &Node, waiting: &'a Waiting, has_failed: bool) -> Option<Case<'a>> {
-    let fault = match waiting.reason {
+    let reason = match waiting.reason {
         WaitReason::Claimable | WaitReason::FirstWave | WaitReason::Dependency { has_failed: false, .. } => {
             return None;
         }
-        WaitReason::NoNodeFits { .. } if has_failed => Fault::StartFailed,
+        WaitReason::NoNodeFits { .. } if has_failed => ProblemReason::StartFailed,
         WaitReason::NoNodeFits { .. }
         | WaitReason::Dependency { .. }
         | WaitReason::NoVoters
         | WaitReason::NoMajority { .. }
         | WaitReason::VotersRemoved { .. }
-        | WaitReason::LeaseRefused { .. } => Fault::Unplaced,
+        | WaitReason::LeaseRefused { .. } => ProblemReason::Unplaced,
     };
     // A replica has waited since its deploy, unless it lost its node or was refused later.
     let view = node.view();
@@ -158,7 +158,7 @@ fn of_waiting<'a>(node: &Node, waiting: &'a Waiting, has_failed: bool) -> Option
         view.refusals(replica).filter_map(|(by, _)| node.gossip().state().value(&RecordId::refusal(by, replica)));
     let refused = refusals.map(|record| record.hlc().wall()).min();
     let since = [Some(waiting.force.hlc.wall()), lost, refused].into_iter().flatten().max();
-    Some(Case { fault, replica, since, source: Source::Waiting(waiting) })
+    Some(Case { reason, replica, since, source: Source::Waiting(waiting) })
 }
 
 /// The newest allocation of a replica that ran this revision.
@@ -184,7 +184,7 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
         }
         Source::Waiting(waiting) => {
             let log = find_log(node, &waiting.replica, waiting.force.revision);
-            (None, log.filter(|_| example.fault == Fault::StartFailed), waiting.reason.to_string(), None, 0)
+            (None, log.filter(|_| example.reason == ProblemReason::StartFailed), waiting.reason.to_string(), None, 0)
         }
     };
     let remedy = match log {
@@ -195,7 +195,7 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
     };
     let host_fault = at.and_then(|at| view.fault_for(at, &example.replica.service));
     let cause = host_fault.map(|fault| format!("; {fault}")).unwrap_or_default();
-    let text = format!("{}: {why}{cause}", describe(&example.fault, count, wanted));
+    let text = format!("{}: {why}{cause}", describe(&example.reason, count, wanted));
     ProblemRow {
         count,
         replica: Some(replica),
@@ -206,19 +206,19 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
         restarts,
         allocation: log.map(|log| log.id.to_string()),
         previous: log.is_some_and(|log| log.is_gone),
-        ..ProblemRow::new(&example.fault, "service", example.replica.service.to_string(), text)
+        ..ProblemRow::new(&example.reason, "service", example.replica.service.to_string(), text)
     }
 }
 
-/// Says how many replicas have a fault: `2 of 3 replicas keep crashing`.
-fn describe(fault: &Fault, count: usize, wanted: usize) -> String {
-    let (one, many) = match fault {
-        Fault::CrashLoop => ("keeps crashing", "keep crashing"),
-        Fault::Crashed => ("has crashed", "have crashed"),
-        Fault::Unhealthy => ("is unhealthy", "are unhealthy"),
-        Fault::StartFailed => ("cannot start", "cannot start"),
-        Fault::Unplaced => ("has no node", "have no node"),
-        Fault::SlowStart => ("is still not ready", "are still not ready"),
+/// Says how many replicas have a problem: `2 of 3 replicas keep crashing`.
+fn describe(reason: &ProblemReason, count: usize, wanted: usize) -> String {
+    let (one, many) = match reason {
+        ProblemReason::CrashLoop => ("keeps crashing", "keep crashing"),
+        ProblemReason::Crashed => ("has crashed", "have crashed"),
+        ProblemReason::Unhealthy => ("is unhealthy", "are unhealthy"),
+        ProblemReason::StartFailed => ("cannot start", "cannot start"),
+        ProblemReason::Unplaced => ("has no node", "have no node"),
+        ProblemReason::SlowStart => ("is still not ready", "are still not ready"),
         _ => ("has failed", "have failed"),
     };
     let verb = if count == 1 { one } else { many };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::contract::{EventReason, Fault, Problem, WaitReason};
+use crate::contract::{EventReason, Problem, ProblemReason, WaitReason};
 
 const PAGE: &str = include_str!("../../../../../docs/src/reference/reasons.md");
 
@@ -14,7 +14,7 @@ fn waiting_rows() -> Vec<Row> {
 }
 
 fn problem_rows() -> Vec<Row> {
-    Fault::CODES.iter().map(|(code, meaning)| (*code, meaning.trim().to_owned())).collect()
+    ProblemReason::CODES.iter().map(|(code, meaning)| (*code, meaning.trim().to_owned())).collect()
 }
 
 fn event_rows() -> Vec<Row> {

@@ -3,8 +3,8 @@
 use super::codes::coded_enum;
 
 coded_enum! {
-    /// A kind of fault. The variants are in the order of urgency: causes before their effects, and warnings last.
-    pub enum Fault {
+    /// A kind of problem. The variants are in the order of urgency: causes before their effects, and warnings last.
+    pub enum ProblemReason {
         /// A node was declared down. Its replicas start on other nodes.
         "node-down" => NodeDown,
         /// The disk of a node's data directory is full. Replicas without data move to other nodes.
@@ -60,7 +60,7 @@ coded_enum! {
     }
 }
 
-impl Fault {
+impl ProblemReason {
     /// The position in the order of urgency, from 0.
     #[must_use]
     pub fn rank(&self) -> usize {

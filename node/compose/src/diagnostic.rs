@@ -26,7 +26,7 @@ impl Mark {
 
 /// An error in a file, or a warning if it is in [`Project::warnings`](crate::Project::warnings).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Problem {
+pub struct Diagnostic {
     /// The file, as the caller named it.
     pub file: String,
     /// Line, from 1.
@@ -41,14 +41,14 @@ pub struct Problem {
     pub remedy: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, line, column, key, what, remedy } = self;
         write!(f, "{file}:{line}:{column}: {key}: {what}; {remedy}")
     }
 }
 
-impl core::error::Error for Problem {}
+impl core::error::Error for Diagnostic {}
 
 /// A file that problems can refer to.
 struct FileInfo<'a> {
@@ -59,10 +59,10 @@ struct FileInfo<'a> {
 /// Collects the problems of a file and of the files that it references, so that parsing continues after an error.
 pub(crate) struct Log<'a> {
     files: Vec<FileInfo<'a>>,
-    errors: Vec<(Mark, Problem)>,
-    warnings: Vec<(Mark, Problem)>,
+    errors: Vec<(Mark, Diagnostic)>,
+    warnings: Vec<(Mark, Diagnostic)>,
     /// Warnings that are reported only once however often they occur, keyed by their text.
-    once_warnings: BTreeMap<String, (Mark, Problem)>,
+    once_warnings: BTreeMap<String, (Mark, Diagnostic)>,
     /// Positions of values that could not be read at all. Further errors there are only consequences, and are dropped.
     broken: BTreeSet<Mark>,
 }
@@ -110,19 +110,19 @@ impl<'a> Log<'a> {
         }
     }
 
-    fn problem(&self, mark: Mark, key: &str, what: String, remedy: String) -> (Mark, Problem) {
+    fn diagnostic(&self, mark: Mark, key: &str, what: String, remedy: String) -> (Mark, Diagnostic) {
         let key = if key.is_empty() { "(document)" } else { key };
         let (file, last_line) = self.file_info(mark).map_or(("", u32::MAX), |known| (&*known.name, known.last_line));
         let mark = Mark { line: mark.line.min(last_line), ..mark };
         let Mark { line, column, .. } = mark;
-        (mark, Problem { file: file.into(), line, column, key: key.into(), what, remedy })
+        (mark, Diagnostic { file: file.into(), line, column, key: key.into(), what, remedy })
     }
 
     /// Records an error: the file will be refused.
     pub(crate) fn error(&mut self, mark: Mark, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
         if !self.broken.contains(&mark) {
-            let problem = self.problem(mark, key, what.into(), remedy.into());
-            self.errors.push(problem);
+            let diagnostic = self.diagnostic(mark, key, what.into(), remedy.into());
+            self.errors.push(diagnostic);
         }
     }
 
@@ -134,16 +134,16 @@ impl<'a> Log<'a> {
 
     /// Records a warning, which does not cause the file to be refused.
     pub(crate) fn warn(&mut self, mark: Mark, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
-        let problem = self.problem(mark, key, what.into(), remedy.into());
-        self.warnings.push(problem);
+        let diagnostic = self.diagnostic(mark, key, what.into(), remedy.into());
+        self.warnings.push(diagnostic);
     }
 
     /// Records a warning once: if the same text occurs several times, only the earliest position is kept.
     pub(crate) fn warn_once(&mut self, mark: Mark, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
         let what = what.into();
         if self.once_warnings.get(&what).is_none_or(|(first, _)| mark < *first) {
-            let problem = self.problem(mark, key, what.clone(), remedy.into());
-            self.once_warnings.insert(what, problem);
+            let diagnostic = self.diagnostic(mark, key, what.clone(), remedy.into());
+            self.once_warnings.insert(what, diagnostic);
         }
     }
 
@@ -159,8 +159,8 @@ impl<'a> Log<'a> {
 
     /// Turns all errors after the first `count` into warnings, each of which ends with `outcome`.
     pub(crate) fn soften_errors(&mut self, count: usize, outcome: &str) {
-        for (mark, problem) in self.errors.drain(count..) {
-            self.warnings.push((mark, Problem { what: format!("{}, {outcome}", problem.what), ..problem }));
+        for (mark, diagnostic) in self.errors.drain(count..) {
+            self.warnings.push((mark, Diagnostic { what: format!("{}, {outcome}", diagnostic.what), ..diagnostic }));
         }
     }
 
@@ -170,7 +170,7 @@ impl<'a> Log<'a> {
 
     /// Returns the errors and the warnings, each sorted by position. A problem inside an anchor is reported once,
     /// although the anchor is read once per use.
-    pub(crate) fn finish(mut self) -> (Vec<Problem>, Vec<Problem>) {
+    pub(crate) fn finish(mut self) -> (Vec<Diagnostic>, Vec<Diagnostic>) {
         // An unset variable is the usual cause of an invalid value, so an error quotes the warning at its position. If
         // there are several, it quotes the first, which may have caused the others.
         let warnings = self.warnings.iter().rev();
@@ -185,10 +185,10 @@ impl<'a> Log<'a> {
     }
 }
 
-fn sorted(mut problems: Vec<(Mark, Problem)>) -> Vec<Problem> {
-    problems.sort_by(|(a, x), (b, y)| (a, &x.what, &x.key).cmp(&(b, &y.what, &y.key)));
-    problems.dedup_by(|(b, y), (a, x)| (*a, &x.what) == (*b, &y.what));
-    problems.into_iter().map(|(_, problem)| problem).collect()
+fn sorted(mut diagnostics: Vec<(Mark, Diagnostic)>) -> Vec<Diagnostic> {
+    diagnostics.sort_by(|(a, x), (b, y)| (a, &x.what, &x.key).cmp(&(b, &y.what, &y.key)));
+    diagnostics.dedup_by(|(b, y), (a, x)| (*a, &x.what) == (*b, &y.what));
+    diagnostics.into_iter().map(|(_, diagnostic)| diagnostic).collect()
 }
 
 #[cfg(test)]
