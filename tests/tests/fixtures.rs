@@ -8,11 +8,9 @@ use std::process::Command;
 
 use dunlin_agent::disk::Disk;
 use dunlin_gossip::model::{
-    AddressClaim, Allocation, Failure, Home, Mode, NodeHeader, NodeOrders, Origin, PoolChoice, PortRange, Preemptible,
-    Refusal, Removal, Rollout, RosterEntry, Service, SlotResult, StackManifest, Strategy, Token, VoterList, Workload,
+    Allocation, Home, Mode, NodeHeader, NodeOrders, Origin, PortRange, Preemptible, Removal, Service, SlotResult,
+    StackManifest, Strategy, Token, Workload,
 };
-use dunlin_gossip::state::AwayReport;
-use dunlin_gossip::state::hours::{Hours, Settled};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, Record, codec};
 use dunlin_images::Store;
@@ -20,7 +18,6 @@ use dunlin_tests::cluster::{Cluster, TIMEOUT};
 use dunlin_tests::env::{has_namespaces, skip_test};
 use dunlin_tests::wait::until;
 use dunlin_transport::{Credentials, NodeKeys};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -80,40 +77,14 @@ fn address(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-fn encoded_again<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<Vec<u8>> {
-    codec::decode::<T>(payload).ok().as_ref().map(codec::encode)
-}
-
 #[test]
 fn every_record_decodes_and_encodes_to_the_same_bytes() {
     for name in FIXTURES {
         let stored = Stored::open(name);
         assert!(stored.0.len() > 20, "{name} has {} records", stored.0.len());
         for (record, payload) in stored.0.iter().filter_map(|record| Some((record, record.payload()?))) {
-            let again = match record.id().kind {
-                Kind::STACK => encoded_again::<StackManifest>,
-                Kind::SERVICE | Kind::REVISION => encoded_again::<Service>,
-                Kind::TOKEN => encoded_again::<Token>,
-                Kind::NODE_ORDERS => encoded_again::<NodeOrders>,
-                Kind::ROLLOUT => encoded_again::<Rollout>,
-                Kind::FAILURE => encoded_again::<Failure>,
-                Kind::VOTERS => encoded_again::<VoterList>,
-                Kind::FINISH => encoded_again::<SlotResult>,
-                Kind::VOLUME => encoded_again::<Home>,
-                Kind::ORIGIN => encoded_again::<Origin>,
-                Kind::NETWORK_POOLS => encoded_again::<PoolChoice>,
-                Kind::VIRTUAL_ADDRESS => encoded_again::<AddressClaim>,
-                Kind::HEADER => encoded_again::<NodeHeader>,
-                Kind::ALLOCATION => encoded_again::<Allocation>,
-                Kind::REFUSAL => encoded_again::<Refusal>,
-                Kind::HOURS => encoded_again::<Hours>,
-                Kind::AWAY | Kind::MISSED => encoded_again::<AwayReport>,
-                Kind::ROSTER => encoded_again::<RosterEntry>,
-                Kind::REMOVAL => encoded_again::<Removal>,
-                Kind::SETTLED => encoded_again::<Settled>,
-                _ => panic!("{name}: this test has no type for {record:?}"),
-            };
-            assert_eq!(again(payload).as_deref(), Some(payload), "{name}: {record:?}");
+            let again = record.id().kind.reencode(payload);
+            assert_eq!(again.as_deref(), Some(payload), "{name}: {record:?}");
         }
     }
 }

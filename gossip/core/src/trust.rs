@@ -59,11 +59,10 @@ impl Roster {
     /// Loads the roster from the state at boot and reports every peer, in order of node id. Removals come first, so
     /// that a removed node learns of its removal from any node that it contacts.
     pub fn load(&mut self, state: &State, mut report: impl FnMut(PeerChange)) {
-        let removals = state.of_kind(Class::GrowOnly, Kind::REMOVAL).filter_map(|(id, _)| node_of(id));
+        let removals = state.of_kind(Kind::REMOVAL).filter_map(|(id, _)| node_of(id));
         self.removed = removals.collect();
         self.removed.iter().for_each(|node| report(PeerChange::Removed { node: *node }));
-        let nodes: Vec<NodeId> =
-            state.of_kind(Class::GrowOnly, Kind::ROSTER).filter_map(|(id, _)| node_of(id)).collect();
+        let nodes: Vec<NodeId> = state.of_kind(Kind::ROSTER).filter_map(|(id, _)| node_of(id)).collect();
         let changes = nodes.into_iter().filter_map(|node| self.refresh(state, node));
         changes.chain(state.forgotten_nodes().map(|node| PeerChange::Forgotten { node })).for_each(report);
     }

@@ -10,7 +10,7 @@ use dunlin_core::registries::logins;
 use dunlin_drivers::Login;
 use dunlin_gossip::model::RegistryLogin;
 use dunlin_gossip::time::{Instant, Wall};
-use dunlin_gossip::wire::{Class, Kind, codec};
+use dunlin_gossip::wire::{Kind, codec};
 use dunlin_host::clock;
 use dunlin_transport::{Authority, VaultKey};
 
@@ -90,7 +90,7 @@ impl Agent {
     pub(crate) fn refresh_logins(&mut self) {
         let state = self.node.gossip().state();
         let keyring = &mut self.keyring;
-        let registers = state.of_kind(Class::ManyWriters, Kind::REGISTRY_LOGIN);
+        let registers = state.of_kind(Kind::REGISTRY_LOGIN);
         let hashes = Some(registers.flat_map(|(id, _)| state.siblings(id)).map(|record| record.hash()).collect());
         if keyring.read_from == hashes {
             return;

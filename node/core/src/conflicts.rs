@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::hex;
 use dunlin_gossip::model::{Home, NodeOrders, Rollout, Service, StackManifest};
-use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
+use dunlin_gossip::wire::{Class, DesiredKind, Kind, Record, RecordId, codec};
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -71,6 +71,64 @@ pub struct FieldRow {
     pub here: Option<String>,
 }
 
+/// The subject of a register whose concurrent values are shown as a conflict.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Subject {
+    Stack,
+    Service,
+    Wave,
+    Staged,
+    Rollout,
+    NodeOrders,
+    Volume,
+    Token,
+    /// A kind that this version does not know.
+    Unknown,
+}
+
+impl Subject {
+    /// The subject of a register. `None` if its concurrent values are never a conflict.
+    pub(crate) const fn of(id: &RecordId) -> Option<Self> {
+        let Some(kind) = DesiredKind::of(id) else { return Some(Self::Unknown) };
+        match kind {
+            DesiredKind::Stack => Some(Self::Stack),
+            DesiredKind::Service => Some(Self::Service),
+            DesiredKind::Wave => Some(Self::Wave),
+            DesiredKind::Staged => Some(Self::Staged),
+            DesiredKind::Rollout => Some(Self::Rollout),
+            DesiredKind::NodeOrders => Some(Self::NodeOrders),
+            DesiredKind::Volume => Some(Self::Volume),
+            DesiredKind::Token => Some(Self::Token),
+            // The service network merges its registers by itself.
+            DesiredKind::NetworkPools | DesiredKind::VirtualAddress | DesiredKind::RestingSubnet => None,
+            // The later login wins, and no listing shows a sealed password.
+            DesiredKind::RegistryLogin => None,
+            // These are equivalent whichever node writes or removes them.
+            DesiredKind::Revision | DesiredKind::Failure | DesiredKind::Finish | DesiredKind::Origin => None,
+            // The newest list wins, and must not be replaced by an older one.
+            DesiredKind::Voters => None,
+        }
+    }
+
+    /// True if a concurrent write that loses is worth an event.
+    pub(crate) const fn is_logged(self) -> bool {
+        !matches!(self, Self::Token | Self::Unknown)
+    }
+
+    /// The value of [`ConflictRow::kind`].
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Stack => "stack",
+            Self::Service => "service",
+            Self::Token => "token",
+            Self::Rollout => "rollout",
+            Self::NodeOrders => "node",
+            Self::Volume => "volume",
+            Self::Wave | Self::Staged | Self::Unknown => "other",
+        }
+    }
+}
+
 /// The conflict in one register, if it has one.
 pub(crate) fn of_register(cluster: Snapshot<'_>, id: &RecordId) -> Option<ConflictRow> {
     let state = cluster.gossip.state();
@@ -79,53 +137,45 @@ pub(crate) fn of_register(cluster: Snapshot<'_>, id: &RecordId) -> Option<Confli
 
 /// Builds the row of a register. Equal values appear once, as the newest of them. None if there is no conflict.
 pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -> Option<ConflictRow> {
-    // The service network merges its registers by itself.
-    if matches!(winner.id().kind, Kind::NETWORK_POOLS | Kind::VIRTUAL_ADDRESS | Kind::RESTING_SUBNET) {
-        return None;
-    }
-    // The later login wins, and no listing shows a sealed password.
-    if winner.id().kind == Kind::REGISTRY_LOGIN {
-        return None;
-    }
-    // Kept revisions, failures and finishes are equivalent whichever node writes or removes them. The newest voter list
-    // wins and must not be replaced by an older one. For an origin record, either value is acceptable.
-    if matches!(winner.id().kind, Kind::REVISION | Kind::FAILURE | Kind::FINISH | Kind::VOTERS | Kind::ORIGIN) {
-        return None;
-    }
-    let merged = match winner.id().kind {
-        Kind::NODE_ORDERS => merged_orders(siblings).map(order_fields),
-        Kind::ROLLOUT => {
+    let subject = Subject::of(winner.id())?;
+    let mut merged = None;
+    let in_force = match subject {
+        Subject::Stack => in_force_manifest(siblings),
+        Subject::Volume => first_home(siblings),
+        Subject::NodeOrders => {
+            merged = merged_orders(siblings).map(order_fields);
+            siblings.iter().find(|record| merged == Some(fields(subject, record)))
+        }
+        Subject::Rollout => {
             let service = RecordId::new(Class::ManyWriters, Kind::SERVICE, &winner.id().key);
-            merged_rollout(siblings, cluster.gossip.state().value(&service))
-                .map(|(_, rollout)| rollout_fields(&rollout))
+            let service = cluster.gossip.state().value(&service);
+            merged = merged_rollout(siblings, service).map(|(_, rollout)| rollout_fields(&rollout));
+            siblings.iter().find(|record| merged == Some(fields(subject, record)))
         }
-        _ => None,
+        Subject::Service | Subject::Wave | Subject::Staged | Subject::Token | Subject::Unknown => None,
     };
-    let in_force = match winner.id().kind {
-        Kind::STACK => in_force_manifest(siblings).unwrap_or(winner),
-        Kind::VOLUME => first_home(siblings).unwrap_or(winner),
-        Kind::NODE_ORDERS | Kind::ROLLOUT => {
-            siblings.iter().find(|record| merged == Some(fields(record))).unwrap_or(winner)
-        }
-        _ => winner,
-    };
+    let in_force = in_force.unwrap_or(winner);
     // Concurrent additions to the same deploy are all in force.
     let deploy = |record: &Record| record.read_as::<StackManifest>().map(|manifest| manifest.deployed);
-    let is_merged = |record: &&Record| winner.id().kind == Kind::STACK && deploy(record) == deploy(in_force);
+    let is_merged = |record: &&Record| subject == Subject::Stack && deploy(record) == deploy(in_force);
     let others = siblings.iter().rev().filter(|record| record.payload().is_none() || !is_merged(record));
     let mut newest_first: Vec<&Record> = core::iter::once(in_force).chain(others).collect();
     let mut seen = BTreeSet::new();
     let restarted = restart_time_ms(in_force);
-    newest_first.retain(|record| seen.insert(comparison_key(record, restarted)));
+    newest_first.retain(|record| seen.insert(comparison_key(subject, record, restarted)));
     if newest_first.len() < 2 {
         return None;
     }
-    let own = fields(in_force);
+    let own = fields(subject, in_force);
     let is_whole = merged.as_ref().is_none_or(|merged| *merged == own);
     let force = merged.unwrap_or(own);
-    let is_in_force = |record: &Record| is_whole && record == in_force;
-    let versions = newest_first.iter().map(|record| version(cluster, record, is_in_force(record), &force)).collect();
-    Some(ConflictRow { what: register_name(cluster, winner.id()), kind: kind(winner.id().kind), versions })
+    let versions =
+        newest_first.iter().map(|record| version(cluster, subject, record, is_whole && *record == in_force, &force));
+    Some(ConflictRow {
+        what: register_name(cluster, winner.id()),
+        kind: subject.as_str(),
+        versions: versions.collect(),
+    })
 }
 
 fn in_force_manifest(siblings: &[Record]) -> Option<&Record> {
@@ -146,39 +196,45 @@ fn restart_time_ms(record: &Record) -> u64 {
 
 /// A key that is equal for two records of a register if users would see no difference. Manifests compare by their
 /// service names, other records by value. `restarted` is the last restart time in the value in force.
-fn comparison_key(record: &Record, restarted: u64) -> Option<Vec<u8>> {
+fn comparison_key(subject: Subject, record: &Record, restarted: u64) -> Option<Vec<u8>> {
     let payload = record.payload()?;
-    match record.id().kind {
+    let key = match subject {
         // Two deploys of a service conflict in the service's register. Only the rollout's settings count here.
-        Kind::ROLLOUT => {
-            let settings =
-                record.read_as::<Rollout>().map(|r| codec::encode(&(r.policy, r.paused, r.promoted, r.undo)));
-            return Some(settings.unwrap_or_else(|| payload.to_vec()));
+        Subject::Rollout => {
+            record.read_as::<Rollout>().map(|r| codec::encode(&(r.policy, r.paused, r.promoted, r.undo)))
         }
-        // The times at which two deploys started a job or requested a restart make no difference.
-        Kind::SERVICE | Kind::STAGED => {
-            let is_changed = |service: &Service| service.mode.job().is_some() || restarted > 0;
-            if let Some(mut service) = record.read_as::<Service>().filter(is_changed) {
-                service.mode.job_mut().into_iter().for_each(|job| (job.since, job.again) = (Hlc(0), Hlc(0)));
-                // A later restart satisfies an earlier request for one.
-                let asked = &mut service.spec.restarted_ms;
-                *asked = restarted.max(*asked);
-                return Some(codec::encode(&service));
-            }
+        Subject::Service | Subject::Staged => record.read_as().and_then(|service| without_times(service, restarted)),
+        Subject::Stack => {
+            let manifest = record.read_as::<StackManifest>();
+            manifest.map(|manifest| codec::encode(&manifest.services.keys().collect::<Vec<_>>()))
         }
-        _ => {}
-    }
-    if record.id().kind == Kind::STACK
-        && let Some(manifest) = record.read_as::<StackManifest>()
-    {
-        return Some(codec::encode(&manifest.services.keys().collect::<Vec<_>>()));
-    }
-    Some(payload.to_vec())
+        Subject::Wave | Subject::NodeOrders | Subject::Volume | Subject::Token | Subject::Unknown => None,
+    };
+    Some(key.unwrap_or_else(|| payload.to_vec()))
 }
 
-fn version(cluster: Snapshot<'_>, record: &Record, in_force: bool, force: &BTreeMap<String, String>) -> VersionRow {
+/// Encodes a service without the times at which it started a job or requested a restart. None if it has neither.
+fn without_times(mut service: Service, restarted: u64) -> Option<Vec<u8>> {
+    if let Some(job) = service.mode.job_mut() {
+        job.since = Hlc(0);
+        job.again = Hlc(0);
+    } else if restarted == 0 {
+        return None;
+    }
+    // A later restart satisfies an earlier request for one.
+    service.spec.restarted_ms = service.spec.restarted_ms.max(restarted);
+    Some(codec::encode(&service))
+}
+
+fn version(
+    cluster: Snapshot<'_>,
+    subject: Subject,
+    record: &Record,
+    in_force: bool,
+    force: &BTreeMap<String, String>,
+) -> VersionRow {
     let author = record.author().map(|actor| actor.node);
-    let own = fields(record);
+    let own = fields(subject, record);
     let names: BTreeSet<&String> = force.keys().chain(own.keys()).filter(|_| record.payload().is_some()).collect();
     let differing = names.into_iter().filter(|name| force.get(*name) != own.get(*name));
     let difference = differing.map(|name| {
@@ -202,23 +258,12 @@ pub(crate) fn register_name(cluster: Snapshot<'_>, id: &RecordId) -> String {
     if let Some(about) = id.orders_node() {
         return alloc::format!("node:{}", node_name(cluster.view, about));
     }
-    match id.kind {
-        Kind::STACK | Kind::SERVICE | Kind::WAVE | Kind::STAGED => String::from_utf8_lossy(&id.key).into_owned(),
-        Kind::ROLLOUT => alloc::format!("rollout:{}", String::from_utf8_lossy(&id.key)),
-        Kind::VOLUME => alloc::format!("volume:{}", String::from_utf8_lossy(&id.key)),
-        _ => hex(&id.key),
-    }
-}
-
-const fn kind(kind: Kind) -> &'static str {
-    match kind {
-        Kind::STACK => "stack",
-        Kind::SERVICE => "service",
-        Kind::TOKEN => "token",
-        Kind::ROLLOUT => "rollout",
-        Kind::NODE_ORDERS => "node",
-        Kind::VOLUME => "volume",
-        _ => "other",
+    let key = String::from_utf8_lossy(&id.key);
+    match Subject::of(id) {
+        Some(Subject::Stack | Subject::Service | Subject::Wave | Subject::Staged) => key.into_owned(),
+        Some(Subject::Rollout) => alloc::format!("rollout:{key}"),
+        Some(Subject::Volume) => alloc::format!("volume:{key}"),
+        Some(Subject::NodeOrders | Subject::Token | Subject::Unknown) | None => hex(&id.key),
     }
 }
 
@@ -228,28 +273,27 @@ fn is_hidden(field: &str) -> bool {
 }
 
 /// A value's fields by path. Environment values are included, because the requester may read them anyway.
-fn fields(record: &Record) -> BTreeMap<String, String> {
+fn fields(subject: Subject, record: &Record) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::new();
     if record.payload().is_none() {
         return fields;
     }
-    match record.id().kind {
-        Kind::SERVICE => {
+    match subject {
+        Subject::Service => {
             let service = record.read_as::<Service>();
-            let value = service.and_then(|service| serde_json::to_value(service).ok());
-            value.iter().for_each(|value| flatten(String::new(), value, &mut fields));
+            flatten(String::new(), &serde_json::to_value(service).unwrap_or_default(), &mut fields);
             let restarted = fields.remove(RESTARTED_PATH).and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
             let restarted = restarted.and_then(|ms| Timestamp::from_millisecond(ms).ok());
             fields.extend(restarted.map(|at| ("started anew".to_string(), alloc::format!("{at:.3}"))));
         }
-        Kind::ROLLOUT => fields = record.read_as::<Rollout>().as_ref().map(rollout_fields).unwrap_or_default(),
-        Kind::STACK => {
+        Subject::Rollout => fields = record.read_as::<Rollout>().as_ref().map(rollout_fields).unwrap_or_default(),
+        Subject::Stack => {
             let manifest = record.read_as::<StackManifest>().unwrap_or_default();
             let names: Vec<&str> = manifest.services.keys().map(|name| name.as_str()).collect();
             fields.insert("services".to_string(), names.join(", "));
         }
-        Kind::NODE_ORDERS => fields = record.read_as().map(order_fields).unwrap_or_default(),
-        _ => {}
+        Subject::NodeOrders => fields = record.read_as().map(order_fields).unwrap_or_default(),
+        Subject::Wave | Subject::Staged | Subject::Volume | Subject::Token | Subject::Unknown => {}
     }
     fields
 }
@@ -257,8 +301,7 @@ fn fields(record: &Record) -> BTreeMap<String, String> {
 /// The fields of a rollout.
 fn rollout_fields(rollout: &Rollout) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::new();
-    let value = serde_json::to_value(rollout).ok();
-    value.iter().for_each(|value| flatten(String::new(), value, &mut fields));
+    flatten(String::new(), &serde_json::to_value(rollout).unwrap_or_default(), &mut fields);
     fields
 }
 
@@ -266,8 +309,7 @@ fn rollout_fields(rollout: &Rollout) -> BTreeMap<String, String> {
 fn order_fields(mut orders: NodeOrders) -> BTreeMap<String, String> {
     let taints = core::mem::take(&mut orders.taints);
     let mut fields = taints.iter().map(|taint| (alloc::format!("taints.{taint}"), "true".to_string())).collect();
-    let value = serde_json::to_value(orders).ok();
-    value.iter().for_each(|value| flatten(String::new(), value, &mut fields));
+    flatten(String::new(), &serde_json::to_value(orders).unwrap_or_default(), &mut fields);
     fields
 }
 

@@ -11,7 +11,7 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, ServiceKey, StackName};
 use dunlin_gossip::time::{Duration, Wall};
-use dunlin_gossip::wire::{Class, Kind, RecordId};
+use dunlin_gossip::wire::{ActualKind, Class, DesiredKind, RecordId};
 
 use crate::engine::Node;
 use crate::view::{Change, service_key};
@@ -60,23 +60,39 @@ impl Touched {
     }
 
     fn add_record(&mut self, id: &RecordId) {
-        match (id.class, id.kind) {
-            (Class::OneWriter, Kind::ALLOCATION) => self.allocations.extend(id.writer().zip(id.alloc_id())),
-            (Class::OneWriter, Kind::HEADER) => self.nodes.extend(id.writer()),
-            (Class::OneWriter, Kind::REFUSAL) => self.redefined.extend(refused_service(id)),
-            (Class::ManyWriters, Kind::VOTERS) => self.everything = true,
-            (Class::ManyWriters, Kind::FINISH | Kind::FAILURE) | (Class::OneWriter | Class::GrowOnly, _) => {}
-            (Class::ManyWriters, kind) => {
-                self.registers = true;
-                match kind {
-                    Kind::NODE_ORDERS => self.nodes.extend(id.orders_node()),
-                    Kind::SERVICE => self.redefined.extend(service_key(&id.key)),
-                    Kind::STACK | Kind::WAVE => {
-                        self.stacks.extend(core::str::from_utf8(&id.key).ok().and_then(|key| StackName::new(key).ok()));
-                    }
-                    _ => {}
-                }
+        match id.class {
+            Class::ManyWriters => self.add_desired(id),
+            Class::OneWriter => self.add_actual(id),
+            Class::GrowOnly => {}
+        }
+    }
+
+    fn add_desired(&mut self, id: &RecordId) {
+        use DesiredKind::*;
+        match DesiredKind::of(id) {
+            Some(Finish | Failure) => return,
+            Some(Voters) => {
+                self.everything = true;
+                return;
             }
+            Some(NodeOrders) => self.nodes.extend(id.orders_node()),
+            Some(Service) => self.redefined.extend(service_key(&id.key)),
+            Some(Stack | Wave) => {
+                self.stacks.extend(core::str::from_utf8(&id.key).ok().and_then(|key| StackName::new(key).ok()));
+            }
+            Some(Token | Staged | Rollout | Revision | Volume | Origin | RegistryLogin) => {}
+            Some(NetworkPools | VirtualAddress | RestingSubnet) | None => {}
+        }
+        self.registers = true;
+    }
+
+    fn add_actual(&mut self, id: &RecordId) {
+        use ActualKind::*;
+        match ActualKind::of(id) {
+            Some(Allocation) => self.allocations.extend(id.writer().zip(id.alloc_id())),
+            Some(Header) => self.nodes.extend(id.writer()),
+            Some(Refusal) => self.redefined.extend(refused_service(id)),
+            Some(Hours | Away | Declared | Verdict | Missed | Accepted | Promised | EpochLimit) | None => {}
         }
     }
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::RegistryLogin;
 use dunlin_gossip::state::State;
-use dunlin_gossip::wire::{Class, Kind, RecordId, codec};
+use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::RegistryProblem;
 use crate::images::Reference;
@@ -53,7 +53,7 @@ pub fn server_address(host: &str) -> &str {
 /// The login in force at each registry, by host. Among concurrent writes the later login wins, so re-encrypting an old
 /// login never replaces a newer one.
 pub fn logins(state: &State) -> impl Iterator<Item = (String, RegistryLogin)> {
-    state.of_kind(Class::ManyWriters, Kind::REGISTRY_LOGIN).filter_map(|(id, _)| {
+    state.of_kind(Kind::REGISTRY_LOGIN).filter_map(|(id, _)| {
         let written = state.siblings(id).iter().filter_map(|record| record.read_as::<RegistryLogin>());
         let login = written.max_by_key(|login| (login.since, login.authority))?;
         Some((String::from_utf8_lossy(&id.key).into_owned(), login))

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{NodeName, ReplicaKey, Slot, TokenId};
-use dunlin_gossip::wire::{Kind, RecordId};
+use dunlin_gossip::wire::{DesiredKind, RecordId};
 
 use crate::view::View;
 
@@ -37,21 +37,21 @@ pub fn replica_text(view: &View, replica: &ReplicaKey) -> String {
 /// Names a replicated record: `service shop/web`, `token 1f2e`.
 #[must_use]
 pub fn register_text(id: &RecordId) -> String {
-    match id.kind {
-        Kind::STACK | Kind::SERVICE | Kind::WAVE | Kind::STAGED => {
-            let word = if matches!(id.kind, Kind::STACK | Kind::WAVE) { "stack" } else { "service" };
-            format!("{word} {}", String::from_utf8_lossy(&id.key))
-        }
-        Kind::ROLLOUT => format!("rollout of {}", String::from_utf8_lossy(&id.key)),
-        Kind::REVISION => format!("kept revision {}", String::from_utf8_lossy(&id.key)),
-        Kind::FAILURE => format!("failure {}", String::from_utf8_lossy(&id.key)),
-        Kind::VOTERS => "the list of voters".to_string(),
-        Kind::FINISH => format!("end of {}", String::from_utf8_lossy(&id.key)),
-        Kind::TOKEN => format!("token {}", hex(&id.key)),
-        Kind::REGISTRY_LOGIN => format!("login at {}", String::from_utf8_lossy(&id.key)),
-        Kind::NODE_ORDERS => format!("orders of node {}", hex(&id.key)),
-        Kind::VOLUME => format!("home of volume {}", String::from_utf8_lossy(&id.key)),
-        _ => format!("{id:?}"),
+    use DesiredKind::*;
+    let key = String::from_utf8_lossy(&id.key);
+    match DesiredKind::of(id) {
+        Some(Stack | Wave) => format!("stack {key}"),
+        Some(Service | Staged) => format!("service {key}"),
+        Some(Rollout) => format!("rollout of {key}"),
+        Some(Revision) => format!("kept revision {key}"),
+        Some(Failure) => format!("failure {key}"),
+        Some(Voters) => "the list of voters".to_string(),
+        Some(Finish) => format!("end of {key}"),
+        Some(Token) => format!("token {}", hex(&id.key)),
+        Some(RegistryLogin) => format!("login at {key}"),
+        Some(NodeOrders) => format!("orders of node {}", hex(&id.key)),
+        Some(Volume) => format!("home of volume {key}"),
+        Some(Origin | NetworkPools | VirtualAddress | RestingSubnet) | None => format!("{id:?}"),
     }
 }
 

@@ -19,11 +19,10 @@ use crate::hlc::Hlc;
 use crate::id::{Generation, NodeId};
 use crate::limits::{MAX_FRAME, MAX_RECORD};
 use crate::model::{NodeHeader, RosterEntry};
-use crate::state::away::away_id;
 use crate::state::{AwayReport, Collected};
 use crate::time::{Duration, Instant, Wall};
 use crate::wire::message::{Head, Hello, chunks, frame, with_records};
-use crate::wire::{Class, Kind, Record, RecordId, Stamp, codec};
+use crate::wire::{Kind, Record, RecordId, Stamp, codec};
 
 /// The longest interval between two writes of the counts to disk.
 const PERSIST_PERIOD: Duration = Duration::from_secs(3_600);
@@ -39,16 +38,12 @@ const _: () = assert!(MAX_STORED * 25 < MAX_RECORD);
 fn downtime_record(node: NodeId, counted: &BTreeMap<NodeId, Duration>) -> Record {
     let nodes = counted.iter().take(MAX_STORED).map(|(node, time)| (*node, time.as_secs())).collect();
     let stamp = Stamp::Sequence { generation: Generation(0), sequence: 0 };
-    Record::write(downtime_id(node), stamp, Hlc(0), Some(&codec::encode(&AwayReport { nodes })))
-}
-
-fn downtime_id(node: NodeId) -> RecordId {
-    RecordId::new(Class::OneWriter, Kind::MISSED, &node.0)
+    Record::write(RecordId::missed(node), stamp, Hlc(0), Some(&codec::encode(&AwayReport { nodes })))
 }
 
 /// Removes the record of counts from `records` and decodes it, if present.
 pub(super) fn take_downtime(node: NodeId, records: &mut Vec<Record>) -> Option<AwayReport> {
-    let id = downtime_id(node);
+    let id = RecordId::missed(node);
     let at = records.iter().position(|record| *record.id() == id)?;
     records.remove(at).read_as()
 }
@@ -128,7 +123,7 @@ impl Gossip {
         }
         if let Some(away) = self.downtime.update_to_publish(term) {
             let payload = (!away.nodes.is_empty()).then(|| codec::encode(&away));
-            let record = self.state.stage_actual(wall, away_id(self.config.me), payload.as_deref());
+            let record = self.state.stage_actual(wall, RecordId::away(self.config.me), payload.as_deref());
             self.persist_own(Vec::from([record]), None, out);
         }
         for node in self.state.overdue(term) {
@@ -211,7 +206,7 @@ impl Gossip {
     fn readmit(&mut self, wall: Wall, link: LinkId, entry: RosterEntry, out: &mut GossipOutputs) {
         let node = entry.node;
         // Check for a name conflict as a join does: compare current names, and ignore nodes that are down.
-        let admitted = self.state.of_kind(Class::GrowOnly, Kind::ROSTER);
+        let admitted = self.state.of_kind(Kind::ROSTER);
         let is_taken = admitted.filter_map(|(_, record)| record.read_as::<RosterEntry>()).any(|other| {
             let is_up = matches!(self.membership.state(other.node), Some(MemberState::Alive | MemberState::Suspect));
             let header = self.state.value(&RecordId::header(other.node)).and_then(|r| r.read_as::<NodeHeader>());

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::State;
 use crate::id::NodeId;
 use crate::time::Duration;
-use crate::wire::{Class, Kind, Record, RecordId};
+use crate::wire::{Kind, Record, RecordId};
 
 /// The payload of a node's away record.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -24,22 +24,17 @@ pub struct AwayReport {
     pub nodes: Vec<(NodeId, u64)>,
 }
 
-/// The id of a node's away register.
-pub(crate) fn away_id(node: NodeId) -> RecordId {
-    RecordId::new(Class::OneWriter, Kind::AWAY, &node.0)
-}
-
 impl State {
     /// The downtimes that a node last reported.
     pub(crate) fn away(&self, node: NodeId) -> AwayReport {
-        self.value(&away_id(node)).and_then(Record::read_as).unwrap_or_default()
+        self.value(&RecordId::away(node)).and_then(Record::read_as).unwrap_or_default()
     }
 
     /// The nodes that more than half of the roster has seen down for at least `term`, in order.
     #[must_use]
     pub fn overdue(&self, term: Duration) -> Vec<NodeId> {
         // Usually no node is missing.
-        if self.of_kind(Class::OneWriter, Kind::AWAY).next().is_none() {
+        if self.of_kind(Kind::AWAY).next().is_none() {
             return Vec::new();
         }
         let roster: Vec<NodeId> = self.rostered().collect();

@@ -38,7 +38,7 @@ use crate::hlc::Hlc;
 use crate::id::{Actor, Generation, NodeId};
 use crate::limits::MAX_RECORD;
 use crate::time::{Instant, Wall};
-use crate::wire::{Class, Kind, Record, RecordId, Stamp, codec};
+use crate::wire::{Class, Record, RecordId, Stamp, codec};
 
 /// How long tombstones of settled hours are kept, to cover records that are still in flight.
 pub(super) const GRACE: Duration = Duration::from_secs(600);
@@ -76,21 +76,11 @@ pub struct Settled {
     pub below: u64,
 }
 
-/// The id of a node's hours register.
-pub(super) fn hours_id(node: NodeId) -> RecordId {
-    RecordId::new(Class::OneWriter, Kind::HOURS, &node.0)
-}
-
-/// The id of the settled fact's register.
-pub(super) fn settled_id() -> RecordId {
-    RecordId::new(Class::GrowOnly, Kind::SETTLED, &[])
-}
-
 /// Builds the fact that all hours below `below` are settled. Every node builds the same bytes.
 pub(super) fn settled_record(below: u64) -> Record {
     let nobody = Actor { node: NodeId([0; 16]), generation: Generation(0) };
     let payload = codec::encode(&Settled { below });
-    Record::write(settled_id(), Stamp::Fact { author: nobody }, start_of(below), Some(&payload))
+    Record::write(RecordId::settled(), Stamp::Fact { author: nobody }, start_of(below), Some(&payload))
 }
 
 /// The first stamp of an hour.

@@ -160,8 +160,9 @@ impl State {
         })
     }
 
-    /// The live values of a kind, ordered by key.
-    pub fn of_kind(&self, class: Class, kind: Kind) -> impl Iterator<Item = (&RecordId, &Record)> {
+    /// The live values of a known kind, ordered by key.
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&RecordId, &Record)> {
+        let class = kind.class().unwrap_or(Class::ManyWriters);
         self.starting_at(&RecordId::new(class, kind, &[]))
             .take_while(move |r| r.id().class == class && r.id().kind == kind)
             .filter(|r| r.payload().is_some())
@@ -194,9 +195,8 @@ impl State {
     /// The nodes that are admitted and not removed, in order.
     pub fn rostered(&self) -> impl Iterator<Item = NodeId> {
         let node = |id: &RecordId| id.key.first_chunk::<16>().map(|key| NodeId(*key));
-        let removed: BTreeSet<NodeId> =
-            self.of_kind(Class::GrowOnly, Kind::REMOVAL).filter_map(|(id, _)| node(id)).collect();
-        let admitted = self.of_kind(Class::GrowOnly, Kind::ROSTER).filter_map(move |(id, _)| node(id));
+        let removed: BTreeSet<NodeId> = self.of_kind(Kind::REMOVAL).filter_map(|(id, _)| node(id)).collect();
+        let admitted = self.of_kind(Kind::ROSTER).filter_map(move |(id, _)| node(id));
         admitted.filter(move |node| !removed.contains(node))
     }
 

@@ -14,7 +14,7 @@ use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::model::Requester;
 use crate::time::Wall;
-use crate::wire::{Class, Kind, Record, RecordId, Stamp, codec};
+use crate::wire::{Kind, Record, RecordId, Stamp, codec};
 
 impl State {
     /// Stages a batch of writes. All get the same stamp, which is later than every record that they supersede. `None`
@@ -95,7 +95,7 @@ impl State {
         let open = Hlc::from_wall(wall).hour().min(staged.unwrap_or(u64::MAX)).max(self.ledger.closed());
         let roster = hours::roster_hash(self.rostered());
         let payload = codec::encode(&self.ledger.publish(roster, open)?);
-        Some(self.stage_actual(wall, hours::hours_id(self.me.node), Some(&payload)))
+        Some(self.stage_actual(wall, RecordId::hours(self.me.node), Some(&payload)))
     }
 
     /// Builds a new settled fact if every node of the roster has published the same digests for further hours.
@@ -111,7 +111,7 @@ impl State {
         for node in gone {
             self.vouched.remove(&node);
         }
-        let publications = self.of_kind(Class::OneWriter, Kind::HOURS);
+        let publications = self.of_kind(Kind::HOURS);
         let publications =
             publications.filter_map(|(id, record)| Some((id.writer().filter(|node| *id.key == node.0)?, record)));
         // Most publications were accepted on arrival. The others were made under a roster that had not reached this
@@ -130,7 +130,7 @@ impl State {
             .chain(nodes.iter().copied().filter(|node| !is_own(node)))
             .take(if planted(Bug::HourSettledEarly) { 1 } else { usize::MAX });
         let published = all.map(|node| {
-            let record = self.value(&hours::hours_id(node))?;
+            let record = self.value(&RecordId::hours(node))?;
             let hours = record.read_as::<Hours>().filter(|hours| self.ledger.has_unsettled_hours(hours))?;
             (self.vouched.get(&node) == Some(&record.hash())).then_some(hours)
         });
@@ -142,7 +142,7 @@ impl State {
     /// Accepts a node's new publication for settling, if this node knows every node that its author knew.
     pub(super) fn accept_publication(&mut self, node: NodeId) {
         let rosters = self.rosters();
-        let held = self.value(&hours::hours_id(node)).filter(|record| is_made_under(record, rosters));
+        let held = self.value(&RecordId::hours(node)).filter(|record| is_made_under(record, rosters));
         if let Some(hash) = held.map(Record::hash) {
             self.vouched.insert(node, hash);
         }

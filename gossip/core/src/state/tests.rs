@@ -10,7 +10,6 @@ use core::time::Duration;
 
 use proptest::prelude::*;
 
-use super::hours::settled_id;
 use super::walk::{self, Walk};
 use super::*;
 use crate::contract::PersistOp;
@@ -81,14 +80,14 @@ fn check_derived(state: &State) {
         assert!(records.is_sorted_by(|a, b| canonical(a, b).is_lt()));
         assert_eq!(state.siblings(id), records.as_slice());
         let value = state.value(id);
-        assert_eq!(value.is_some(), state.of_kind(id.class, id.kind).any(|(found, _)| found == id));
+        assert_eq!(value.is_some(), state.of_kind(id.kind).any(|(found, _)| found == id));
         if id.class == Class::ManyWriters {
             assert_eq!(value.is_some(), records.iter().any(|r| r.payload().is_some()));
         }
     }
     let mut digests = hours::Ledger::default();
     slow.values().flatten().for_each(|r| digests.add(r));
-    if state.value(&settled_id()).is_none() {
+    if state.value(&RecordId::settled()).is_none() {
         assert_eq!(digests.publish(0, u64::MAX), state.ledger.clone().publish(0, u64::MAX));
     }
 }
@@ -472,9 +471,9 @@ fn of_kind_and_of_writer_return_matching_values_in_order() {
         }
     }
     write(&mut state, NOW, key(2), None);
-    let keys: Vec<&[u8]> = state.of_kind(Class::ManyWriters, Kind::SERVICE).map(|(id, _)| &*id.key).collect();
+    let keys: Vec<&[u8]> = state.of_kind(Kind::SERVICE).map(|(id, _)| &*id.key).collect();
     assert_eq!(keys, [[1].as_slice(), &[3]]);
     let allocs: Vec<_> = state.of_writer(node(2), Kind::ALLOCATION).filter_map(|(id, _)| id.alloc_id()).collect();
     assert_eq!(allocs, [AllocId(4), AllocId(9)]);
-    assert_eq!(state.of_kind(Class::OneWriter, Kind::ALLOCATION).count(), 6);
+    assert_eq!(state.of_kind(Kind::ALLOCATION).count(), 6);
 }

@@ -1,89 +1,206 @@
-//! The table of all kinds of records, by number.
+//! The table of all kinds of records: number, name, class, value and key.
 //!
 //! A new kind takes the next free number of its class. Leave the gaps unused: earlier builds may have written them.
+//! All values have format version 1, and grow by extension fields (`v1`).
+//!
+//! Code that looks for one kind compares with a constant of [`Kind`]. Code that must decide about every kind matches
+//! on [`DesiredKind`], [`ActualKind`] or [`FactKind`] without a wildcard, so that a new row fails to compile there.
 
+mod declare;
+
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+
+use super::{Class, DeclaredVersion, RecordId, codec};
+use crate::id::NodeId;
+use crate::model::{
+    Accepted, AddressClaim, AllocId, Allocation, Epoch, Failure, Home, NodeHeader, NodeOrders, Origin, PoolChoice,
+    Promised, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service, ServiceKey,
+    SlotResult, StackManifest, StackName, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
+};
+use crate::state::AwayReport;
+use crate::state::hours::{Hours, Settled};
+use crate::time::Wall;
+use declare::declare_kinds;
 
 /// The kind of a record. It is a number, so that a node can store and forward kinds that it does not know.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Kind(pub u16);
 
+declare_kinds! {
+    /// A kind of desired state, which any node may write. Numbers 1 to 31; free are 25 to 27 and 29 to 31.
+    pub enum DesiredKind in ManyWriters {
+        /// A stack's manifest.
+        STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
+        /// A service. The key is `stack/service`; names cannot contain a slash.
+        SERVICE = 2, Service(Service), service(key: &ServiceKey) => key.to_string();
+        /// A join token.
+        TOKEN = 3, Token(Token), token(id: TokenId) => id.0.to_be_bytes();
+        /// A stack's deploy in its first wave.
+        WAVE = 4, Wave(Wave), wave(name: &StackName) => name.as_str();
+        /// A service of a deploy in its first wave.
+        STAGED = 5, Staged(Service), staged(key: &ServiceKey) => key.to_string();
+        /// The operator settings of a node.
+        NODE_ORDERS = 6, NodeOrders(NodeOrders), node_orders(node: NodeId) => node.0;
+        /// A service's rollout.
+        ROLLOUT = 8, Rollout(Rollout), rollout(key: &ServiceKey) => key.to_string();
+        /// A revision kept for rollback: a service's value as its author wrote it.
+        REVISION = 9, Revision(Service),
+            revision(key: &ServiceKey, revision: RevisionId) => format!("{key}/{revision}");
+        /// A replica's failure at a new revision.
+        FAILURE = 10, Failure(Failure),
+            failure(replica: &ReplicaKey, revision: RevisionId) => format!("{revision}/{replica}");
+        /// The cluster's list of voters. Among several values the highest version is in force.
+        VOTERS = 14, Voters(VoterList), voters() => "voters";
+        /// The result of a job's slot. A later revision's result replaces the earlier one.
+        FINISH = 16, Finish(SlotResult), finish(replica: &ReplicaKey) => replica.to_string();
+        /// A volume's home.
+        VOLUME = 17, Volume(Home), volume(name: &VolumeName) => name.0.as_bytes();
+        /// Where a stack was deployed from.
+        ORIGIN = 21, Origin(Origin), origin(stack: &StackName) => stack.as_str();
+        /// The address range of the cluster's service network.
+        NETWORK_POOLS = 22, NetworkPools(PoolChoice), network_pools() => "network-pools";
+        /// A service's virtual address.
+        VIRTUAL_ADDRESS = 23, VirtualAddress(AddressClaim), virtual_address(key: &ServiceKey) => key.to_string();
+        /// When the node that had a subnet was removed. No node may claim the subnet yet.
+        RESTING_SUBNET = 24, RestingSubnet(Wall), resting_subnet(subnet: Ipv4Net) => subnet.to_string();
+        /// The login at an image registry. The key is its host, with the port if it has one.
+        REGISTRY_LOGIN = 28, RegistryLogin(RegistryLogin), registry_login(host: &str) => host;
+    }
+
+    /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
+    pub enum ActualKind in OneWriter {
+        /// A node's header.
+        HEADER = 32, Header(NodeHeader), header(node: NodeId) => node.0;
+        /// An allocation.
+        ALLOCATION = 33, Allocation(Allocation),
+            allocation(node: NodeId, alloc: AllocId) => key_of_writer(node, &alloc.0.to_be_bytes());
+        /// A node's refusal of a replica.
+        REFUSAL = 34, Refusal(Refusal),
+            refusal(node: NodeId, replica: &ReplicaKey) => key_of_writer(node, replica.to_string().as_bytes());
+        /// A node's digests of its unsettled hours.
+        HOURS = 35, Hours(Hours), hours(node: NodeId) => node.0;
+        /// The nodes that a node has seen down for too long.
+        AWAY = 36, Away(AwayReport), away(node: NodeId) => node.0;
+        /// The wire version that a node supports, if it is not the first.
+        DECLARED = 37, Declared(DeclaredVersion), declared(node: NodeId) => node.0;
+        /// A first-wave node's verdict on a stack's deploy.
+        VERDICT = 38, Verdict(Verdict),
+            verdict(node: NodeId, stack: &StackName) => key_of_writer(node, stack.as_str().as_bytes());
+        /// A local-only record of the downtime of each other node.
+        MISSED = 39, Missed(AwayReport), missed(node: NodeId) => node.0;
+        /// The next list of voters that a node has accepted, until it is known to be chosen.
+        ACCEPTED = 41, Accepted(Accepted), accepted(node: NodeId) => node.0;
+        /// The ballots about the list of voters that a node may have replied to.
+        PROMISED = 42, Promised(Promised), promised(node: NodeId) => node.0;
+        /// The highest epoch that a voter may have granted.
+        EPOCH_LIMIT = 43, EpochLimit(Epoch), epoch_limit(node: NodeId) => node.0;
+    }
+
+    /// A kind of grow-only fact. Numbers from 64; free are 67 to 0x7eff. `rehearsal` uses 0x7f00 and 0x7f01.
+    pub enum FactKind in GrowOnly {
+        /// A node's admission. Its tombstone means that the node was forgotten.
+        ROSTER = 64, Roster(RosterEntry), roster(node: NodeId) => node.0;
+        /// A node's removal.
+        REMOVAL = 65, Removal(Removal), removal(node: NodeId) => node.0;
+        /// The newest settled hour.
+        SETTLED = 66, Settled(Settled), settled() => "";
+    }
+}
+
 impl Kind {
-    // 1 to 31: many writers (desired state). Free: 25 to 27, 29 to 31.
-
-    /// A stack's manifest ([`StackManifest`](crate::model::StackManifest)), key `RecordId::stack`.
-    pub const STACK: Self = Self(1);
-    /// A service ([`Service`](crate::model::Service)), key `RecordId::service`.
-    pub const SERVICE: Self = Self(2);
-    /// A join token ([`Token`](crate::model::Token)).
-    pub const TOKEN: Self = Self(3);
-    /// A deploy in its first wave ([`Wave`](crate::model::Wave)), key `RecordId::wave`.
-    pub const WAVE: Self = Self(4);
-    /// A service of a deploy in its first wave, with the payload of [`Kind::SERVICE`], key `RecordId::staged`.
-    pub const STAGED: Self = Self(5);
-    /// A node's operator settings ([`NodeOrders`](crate::model::NodeOrders)), key `RecordId::node_orders`.
-    pub const NODE_ORDERS: Self = Self(6);
-    /// A service's rollout ([`Rollout`](crate::model::Rollout)), key `RecordId::rollout`.
-    pub const ROLLOUT: Self = Self(8);
-    /// A revision kept for rollback: a service's value as its author wrote it, key `RecordId::revision`.
-    pub const REVISION: Self = Self(9);
-    /// A replica failed at a new revision ([`Failure`](crate::model::Failure)), key `RecordId::failure`.
-    pub const FAILURE: Self = Self(10);
-    /// The voters ([`VoterList`](crate::model::VoterList)), one register per cluster. Among several values the highest
-    /// version is in force.
-    pub const VOTERS: Self = Self(14);
-    /// The result of a job's slot ([`SlotResult`](crate::model::SlotResult)), key `RecordId::finish`.
-    pub const FINISH: Self = Self(16);
-    /// A volume's home ([`Home`](crate::model::Home)), key `RecordId::volume`.
-    pub const VOLUME: Self = Self(17);
-    /// Where a stack was deployed from ([`Origin`](crate::model::Origin)), key `RecordId::origin`.
-    pub const ORIGIN: Self = Self(21);
-    /// The range of the service network ([`PoolChoice`](crate::model::PoolChoice)), key `RecordId::network_pools`.
-    pub const NETWORK_POOLS: Self = Self(22);
-    /// A service's virtual address ([`AddressClaim`](crate::model::AddressClaim)), key `RecordId::virtual_address`.
-    pub const VIRTUAL_ADDRESS: Self = Self(23);
-    /// When the node that had a subnet was removed ([`Wall`](crate::time::Wall)), key `RecordId::resting_subnet`.
-    pub const RESTING_SUBNET: Self = Self(24);
-    /// A login at an image registry ([`RegistryLogin`](crate::model::RegistryLogin)), key `RecordId::registry_login`.
-    pub const REGISTRY_LOGIN: Self = Self(28);
-
-    // 32 to 63: one writer (a node's records about itself). Free: 44 to 63.
-
-    /// A node's header ([`NodeHeader`](crate::model::NodeHeader)).
-    pub const HEADER: Self = Self(32);
-    /// An allocation ([`Allocation`](crate::model::Allocation)).
-    pub const ALLOCATION: Self = Self(33);
-    /// A refusal ([`Refusal`](crate::model::Refusal)).
-    pub const REFUSAL: Self = Self(34);
-    /// A node's digests of its unsettled hours.
-    pub const HOURS: Self = Self(35);
-    /// The nodes that a node has seen down for too long ([`AwayReport`](crate::state::AwayReport)).
-    pub const AWAY: Self = Self(36);
-    /// The wire version that a node supports, if it is not the first ([`DeclaredVersion`](super::DeclaredVersion)).
-    pub const DECLARED: Self = Self(37);
-    /// A first-wave node's verdict on a deploy ([`Verdict`](crate::model::Verdict)), key `RecordId::verdict`.
-    pub const VERDICT: Self = Self(38);
     /// A local-only marker that a node still needs a full copy ([`copy_marker`](crate::engine::copy_marker)).
     ///
     /// It shares its number with [`Self::VERDICT`]. The registers differ: this key is a node's id, and a verdict's key
     /// is longer. A node removes this record at boot, so it never reaches the state or a peer.
     pub const OWED_COPY: Self = Self(38);
-    /// A local-only record of the downtime of each other node ([`AwayReport`](crate::state::AwayReport)).
-    pub const MISSED: Self = Self(39);
-    /// The next list of voters that a node has accepted ([`Accepted`](crate::model::Accepted)), until it is known to be
-    /// chosen.
-    pub const ACCEPTED: Self = Self(41);
-    /// The ballots about the list of voters that a node may have replied to ([`Promised`](crate::model::Promised)).
-    pub const PROMISED: Self = Self(42);
-    /// The highest [`Epoch`](crate::model::Epoch) that a voter may have granted, key `RecordId::epoch_limit`.
-    pub const EPOCH_LIMIT: Self = Self(43);
+}
 
-    // 64 and above: grow-only facts. Free: 67 to 0x7eff; `rehearsal` uses 0x7f00 and 0x7f01.
+impl DesiredKind {
+    /// True if a node checks that it knows all fields of a value before it edits the value.
+    pub(super) const fn has_checked_fields(self) -> bool {
+        match self {
+            Self::Stack
+            | Self::Service
+            | Self::Token
+            | Self::Staged
+            | Self::NodeOrders
+            | Self::Rollout
+            | Self::Revision
+            | Self::Failure => true,
+            Self::Wave
+            | Self::Voters
+            | Self::Finish
+            | Self::Volume
+            | Self::Origin
+            | Self::NetworkPools
+            | Self::VirtualAddress
+            | Self::RestingSubnet
+            | Self::RegistryLogin => false,
+        }
+    }
+}
 
-    /// An admission ([`RosterEntry`](crate::model::RosterEntry)). Its tombstone means that the node was forgotten.
-    pub const ROSTER: Self = Self(64);
-    /// A removal ([`Removal`](crate::model::Removal)).
-    pub const REMOVAL: Self = Self(65);
-    /// The newest settled hour.
-    pub const SETTLED: Self = Self(66);
+fn key_of_writer(node: NodeId, rest: &[u8]) -> Vec<u8> {
+    [&node.0, rest].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use core::net::Ipv4Addr;
+
+    use super::*;
+    use crate::id::hex;
+
+    #[test]
+    fn each_number_lies_in_the_range_of_its_class() {
+        for kind in Kind::ALL {
+            let expected = match kind.0 {
+                ..32 => Class::ManyWriters,
+                32..64 => Class::OneWriter,
+                64.. => Class::GrowOnly,
+            };
+            assert_eq!(kind.class(), Some(expected), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn known_number_in_another_class_is_an_unknown_kind() {
+        assert_eq!(DesiredKind::of(&RecordId::voters()), Some(DesiredKind::Voters));
+        assert_eq!(DesiredKind::of(&RecordId::new(Class::GrowOnly, Kind::VOTERS, b"voters")), None);
+    }
+
+    #[test]
+    fn reencoding_drops_fields_of_later_versions() {
+        assert_eq!(Kind::SETTLED.reencode(&[7, 1, 42]), Some(Vec::from([7])));
+        assert_eq!(Kind::SETTLED.reencode(&[]), None);
+        assert_eq!(Kind(900).reencode(&[7]), None);
+    }
+
+    #[test]
+    fn epoch_limit_keeps_its_bytes() {
+        let id = RecordId::epoch_limit(NodeId([0x11; 16]));
+        assert_eq!((id.class, id.kind, &*id.key), (Class::OneWriter, Kind(43), &[0x11; 16][..]));
+        assert_eq!(hex(&codec::encode(&Epoch(0x0102_0304_0506_0708))), "fd0807060504030201");
+    }
+
+    #[test]
+    fn bytes_of_network_records_stay_the_same() {
+        let first = Ipv4Addr::new(10, 64, 0, 0);
+        let since = Wall(7);
+        let pools = PoolChoice { first, prefix_len: 11, since, is_requested: true };
+        assert_eq!(codec::encode(&pools), [10, 64, 0, 0, 11, 7, 1]);
+        let claim = AddressClaim { address: first, since, has_port_aliases: false, freed: Some(Wall(9)) };
+        assert_eq!(codec::encode(&claim), [10, 64, 0, 0, 7, 0, 1, 9]);
+    }
+
+    #[test]
+    fn bytes_of_a_login_stay_the_same() {
+        let login = RegistryLogin { username: "a".into(), since: Wall(7), authority: 9, sealed: [1, 2].into() };
+        assert_eq!(codec::encode(&login), [1, b'a', 7, 9, 2, 1, 2]);
+    }
 }

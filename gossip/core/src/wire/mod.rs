@@ -4,27 +4,18 @@
 //! kind (see `version`). It drops and counts messages of an unknown version. No code here may panic on any input.
 
 pub mod codec;
-mod job;
 mod key;
 mod kind;
-mod majority;
 pub(crate) mod message;
-mod network;
-mod origin;
 mod record;
-mod registry;
 pub mod rehearsal;
-mod rollout;
 mod stamp;
 mod v1;
 mod version;
-mod volume;
-mod wave;
 
 pub use key::Key;
-pub use kind::Kind;
+pub use kind::{ActualKind, DesiredKind, FactKind, Kind};
 pub use message::frame_class;
 pub use record::{Class, Record, RecordError, RecordId};
-pub use rollout::specification;
 pub use stamp::{Context, Stamp};
-pub use version::{Coverage, DeclaredVersion, WireVersion};
+pub use version::{Coverage, DeclaredVersion, WireVersion, specification};

@@ -23,7 +23,7 @@ use crate::hash::hash64;
 use crate::hlc::Hlc;
 use crate::id::{Actor, Generation, NodeId};
 use crate::limits::{MAX_KEY, MAX_RECORD};
-use crate::model::{AllocId, Allocation, NodeHeader, ReplicaKey, ServiceKey, StackName, TokenId};
+use crate::model::{AllocId, Allocation, NodeHeader};
 
 /// The envelope version that this build writes.
 pub(super) const ENVELOPE: u8 = 1;
@@ -54,34 +54,10 @@ pub struct RecordId {
 }
 
 impl RecordId {
-    /// A register of any kind.
+    /// A register of any kind. The table in `kind` gives each known kind a constructor.
     #[must_use]
     pub fn new(class: Class, kind: Kind, key: &[u8]) -> Self {
         Self { class, kind, key: Key::from(key) }
-    }
-
-    /// A stack's manifest.
-    #[must_use]
-    pub fn stack(name: &StackName) -> Self {
-        Self::new(Class::ManyWriters, Kind::STACK, name.as_str().as_bytes())
-    }
-
-    /// A service's register. The key is `stack/service`; names cannot contain a slash.
-    #[must_use]
-    pub fn service(key: &ServiceKey) -> Self {
-        Self::new(Class::ManyWriters, Kind::SERVICE, alloc::format!("{key}").as_bytes())
-    }
-
-    /// A token's register.
-    #[must_use]
-    pub fn token(id: TokenId) -> Self {
-        Self::new(Class::ManyWriters, Kind::TOKEN, &id.0.to_be_bytes())
-    }
-
-    /// The operator settings of a node.
-    #[must_use]
-    pub fn node_orders(node: NodeId) -> Self {
-        Self::new(Class::ManyWriters, Kind::NODE_ORDERS, &node.0)
     }
 
     /// The node that this register is about, if it holds operator settings.
@@ -89,42 +65,6 @@ impl RecordId {
     pub fn orders_node(&self) -> Option<NodeId> {
         let is_orders = (self.class, self.kind) == (Class::ManyWriters, Kind::NODE_ORDERS) && self.key.len() == 16;
         self.key.first_chunk::<16>().filter(|_| is_orders).map(|id| NodeId(*id))
-    }
-
-    /// A node's header.
-    #[must_use]
-    pub fn header(node: NodeId) -> Self {
-        Self::new(Class::OneWriter, Kind::HEADER, &node.0)
-    }
-
-    /// An allocation: node id, then allocation id.
-    #[must_use]
-    pub fn allocation(node: NodeId, alloc: AllocId) -> Self {
-        let mut key = Vec::with_capacity(24);
-        key.extend_from_slice(&node.0);
-        key.extend_from_slice(&alloc.0.to_be_bytes());
-        Self::new(Class::OneWriter, Kind::ALLOCATION, &key)
-    }
-
-    /// A refusal: node id, then the replica's text.
-    #[must_use]
-    pub fn refusal(node: NodeId, replica: &ReplicaKey) -> Self {
-        let mut key = Vec::new();
-        key.extend_from_slice(&node.0);
-        key.extend_from_slice(alloc::format!("{replica}").as_bytes());
-        Self::new(Class::OneWriter, Kind::REFUSAL, &key)
-    }
-
-    /// An admission.
-    #[must_use]
-    pub fn roster(node: NodeId) -> Self {
-        Self::new(Class::GrowOnly, Kind::ROSTER, &node.0)
-    }
-
-    /// A removal.
-    #[must_use]
-    pub fn removal(node: NodeId) -> Self {
-        Self::new(Class::GrowOnly, Kind::REMOVAL, &node.0)
     }
 
     /// The node that an admission or a removal is about.
@@ -494,7 +434,7 @@ mod tests {
         let stamps = [
             (RecordId::node_orders(node), Stamp::from(context.clone()), Some(&context), None),
             (RecordId::header(node), Stamp::Sequence { generation, sequence: 9 }, None, Some((generation, 9))),
-            (RecordId::new(Class::GrowOnly, Kind::SETTLED, &[]), Stamp::Fact { author }, None, None),
+            (RecordId::settled(), Stamp::Fact { author }, None, None),
         ];
         for (id, stamp, context, sequence) in stamps {
             for payload in [None, Some(&b""[..]), Some(&b"x"[..])] {

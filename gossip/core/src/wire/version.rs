@@ -13,12 +13,10 @@
 //! **Editing needs the whole value.** A write that reuses parts of an old value would drop the fields that this version
 //! does not know. See [`WireVersion::coverage`].
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Class, Kind, Record, RecordId, codec, rehearsal};
-use crate::id::NodeId;
-use crate::model::{Failure, NodeOrders, Rollout, Service, StackManifest, Token};
+use super::{DesiredKind, Kind, Record, codec, rehearsal};
+use crate::model::Mode;
 
 /// A version of packets, frames and records. Each version can read all earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -36,6 +34,9 @@ impl WireVersion {
     #[must_use]
     pub fn coverage(self, record: &Record) -> Coverage {
         let Some(payload) = record.payload() else { return Coverage::Whole };
+        if !DesiredKind::of(record.id()).is_some_and(DesiredKind::has_checked_fields) {
+            return Coverage::Nothing;
+        }
         match unknown_suffix(record.id().kind, payload) {
             Some([]) => Coverage::Whole,
             Some(fields) if self >= Self::NEXT && fields == rehearsal::FIELD => Coverage::Whole,
@@ -56,22 +57,17 @@ pub enum Coverage {
     Nothing,
 }
 
-/// Returns the bytes after the known fields of an editable value. `None` for other kinds and unreadable payloads.
+/// Returns the bytes after the known fields of a value. `None` for unknown kinds and unreadable payloads.
 pub(super) fn unknown_suffix(kind: Kind, payload: &[u8]) -> Option<&[u8]> {
     // The decoder reads past the known fields, so re-encode them to find their length.
-    fn rest<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<&[u8]> {
-        let (known, _) = codec::decode_known::<T>(payload).ok()?;
-        payload.get(codec::encode(&known).len()..)
-    }
-    match kind {
-        Kind::SERVICE | Kind::STAGED | Kind::REVISION => rest::<Service>(payload),
-        Kind::STACK => rest::<StackManifest>(payload),
-        Kind::ROLLOUT => rest::<Rollout>(payload),
-        Kind::FAILURE => rest::<Failure>(payload),
-        Kind::TOKEN => rest::<Token>(payload),
-        Kind::NODE_ORDERS => rest::<NodeOrders>(payload),
-        _ => None,
-    }
+    payload.get(kind.reencode(payload)?.len()..)
+}
+
+/// Extracts the specification's bytes from a service's value. It skips the mode, which is not part of the revision.
+#[must_use]
+pub fn specification(value: &[u8]) -> Option<&[u8]> {
+    let (mode, _) = codec::decode_known::<Mode>(value).ok()?;
+    value.get(codec::encode(&mode).len()..)
 }
 
 /// The version record of a node that supports more than the first version.
@@ -79,12 +75,4 @@ pub(super) fn unknown_suffix(kind: Kind, payload: &[u8]) -> Option<&[u8]> {
 pub struct DeclaredVersion {
     /// The newest version that the node supports. It also supports all earlier ones.
     pub most: WireVersion,
-}
-
-impl RecordId {
-    /// The register in which a node declares its version.
-    #[must_use]
-    pub fn declared(node: NodeId) -> Self {
-        Self::new(Class::OneWriter, Kind::DECLARED, &node.0)
-    }
 }

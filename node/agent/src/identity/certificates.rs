@@ -16,7 +16,7 @@ use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{CertificateInfo, NodeHeader};
 use dunlin_gossip::renewal::{self, OwnCertificate, Step};
 use dunlin_gossip::time::{Instant, Wall};
-use dunlin_gossip::wire::{Class, Kind, Record};
+use dunlin_gossip::wire::{Kind, Record};
 use dunlin_host::clock;
 use dunlin_transport::{Authority, Credentials, HandoverReply, HandoverRequest, KeyError, Net, NetError, NodeKeys};
 use tokio::sync::mpsc;
@@ -230,7 +230,7 @@ impl Agent {
 
     /// Replies to a member's request for the CA. The reply includes the records of removed nodes.
     pub(crate) fn hand_over(&self, request: HandoverRequest) {
-        let removals = self.node.gossip().state().of_kind(Class::GrowOnly, Kind::REMOVAL);
+        let removals = self.node.gossip().state().of_kind(Kind::REMOVAL);
         request.answer(removals.map(|(_, record)| record.bytes().to_vec()).collect());
     }
 

@@ -26,7 +26,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeHeader, RosterEntry};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Instant;
-use dunlin_gossip::wire::{Class, Kind, RecordId};
+use dunlin_gossip::wire::{Kind, RecordId};
 use dunlin_transport::{AgentPhase, Credentials, DuplicateCheck, Net, NodeKeys};
 
 use crate::error::AgentError;
@@ -151,7 +151,7 @@ impl PeerAddresses {
     /// Copies the peers' addresses from `state`. Keeps the entries of peers that have no header there, for example
     /// before the initial sync is complete.
     pub(crate) fn update(&mut self, state: &State) {
-        let headers = state.of_kind(Class::OneWriter, Kind::HEADER);
+        let headers = state.of_kind(Kind::HEADER);
         let published = headers.filter_map(|(id, record)| Some((id.writer()?, record.header()?.addresses.clone())));
         self.0.extend(published.filter(|(node, _)| *node != state.me().node));
     }

@@ -5,7 +5,7 @@ use alloc::string::String;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Flaps;
 use dunlin_gossip::time::Wall;
-use dunlin_gossip::wire::{Class, Coverage, Kind, Record, RecordId};
+use dunlin_gossip::wire::{Coverage, Kind, Record, RecordId};
 
 use super::Node;
 use crate::claims::holddown;
@@ -67,11 +67,7 @@ impl Node {
 
     /// Records whether a register that operators write holds different values.
     pub(super) fn mark_contested(&mut self, changed: &RecordId) {
-        let is_of_people = matches!(
-            changed.kind,
-            Kind::STACK | Kind::SERVICE | Kind::ROLLOUT | Kind::WAVE | Kind::STAGED | Kind::NODE_ORDERS | Kind::VOLUME
-        );
-        if changed.class == Class::ManyWriters && is_of_people {
+        if conflicts::Subject::of(changed).is_some_and(conflicts::Subject::is_logged) {
             let siblings = self.gossip.state().siblings(changed);
             let first = siblings.first().and_then(Record::payload);
             self.log.contested(changed, siblings.iter().any(|record| record.payload() != first));

@@ -13,7 +13,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Ballot, Epoch, Phase, ReplicaKey};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
-use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
+use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 
 use super::message::{Key, Message, RefuseReason};
 use super::protocol::Lease;
@@ -52,7 +52,7 @@ impl EpochLimit {
 
 /// The highest limit that any voter, past or present, has published.
 pub(super) fn highest_limit(state: &State) -> u64 {
-    let limits = state.of_kind(Class::OneWriter, Kind::EPOCH_LIMIT).filter_map(|(_, record)| record.read_as::<Epoch>());
+    let limits = state.of_kind(Kind::EPOCH_LIMIT).filter_map(|(_, record)| record.read_as::<Epoch>());
     limits.max().filter(|_| !planted(Bug::GrantedEpochsForgotten)).unwrap_or_default().0
 }
 

@@ -16,7 +16,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_BATCH;
 use dunlin_gossip::model::{Drain, NodeOrders, RosterEntry, Taint, TaintEffect};
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{Class, Coverage, Kind, RecordId, codec};
+use dunlin_gossip::wire::{Coverage, Kind, RecordId, codec};
 
 use crate::contract::{DesiredEvent, NodeProblem, OrderEdit, Outputs, Reply};
 use crate::engine::Node;
@@ -118,7 +118,7 @@ impl Node {
             return;
         }
         let is_gone = |node: NodeId| self.gossip.roster().is_removed(node) || self.admission_of(node).is_none();
-        let orders = self.gossip.state().of_kind(Class::ManyWriters, Kind::NODE_ORDERS).map(|(id, _)| id);
+        let orders = self.gossip.state().of_kind(Kind::NODE_ORDERS).map(|(id, _)| id);
         let orders = orders.filter(|id| id.orders_node().is_some_and(is_gone)).map(|id| (id.clone(), None));
         let over: Batch = orders.chain(homes::release_orphans(self.snapshot())).take(MAX_BATCH).collect();
         if !over.is_empty() {

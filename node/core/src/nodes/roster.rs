@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::RosterEntry;
-use dunlin_gossip::wire::{Class, Kind};
+use dunlin_gossip::wire::Kind;
 
 use crate::snapshot::Snapshot;
 use crate::text::published_name;
@@ -25,7 +25,7 @@ pub struct AdmittedNode {
 
 /// Every node that was ever admitted and whose roster entry this version can read, sorted by id.
 pub(crate) fn admissions(cluster: Snapshot<'_>) -> Vec<AdmittedNode> {
-    let records = cluster.gossip.state().of_kind(Class::GrowOnly, Kind::ROSTER);
+    let records = cluster.gossip.state().of_kind(Kind::ROSTER);
     let entries = records.filter_map(|(_, record)| record.read_as::<RosterEntry>());
     entries
         .map(|entry| AdmittedNode {

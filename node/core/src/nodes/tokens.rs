@@ -13,7 +13,7 @@ use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Removal, Requester, RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
+use dunlin_gossip::wire::{Kind, Record, RecordId};
 
 use crate::contract::{Reply, TokenProblem, TrustEvent};
 use crate::engine::Node;
@@ -121,11 +121,11 @@ impl Node {
     /// The nodes that a token is known to have admitted, including removed ones, sorted by id.
     pub(crate) fn token_users(&self, token: TokenId) -> Vec<NodeId> {
         let state = self.gossip.state();
-        let admitted = state.of_kind(Class::GrowOnly, Kind::ROSTER).filter_map(|(_, record)| {
+        let admitted = state.of_kind(Kind::ROSTER).filter_map(|(_, record)| {
             let entry: RosterEntry = record.read_as()?;
             (entry.token == Some(token)).then_some(entry.node)
         });
-        let removed = state.of_kind(Class::GrowOnly, Kind::REMOVAL).filter_map(|(_, record)| {
+        let removed = state.of_kind(Kind::REMOVAL).filter_map(|(_, record)| {
             let removal: Removal = record.read_as()?;
             (removal.token == Some(token)).then_some(removal.node)
         });

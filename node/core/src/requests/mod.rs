@@ -25,7 +25,7 @@ use dunlin_gossip::model::{
     StackManifest, StackName, Waves,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{Class, Kind, RecordId, codec};
+use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::{
     Ack, AgentProblem, DeployOptions, NodeProblem, Output, Outputs, Reply, Request, RequestId, StackProblem,
@@ -416,7 +416,7 @@ impl Node {
         let holds = |hlc: Hlc| is_adopted && (view.holds(hlc) || (synced && is_old(hlc.wall().plus(SUPERSEDED_AFTER))));
         let roster = || {
             let kinds = [Kind::ROSTER, Kind::REMOVAL];
-            let records = kinds.into_iter().flat_map(|kind| gossip.state().of_kind(Class::GrowOnly, kind));
+            let records = kinds.into_iter().flat_map(|kind| gossip.state().of_kind(kind));
             records.map(|(_, record)| record.bytes().to_vec()).collect()
         };
         let durable: Option<PersistSeq> = self.durable;

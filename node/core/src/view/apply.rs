@@ -13,7 +13,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
-use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
+use dunlin_gossip::wire::{ActualKind, Class, DesiredKind, FactKind, Kind, Record, RecordId, codec};
 use dunlin_placement::{self as placement, AntiAffinities};
 
 use super::{InForce, Register, View};
@@ -89,6 +89,50 @@ pub(crate) enum Change {
     LeftOut,
 }
 
+/// The kinds that the view loads at boot, in order.
+///
+/// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
+/// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
+const LOADED: [Kind; 19] = [
+    Kind::HEADER,
+    Kind::REVISION,
+    Kind::FAILURE,
+    Kind::FINISH,
+    Kind::ROLLOUT,
+    Kind::SERVICE,
+    Kind::STACK,
+    Kind::STAGED,
+    Kind::WAVE,
+    Kind::TOKEN,
+    Kind::VERDICT,
+    Kind::NODE_ORDERS,
+    Kind::VOLUME,
+    Kind::NETWORK_POOLS,
+    Kind::VIRTUAL_ADDRESS,
+    Kind::RESTING_SUBNET,
+    Kind::ALLOCATION,
+    Kind::REFUSAL,
+    Kind::REMOVAL,
+];
+
+/// The kinds that are read from the state when they are needed.
+const NOT_LOADED: [Kind; 12] = [
+    Kind::VOTERS,
+    Kind::ORIGIN,
+    Kind::REGISTRY_LOGIN,
+    Kind::HOURS,
+    Kind::AWAY,
+    Kind::DECLARED,
+    Kind::MISSED,
+    Kind::ACCEPTED,
+    Kind::PROMISED,
+    Kind::EPOCH_LIMIT,
+    Kind::ROSTER,
+    Kind::SETTLED,
+];
+
+const _: () = assert!(LOADED.len() + NOT_LOADED.len() == Kind::ALL.len(), "add the new kind to one of the two lists");
+
 /// Computes a revision: the hash of the specification's bytes as written, which follow the mode in the payload. Unknown
 /// fields are included, so all versions of dunlin agree on the revision.
 pub(super) fn revision(record: &Record, service: &Service) -> RevisionId {
@@ -99,32 +143,8 @@ pub(super) fn revision(record: &Record, service: &Service) -> RevisionId {
 impl View {
     /// Loads the whole state at boot. Returns the records that could not be decoded.
     pub(crate) fn load(&mut self, state: &State, now: Instant, wall: Wall) -> Vec<RecordId> {
-        let kinds = [
-            // Headers and rollout records load first, so that a revision that failed long ago is never briefly in
-            // force. The number of failures that a global service tolerates depends on the number of nodes.
-            (Class::OneWriter, Kind::HEADER),
-            (Class::ManyWriters, Kind::REVISION),
-            (Class::ManyWriters, Kind::FAILURE),
-            (Class::ManyWriters, Kind::FINISH),
-            (Class::ManyWriters, Kind::ROLLOUT),
-            (Class::ManyWriters, Kind::SERVICE),
-            (Class::ManyWriters, Kind::STACK),
-            (Class::ManyWriters, Kind::STAGED),
-            (Class::ManyWriters, Kind::WAVE),
-            (Class::ManyWriters, Kind::TOKEN),
-            (Class::OneWriter, Kind::VERDICT),
-            (Class::ManyWriters, Kind::NODE_ORDERS),
-            (Class::ManyWriters, Kind::VOLUME),
-            (Class::ManyWriters, Kind::NETWORK_POOLS),
-            (Class::ManyWriters, Kind::VIRTUAL_ADDRESS),
-            (Class::ManyWriters, Kind::RESTING_SUBNET),
-            (Class::OneWriter, Kind::ALLOCATION),
-            (Class::OneWriter, Kind::REFUSAL),
-            // Removals are loaded only to record their stamps.
-            (Class::GrowOnly, Kind::REMOVAL),
-        ];
-        let of_kind = |(class, kind)| state.of_kind(class, kind).map(|(id, _)| id.clone());
-        self.load_some(state, kinds.into_iter().flat_map(of_kind), now, wall)
+        let ids = LOADED.into_iter().flat_map(|kind| state.of_kind(kind)).map(|(id, _)| id.clone());
+        self.load_some(state, ids, now, wall)
     }
 
     /// Loads the given registers at boot. Returns those that could not be decoded.
@@ -161,38 +181,58 @@ impl View {
             return Change::LeftOut;
         }
         self.at_hand.take(record.map_or(0, Record::hash));
-        if matches!((id.class, id.kind), (Class::ManyWriters, Kind::SERVICE | Kind::ROLLOUT)) {
-            self.note_deleted(state, id);
-        }
-        let change = match (id.class, id.kind) {
-            (Class::ManyWriters, Kind::SERVICE) => {
-                self.remerge_rollout(state, id);
-                self.apply_service(id, record)
-            }
-            (Class::ManyWriters, Kind::STACK) => self.apply_stack(state, id),
-            (Class::ManyWriters, Kind::ROLLOUT) => self.apply_rollout(state, id),
-            (Class::ManyWriters, Kind::REVISION) => self.apply_revision(id, record),
-            (Class::ManyWriters, Kind::FAILURE) => self.apply_failure(id, record),
-            (Class::ManyWriters, Kind::FINISH) => self.apply_finish(state, id),
-            (Class::ManyWriters, Kind::WAVE) => self.apply_wave(state, id),
-            (Class::ManyWriters, Kind::STAGED) => self.apply_staged(id, record),
-            (Class::OneWriter, Kind::VERDICT) => self.apply_verdict(id, record),
-            (Class::ManyWriters, Kind::TOKEN) => self.apply_token(id, record),
-            (Class::ManyWriters, Kind::NODE_ORDERS) => self.apply_orders(state, id),
-            (Class::ManyWriters, Kind::VOLUME) => self.apply_volume(state, id),
-            (Class::ManyWriters, Kind::NETWORK_POOLS | Kind::VIRTUAL_ADDRESS | Kind::RESTING_SUBNET) => {
-                self.apply_network(state, id)
-            }
-            (Class::OneWriter, Kind::HEADER) => self.apply_header(id, record),
-            (Class::OneWriter, Kind::ALLOCATION) => self.apply_allocation(id, record),
-            (Class::OneWriter, Kind::REFUSAL) => self.apply_refusal(id, record, now, wall),
-            (Class::GrowOnly, Kind::SETTLED) => self.apply_settled(state),
-            (Class::ManyWriters | Class::OneWriter | Class::GrowOnly, _) => Change::Nothing,
+        let change = match id.class {
+            Class::ManyWriters => self.apply_desired(state, id, record),
+            Class::OneWriter => self.apply_actual(id, record, now, wall),
+            Class::GrowOnly => match FactKind::of(id) {
+                Some(FactKind::Settled) => self.apply_settled(state),
+                Some(FactKind::Roster | FactKind::Removal) | None => Change::Nothing,
+            },
         };
         if let Some(node) = id.writer().filter(|_| record.is_none()) {
             self.drop_if_gone(node);
         }
         change
+    }
+
+    fn apply_desired(&mut self, state: &State, id: &RecordId, record: Option<&Record>) -> Change {
+        let Some(kind) = DesiredKind::of(id) else { return Change::Nothing };
+        match kind {
+            DesiredKind::Service => {
+                self.note_deleted(state, id);
+                self.remerge_rollout(state, id);
+                self.apply_service(id, record)
+            }
+            DesiredKind::Rollout => {
+                self.note_deleted(state, id);
+                self.apply_rollout(state, id)
+            }
+            DesiredKind::Stack => self.apply_stack(state, id),
+            DesiredKind::Revision => self.apply_revision(id, record),
+            DesiredKind::Failure => self.apply_failure(id, record),
+            DesiredKind::Finish => self.apply_finish(state, id),
+            DesiredKind::Wave => self.apply_wave(state, id),
+            DesiredKind::Staged => self.apply_staged(id, record),
+            DesiredKind::Token => self.apply_token(id, record),
+            DesiredKind::NodeOrders => self.apply_orders(state, id),
+            DesiredKind::Volume => self.apply_volume(state, id),
+            DesiredKind::NetworkPools | DesiredKind::VirtualAddress | DesiredKind::RestingSubnet => {
+                self.apply_network(state, id)
+            }
+            DesiredKind::Voters | DesiredKind::Origin | DesiredKind::RegistryLogin => Change::Nothing,
+        }
+    }
+
+    fn apply_actual(&mut self, id: &RecordId, record: Option<&Record>, now: Instant, wall: Wall) -> Change {
+        let Some(kind) = ActualKind::of(id) else { return Change::Nothing };
+        match kind {
+            ActualKind::Header => self.apply_header(id, record),
+            ActualKind::Allocation => self.apply_allocation(id, record),
+            ActualKind::Refusal => self.apply_refusal(id, record, now, wall),
+            ActualKind::Verdict => self.apply_verdict(id, record),
+            ActualKind::Hours | ActualKind::Away | ActualKind::Declared | ActualKind::Missed => Change::Nothing,
+            ActualKind::Accepted | ActualKind::Promised | ActualKind::EpochLimit => Change::Nothing,
+        }
     }
 
     fn stamp(&mut self, hlc: Option<Hlc>) {

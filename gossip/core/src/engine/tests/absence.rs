@@ -99,7 +99,7 @@ fn forgotten_node_returns_empty_and_resurrects_nothing() {
 #[test]
 fn downtime_survives_restart_and_is_not_published_early() {
     let mut world = World::quick_to_forget(4, 33);
-    let published = |world: &World| world.gossip(1).state().of_kind(Class::OneWriter, Kind::AWAY).count();
+    let published = |world: &World| world.gossip(1).state().of_kind(Kind::AWAY).count();
     world.kill(4);
     world.run(MINUTE * 20);
     assert_eq!(published(&world), 0);
@@ -145,7 +145,7 @@ fn node_that_copied_from_stale_disk_copies_again() {
     world.run(Duration::from_secs(2));
     assert!(world.value(3, "gone").is_some(), "the stale record was copied");
     // The first peer to report the settled hours had no state when it sent its hello.
-    let settled = RecordId::new(Class::GrowOnly, Kind::SETTLED, &[]);
+    let settled = RecordId::settled();
     let fact = world.gossip(1).state().value(&settled).expect("hours are settled").clone();
     world.act(3, |gossip, _, wall, out| {
         for link in gossip.links.ids() {

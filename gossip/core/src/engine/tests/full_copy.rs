@@ -54,7 +54,7 @@ fn interrupted_copy_is_completed_by_next_boot() {
     world.reset_to_joined(2);
     // The interrupted copy had delivered these records.
     let state = world.gossip(1).state();
-    let settled = state.of_kind(Class::GrowOnly, Kind::SETTLED).map(|(_, record)| record);
+    let settled = state.of_kind(Kind::SETTLED).map(|(_, record)| record);
     let part: Vec<Record> = settled.chain(state.value(&service("b"))).cloned().collect();
     part.iter().for_each(|record| world.put_on_disk(2, record));
     world.run(Duration::from_secs(5));

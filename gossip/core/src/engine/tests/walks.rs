@@ -69,7 +69,7 @@ fn end_of_peers_walk_does_not_end_own_walk() {
 fn lasting_difference_does_not_hide_other_records() {
     let mut world = World::running(2, 52);
     let fact = Record::write(
-        RecordId::new(Class::GrowOnly, Kind::SETTLED, &[]),
+        RecordId::settled(),
         Stamp::Fact { author: WRITER },
         Hlc::from_wall(Wall(EPOCH)),
         Some(&codec::encode(&Settled { below: EPOCH / 3_600_000 })),

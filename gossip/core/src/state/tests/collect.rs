@@ -397,7 +397,7 @@ fn node_is_left_behind_by_hours_that_settled_without_it() {
     spread(&mut states, &late);
     let mut now = Instant::from_millis(1);
     settle_and_collect(&mut states, Wall(NOW.0 + 5 * HOUR), &mut now);
-    let fact = states[0].value(&settled_id()).unwrap().clone();
+    let fact = states[0].value(&RecordId::settled()).unwrap().clone();
     assert!(states.iter().all(|state| !state.is_left_behind_by(&fact)));
     let boot = |disk: &[Record], generation| {
         let mut state = State::new(actor(3, generation));
@@ -417,7 +417,7 @@ fn node_is_left_behind_by_hours_that_settled_without_it() {
     let hours = hasty.publish_hours(Wall(NOW.0 + 9 * HOUR)).unwrap();
     merge_all(&mut hasty, [&hours]);
     assert!(!hasty.is_left_behind_by(&fact));
-    let before = states[0].value(&hours::hours_id(node(3))).unwrap().clone();
+    let before = states[0].value(&RecordId::hours(node(3))).unwrap().clone();
     assert!(hasty.is_left_behind_by(&before));
     merge_all(&mut states[0], [&hours]);
     assert_eq!(states[0].take_proofs(), [before]);
@@ -453,7 +453,7 @@ fn forgetting_a_node_needs_a_majority() {
     let term = Duration::from_secs(3_600);
     let away = codec::encode(&AwayReport { nodes: vec![(node(4), 3_600)] });
     for (n, wanted) in [(0, vec![]), (1, vec![]), (2, vec![node(4)])] {
-        let record = states[n].stage_actual(NOW, away::away_id(node(n as u8 + 1)), Some(&away));
+        let record = states[n].stage_actual(NOW, RecordId::away(node(n as u8 + 1)), Some(&away));
         spread(&mut states, &record);
         assert_eq!(states[3].overdue(term), wanted);
     }

@@ -11,7 +11,7 @@ use dunlin_gossip::model::{
     Constraint, ConstraintOp, Epoch, Job, Mode, ReplicaKey, Requester, RestartCondition, RevisionId, Service, Slot,
     SlotResult, WaveSize, Waves,
 };
-use dunlin_gossip::wire::{Class, Context, Kind, Record, RecordId, codec};
+use dunlin_gossip::wire::{Context, Kind, Record, RecordId, codec};
 
 use super::cluster::{Cluster, id, key, service, stack};
 use super::{order, refused, written};
@@ -352,7 +352,7 @@ fn thousand_stale_slot_results_are_all_deleted() {
     cluster.boot(0);
     let held = |f: &Cluster| {
         let state = f.hosts[0].node.as_ref().expect("it is up").gossip().state();
-        state.of_kind(Class::ManyWriters, Kind::FINISH).count()
+        state.of_kind(Kind::FINISH).count()
     };
     assert_eq!(held(&cluster), 1_000);
     cluster.until("none is left", 180, |f| held(f) == 0);

@@ -14,7 +14,7 @@ use dunlin_gossip::model::{
     ContainerOption, DriverKind, Image, NodeNetwork, Resources, Service, TunnelInfo, TunnelKind, Workload,
 };
 use dunlin_gossip::time::Duration;
-use dunlin_gossip::wire::{Class, Kind};
+use dunlin_gossip::wire::Kind;
 use dunlin_network::NetworkMap;
 use ipnet::Ipv4Net;
 
@@ -135,7 +135,7 @@ fn events(cluster: &Cluster, n: usize) -> Vec<&NetworkEvent> {
 }
 
 fn count_records(cluster: &Cluster, n: usize, kind: Kind) -> usize {
-    cluster.hosts[n].node.as_ref().expect("an agent").gossip().state().of_kind(Class::ManyWriters, kind).count()
+    cluster.hosts[n].node.as_ref().expect("an agent").gossip().state().of_kind(kind).count()
 }
 
 /// Restarts all agents with their clocks advanced by `hours`.
