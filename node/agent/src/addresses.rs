@@ -5,13 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::contract::AddressReport;
 use dunlin_drivers::{Drivers, Publisher, listen_address};
 use dunlin_gossip::model::HostAddresses;
 use dunlin_transport::Net;
 use tokio::time::sleep;
 
-use crate::api::types::{CheckRow, Verdict};
 use crate::error::AgentError;
 use crate::identity::setup;
 use crate::settings::Settings;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::contract::Problem;
 use dunlin_core::engines::{Inquiry, Limit, Report, find_gaps};
 use dunlin_drivers::Drivers;
@@ -13,7 +14,6 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
 use crate::api::call::LoopHandle;
-use crate::api::types::{CheckRow, Verdict};
 use crate::api::{Context, relay};
 
 /// How long the engines get to answer. A deploy goes on without the answers of the others.

@@ -3,12 +3,11 @@
 use std::io;
 use std::time::Duration;
 
+use dunlin_api::session::{ExecBody, Frame, Size};
 use dunlin_drivers::{Drivers, ExecCommand, ExecOutput, RunningCommand, TerminalSize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-use crate::api::session::{ExecBody, Frame, Size};
 
 /// How often the client of a silent command gets a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);

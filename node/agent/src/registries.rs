@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use dunlin_api::RegistryRow;
 use dunlin_core::contract::{Request, TrustEvent};
 use dunlin_core::registries::logins;
 use dunlin_drivers::Login;
@@ -14,7 +15,6 @@ use dunlin_gossip::wire::{Kind, codec};
 use dunlin_host::clock;
 use dunlin_transport::{Authority, VaultKey};
 
-use crate::api::types::registry::RegistryRow;
 use crate::run::Agent;
 
 /// How long a node waits before it reseals logins that the creator of the new CA has not resealed. A node that was

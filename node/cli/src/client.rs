@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_agent::api::types::ErrorBody;
+use dunlin_api::ErrorBody;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use dunlin_agent::api::types::ErrorBody;
+use dunlin_api::ErrorBody;
 
 /// The kind of a failure, which sets the exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dunlin_api::RegistryRow;
 use dunlin_core::contract::{AgentProblem, DeployOptions, NodeEvent, Problem, Reply, Request};
 use dunlin_core::images::Pinning;
 use dunlin_core::images::cache::CachePlan;
@@ -23,7 +24,6 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 
 use super::changes::hub::{Newcomer, Subscription};
 use super::queue::CallQueue;
-use super::types::registry::RegistryRow;
 use super::usage::UsageSources;
 use crate::api::exec_events::ExecRequest;
 use crate::identity::seeds::SeedSearch;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dunlin_api::{DeployBody, UnnamedVolumesRow};
 use dunlin_core::contract::{Ack, DeployOptions, Problem, Request};
 use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_drivers::paths;
@@ -12,7 +13,6 @@ use hyper::StatusCode;
 
 use super::call::Question;
 use super::routes::{Answer, answer_question, deployable_stack, json, submit, write_timeout};
-use super::types::{DeployBody, UnnamedVolumesRow};
 use super::{Context, unnamed};
 use crate::storage::survey;
 use crate::{engines, images};

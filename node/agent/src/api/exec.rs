@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Buf as _;
+use dunlin_api::session::ExecBody;
 use dunlin_core::contract::{Problem, RequestProblem};
 use dunlin_gossip::model::Requester;
 use futures_util::StreamExt as _;
@@ -12,7 +13,6 @@ use hyper::body::Body;
 
 use super::Context;
 use super::routes::{Answer, BODY_TIMEOUT, parse, stream_answer, stream_permit, with_node_name};
-use super::session::ExecBody;
 use crate::api::exec_events::ExecRequest;
 use crate::api::relay::{self, ClientInput};
 

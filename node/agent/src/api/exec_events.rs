@@ -1,13 +1,13 @@
 //! Logs who runs which command in which replica (`dunlin exec`). Both the node that receives the request and the node
 //! that runs the command log the event.
 
+use dunlin_api::session::ExecBody;
 use dunlin_core::contract::{AllocationEvent, Event, Problem, ServiceProblem};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester};
 use dunlin_host::clock;
 
 use crate::api::read;
-use crate::api::session::ExecBody;
 use crate::run::Agent;
 
 /// An event shows at most this many characters of a program's name.

@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_api::{
+    ImageEndpoint, ImageRow, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody,
+    RemovedImages, StoredLayer, TransferRow,
+};
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::stored::{Presence, StoreFacts, StoredImage, store_name};
 use dunlin_core::images::{Reference, cache};
@@ -20,10 +24,6 @@ use hyper::body::Body;
 use super::Context;
 use super::routes::{Answer, collect, json, parse};
 use super::table::ImageRoute;
-use super::types::image::{
-    ImageEndpoint, ImageRow, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody,
-    RemovedImages, StoredLayer, TransferRow,
-};
 use crate::images::{ImageStore, Request, SURVEY, ask_registry, current, parse_digest};
 
 /// How long all nodes together get to delete an image.

@@ -22,10 +22,8 @@ mod registries;
 pub(crate) mod relay;
 mod restart;
 mod routes;
-pub mod session;
 mod table;
 mod trust;
-pub mod types;
 mod unnamed;
 mod upgrade;
 pub(crate) mod usage;
@@ -56,6 +54,8 @@ use crate::settings::Settings;
 use crate::upgrade::Upgrader;
 use call::LoopHandle;
 use deadline::WriteDeadline;
+
+pub use crate::status::snapshot::PeerSnapshot;
 
 /// Maximum number of clients that wait for a response. Further clients wait to be accepted.
 const MAX_CLIENTS: usize = 128;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use dunlin_api::{AddBody, DropBody};
 use dunlin_core::contract::{Problem, Request, RequestProblem};
 use dunlin_gossip::model::{Requester, ServiceKey, ServiceName};
 
 use super::Context;
 use super::routes::{Answer, answer_write, deployable_stack, write_timeout};
-use super::types::{AddBody, DropBody};
 
 /// Adds a service and leaves the stack's other services alone.
 pub(super) async fn add(context: &Arc<Context>, by: &Requester, body: AddBody) -> Result<Answer, Problem> {

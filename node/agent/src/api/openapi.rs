@@ -2,6 +2,8 @@
 //!
 //! A new route needs one line in [`types_of`], and `#[derive(JsonSchema)]` on its types.
 
+use dunlin_api::session::ExecBody;
+use dunlin_api::{self as types, ErrorBody, EventRow, WrittenBody};
 use dunlin_core::query;
 use dunlin_core::query::ask::{Explained, Planned, Supposed};
 use schemars::generate::SchemaSettings;
@@ -9,9 +11,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::call::Listing;
-use super::session::ExecBody;
 use super::table::{ID, ImageRoute, ROUTES, Route, UpgradeRoute};
-use super::types::{self, ErrorBody, EventRow, WrittenBody, image};
 use crate::dns;
 use crate::status::snapshot::StatusSnapshot;
 
@@ -63,14 +63,14 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::SetNetworkPool => answers::<WrittenBody>(),
         Route::List(Listing::Volumes) => answers::<Vec<query::VolumeRow>>(),
         Route::List(Listing::Metrics) => (None, Content::Text("text/plain")),
-        Route::Image(ImageRoute::List) => answers::<Vec<image::ImageRow>>(),
-        Route::Image(ImageRoute::Transfers) => answers::<Vec<image::TransferRow>>(),
-        Route::Image(ImageRoute::Check) => takes::<image::LocalImageBody, image::PushAdvice>(),
-        Route::Image(ImageRoute::Prepare) => takes::<image::LocalImageBody, image::MissingParts>(),
-        Route::Image(ImageRoute::Upload) => (Some(Content::Bytes("A tar archive as gzip")), of::<image::StoredLayer>()),
-        Route::Image(ImageRoute::Push) => takes::<image::PushBody, image::PushedImage>(),
-        Route::Image(ImageRoute::Remove) => takes::<image::RemoveImageBody, image::RemovedImages>(),
-        Route::Image(ImageRoute::Endpoint) => answers::<image::ImageEndpoint>(),
+        Route::Image(ImageRoute::List) => answers::<Vec<types::ImageRow>>(),
+        Route::Image(ImageRoute::Transfers) => answers::<Vec<types::TransferRow>>(),
+        Route::Image(ImageRoute::Check) => takes::<types::LocalImageBody, types::PushAdvice>(),
+        Route::Image(ImageRoute::Prepare) => takes::<types::LocalImageBody, types::MissingParts>(),
+        Route::Image(ImageRoute::Upload) => (Some(Content::Bytes("A tar archive as gzip")), of::<types::StoredLayer>()),
+        Route::Image(ImageRoute::Push) => takes::<types::PushBody, types::PushedImage>(),
+        Route::Image(ImageRoute::Remove) => takes::<types::RemoveImageBody, types::RemovedImages>(),
+        Route::Image(ImageRoute::Endpoint) => answers::<types::ImageEndpoint>(),
         Route::Upgrade(route) => upgrade_types(route),
         Route::Doctor => answers::<Vec<types::CheckRow>>(),
         Route::ResolveName => answers::<dns::Explained>(),
@@ -103,10 +103,10 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::NewVoters => answers::<WrittenBody>(),
         Route::RotateAuthority => answers::<types::Rotation>(),
         Route::NewToken => takes::<types::TokenBody, types::NewToken>(),
-        Route::Registries => answers::<Vec<types::registry::RegistryRow>>(),
-        Route::RegistryLogin => takes::<types::registry::LoginBody, WrittenBody>(),
+        Route::Registries => answers::<Vec<types::RegistryRow>>(),
+        Route::RegistryLogin => takes::<types::LoginBody, WrittenBody>(),
         Route::RegistryLogout => answers::<WrittenBody>(),
-        Route::RegistryDigest => answers::<types::registry::RegistryDigest>(),
+        Route::RegistryDigest => answers::<types::RegistryDigest>(),
         Route::RemoveToken => answers::<WrittenBody>(),
         Route::RemoveVolume => answers::<WrittenBody>(),
         Route::UnnamedVolumes => answers::<Vec<types::UnnamedVolumesRow>>(),
@@ -116,10 +116,10 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
 
 fn upgrade_types(route: UpgradeRoute) -> (Option<Content>, Content) {
     match route {
-        UpgradeRoute::Survey => answers::<Vec<types::upgrade::NodeBinary>>(),
-        UpgradeRoute::Lock => answers::<types::upgrade::RunHolder>(),
+        UpgradeRoute::Survey => answers::<Vec<types::NodeBinary>>(),
+        UpgradeRoute::Lock => answers::<types::RunHolder>(),
         UpgradeRoute::Upload => (Some(Content::Bytes("A dunlin binary")), of::<String>()),
-        UpgradeRoute::Step => takes::<types::upgrade::StepBody, ()>(),
+        UpgradeRoute::Step => takes::<types::StepBody, ()>(),
         UpgradeRoute::Finish => answers::<()>(),
     }
 }

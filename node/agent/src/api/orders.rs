@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_api::{OrderNodeBody, OrderWord, OrderedNode};
 use dunlin_core::contract::{NodeProblem, OrderEdit, Problem, Request};
 use dunlin_gossip::model::{Requester, Taint, TaintEffect};
 use hyper::StatusCode;
 
 use super::Context;
 use super::routes::{Answer, json, submit, write_timeout};
-use super::types::{OrderNodeBody, OrderWord, OrderedNode};
 
 /// Applies an order to a node.
 pub(super) async fn order(context: &Arc<Context>, by: &Requester, body: OrderNodeBody) -> Result<Answer, Problem> {

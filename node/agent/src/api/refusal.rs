@@ -1,11 +1,11 @@
 //! Builds error responses: an HTTP status and the document `{error, kind, reason, remedy}`.
 
+use dunlin_api::{ErrorBody, status_of};
 use dunlin_core::contract::{Message, Problem, ProblemKind, RequestProblem};
 use hyper::{Method, StatusCode, header};
 
 use super::routes::{Answer, document};
 use super::table::Route;
-use super::types::{ErrorBody, status_of};
 
 /// Answers with the status and the error document of a problem.
 pub(super) fn refuse(problem: &Problem) -> Answer {

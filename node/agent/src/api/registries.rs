@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dunlin_api::{LoginBody, RegistryDigest};
 use dunlin_core::contract::{Problem, RegistryProblem, Request};
 use dunlin_core::registries::{MAX_NAME, MAX_PASSWORD, parse_host};
 use dunlin_drivers::Login;
@@ -12,7 +13,6 @@ use hyper::StatusCode;
 
 use super::Context;
 use super::routes::{Answer, answer_write, decode, json};
-use super::types::registry::{LoginBody, RegistryDigest};
 use crate::{images, registries};
 
 /// Checks a login through the container engine, then encrypts it and writes it to the replicated state.

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_api::UsageRow;
+use dunlin_api::session::ExecBody;
 use dunlin_core::contract::{AgentProblem, Problem};
 use dunlin_core::engines;
 use dunlin_core::images::{Lookup, Resolved};
@@ -29,8 +31,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::api::call::OutputLocation;
 use crate::api::exec_events::ExecRequest;
-use crate::api::session::ExecBody;
-use crate::api::types::UsageRow;
 use crate::api::usage::Samples;
 use crate::exec::Session;
 use crate::images;

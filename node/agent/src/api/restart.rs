@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use dunlin_api::{RestartBody, Restarted};
 use dunlin_core::contract::{Problem, Request};
 use dunlin_gossip::model::Requester;
 use hyper::StatusCode;
 
 use super::Context;
 use super::routes::{Answer, json, submit, write_timeout};
-use super::types::{RestartBody, Restarted};
 
 /// Restarts services, and replies with their names.
 pub(super) async fn restart(context: &Arc<Context>, by: &Requester, body: RestartBody) -> Result<Answer, Problem> {

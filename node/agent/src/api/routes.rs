@@ -7,6 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_api::{
+    CheckRow, NewToken, RemoveBody, ResolveBody, RolloutBody, RolloutWord, RoundTripsRow, ScaleBody, TokenBody,
+    WhatIfBody, WrittenBody,
+};
 use dunlin_core::contract::{
     AgentProblem, Problem, Reply, Request, RequestProblem, RolloutOrder, TokenProblem, Written,
 };
@@ -39,10 +43,6 @@ use super::registries;
 use super::restart;
 use super::table::Route;
 use super::trust;
-use super::types::{
-    CheckRow, NewToken, RemoveBody, ResolveBody, RolloutBody, RolloutWord, RoundTripsRow, ScaleBody, TokenBody,
-    WhatIfBody, WrittenBody,
-};
 use super::{Context, MAX_READERS};
 use super::{changes, network, unnamed, upgrade, usage, volumes};
 use crate::addresses;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_api::{Admitted, Aftermath, RemoveNodeBody, RemovedNode, Rotation, WrittenBody};
 use dunlin_core::contract::{AgentProblem, NodeProblem, Problem, ProblemKind, Request};
 use dunlin_core::query::trust::AdmittedRow;
 use dunlin_core::text::token_text;
@@ -19,7 +20,6 @@ use tokio::time::{Instant, sleep};
 
 use super::call::{ResolvedNode, StartedRotation};
 use super::routes::{Answer, json, submit, write_timeout};
-use super::types::{Admitted, Aftermath, RemoveNodeBody, RemovedNode, Rotation, WrittenBody};
 use super::{Context, relay};
 
 /// How long a rate-limited write is retried, because half of the work is already done. Even after the largest deploy,

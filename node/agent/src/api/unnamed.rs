@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_api::UnnamedVolumesRow;
 use dunlin_core::contract::Problem;
 use dunlin_core::storage::{Cluster, Inquiry, Occasion, describe_unnamed};
 use dunlin_gossip::id::NodeId;
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 
 use super::Context;
 use super::routes::{Answer, deployable_stack, json};
-use super::types::UnnamedVolumesRow;
 use crate::storage::survey;
 
 /// How many nodes are asked besides those that run the services. An image that none of them has is probably new.

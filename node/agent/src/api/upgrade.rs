@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_api::{NodeBinary, RunHolder, StepBody};
 use dunlin_core::contract::{AgentProblem, Problem};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Requester;
@@ -21,7 +22,6 @@ use super::Context;
 use super::call::Listing;
 use super::routes::{Answer, collect, json, parse};
 use super::table::UpgradeRoute;
-use super::types::upgrade::{NodeBinary, RunHolder, StepBody};
 use crate::images::parse_digest;
 use crate::upgrade::peers::Order;
 use crate::upgrade::{blocking, files};

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dunlin_api::UsageRow;
 use dunlin_core::Node;
 use dunlin_core::contract::{Problem, RequestProblem};
 use dunlin_gossip::contract::MemberState;
@@ -17,7 +18,6 @@ use hyper::StatusCode;
 use tokio::io::AsyncReadExt as _;
 
 use super::routes::{Answer, json};
-use super::types::UsageRow;
 use super::{Context, relay};
 
 /// The most nodes that one request asks: about the rows of one screen.

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use dunlin_api::status_of;
 use dunlin_core::contract::{ImageProblem, Problem, ProblemKind};
 use dunlin_core::images::stored::store_name;
 use dunlin_drivers::RegistryEndpoint;
@@ -30,7 +31,6 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::store::{ImageStore, STALL, lock, parse_digest, read_pieces};
-use crate::api::types::status_of;
 
 /// Maximum number of connections. Further clients wait.
 const MAX_CONNECTIONS: usize = 64;

@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::query::{self, AllocationRow, NodeRow};
 use dunlin_core::text::register_text;
 use dunlin_gossip::contract::{DiskStall, MemberState};
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 
-use crate::api::types::{CheckRow, Verdict};
 use crate::network::Checkup;
 use crate::run::Agent;
 use crate::status::snapshot::StatusSnapshot;

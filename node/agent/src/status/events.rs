@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use dunlin_api::EventRow;
 use dunlin_core::contract::Event;
 use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::id::NodeId;
 use tokio::sync::broadcast;
-
-use crate::api::types::EventRow;
 
 /// The number of events kept in memory.
 pub(crate) const KEPT: usize = 1_000;

@@ -7,10 +7,9 @@
 use std::io;
 use std::path::PathBuf;
 
+use dunlin_api::{RUN_LEASE, RunHolder};
 use dunlin_host::clock;
 use tokio::sync::Mutex;
-
-use crate::api::types::upgrade::{RUN_LEASE, RunHolder};
 
 /// This node's lock file.
 #[derive(Debug)]

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use dunlin_api::{BinaryStatus, Step};
 use dunlin_gossip::id::NodeId;
 use dunlin_images::Digest;
 use dunlin_transport::Net;
@@ -24,7 +25,6 @@ use tokio::io::AsyncRead;
 use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit, watch};
 
 use crate::api::call::{Listing, LoopHandle};
-use crate::api::types::upgrade::{BinaryStatus, Step};
 use crate::settings::Settings;
 use files::{RUNNING, UpgradeFiles};
 use health::{Baseline, Status};

@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_api::{BinaryStatus, Step};
 use dunlin_gossip::id::NodeId;
 use dunlin_images::Digest;
 use dunlin_transport::{Net, RecvHalf, SendHalf};
@@ -20,7 +21,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use super::files::PIECE;
 use super::{Source, UpgradeError, Upgrader};
 use crate::api::relay::ACCEPTED;
-use crate::api::types::upgrade::{BinaryStatus, Step};
 
 /// Timeout for the other agent's status byte.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);

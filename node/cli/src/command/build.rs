@@ -4,7 +4,7 @@ mod docker;
 
 use std::collections::BTreeSet;
 
-use dunlin_agent::api::types::registry::RegistryDigest;
+use dunlin_api::RegistryDigest;
 use dunlin_compose::{Build, Project};
 use dunlin_core::images::stored::{StoredImage, store_name};
 use dunlin_core::images::{PullPolicy, Reference};

@@ -1,6 +1,6 @@
 //! `dunlin conflicts`: lists concurrent writes and resolves them.
 
-use dunlin_agent::api::types::{ResolveBody, WrittenBody};
+use dunlin_api::{ResolveBody, WrittenBody};
 
 use super::listing::{self, fetch};
 use super::{CommandResult, write};

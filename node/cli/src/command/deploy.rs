@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use dunlin_agent::api::types::{DeployBody, UnnamedVolumesRow, WrittenBody, default_timeout_ms};
+use dunlin_api::{DeployBody, UnnamedVolumesRow, WrittenBody, default_timeout_ms};
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
 

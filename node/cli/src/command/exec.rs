@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
-use dunlin_agent::api::session::{ExecBody, Frame};
+use dunlin_api::session::{ExecBody, Frame};
 
 use super::CommandResult;
 use super::input::Input;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dunlin_agent::api::types::image::{
+use dunlin_api::{
     ImageEndpoint, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody, RemovedImages,
     StoredLayer,
 };

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dunlin_agent::api::types::{Aftermath, OrderWord, RemoveNodeBody, RemovedNode, Rotation};
+use dunlin_api::{Aftermath, OrderWord, RemoveNodeBody, RemovedNode, Rotation};
 
 use super::{CommandResult, node_edit, write};
 use crate::args::{Durability, Node};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::api::types::{OrderNodeBody, OrderWord, OrderedNode};
+use dunlin_api::{OrderNodeBody, OrderWord, OrderedNode};
 use dunlin_core::amount::{Dialect, parse_duration};
 use dunlin_gossip::model::Taint;
 
@@ -187,7 +187,7 @@ fn parse_deadline(text: &str) -> Result<Duration, Failure> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use dunlin_agent::api::types::WrittenBody;
+    use dunlin_api::WrittenBody;
     use serde_json::json;
 
     use super::*;

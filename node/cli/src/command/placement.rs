@@ -1,6 +1,6 @@
 //! `dunlin plan`, `whatif` and `explain`: read-only queries about placement.
 
-use dunlin_agent::api::types::WhatIfBody;
+use dunlin_api::WhatIfBody;
 use dunlin_core::query::ask::Change;
 use serde_json::Value;
 

@@ -5,8 +5,7 @@ mod docker_login;
 use std::io::{self, IsTerminal as _, Read as _};
 use std::time::Duration;
 
-use dunlin_agent::api::types::WrittenBody;
-use dunlin_agent::api::types::registry::{LoginBody, Password};
+use dunlin_api::{LoginBody, Password, WrittenBody};
 use dunlin_core::contract::Problem;
 use dunlin_core::registries::{MAX_PASSWORD, parse_host};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};

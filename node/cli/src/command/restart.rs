@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use dunlin_agent::api::types::{RestartBody, Restarted};
+use dunlin_api::{RestartBody, Restarted};
 
 use super::wait::StackWait;
 use super::{CommandResult, write};

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::api::types::{RolloutBody, RolloutWord, WrittenBody};
+use dunlin_api::{RolloutBody, RolloutWord, WrittenBody};
 use serde_json::Value;
 
 use super::listing::{fetch, matches, show};

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use dunlin_agent::api::types::{AddBody, DropBody, WrittenBody};
+use dunlin_api::{AddBody, DropBody, WrittenBody};
 use dunlin_core::contract::{UNNAMED_RUN, WaitReason};
 use dunlin_gossip::model::Service;
 use serde_json::{Map, Value, json};

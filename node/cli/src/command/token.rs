@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_agent::api::types::{NewToken, TokenBody, WrittenBody};
+use dunlin_api::{NewToken, TokenBody, WrittenBody};
 
 use super::listing::{fetch, show};
 use super::{CommandResult, write};

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dunlin_agent::api::types::upgrade::NodeBinary;
 use dunlin_agent::upgrade::UpgradeError;
 use dunlin_agent::upgrade::files::{self, Processor};
+use dunlin_api::NodeBinary;
 use dunlin_images::Digest;
 
 use super::CommandResult;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::api::types::WrittenBody;
+use dunlin_api::WrittenBody;
 use dunlin_core::storage::normalize;
 use dunlin_gossip::model::VolumeName;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::api::types::WrittenBody;
+use dunlin_api::WrittenBody;
 use dunlin_compose::Project;
 use dunlin_gossip::model::{FailureAction, ServiceName};
 

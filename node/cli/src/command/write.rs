@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dunlin_agent::api::types::{DropBody, RemoveBody, ScaleBody, WrittenBody};
+use dunlin_api::{DropBody, RemoveBody, ScaleBody, WrittenBody};
 use dunlin_core::contract::Ack;
 
 use super::{CommandResult, volume};

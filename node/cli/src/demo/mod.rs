@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::api::types::{DeployBody, WrittenBody};
+use dunlin_api::{DeployBody, WrittenBody};
 use serde::Serialize;
 
 use crate::args::Demo;

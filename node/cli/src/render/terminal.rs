@@ -4,7 +4,7 @@ use std::io::stdin;
 use std::process::{Command, Stdio, exit};
 use std::thread;
 
-use dunlin_agent::api::session::Size;
+use dunlin_api::session::Size;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 

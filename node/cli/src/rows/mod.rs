@@ -5,7 +5,7 @@
 
 mod read;
 
-use dunlin_agent::api::types;
+use dunlin_api as types;
 use dunlin_core::query::{self, ask};
 use serde_json::{Map, Value};
 
@@ -35,7 +35,7 @@ read::rows! {
     }
 
     /// A row of `GET /v1/images`.
-    struct ImageRow from types::image::ImageRow {
+    struct ImageRow from types::ImageRow {
         name: String,
         digest: String,
         current: bool,
@@ -48,7 +48,7 @@ read::rows! {
     }
 
     /// A row of `GET /v1/images/transfers`.
-    struct TransferRow from types::image::TransferRow {
+    struct TransferRow from types::TransferRow {
         replica: String,
         node: String,
         image: String,
@@ -254,7 +254,7 @@ read::rows! {
     }
 
     /// A row of `GET /v1/registries`.
-    struct RegistryRow from types::registry::RegistryRow {
+    struct RegistryRow from types::RegistryRow {
         registry: String,
         username: String,
         since_ms: u64,
@@ -316,7 +316,7 @@ read::rows! {
     }
 
     /// One of the `peers` of `GET /v1/status`.
-    struct PeerRow from types::PeerSnapshot {
+    struct PeerRow from dunlin_agent::api::PeerSnapshot {
         id: String,
         node: String,
         state: String,

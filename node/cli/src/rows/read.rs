@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_agent::api::types::Verdict;
+use dunlin_api::Verdict;
 use dunlin_gossip::contract::MemberState;
 use dunlin_placement::Score;
 use serde_json::{Map, Value};

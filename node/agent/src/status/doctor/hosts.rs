@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::query::ProblemRow;
 use dunlin_gossip::model::{DriverKind, HostFault, NodeHeader};
 
 use super::check;
-use crate::api::types::{CheckRow, Verdict};
 
 /// Checks that the engine answers and has room, if this host ever had one.
 pub(super) fn check_engine(header: &NodeHeader) -> CheckRow {

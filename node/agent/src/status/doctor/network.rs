@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 
+use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::query::ProblemRow;
 use dunlin_firewall::{Finding, Traffic};
 
 use super::check;
 use super::port::describe_route;
-use crate::api::types::{CheckRow, Verdict};
 use crate::network::{Checkup, Diversion, MTU, Network, Observations, PathState, PeerPath};
 
 const NETWORK: &str = "network";

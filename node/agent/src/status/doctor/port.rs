@@ -3,12 +3,12 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use dunlin_api::{CheckRow, Verdict};
 use dunlin_gossip::contract::MemberState;
 use dunlin_tunnel::ChosenRoute;
 
 use super::{PORT, check};
 use crate::api::read;
-use crate::api::types::{CheckRow, Verdict};
 use crate::run::Agent;
 
 /// The most silent peers that are examined.

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use dunlin_api::{CheckRow, Verdict};
 use dunlin_host::space::{MIB, Space};
 
 use super::DISK;
-use crate::api::types::{CheckRow, Verdict};
 
 /// Adds the free space to the `disk` check, and worsens its verdict if little is left.
 pub(crate) async fn add_free_space(checks: &mut [CheckRow], data_dir: &Path) {

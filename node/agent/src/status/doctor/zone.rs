@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
+use dunlin_api::{CheckRow, Verdict};
 use dunlin_drivers::resolv_conf;
 use dunlin_drivers::resolvers::is_ours;
 use tokio::net::UdpSocket;
 
 use super::check;
-use crate::api::types::{CheckRow, Verdict};
 use crate::dns::host_resolver::STUBS;
 use crate::dns::listen_addresses;
 

@@ -4,7 +4,7 @@ use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use dunlin_agent::api::types::image::LocalImageBody;
+use dunlin_api::LocalImageBody;
 use dunlin_core::images::BUILT_LABEL;
 use dunlin_core::images::origin::{Origin, Provenance};
 use serde_json::Value;

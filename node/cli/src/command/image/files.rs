@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use dunlin_agent::api::types::image::{LocalImageBody, MissingParts, PushBody, PushedImage, StoredLayer};
+use dunlin_api::{LocalImageBody, MissingParts, PushBody, PushedImage, StoredLayer};
 use dunlin_core::images::stored::{MAX_STORED_FILES, StoredImage, files_name};
 use dunlin_gossip::model::FileTree;
 use dunlin_images::Digest;

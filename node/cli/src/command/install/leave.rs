@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::api::types::{OrderNodeBody, OrderWord, OrderedNode, WhatIfBody, default_timeout_ms};
 use dunlin_agent::uninstall::has_peers;
+use dunlin_api::{OrderNodeBody, OrderWord, OrderedNode, WhatIfBody, default_timeout_ms};
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dunlin_agent::api::types::registry::Password;
+use dunlin_api::Password;
 use dunlin_core::registries::{TOKEN_USER, parse_host, server_address};
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use dunlin_agent::api::types::RoundTripsRow;
+use dunlin_api::RoundTripsRow;
 use dunlin_core::query::{ClusterExport, ExportedNode, ExportedService};
 use dunlin_gossip::model::{Mode, ServiceName, StackName};
 use dunlin_sim::scenario::{number_zones, parse, quoted, service_text};

@@ -4,7 +4,7 @@ mod actions;
 mod keys;
 mod polls;
 
-use dunlin_agent::api::types::{RolloutWord, WrittenBody};
+use dunlin_api::{RolloutWord, WrittenBody};
 use ratatui::crossterm::event::KeyEvent;
 use ratatui::layout::Size;
 

@@ -2,7 +2,7 @@
 //!
 //! The colours are the terminal's own 16, so they suit dark and light themes.
 
-use dunlin_agent::api::types::RolloutWord;
+use dunlin_api::RolloutWord;
 use ratatui::Frame;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_agent::api::types::{RolloutBody, RolloutWord, WhatIfBody, WrittenBody};
+use dunlin_api::{RolloutBody, RolloutWord, WhatIfBody, WrittenBody};
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
 use serde_json::Value;

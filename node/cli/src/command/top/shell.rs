@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::stdin;
 use std::os::fd::AsFd as _;
 
-use dunlin_agent::api::session::{ExecBody, Frame, Size};
+use dunlin_api::session::{ExecBody, Frame, Size};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, poll};
 

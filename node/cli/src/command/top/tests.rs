@@ -1,6 +1,6 @@
 //! Drives the state with keys and messages, and reads the frames from ratatui's `TestBackend`.
 
-use dunlin_agent::api::types::RolloutWord;
+use dunlin_api::RolloutWord;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::KeyCode;

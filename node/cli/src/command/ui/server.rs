@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dunlin_agent::api::types::default_timeout_ms;
+use dunlin_api::default_timeout_ms;
 use serde_json::{Value, json};
 
 use super::access::{Access, generate_secret, is_same_origin};

@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use dunlin_agent::api::types::upgrade::{NodeBinary, RunHolder};
+use dunlin_api::{NodeBinary, RunHolder};
 
 use super::report::Report;
 use crate::client::Client;

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::api::types::upgrade::{BinaryStatus, NodeBinary, Step, StepBody};
 use dunlin_agent::upgrade::health::{Adoption, Baseline, POLL};
+use dunlin_api::{BinaryStatus, NodeBinary, Step, StepBody};
 
 use super::Job;
 use super::report::{Outcome, Report, describe, short};

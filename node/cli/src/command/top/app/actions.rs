@@ -1,6 +1,6 @@
 //! Moves between views, runs the commands after `:`, and starts actions on a row.
 
-use dunlin_agent::api::types::RolloutWord;
+use dunlin_api::RolloutWord;
 
 use super::{App, Effect, Link, Mode, View};
 use crate::changes::Topic;

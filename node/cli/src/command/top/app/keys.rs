@@ -1,6 +1,6 @@
 //! What each key does. The keys follow k9s where it has the same function.
 
-use dunlin_agent::api::types::RolloutWord;
+use dunlin_api::RolloutWord;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{App, Effect, Mode, View};

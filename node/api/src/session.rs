@@ -122,7 +122,10 @@ impl Frame {
     }
 
     /// Reads the next frame asynchronously. Not cancellation safe.
-    pub(crate) async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// The other side has disconnected, or sent an invalid frame.
+    pub async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let mut head = [0; HEAD];
         from.read_exact(&mut head).await?;
         let (kind, mut rest) = parse_header(head)?;

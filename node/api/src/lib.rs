@@ -2,10 +2,11 @@
 //!
 //! The CLI uses the same types, so the two cannot drift apart. `GET /v1/openapi.json` lists the routes.
 
-mod event;
-pub mod image;
-pub mod registry;
-pub mod upgrade;
+mod events;
+mod images;
+mod registries;
+pub mod session;
+mod upgrade;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +20,11 @@ use dunlin_gossip::model::{RolloutPolicy, Service, ServiceName, Waves};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use event::EventRow;
-pub use usage::UsageRow;
-
-pub use crate::status::snapshot::PeerSnapshot;
+pub use events::*;
+pub use images::*;
+pub use registries::*;
+pub use upgrade::*;
+pub use usage::*;
 
 /// `POST /v1/deploy` and `POST /v1/plan`. A plan writes nothing, so `waves`, `ack` and `timeout_ms` do not affect it.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -399,7 +401,8 @@ impl WrittenBody {
     }
 
     /// Combines the results of two writes: the newer timestamp, and the confirmations of the less durable write.
-    pub(super) fn and(self, other: Self) -> Self {
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
         let hlc = self.hlc.max(other.hlc);
         let (mut worse, better) = if other.missing() > self.missing() { (other, self) } else { (self, other) };
         worse.warnings.extend(better.warnings);
