@@ -13,8 +13,8 @@ use dunlin_gossip::model::{Service, ServiceName};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
-use crate::api::call::LoopHandle;
 use crate::api::{Context, relay};
+use crate::run::call::LoopHandle;
 
 /// How long the engines get to answer. A deploy goes on without the answers of the others.
 const SURVEY: Duration = Duration::from_secs(3);

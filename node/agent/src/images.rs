@@ -30,8 +30,8 @@ pub(crate) use peers::{Request, SURVEY};
 pub(crate) use store::{ImageStore, current, parse_digest};
 
 use crate::api::Context;
-use crate::api::call::LoopHandle;
 use crate::api::relay;
+use crate::run::call::LoopHandle;
 
 /// Maximum number of concurrent lookups. Almost no Compose file has more images.
 const MAX_LOOKUPS: usize = 32;

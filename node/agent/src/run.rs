@@ -3,6 +3,11 @@
 //! The core makes all decisions. It runs only on this task, one turn at a time. A turn never waits for a disk, a peer
 //! or a process. Slow turns are logged with their cause, because a node with long turns looks dead to its peers.
 
+pub(crate) mod call;
+pub(crate) mod changes;
+pub(crate) mod exec_events;
+mod queue;
+pub(crate) mod read;
 mod sources;
 
 use std::any::Any;
@@ -28,10 +33,6 @@ use tokio::sync::oneshot;
 use sources::Wake;
 pub(crate) use sources::{Sources, StopSignals};
 
-use crate::api::call::Call;
-use crate::api::changes::hub::Hub;
-use crate::api::queue::answer_listing;
-use crate::api::read;
 use crate::api::relay;
 use crate::api::usage::{self, Samples};
 use crate::disk::{Disk, Progress};
@@ -42,6 +43,9 @@ use crate::identity::{lan, seeds};
 use crate::images::ImageStore;
 use crate::network::{Network, Report};
 use crate::registries::Keyring;
+use crate::run::call::Call;
+use crate::run::changes::Hub;
+use crate::run::queue::answer_listing;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
 use crate::upgrade::{self, Upgrader};

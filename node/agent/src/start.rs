@@ -27,8 +27,6 @@ use tokio::sync::mpsc;
 
 use crate::addresses;
 use crate::api::Api;
-use crate::api::call::LoopHandle;
-use crate::api::read;
 use crate::disk::{self, Disk, Loaded};
 use crate::dns::{self, NameServer};
 use crate::error::AgentError;
@@ -39,6 +37,8 @@ use crate::identity::setup::{self, Membership};
 use crate::identity::{lan, seeds};
 use crate::images;
 use crate::network::{self, Network};
+use crate::run::call::LoopHandle;
+use crate::run::read;
 use crate::run::{Agent, End, Parts, Sources, StopSignals, offending_record};
 use crate::settings::Settings;
 use crate::upgrade::Upgrader;

@@ -3,8 +3,6 @@
 //! The `hub` computes the changes in the agent's loop. Each viewer has a task that only copies text. A viewer that
 //! reads too slowly subscribes again, and so resumes from the `backlog` or is reset.
 
-mod backlog;
-pub(crate) mod hub;
 mod text;
 
 use std::sync::Arc;
@@ -20,10 +18,10 @@ use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, timeout_at};
 
 use super::Context;
-use super::call::LoopHandle;
 use super::routes::{Answer, stream_answer, stream_permit};
-use backlog::Batch;
-use hub::{Start, Subscription};
+use crate::run::call::LoopHandle;
+use crate::run::changes::backlog::Batch;
+use crate::run::changes::{Start, Subscription};
 
 /// A stream repeats its `synced` event after this much silence.
 const HEARTBEAT: Duration = Duration::from_secs(10);
@@ -35,7 +33,7 @@ pub fn snapshot_text(node: &Node, wall: Wall) -> String {
     feed.mark_all(node);
     while feed.step(node, wall) {}
     let rows: String = text::rows(feed.tables().rows(), &Topic::ALL).collect();
-    [text::RESET, &rows, &text::synced("snapshot", &super::read::name(node, node.view().me()), wall)].concat()
+    [text::RESET, &rows, &text::synced("snapshot", &crate::run::read::name(node, node.view().me()), wall)].concat()
 }
 
 /// Opens a stream of the comma-separated `topics`, by default all. `since` is the id of the state that the client has.
@@ -124,7 +122,7 @@ mod tests {
     use dunlin_core::query::feed::Tables;
 
     use super::*;
-    use crate::api::call::Call;
+    use crate::run::call::Call;
 
     #[tokio::test]
     async fn viewer_that_lags_subscribes_again_from_its_last_id_and_is_reset() {

@@ -11,9 +11,9 @@ use dunlin_gossip::model::{Requester, Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::StatusCode;
 
-use super::call::Question;
 use super::routes::{Answer, answer_question, deployable_stack, json, submit, write_timeout};
 use super::{Context, unnamed};
+use crate::run::call::Question;
 use crate::storage::survey;
 use crate::{engines, images};
 

@@ -13,8 +13,8 @@ use hyper::body::Body;
 
 use super::Context;
 use super::routes::{Answer, BODY_TIMEOUT, parse, stream_answer, stream_permit, with_node_name};
-use crate::api::exec_events::ExecRequest;
 use crate::api::relay::{self, ClientInput};
+use crate::run::exec_events::ExecRequest;
 
 /// Maximum length of a body's first line. It is forwarded in a request header, which is limited to 64 KiB.
 const MAX_COMMAND: usize = 48 * 1024;

@@ -4,19 +4,15 @@
 //! makes no decisions: it passes writes to the core, serves reads from the core's view, and relays the output of
 //! workloads on other nodes.
 
-pub(crate) mod call;
 pub mod changes;
 mod deadline;
 mod deploy;
 mod exec;
-pub(crate) mod exec_events;
 mod images;
 mod network;
 mod one_service;
 mod openapi;
 mod orders;
-pub(crate) mod queue;
-pub(crate) mod read;
 mod refusal;
 mod registries;
 pub(crate) mod relay;
@@ -50,9 +46,9 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::images::ImageStore;
+use crate::run::call::LoopHandle;
 use crate::settings::Settings;
 use crate::upgrade::Upgrader;
-use call::LoopHandle;
 use deadline::WriteDeadline;
 
 pub use crate::status::snapshot::PeerSnapshot;

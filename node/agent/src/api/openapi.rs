@@ -10,9 +10,9 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use super::call::Listing;
 use super::table::{ID, ImageRoute, ROUTES, Route, UpgradeRoute};
 use crate::dns;
+use crate::run::call::Listing;
 use crate::status::snapshot::StatusSnapshot;
 
 const JSON: &str = "application/json";

@@ -29,11 +29,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::call::OutputLocation;
-use crate::api::exec_events::ExecRequest;
 use crate::api::usage::Samples;
 use crate::exec::Session;
 use crate::images;
+use crate::run::call::OutputLocation;
+use crate::run::exec_events::ExecRequest;
 use crate::storage::survey;
 
 pub(crate) const ACCEPTED: u8 = 0;
@@ -413,7 +413,7 @@ pub(crate) fn serve(
 fn answer_at_once(request: &Request, net: &Net, samples: &Samples) -> Vec<u8> {
     match request {
         Request::RoundTrips => write_trips(&own_trips(net)),
-        Request::Usage => super::read::json::<Vec<UsageRow>>(&samples.rows(clock::wall())),
+        Request::Usage => crate::run::read::json::<Vec<UsageRow>>(&samples.rows(clock::wall())),
         _ => Vec::new(),
     }
 }

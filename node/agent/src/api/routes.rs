@@ -32,7 +32,6 @@ use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::call::{Listing, OutputOf, Question};
 use super::deploy;
 use super::exec;
 use super::one_service;
@@ -46,10 +45,11 @@ use super::trust;
 use super::{Context, MAX_READERS};
 use super::{changes, network, unnamed, upgrade, usage, volumes};
 use crate::addresses;
-use crate::api::read;
 use crate::api::relay::{self, OutputRange, Trips};
 use crate::dns::probe::host_knows;
 use crate::identity::setup;
+use crate::run::call::{Listing, OutputOf, Question};
+use crate::run::read;
 use crate::status::doctor::{self, LoopChecks};
 
 /// Maximum size of a request body.

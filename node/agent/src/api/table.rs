@@ -3,7 +3,7 @@
 
 use hyper::Method;
 
-use super::call::Listing;
+use crate::run::call::Listing;
 
 /// The handler of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

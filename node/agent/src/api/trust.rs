@@ -18,9 +18,9 @@ use futures_util::future::join_all;
 use hyper::StatusCode;
 use tokio::time::{Instant, sleep};
 
-use super::call::{ResolvedNode, StartedRotation};
 use super::routes::{Answer, json, submit, write_timeout};
 use super::{Context, relay};
+use crate::run::call::{ResolvedNode, StartedRotation};
 
 /// How long a rate-limited write is retried, because half of the work is already done. Even after the largest deploy,
 /// the next write is accepted within a minute.

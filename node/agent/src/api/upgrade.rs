@@ -19,10 +19,10 @@ use tokio::io::{AsyncWriteExt as _, duplex};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Context;
-use super::call::Listing;
 use super::routes::{Answer, collect, json, parse};
 use super::table::UpgradeRoute;
 use crate::images::parse_digest;
+use crate::run::call::Listing;
 use crate::upgrade::peers::Order;
 use crate::upgrade::{blocking, files};
 

@@ -326,7 +326,7 @@ impl NameServer {
                 .map(|(service, stack)| query::named(node, &service, &stack, left_out))
                 .unwrap_or_default(),
         };
-        crate::api::read::json(&explained)
+        crate::run::read::json(&explained)
     }
 
     pub(crate) async fn stop(self) {

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
 
 use super::host_resolver::host_conf;
-use crate::api::call::LoopHandle;
+use crate::run::call::LoopHandle;
 use crate::status::doctor::{Serves, ask_for_cluster};
 
 /// How often the servers of other nodes are probed.
@@ -153,7 +153,7 @@ mod tests {
     use dunlin_names::Zone;
 
     use super::*;
-    use crate::api::call::Call;
+    use crate::run::call::Call;
 
     #[test]
     fn every_node_is_probed_in_turn_however_many_answer() {

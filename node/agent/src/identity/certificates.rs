@@ -21,9 +21,9 @@ use dunlin_host::clock;
 use dunlin_transport::{Authority, Credentials, HandoverReply, HandoverRequest, KeyError, Net, NetError, NodeKeys};
 use tokio::sync::mpsc;
 
-use crate::api::call::StartedRotation;
 use crate::identity::setup::{Membership, SetupError};
 use crate::run::Agent;
+use crate::run::call::StartedRotation;
 use crate::settings::Settings;
 
 /// Minimum interval between two handover requests to the same member.
@@ -242,7 +242,7 @@ impl Agent {
         match self.certs.adopt_authority(handed) {
             Ok(true) => {
                 self.keyring.switch_to(&self.net.credentials().authority);
-                let by = crate::api::read::name(&self.node, handed.by);
+                let by = crate::run::read::name(&self.node, handed.by);
                 self.credentials_changed(TrustEvent::AuthorityReceived { from: by });
                 self.maintain_certificates();
             }

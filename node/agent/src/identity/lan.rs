@@ -15,7 +15,7 @@ use nix::sys::socket::SockaddrStorage;
 use tokio::time::sleep;
 
 use super::seeds::seed_search;
-use crate::api::call::LoopHandle;
+use crate::run::call::LoopHandle;
 
 /// The interval between two checks for lost members, and the first pause between two beacons.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -20,7 +20,7 @@ use dunlin_transport::Net;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::api::call::LoopHandle;
+use crate::run::call::LoopHandle;
 
 /// Interval between two checks for lost members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -133,8 +133,8 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::api::call::Call;
     use crate::identity::duplicate_node::tests::header;
+    use crate::run::call::Call;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 

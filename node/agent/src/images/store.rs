@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use super::eviction::{DeployedUploads, EngineRelief};
 use super::fetch::Transfers;
-use crate::api::call::LoopHandle;
+use crate::run::call::LoopHandle;
 use crate::settings::Settings;
 
 /// The bytes of a blob that one transfer holds in memory.

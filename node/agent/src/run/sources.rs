@@ -11,10 +11,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::api::call::Call;
-use crate::api::queue::CallQueue;
 use crate::disk::Progress;
 use crate::network::Report;
+use crate::run::call::Call;
+use crate::run::queue::CallQueue;
 
 /// The error for a disk thread that exits without reporting why. Otherwise writes would be lost unnoticed.
 const DISK_GONE: &str = "the disk thread has exited; restart the agent, and report this with the log";
@@ -128,7 +128,7 @@ mod tests {
     async fn closed_progress_channel_is_a_disk_failure() {
         let (_net, net) = mpsc::channel(1);
         let (_drivers, drivers) = mpsc::channel(1);
-        let (_handle, calls) = crate::api::call::LoopHandle::new();
+        let (_handle, calls) = crate::run::call::LoopHandle::new();
         let (_handed, handed) = mpsc::channel(1);
         let (report, disk) = watch::channel(Progress::default());
         drop(report);

@@ -309,7 +309,7 @@ impl Agent {
             writes_refused: fast.refused,
             refused_of_late: fast.refused_recently,
             held_back: fast.held_back,
-            held_back_of: fast.origin.map(|origin| crate::api::read::name(&self.node, origin)),
+            held_back_of: fast.origin.map(|origin| crate::run::read::name(&self.node, origin)),
             dropped: DroppedFrames { control, push, sync },
         }
     }
@@ -332,7 +332,7 @@ impl Agent {
             let seen = self.counters.peers.get(&id).copied().unwrap_or_default();
             let header = self.node.view().nodes().get(&id).and_then(|known| known.header.as_deref());
             PeerSnapshot {
-                node: crate::api::read::name(&self.node, id),
+                node: crate::run::read::name(&self.node, id),
                 id: id.to_string(),
                 state,
                 since_ms: seen.changed.map(|(at, _)| at.0),

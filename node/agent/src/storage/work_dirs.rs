@@ -9,8 +9,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, Slot};
 use tokio::time::timeout;
 
-use crate::api::call::LoopHandle;
-use crate::api::read;
+use crate::run::call::LoopHandle;
+use crate::run::read;
 
 /// Longest pause between two sweeps. A replica can become ready elsewhere long after it has stopped here.
 const SWEEP: Duration = Duration::from_secs(60);

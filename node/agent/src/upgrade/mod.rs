@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::AsyncRead;
 use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit, watch};
 
-use crate::api::call::{Listing, LoopHandle};
+use crate::run::call::{Listing, LoopHandle};
 use crate::settings::Settings;
 use files::{RUNNING, UpgradeFiles};
 use health::{Baseline, Status};

@@ -8,8 +8,8 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_tunnel::ChosenRoute;
 
 use super::{PORT, check};
-use crate::api::read;
 use crate::run::Agent;
+use crate::run::read;
 
 /// The most silent peers that are examined.
 const MAX_EXAMINED: usize = 8;

@@ -7,8 +7,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester};
 use dunlin_host::clock;
 
-use crate::api::read;
 use crate::run::Agent;
+use crate::run::read;
 
 /// An event shows at most this many characters of a program's name.
 const MAX_PROGRAM: usize = 63;

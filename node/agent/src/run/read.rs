@@ -14,9 +14,9 @@ use dunlin_gossip::wire::RecordId;
 use dunlin_host::clock;
 use serde::Serialize;
 
-use crate::api::call::{Listing, OutputLocation, OutputOf, Question, ResolvedNode, SharedName};
-use crate::api::queue::Rows;
 use crate::run::Agent;
+use crate::run::call::{Listing, OutputLocation, OutputOf, Question, ResolvedNode, SharedName};
+use crate::run::queue::Rows;
 use crate::status::metrics;
 
 /// The shortest id prefix that is accepted as a node id.

@@ -3,6 +3,8 @@
 //! A *pass* brings the [`Feed`] up to date in short slices, and then sends the changed rows to the viewers as one
 //! batch. After a pass, the hub pauses in proportion to what the pass cost. Without viewers it computes nothing.
 
+pub(crate) mod backlog;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +15,8 @@ use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 use tokio::sync::{broadcast, oneshot};
 
-use super::backlog::{Backlog, Batch};
 use crate::status::events::{self, EventLog};
+use backlog::{Backlog, Batch};
 
 /// The longest duration of a slice. After a slice, the hub yields the loop to other work for the same time.
 const SLICE: Duration = Duration::from_millis(4);

@@ -22,11 +22,11 @@ use dunlin_gossip::wire::RecordId;
 use dunlin_names::Zone;
 use tokio::sync::{broadcast, mpsc, oneshot};
 
-use super::changes::hub::{Newcomer, Subscription};
+use super::changes::{Newcomer, Subscription};
 use super::queue::CallQueue;
-use super::usage::UsageSources;
-use crate::api::exec_events::ExecRequest;
+use crate::api::usage::UsageSources;
 use crate::identity::seeds::SeedSearch;
+use crate::run::exec_events::ExecRequest;
 use crate::status::doctor::LoopChecks;
 
 /// Capacity of the queue of calls to the loop.
