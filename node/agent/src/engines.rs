@@ -10,16 +10,20 @@ use dunlin_core::engines::{Inquiry, Limit, Report, find_gaps};
 use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName};
+use dunlin_peer::Query;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
-use crate::api::{Context, relay};
+use crate::api::Context;
 use crate::run::call::LoopHandle;
 
 /// How long the engines get to answer. A deploy goes on without the answers of the others.
 const SURVEY: Duration = Duration::from_secs(3);
 /// Nodes that are asked at a time.
 const AT_A_TIME: usize = 32;
+
+/// The features of a deploy that a node's engine lacks.
+pub(crate) const ENGINE: Query<Inquiry, Report> = Query::new("engine", 64 << 10, SURVEY);
 
 /// Asks all engines about the services of a deploy, and returns the warnings.
 pub(crate) async fn survey(
@@ -31,7 +35,7 @@ pub(crate) async fn survey(
         if node == context.me {
             return Some((node, context.drivers.report_on_engine(inquiry).await));
         }
-        Some((node, relay::ask_engine(&context.net, node, inquiry).await.ok()?))
+        Some((node, ENGINE.ask(&context.net, node, inquiry).await.ok()?))
     };
     let answers = stream::iter(context.handle.engines().await?).map(ask).buffer_unordered(AT_A_TIME);
     let answers: Vec<_> = answers.take_until(sleep(SURVEY)).collect().await;

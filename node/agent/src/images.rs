@@ -7,7 +7,7 @@ mod cache;
 mod copies;
 mod eviction;
 mod fetch;
-mod peers;
+pub(crate) mod peers;
 mod registry;
 mod source;
 mod store;
@@ -30,7 +30,6 @@ pub(crate) use peers::{Request, SURVEY};
 pub(crate) use store::{ImageStore, current, parse_digest};
 
 use crate::api::Context;
-use crate::api::relay;
 use crate::run::call::LoopHandle;
 
 /// Maximum number of concurrent lookups. Almost no Compose file has more images.
@@ -85,7 +84,7 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
         if node == context.me {
             return Some(context.drivers.resolve_image(lookup).await);
         }
-        match relay::resolve_image(&context.net, node, lookup).await {
+        match peers::RESOLVE_IMAGE.ask(&context.net, node, lookup).await {
             Ok(answer) => return answer,
             Err(problem) => tracing::debug!(%node, why = %problem, "cannot ask a node for a digest"),
         }

@@ -6,6 +6,7 @@
 pub(crate) mod call;
 pub(crate) mod changes;
 pub(crate) mod exec_events;
+mod peers;
 mod queue;
 pub(crate) mod read;
 mod sources;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::{
-    Ack, CurrentRecord, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
+    CurrentRecord, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
 };
 use dunlin_core::images::{self, Pinning};
 use dunlin_core::{Node, query};
@@ -27,13 +28,13 @@ use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::Requester;
 use dunlin_host::clock;
+use dunlin_peer::Incoming;
 use dunlin_transport::{Net, NetEvent};
 use tokio::sync::oneshot;
 
 use sources::Wake;
 pub(crate) use sources::{Sources, StopSignals};
 
-use crate::api::relay;
 use crate::api::usage::{self, Samples};
 use crate::disk::{Disk, Progress};
 use crate::dns::NameServer;
@@ -48,7 +49,7 @@ use crate::run::changes::Hub;
 use crate::run::queue::answer_listing;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
-use crate::upgrade::{self, Upgrader};
+use crate::upgrade::Upgrader;
 use crate::watchdog::Pulse;
 
 /// A turn that takes longer is logged.
@@ -261,26 +262,7 @@ impl Agent {
             NetEvent::Stale { peer } => return self.on_stale(peer),
             NetEvent::Handover(request) => return self.hand_over(request),
             NetEvent::Request { peer, header, send, recv } => {
-                if relay::is_leave_request(&header) {
-                    // Nobody waits for the reply, so the timeout has no effect.
-                    let ack = Ack::Nodes(1);
-                    let timeout = Duration::ZERO;
-                    self.request_unattended(Request::RemoveNode { node: peer, ack, timeout });
-                }
-                if let Some(request) = upgrade::peers::Request::parse(&header) {
-                    return Arc::clone(&self.upgrader).serve(peer, request, (send, recv));
-                }
-                let drivers = Arc::clone(&self.drivers);
-                let command = relay::serve(
-                    peer,
-                    &header,
-                    (send, recv),
-                    drivers,
-                    Arc::clone(&self.images),
-                    (&self.net, &self.samples),
-                );
-                let _gone = command.map(|wanted| self.log_exec(&wanted));
-                return;
+                return peers::ROUTER.dispatch(self, &header, Incoming::new(peer, send, recv));
             }
             NetEvent::Join(attempt) => {
                 let (newcomer, request) = Newcomer::start(attempt);

@@ -32,7 +32,7 @@ where
     let wanted = ExecRequest::new(&command, by.clone(), context.me).ok_or(RequestProblem::InvalidCommand)?;
     let permit = stream_permit(context)?;
     let node = context.handle.command(wanted).await?;
-    match relay::exec(context.me, &context.net, &context.drivers, (node, by), command, input).await {
+    match relay::exec(context.me, &context.net, &context.drivers, node, by, command, input).await {
         Ok(output) => Ok(stream_answer("application/octet-stream", permit, output)),
         Err(problem) => Err(with_node_name(context, node, problem).await),
     }

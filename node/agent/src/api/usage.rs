@@ -13,12 +13,12 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Resources};
 use dunlin_gossip::time::Wall;
+use dunlin_peer::Query;
 use futures_util::future::join_all;
 use hyper::StatusCode;
-use tokio::io::AsyncReadExt as _;
 
+use super::Context;
 use super::routes::{Answer, json};
-use super::{Context, relay};
 
 /// The most nodes that one request asks: about the rows of one screen.
 const MAX_NODES: usize = 64;
@@ -28,6 +28,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ANSWER: u64 = 2 << 20;
 /// A sample is dropped after this long, which is three sampling periods.
 const MAX_AGE: Duration = Duration::from_secs(45);
+
+/// The usage of a node's allocations.
+pub(crate) const USAGE: Query<(), Vec<UsageRow>> = Query::new("usage", MAX_ANSWER, TIMEOUT);
 
 /// The last sample of each allocation of this node.
 #[derive(Debug, Default)]
@@ -78,17 +81,11 @@ pub(super) async fn collect(context: &Context, nodes: Option<&str>) -> Result<An
         ids.filter(|ids| ids.len() <= MAX_NODES).ok_or(RequestProblem::NotNodeIds { limit: MAX_NODES })
     };
     let (mut rows, others) = context.handle.usage(nodes.map(parse).transpose()?).await?;
-    let answers = join_all(others.into_iter().map(|node| tokio::time::timeout(TIMEOUT, ask(context, node)))).await;
+    let answers =
+        join_all(others.into_iter().map(|node| tokio::time::timeout(TIMEOUT, USAGE.ask(&context.net, node, &()))))
+            .await;
     rows.extend(answers.into_iter().flatten().flatten().flatten());
     json(StatusCode::OK, &rows)
-}
-
-/// The rows of another node. None if it does not answer, or runs a version without this request.
-async fn ask(context: &Context, node: NodeId) -> Option<Vec<UsageRow>> {
-    let (_send, recv) = relay::open_usage(&context.net, node).await.ok()?;
-    let mut text = Vec::new();
-    recv.take(MAX_ANSWER).read_to_end(&mut text).await.ok()?;
-    serde_json::from_slice(&text).ok()
 }
 
 #[cfg(test)]

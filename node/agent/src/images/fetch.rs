@@ -16,13 +16,13 @@ use dunlin_core::contract::{ImageProblem, NodeEvent, Problem};
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::{Descriptor, Digest, Entry, MAX_MANIFEST, StoreError};
-use dunlin_transport::{RecvHalf, SendHalf};
+use dunlin_peer::Stream;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::peers::{Request, SURVEY, send_line};
+use super::peers::{Request, SURVEY};
 use super::store::{ImageStore, PIECE, STALL, append, blocking, lock, to_problem};
 
 /// The most peers to which a node sends one large blob at a time.
@@ -194,19 +194,13 @@ impl ImageStore {
     }
 
     /// Answers a peer's request for a blob.
-    pub(super) async fn send_blob(
-        &self,
-        digest: &Digest,
-        is_overdue: bool,
-        send: &mut SendHalf,
-        recv: &mut RecvHalf,
-    ) -> io::Result<()> {
+    pub(super) async fn send_blob(&self, digest: &Digest, is_overdue: bool, stream: &mut Stream) -> io::Result<()> {
         let source = match self.transfers.arriving.get(digest).map(|source| Source::clone(&source)) {
             Some(source) => source,
             None => {
                 let wanted = digest.clone();
                 let Ok((file, size)) = self.on_disk(move |disk| disk.open_blob(&wanted)).await else {
-                    return send_line(send, &Offer::Missing).await;
+                    return stream.write_line(&Offer::Missing).await;
                 };
                 Source { file: Arc::new(file), size, written: watch::channel(size).1 }
             }
@@ -215,9 +209,9 @@ impl ImageStore {
         let is_idle = receivers.available_permits() == MAX_RECEIVERS;
         let place = receivers.try_acquire().ok().filter(|_| is_idle || is_overdue);
         if place.is_none() && source.size > SMALL_BLOB {
-            return send_line(send, &Offer::Busy).await;
+            return stream.write_line(&Offer::Busy).await;
         }
-        send_line(send, &Offer::Size(source.size)).await?;
+        stream.write_line(&Offer::Size(source.size)).await?;
         let Source { file, size, mut written } = source;
         let mut sent = 0;
         while sent < size {
@@ -225,12 +219,12 @@ impl ImageStore {
             let file = Arc::clone(&file);
             let mut piece = vec![0; piece_size(available - sent)];
             let piece = blocking(move || file.read_exact_at(&mut piece, sent).map(|()| piece)).await?;
-            timeout(STALL, send.write_all(&piece)).await??;
+            timeout(STALL, stream.send.write_all(&piece)).await??;
             sent += piece.len() as u64;
         }
         // A whole window may still be on its way, and a connection without a request is soon closed. The peer ends its
         // half of the stream once it has the blob.
-        let _ended = timeout(STALL, recv.read_u8()).await;
+        let _ended = timeout(STALL, stream.recv.read_u8()).await;
         Ok(())
     }
 }
@@ -298,12 +292,12 @@ impl Fetch<'_> {
         broken: &mut BTreeSet<NodeId>,
     ) -> Result<Outcome, ImageProblem> {
         let asked = timeout(STALL, self.store.ask(peer, Request::Blob { digest: digest.clone(), is_overdue })).await;
-        let Ok(Ok((offer, (_send, recv)))) = asked else { return Ok(Outcome::Unusable) };
+        let Ok(Ok((offer, mut stream))) = asked else { return Ok(Outcome::Unusable) };
         let is_intact = match offer {
             Offer::Busy => return Ok(Outcome::TryLater),
             Offer::Missing => return Ok(Outcome::Missing),
             Offer::Size(size) if size > max_size => false,
-            Offer::Size(size) => match self.receive(digest, size, recv).await? {
+            Offer::Size(size) => match self.receive(digest, size, &mut stream.recv).await? {
                 Some(is_intact) => is_intact,
                 None => return Ok(if broken.insert(peer) { Outcome::TryLater } else { Outcome::Unusable }),
             },

@@ -1,7 +1,4 @@
-//! The requests between the image stores of two nodes.
-//!
-//! A [`Request`] is the header of a request stream ([`relay`]). The answer is one line of JSON. For a blob, its bytes
-//! follow.
+//! The requests about images between two nodes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,19 +7,18 @@ use std::time::Duration;
 
 use dunlin_core::images::stored::{Presence, store_name};
 use dunlin_core::images::uploads::PushTimes;
-use dunlin_drivers::Drivers;
+use dunlin_core::images::{Lookup, Resolved};
+use dunlin_drivers::{Drivers, LOOKUP_TIMEOUT};
 use dunlin_gossip::id::NodeId;
 use dunlin_images::{Digest, Entry};
-use dunlin_transport::{RecvHalf, SendHalf};
+use dunlin_peer::{Endpoint, Incoming, Query, Stream};
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::sleep;
 
 use super::fetch::Progress;
 use super::store::ImageStore;
-use crate::api::relay;
 
 /// The longest answer: a catalog of about 15,000 images.
 const MAX_LINE: u64 = 4 << 20;
@@ -30,6 +26,13 @@ const MAX_LINE: u64 = 4 << 20;
 const AT_A_TIME: usize = 32;
 /// Timeout for querying all nodes. Each deploy does that, so a node that has just died delays a deploy this long.
 pub(crate) const SURVEY: Duration = Duration::from_secs(3);
+
+/// Has a node's engine look up the digest of an image.
+pub(crate) const RESOLVE_IMAGE: Query<Lookup, Option<Resolved>> =
+    Query::new("resolve-image", 64 << 10, LOOKUP_TIMEOUT.saturating_add(Duration::from_secs(5)));
+/// Asks a node's store. The answer is one line of JSON. For a blob, its bytes follow.
+pub(crate) const IMAGES: Endpoint<Request> =
+    Endpoint::new("images").transfer_if(|request| matches!(request, Request::Blob { .. }));
 
 /// A request of one store to another.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -69,17 +72,11 @@ pub(crate) struct Inventory {
     pub(crate) transfers: BTreeMap<Digest, Progress>,
 }
 
-/// A request stream after the first line of its answer has been read.
-pub(super) type Stream = (SendHalf, BufReader<RecvHalf>);
-
 impl ImageStore {
     /// Asks a peer and waits for its answer, however long that takes.
     pub(super) async fn ask<T: DeserializeOwned>(&self, node: NodeId, request: Request) -> io::Result<(T, Stream)> {
-        let (send, recv) = relay::open_images(&self.net, node, request).await.map_err(io::Error::other)?;
-        let mut recv = BufReader::new(recv);
-        let mut line = Vec::new();
-        (&mut recv).take(MAX_LINE).read_until(b'\n', &mut line).await?;
-        Ok((serde_json::from_slice(&line)?, (send, recv)))
+        let mut stream = IMAGES.open(&self.net, node, &request).await.map_err(io::Error::other)?;
+        Ok((stream.read_line(MAX_LINE).await?, stream))
     }
 
     /// Asks all of these nodes but this one. Nodes that do not answer in time, or have no store, are left out.
@@ -122,33 +119,27 @@ impl ImageStore {
     }
 
     /// Answers a peer.
-    pub(crate) async fn answer(
-        self: &Arc<Self>,
-        drivers: &Drivers,
+    pub(crate) async fn serve(
+        self: Arc<Self>,
+        drivers: Arc<Drivers>,
         request: Request,
-        send: &mut SendHalf,
-        recv: &mut RecvHalf,
+        incoming: Incoming,
     ) -> io::Result<()> {
+        let mut stream = incoming.accept().await?;
         match request {
-            Request::Inventory => send_line(send, &self.inventory()).await,
-            Request::Presence { image } => send_line(send, &self.presence(drivers, &image).await).await,
-            Request::Blob { digest, is_overdue } => self.send_blob(&digest, is_overdue, send, recv).await,
-            Request::Pull { image } => send_line(send, &drivers.pull_for_peer(&image).await).await,
+            Request::Inventory => stream.write_line(&self.inventory()).await,
+            Request::Presence { image } => stream.write_line(&self.presence(&drivers, &image).await).await,
+            Request::Blob { digest, is_overdue } => self.send_blob(&digest, is_overdue, &mut stream).await,
+            Request::Pull { image } => stream.write_line(&drivers.pull_for_peer(&image).await).await,
             Request::Keep { name, digest, .. } if self.would_evict(&name, &digest).await => {
-                send_line(send, &"the disk has no room for the images of old revisions").await
+                stream.write_line(&"the disk has no room for the images of old revisions").await
             }
             Request::Keep { name, digest, pushed_ms, by_hand_ms } => {
                 let failure = self.fetch(&name, &digest, PushTimes { pushed_ms, by_hand_ms }).await.err();
-                send_line(send, &failure.map(|problem| problem.to_string())).await
+                stream.write_line(&failure.map(|problem| problem.to_string())).await
             }
-            Request::Verify { digest } => send_line(send, &self.drop_if_damaged(&digest).await).await,
-            Request::Remove { images } => send_line(send, &self.remove(images).await).await,
+            Request::Verify { digest } => stream.write_line(&self.drop_if_damaged(&digest).await).await,
+            Request::Remove { images } => stream.write_line(&self.remove(images).await).await,
         }
     }
-}
-
-pub(super) async fn send_line(send: &mut SendHalf, answer: &(impl Serialize + Sync)) -> io::Result<()> {
-    let mut line = serde_json::to_vec(answer)?;
-    line.push(b'\n');
-    send.write_all(&line).await
 }

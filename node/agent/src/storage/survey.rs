@@ -1,20 +1,16 @@
 //! Asks the nodes which volumes and folders they have, and answers that question for this node.
-//!
-//! Once the other agent accepts the request ([`crate::api::relay`]), the inquiry is sent as one line of JSON. The
-//! report is JSON up to the end of the stream. An older agent refuses the request, and counts as not answering.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::storage::{Inquiry, Report, Survey};
 use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
-use dunlin_transport::{Net, RecvHalf, SendHalf};
+use dunlin_peer::{Endpoint, Incoming};
+use dunlin_transport::Net;
 use futures_util::{StreamExt as _, stream};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::{Instant, timeout, timeout_at};
-
-use crate::api::relay;
 
 /// Timeout for the reports of all nodes together. A client waits 15 s longer than its write timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,6 +18,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENCY: usize = 64;
 /// Maximum size of an inquiry or a report.
 const MAX_MESSAGE: u64 = 4 << 20;
+
+/// Once the peer accepts, the [`Inquiry`] follows as one line of JSON. The [`Report`] is JSON up to the end of the
+/// stream. An older agent refuses the request, and counts as not answering.
+pub(crate) const SURVEY: Endpoint<()> = Endpoint::new("survey");
 
 /// Sends the inquiry to `nodes`, and returns the reports that arrive in time.
 pub(crate) async fn ask(me: NodeId, net: &Net, drivers: &Drivers, nodes: Vec<NodeId>, inquiry: &Inquiry) -> Survey {
@@ -46,22 +46,17 @@ pub(crate) async fn ask_until(
 }
 
 async fn remote(net: &Net, node: NodeId, inquiry: &Inquiry) -> Option<Report> {
-    let (mut send, recv) = relay::open_survey(net, node).await.ok()?;
-    let mut line = serde_json::to_vec(inquiry).ok()?;
-    line.push(b'\n');
-    send.write_all(&line).await.ok()?;
-    let mut answer = Vec::new();
-    recv.take(MAX_MESSAGE).read_to_end(&mut answer).await.ok()?;
-    serde_json::from_slice(&answer).ok()
+    let mut stream = SURVEY.open(net, node, &()).await.ok()?;
+    stream.write_line(inquiry).await.ok()?;
+    stream.read_json(MAX_MESSAGE).await.ok()
 }
 
 /// Answers another agent's inquiry.
-pub(crate) async fn answer(drivers: &Drivers, recv: &mut RecvHalf, send: &mut SendHalf) -> io::Result<()> {
+pub(crate) async fn serve(drivers: Arc<Drivers>, incoming: Incoming) -> io::Result<()> {
+    let mut stream = incoming.accept().await?;
     let answered = async {
-        let mut line = Vec::new();
-        BufReader::new(recv.take(MAX_MESSAGE)).read_until(b'\n', &mut line).await?;
-        let report = drivers.report(&serde_json::from_slice(&line)?).await;
-        send.write_all(&serde_json::to_vec(&report)?).await
+        let report = drivers.report(&stream.read_line(MAX_MESSAGE).await?).await;
+        stream.write_json(&report).await
     };
     timeout(TIMEOUT, answered).await?
 }

@@ -1,10 +1,6 @@
 //! The requests between a coordinator and the nodes that it upgrades.
 //!
-//! The header of a request stream is `{"upgrade": REQUEST}`. The answer is the status byte of [`relay`], followed by a
-//! JSON result or by the bytes of the binary. Only an agent that does not know a request refuses it with that byte.
 //! The two ends are different builds by design, so this format can only grow.
-//!
-//! [`relay`]: crate::api::relay
 
 use std::io;
 use std::sync::Arc;
@@ -13,26 +9,23 @@ use std::time::Duration;
 use dunlin_api::{BinaryStatus, Step};
 use dunlin_gossip::id::NodeId;
 use dunlin_images::Digest;
-use dunlin_transport::{Net, RecvHalf, SendHalf};
+use dunlin_peer::{Endpoint, Incoming, PeerError, Stream};
+use dunlin_transport::{Net, SendHalf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::files::PIECE;
 use super::{Source, UpgradeError, Upgrader};
-use crate::api::relay::ACCEPTED;
 
-/// Timeout for the other agent's status byte.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stream stays open after its answer, unless the other agent closes it.
 const LINGER: Duration = Duration::from_secs(60);
 /// The longest JSON answer.
 const MAX_ANSWER: u64 = 64 << 10;
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Header {
-    upgrade: Request,
-}
+/// The answer is a JSON result, or the bytes of the binary. Only an agent that does not know a request refuses it.
+pub(crate) const UPGRADE: Endpoint<Request> =
+    Endpoint::new("upgrade").transfer_if(|request| *request == Request::Fetch);
 
 /// A request about upgrades.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -56,36 +49,26 @@ pub(crate) struct Order {
     pub(crate) by: String,
 }
 
-impl Request {
-    /// Reads the header of a request stream. None if the request is about something else.
-    pub(crate) fn parse(header: &[u8]) -> Option<Self> {
-        serde_json::from_slice(header).ok().map(|Header { upgrade }| upgrade)
-    }
-}
-
 /// Sends a request. Fails with [`io::ErrorKind::Unsupported`] if the other agent is too old to know it.
-async fn open(net: &Net, node: NodeId, request: Request) -> io::Result<(SendHalf, RecvHalf)> {
-    let is_transfer = request == Request::Fetch;
-    let header = serde_json::to_vec(&Header { upgrade: request })?;
-    let opened = if is_transfer { net.transfer(node, header).await } else { net.request(node, header).await };
-    let (send, mut recv) = opened.map_err(|error| io::Error::other(error.to_string()))?;
-    if tokio::time::timeout(REPLY_TIMEOUT, recv.read_u8()).await?? != ACCEPTED {
-        return Err(io::Error::new(io::ErrorKind::Unsupported, "its agent is too old for upgrades from another host"));
-    }
-    Ok((send, recv))
+async fn open(net: &Net, node: NodeId, request: Request) -> io::Result<Stream> {
+    UPGRADE.open(net, node, &request).await.map_err(|error| match error {
+        PeerError::Refused(_) => {
+            io::Error::new(io::ErrorKind::Unsupported, "its agent is too old for upgrades from another host")
+        }
+        PeerError::Silent { source, .. } => source,
+        PeerError::Net(_) | PeerError::Io(_) | PeerError::Json(_) => io::Error::other(error.to_string()),
+    })
 }
 
 async fn ask<T: DeserializeOwned>(net: &Net, node: NodeId, request: Request) -> io::Result<T> {
-    let (_send, recv) = open(net, node, request).await?;
-    let mut text = Vec::new();
-    recv.take(MAX_ANSWER).read_to_end(&mut text).await?;
-    serde_json::from_slice::<Result<T, String>>(&text)?.map_err(io::Error::other)
+    let answer: Result<T, String> = open(net, node, request).await?.read_json(MAX_ANSWER).await?;
+    answer.map_err(io::Error::other)
 }
 
 /// Opens the file that was uploaded to the coordinator.
 pub(super) async fn fetch(net: &Net, coordinator: NodeId) -> io::Result<Source> {
-    let (send, recv) = open(net, coordinator, Request::Fetch).await?;
-    Ok(Box::new(tokio::io::join(recv, send)))
+    let stream = open(net, coordinator, Request::Fetch).await?;
+    Ok(Box::new(tokio::io::join(stream.recv, stream.send)))
 }
 
 fn encode(result: Result<impl Serialize, UpgradeError>) -> io::Result<Vec<u8>> {
@@ -109,19 +92,17 @@ impl Upgrader {
         ask(&self.net, node, Request::Step(order)).await
     }
 
-    /// Answers a peer on a new task.
-    pub(crate) fn serve(self: Arc<Self>, peer: NodeId, request: Request, (mut send, mut recv): (SendHalf, RecvHalf)) {
-        tokio::spawn(async move {
-            if let Err(why) = self.answer(peer, request, &mut send).await {
-                tracing::debug!(%peer, %why, "the answer to an upgrade request ended early");
-            }
-            // Wait for the peer: an idle connection is closed, which on a slow link would cut off the answer.
-            let _peer_has_finished = tokio::time::timeout(LINGER, recv.read_u8()).await;
-        });
+    /// Answers a peer.
+    pub(crate) async fn serve(self: Arc<Self>, request: Request, incoming: Incoming) -> io::Result<()> {
+        let peer = incoming.peer;
+        let mut stream = incoming.accept().await?;
+        let answered = self.answer(peer, request, &mut stream.send).await;
+        // Wait for the peer: an idle connection is closed, which on a slow link would cut off the answer.
+        let _peer_has_finished = tokio::time::timeout(LINGER, stream.recv.read_u8()).await;
+        answered
     }
 
     async fn answer(&self, peer: NodeId, request: Request, send: &mut SendHalf) -> io::Result<()> {
-        send.write_u8(ACCEPTED).await?;
         match request {
             Request::Status => send.write_all(&encode(self.status(peer).await)?).await?,
             Request::Step(order) => send.write_all(&encode(self.carry_out(peer, order).await)?).await?,
@@ -139,15 +120,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upgrade_wire_format_is_stable() {
-        assert_eq!(Request::parse(br#"{"upgrade":"status"}"#), Some(Request::Status));
-        assert_eq!(Request::parse(br#"{"upgrade":"fetch"}"#), Some(Request::Fetch));
-        assert_eq!(Request::parse(br#""round-trips""#), None);
-        let digest = Digest::of(b"");
-        let text =
-            format!(r#"{{"upgrade":{{"step":{{"step":"switch","digest":"{digest}","timeout_ms":9,"by":"ann"}}}}}}"#);
-        let order = Order { step: Step::Switch, digest, timeout_ms: 9, by: "ann".to_owned() };
-        assert_eq!(Request::parse(text.as_bytes()), Some(Request::Step(order)));
+    fn result_has_its_released_bytes() {
         assert_eq!(encode(Ok(())).unwrap(), br#"{"Ok":null}"#);
+        let busy = br#"{"Err":"its agent is busy with another upgrade; retry when that has ended"}"#;
+        assert_eq!(encode(Err::<(), _>(UpgradeError::Busy)).unwrap(), busy);
     }
 }

@@ -1,0 +1,149 @@
+//! The requests of other agents that this agent answers. Each subsystem declares its endpoints and has their handlers.
+
+use std::future::ready;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use dunlin_core::contract::{Ack, Request};
+use dunlin_gossip::model::Requester;
+use dunlin_host::clock;
+use dunlin_peer::Router;
+
+use super::Agent;
+use super::exec_events::ExecRequest;
+use crate::api::{relay, usage};
+use crate::storage::survey;
+use crate::{engines, images, upgrade};
+
+/// A closure runs within a turn of the loop, and its future on a task of its own.
+pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
+    let mut router = Router::<Agent>::default();
+    router.serve(&relay::LOGS, |agent, logs, incoming| relay::serve_logs(Arc::clone(&agent.drivers), logs, incoming));
+    router.serve(&relay::EXEC, |agent, exec, incoming| {
+        if let Some(request) = ExecRequest::new(&exec.command, Requester::new(&exec.by), incoming.peer) {
+            let _is_gone = agent.log_exec(&request);
+        }
+        relay::serve_exec(Arc::clone(&agent.drivers), exec.command, incoming)
+    });
+    router.serve(&relay::REMOVE_VOLUME, |agent, removal, incoming| {
+        relay::serve_volume_removal(Arc::clone(&agent.drivers), removal, incoming)
+    });
+    router.serve(&relay::LEAVE, |agent, (), incoming| {
+        // Nobody waits for the reply, so the timeout has no effect.
+        agent.request_unattended(Request::RemoveNode {
+            node: incoming.peer,
+            ack: Ack::Nodes(1),
+            timeout: Duration::ZERO,
+        });
+        async { incoming.accept().await.map(drop) }
+    });
+    router.answer(&relay::ROUND_TRIPS, |agent, ()| ready(relay::encode_own_trips(&agent.net)));
+    router.answer(&usage::USAGE, |agent, ()| ready(agent.samples.rows(clock::wall())));
+    router.serve(&survey::SURVEY, |agent, (), incoming| survey::serve(Arc::clone(&agent.drivers), incoming));
+    router.answer(&engines::ENGINE, |agent, inquiry| {
+        let drivers = Arc::clone(&agent.drivers);
+        async move { drivers.report_on_engine(&inquiry).await }
+    });
+    router.answer(&images::peers::RESOLVE_IMAGE, |agent, lookup| {
+        let drivers = Arc::clone(&agent.drivers);
+        async move { Some(drivers.resolve_image(&lookup).await) }
+    });
+    router.serve(&images::peers::IMAGES, |agent, request, incoming| {
+        Arc::clone(&agent.images).serve(Arc::clone(&agent.drivers), request, incoming)
+    });
+    router.serve(&upgrade::peers::UPGRADE, |agent, request, incoming| {
+        Arc::clone(&agent.upgrader).serve(request, incoming)
+    });
+    router
+});
+
+/// Golden bytes. Nodes of other releases send and expect them, so a released line never changes.
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use dunlin_images::Digest;
+    use dunlin_peer::{Endpoint, Query};
+    use serde::Serialize;
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+
+    /// Parses a header, and writes it again.
+    fn rewrite<Q: Serialize + DeserializeOwned>(endpoint: &Endpoint<Q>, header: &str) -> String {
+        endpoint.header(&endpoint.parse(header.as_bytes()).expect(header)).unwrap()
+    }
+
+    /// The names of the endpoints that have a golden header.
+    #[derive(Default)]
+    struct Golden(BTreeSet<String>);
+
+    impl Golden {
+        fn check<Q: Serialize + DeserializeOwned>(&mut self, endpoint: &Endpoint<Q>, header: &str) {
+            let header = header.replace("DIGEST", Digest::of(b"").as_str());
+            assert_eq!(rewrite(endpoint, &header), header);
+            self.0.extend(header.split('"').nth(1).map(str::to_owned));
+        }
+
+        fn check_query<Q, A>(&mut self, query: &Query<Q, A>, header: &str, answer: &str)
+        where
+            Q: Serialize + DeserializeOwned,
+            A: Serialize + DeserializeOwned,
+        {
+            self.check(&query.endpoint, header);
+            assert_eq!(serde_json::to_string(&serde_json::from_str::<A>(answer).unwrap()).unwrap(), answer);
+        }
+    }
+
+    #[test]
+    fn every_endpoint_has_its_golden_bytes() {
+        let mut golden = Golden::default();
+        // Since 0.1.0.
+        golden.check(&relay::LOGS, r#"{"logs":{"alloc":7,"follow":true,"tail":3}}"#);
+        golden.check(&relay::LOGS, r#"{"logs":{"alloc":18446744073709551615,"follow":false,"tail":null}}"#);
+        golden.check(&relay::REMOVE_VOLUME, r#"{"remove-volume":{"volume":"a"}}"#);
+        let exec = concat!(
+            r#"{"exec":{"by":"ann","command":{"allocation":"0f","command":["ls"],"environment":{},"#,
+            r#""user":null,"working_dir":null,"terminal":{"columns":80,"rows":24}}}}"#,
+        );
+        golden.check(&relay::EXEC, exec);
+        golden.check_query(&relay::ROUND_TRIPS, r#""round-trips""#, r#"{"1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f":250}"#);
+
+        // Since 0.2.0.
+        golden.check(&relay::LEAVE, r#""leave""#);
+        golden.check(&survey::SURVEY, r#""survey""#);
+        let rows = r#"[{"allocation":"0f","cpu_milli":1,"memory_bytes":2,"at_ms":3}]"#;
+        golden.check_query(&usage::USAGE, r#""usage""#, rows);
+        let lookup = r#"{"resolve-image":{"image":"redis:7","local":"if_built"}}"#;
+        golden.check_query(&images::peers::RESOLVE_IMAGE, lookup, r#"{"digest":"sha256:0f"}"#);
+        golden.check_query(&images::peers::RESOLVE_IMAGE, lookup, "null");
+        for header in [
+            r#"{"images":"inventory"}"#,
+            r#"{"images":{"presence":{"image":"a"}}}"#,
+            r#"{"images":{"blob":{"digest":"DIGEST","is_overdue":true}}}"#,
+            r#"{"images":{"pull":{"image":"a"}}}"#,
+            r#"{"images":{"verify":{"digest":"DIGEST"}}}"#,
+            r#"{"images":{"remove":{"images":[["a","DIGEST"]]}}}"#,
+        ] {
+            golden.check(&images::peers::IMAGES, header);
+        }
+        for header in [
+            r#"{"upgrade":"status"}"#,
+            r#"{"upgrade":"fetch"}"#,
+            r#"{"upgrade":{"step":{"step":"switch","digest":"DIGEST","timeout_ms":9,"by":"ann"}}}"#,
+        ] {
+            golden.check(&upgrade::peers::UPGRADE, header);
+        }
+
+        // After 0.2.0.
+        golden.check_query(&engines::ENGINE, r#"{"engine":{"networks":["a"]}}"#, r#"{"unenforced":[],"networks":[]}"#);
+
+        assert_eq!(golden.0, ROUTER.names().map(str::to_owned).collect());
+    }
+
+    #[test]
+    fn keep_request_of_release_0_2_gains_a_default_field() {
+        let fields = format!(r#"{{"images":{{"keep":{{"name":"a","digest":"{}","pushed_ms":9"#, Digest::of(b""));
+        assert_eq!(rewrite(&images::peers::IMAGES, &(fields.clone() + "}}}")), fields + r#","by_hand_ms":0}}}"#);
+    }
+}
