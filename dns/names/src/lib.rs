@@ -16,6 +16,7 @@ mod explain;
 mod export;
 mod find;
 mod instances;
+mod members;
 mod name;
 mod near;
 mod packed;
@@ -29,6 +30,7 @@ pub use change::{Instance, NameChange, PendingChanges, ServiceInfo, answerable, 
 pub use describe::NameStatus;
 pub use explain::Explanation;
 pub use instances::unreadable_label;
+pub use members::{Asker, MemberNames, Resolved};
 pub use name::{Fqdn, address_of_reverse, reverse};
 pub use quick::{MAX_PAYLOAD, MIN_PAYLOAD, QuickAnswer, SOA_MINIMUM, SOA_TIMERS};
 pub use zone::{RESERVED, Zone};

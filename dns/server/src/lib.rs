@@ -3,7 +3,7 @@
 //! [`DnsServer::apply`] publishes a new snapshot. Each query reads one snapshot and takes no lock. The quick path in
 //! [`dunlin_names`] answers common queries directly on packets, `reply` answers all others with hickory's types, and
 //! `forward` sends names outside the zone to upstream resolvers. This crate does not decide what a name resolves to.
-//! [`dunlin_network`] decides that for members of the service network, and [`dunlin_names`] for all other clients.
+//! [`dunlin_names::MemberNames`] decides that for members of the service network, and the zone for all other clients.
 
 mod cache;
 mod clients;

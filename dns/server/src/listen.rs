@@ -11,8 +11,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::DnsPolicy;
 use dunlin_gossip::rng::Seed;
-use dunlin_names::{Fqdn, NameChange, Zone};
-use dunlin_network::NetworkNames;
+use dunlin_names::{Fqdn, MemberNames, NameChange, Zone};
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
@@ -192,8 +191,8 @@ impl DnsServer {
     }
 
     /// Publishes the service network's names. Clients that query `host_listener` count as members on this host.
-    pub fn set_network(&self, names: NetworkNames, host_listener: Option<IpAddr>) {
-        self.shared.network.store(Some(Arc::new(ServiceNetwork { names, host_listener })));
+    pub fn set_network(&self, names: impl MemberNames + 'static, host_listener: Option<IpAddr>) {
+        self.shared.network.store(Some(Arc::new(ServiceNetwork { names: Box::new(names), host_listener })));
     }
 
     /// Replaces the upstream resolvers, skipping this server's own addresses. If no default resolver remains, the

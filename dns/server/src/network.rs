@@ -1,10 +1,9 @@
-//! Answers for the members of the service network. [`dunlin_network`] resolves their names; the zone answers the rest.
+//! Answers for the members of the service network. [`MemberNames`] resolves their names; the zone answers the rest.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::rng::Rng;
-use dunlin_names::{Answer, Data, Fqdn, QueryType, Record, Zone, address_of_reverse};
-use dunlin_network::{Asker, NetworkNames, Resolved};
+use dunlin_names::{Answer, Asker, Data, Fqdn, MemberNames, QueryType, Record, Resolved, Zone, address_of_reverse};
 
 use crate::reply::Client;
 
@@ -14,7 +13,7 @@ const TTL: u32 = 1;
 /// The server's view of the service network.
 #[derive(Debug)]
 pub(crate) struct ServiceNetwork {
-    pub(crate) names: NetworkNames,
+    pub(crate) names: Box<dyn MemberNames>,
     /// The address that this host's processes and host-network containers send queries to.
     pub(crate) host_listener: Option<IpAddr>,
 }

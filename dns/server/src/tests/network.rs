@@ -1,12 +1,10 @@
 //! Tests of client-specific answers. The container pool is in the loopback network, so tests can send from it.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 
 use crate::{DnsConfig, DnsServer};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, NetworkName, NodeName, ServiceKey, ServiceName, Slot};
-use dunlin_network::{Host, Location, Membership, NetworkMap, NetworkNames, Pools, Readiness, Replica, Service};
+use dunlin_names::{Asker, MemberNames, Resolved};
 use tokio::net::{TcpSocket, UdpSocket};
 
 use crate::tests::wire::*;
@@ -21,47 +19,45 @@ const PTR: u16 = 12;
 const SERVFAIL: u16 = 2;
 const REFUSED: u16 = 5;
 
-fn member(name: &str, location: Location, is_internal: bool) -> (ServiceKey, Service) {
-    let alloc = AllocId(name.len() as u64);
-    let slot = Slot::Number(1);
-    let replica = Replica {
-        alloc,
-        slot,
-        node: NODE,
-        location,
-        readiness: Readiness::Ready,
-        is_suspect: false,
-        is_cut_off: false,
-    };
-    let member = Service {
-        networks: [(NetworkName::new("shop_default"), Membership { is_internal, ..Membership::default() })].into(),
-        virtual_address: (name == "web").then(|| STABLE.parse().unwrap()),
-        replicas: vec![replica],
-        ..Service::default()
-    };
-    (ServiceKey { service: ServiceName::new(name).unwrap(), ..service() }, member)
+/// The stack `shop` in the pool 127.16.0.0/16. Its service `web` has one replica and a virtual address.
+#[derive(Debug)]
+struct Shop(Vec<Asker>);
+
+impl MemberNames for Shop {
+    fn is_container_address(&self, address: Ipv4Addr) -> bool {
+        self.is_in_pools(address)
+    }
+
+    fn is_in_pools(&self, address: Ipv4Addr) -> bool {
+        matches!(address.octets(), [127, 16, ..])
+    }
+
+    fn container(&self, address: Ipv4Addr) -> Option<&Asker> {
+        self.0.iter().find(|asker| asker.address == Some(address))
+    }
+
+    fn host_members(&self, stack: &str) -> Option<&Asker> {
+        self.0.iter().find(|asker| asker.address.is_none() && asker.stack() == stack)
+    }
+
+    fn is_internal(&self, client: &Asker) -> bool {
+        client.address == Some(INTERNAL)
+    }
+
+    fn name_of(&self, _client: &Asker, address: Ipv4Addr) -> Option<String> {
+        (address == WEB_REPLICA).then(|| "1.web.shop".to_owned())
+    }
+
+    fn resolve(&self, _client: &Asker, name: &str) -> Option<Resolved> {
+        let addresses = vec![STABLE.parse().unwrap()];
+        matches!(name, "web" | "web.shop").then_some(Resolved { addresses, zone_name: None })
+    }
 }
 
 fn join_network(server: &DnsServer) {
-    let host = Host {
-        name: NodeName::new("n1").unwrap(),
-        service_address: [10, 0, 0, 1].into(),
-        addresses: vec![],
-        tunnel: None,
-        subnets: vec!["127.16.1.0/24".parse().unwrap()],
-        lost_subnets: vec![],
-        is_down: false,
-        is_silent: false,
-    };
-    let services = [
-        member("web", Location::Container(WEB_REPLICA), false),
-        member("client", Location::Container(CLIENT), false),
-        member("internal", Location::Container(INTERNAL), true),
-        member("process", Location::Host, false),
-    ];
-    let pools = Pools { containers: "127.16.0.0/16".parse().unwrap(), services: "10.191.0.0/16".parse().unwrap() };
-    let map = NetworkMap { pools, hosts: [(NODE, host)].into(), services: services.into() };
-    server.set_network(NetworkNames::new(Arc::new(map), NODE), Some(HOST_LISTENER.into()));
+    let members =
+        [Some(CLIENT), Some(INTERNAL), None].map(|address| Asker { node: NODE, address, services: vec![service()] });
+    server.set_network(Shop(members.into()), Some(HOST_LISTENER.into()));
 }
 
 async fn server_in_network() -> (DnsServer, SocketAddr) {

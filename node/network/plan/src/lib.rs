@@ -22,7 +22,7 @@ mod tests;
 pub use address_book::{ADDRESS_REST, AddressBook};
 pub use claims::{AddressTable, SubnetTable, merge_claims};
 pub use map::{Host, Location, Membership, NetworkMap, Pools, PortAlias, Readiness, Replica, Service, gateway};
-pub use names::{Asker, NetworkNames, Resolved};
+pub use names::NetworkNames;
 pub use plan::{Backends, HostPlan, Network, Peer};
 pub use pools::{PoolError, overlapping_route, subnet_of, winning_choice};
 pub use reachability::{PROBE_PORT, PROBE_TIMEOUT, Reachability};

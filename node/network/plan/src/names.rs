@@ -9,6 +9,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, EndpointMode, NetworkName, ServiceKey, Slot};
+use dunlin_names::{Asker, MemberNames, Resolved};
 
 use crate::map::{Location, NetworkMap, Replica, Service};
 
@@ -26,27 +27,6 @@ pub struct NetworkNames {
     allocations: BTreeMap<AllocId, ServiceKey>,
 }
 
-/// A DNS client that is a member of the service network.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Asker {
-    node: NodeId,
-    /// The container's address. `None` for a process or a container on the host's network.
-    address: Option<Ipv4Addr>,
-    /// The client's services, all from one stack. There are several if they share a network namespace.
-    services: Vec<ServiceKey>,
-}
-
-/// The result of resolving a name.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Resolved {
-    /// The addresses. Empty if the name exists but no replica runs.
-    pub addresses: Vec<IpAddr>,
-    /// An equivalent name, relative to the cluster's zone. It is set if clients reach the replicas at their hosts'
-    /// addresses. The zone's records for this name take precedence over `addresses`, because only the zone knows on
-    /// which addresses a process listens.
-    pub zone_name: Option<String>,
-}
-
 /// Which replicas of a service a name selects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Selection {
@@ -58,20 +38,6 @@ enum Selection {
     Slot(Slot),
     /// One container, by its default host name.
     Allocation(AllocId),
-}
-
-impl Asker {
-    /// The name of the client's stack, in lower case.
-    #[must_use]
-    pub fn stack(&self) -> String {
-        self.services.first().map(|key| key.stack.as_str().to_ascii_lowercase()).unwrap_or_default()
-    }
-
-    fn add(&mut self, service: &ServiceKey) {
-        if self.services.last() != Some(service) {
-            self.services.push(service.clone());
-        }
-    }
 }
 
 impl NetworkNames {
@@ -88,10 +54,11 @@ impl NetworkNames {
             for replica in &service.replicas {
                 let client = |address| Asker { node: replica.node, address, services: Vec::new() };
                 if let Some(address) = map.address_from(me, replica) {
-                    containers.entry(address).or_insert_with(|| client(Some(address))).add(key);
+                    add_service(containers.entry(address).or_insert_with(|| client(Some(address))), key);
                     allocations.insert(replica.alloc, key.clone());
                 } else if replica.location == Location::Host && replica.node == me && has_subnet {
-                    on_host.entry(key.stack.as_str().to_ascii_lowercase()).or_insert_with(|| client(None)).add(key);
+                    let stack = key.stack.as_str().to_ascii_lowercase();
+                    add_service(on_host.entry(stack).or_insert_with(|| client(None)), key);
                 }
             }
             let ServiceKey { stack, service: name } = key;
@@ -107,89 +74,37 @@ impl NetworkNames {
         Self { map, containers, on_host, names, allocations }
     }
 
-    /// True if the address is in the container pool and is not a host's gateway address, so only a container can have
-    /// it.
-    #[must_use]
-    pub fn is_container_address(&self, address: Ipv4Addr) -> bool {
-        self.map.pools.containers.contains(&address) && address.octets()[3] != 1
-    }
-
-    /// True if the address lies in one of the cluster's pools.
-    #[must_use]
-    pub fn is_in_pools(&self, address: Ipv4Addr) -> bool {
-        self.map.pools.containers.contains(&address) || self.map.pools.services.contains(&address)
-    }
-
-    /// The container with this address.
-    #[must_use]
-    pub fn container(&self, address: Ipv4Addr) -> Option<&Asker> {
-        self.containers.get(&address)
-    }
-
-    /// The processes and host-network containers that a stack has on this host. `stack` is in lower case.
-    #[must_use]
-    pub fn host_members(&self, stack: &str) -> Option<&Asker> {
-        self.on_host.get(stack)
-    }
-
-    /// True if all of the client's networks are internal. The client's DNS queries must then stay inside the cluster.
-    #[must_use]
-    pub fn is_internal(&self, client: &Asker) -> bool {
-        self.services_of(client).all(Service::is_internal)
-    }
-
-    /// Returns the name of the container at `address`, relative to the cluster's zone, if the client may reach the
-    /// container.
-    #[must_use]
-    pub fn name_of(&self, client: &Asker, address: Ipv4Addr) -> Option<String> {
-        let key = self.container(address)?.services.first()?;
-        let service = self.map.services.get(key).filter(|service| self.shares_network(client, service))?;
-        let replica = service.replicas.iter().find(|replica| replica.address() == Some(address))?;
-        Some(match replica.slot {
-            Slot::Number(number) => format!("{number}.{}.{}", key.service, key.stack),
-            Slot::Node(_) | Slot::Run(..) => format!("{}.{}", replica.alloc, key.stack),
-        })
-    }
-
-    /// Resolves a name that is in lower case and has no zone suffix. Returns `None` if none of the client's networks
-    /// has the name.
-    #[must_use]
-    pub fn resolve(&self, client: &Asker, name: &str) -> Option<Resolved> {
-        let (keys, selection) = self.select(client, name)?;
-        let mut resolved = Resolved::default();
-        for key in keys {
-            let service = self.map.services.get(key)?;
-            let found = self.resolve_service(client, key, service, selection);
-            resolved.addresses.extend(found.addresses);
-            resolved.zone_name = resolved.zone_name.or(found.zone_name);
-        }
-        resolved.addresses.sort_unstable();
-        resolved.addresses.dedup();
-        Some(resolved)
-    }
-
     /// Returns the services that a name refers to, and which of their replicas it selects.
     fn select(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
-        let whole = || Some((self.find(client, name)?, Selection::Service));
-        let part = || {
-            let (first, rest) = name.split_once('.')?;
-            let keys = self.find(client, rest)?;
-            Some((keys, if first == "tasks" { Selection::Tasks } else { Selection::Slot(self.parse_slot(first)?) }))
-        };
-        let compose_container = || {
-            let (service, number) = name.rsplit_once(['-', '_'])?;
-            let mut keys = self.find(client, service)?;
-            keys.retain(|key| service.len() == key.stack.as_str().len() + 1 + key.service.as_str().len());
-            (!keys.is_empty()).then_some((keys, Selection::Slot(Slot::Number(number.parse().ok()?))))
-        };
-        let host_name = || {
-            let (first, stack) = name.split_once('.').map_or((name, None), |(first, stack)| (first, Some(stack)));
-            let (alloc, key) = self.allocations.get_key_value(&AllocId::parse(first)?)?;
-            let is_meant = stack.is_none_or(|stack| stack.eq_ignore_ascii_case(key.stack.as_str()));
-            let is_reached = self.shares_network(client, self.map.services.get(key)?);
-            (is_meant && is_reached).then(|| (BTreeSet::from([key]), Selection::Allocation(*alloc)))
-        };
-        whole().or_else(part).or_else(compose_container).or_else(host_name)
+        let whole = self.find(client, name).map(|keys| (keys, Selection::Service));
+        whole
+            .or_else(|| self.select_part(client, name))
+            .or_else(|| self.select_compose_container(client, name))
+            .or_else(|| self.select_host_name(client, name))
+    }
+
+    /// Selects by `tasks.<service>` or `<slot>.<service>`.
+    fn select_part(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+        let (first, rest) = name.split_once('.')?;
+        let keys = self.find(client, rest)?;
+        Some((keys, if first == "tasks" { Selection::Tasks } else { Selection::Slot(self.parse_slot(first)?) }))
+    }
+
+    /// Selects by `<stack>-<service>-<n>`, the name that Compose gives a container.
+    fn select_compose_container(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+        let (service, number) = name.rsplit_once(['-', '_'])?;
+        let mut keys = self.find(client, service)?;
+        keys.retain(|key| service.len() == key.stack.as_str().len() + 1 + key.service.as_str().len());
+        (!keys.is_empty()).then_some((keys, Selection::Slot(Slot::Number(number.parse().ok()?))))
+    }
+
+    /// Selects by a container's default host name, with or without its stack.
+    fn select_host_name(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+        let (first, stack) = name.split_once('.').map_or((name, None), |(first, stack)| (first, Some(stack)));
+        let (alloc, key) = self.allocations.get_key_value(&AllocId::parse(first)?)?;
+        let is_meant = stack.is_none_or(|stack| stack.eq_ignore_ascii_case(key.stack.as_str()));
+        let is_reached = self.shares_network(client, self.map.services.get(key)?);
+        (is_meant && is_reached).then(|| (BTreeSet::from([key]), Selection::Allocation(*alloc)))
     }
 
     /// Parses a DNS label as a replica number, or as the node name that identifies a replica of a global service.
@@ -264,6 +179,58 @@ impl NetworkNames {
 
     fn shares_network(&self, client: &Asker, service: &Service) -> bool {
         self.services_of(client).flat_map(|own| own.networks.keys()).any(|name| service.networks.contains_key(name))
+    }
+}
+
+impl MemberNames for NetworkNames {
+    fn is_container_address(&self, address: Ipv4Addr) -> bool {
+        self.map.pools.containers.contains(&address) && address.octets()[3] != 1
+    }
+
+    fn is_in_pools(&self, address: Ipv4Addr) -> bool {
+        self.map.pools.containers.contains(&address) || self.map.pools.services.contains(&address)
+    }
+
+    fn container(&self, address: Ipv4Addr) -> Option<&Asker> {
+        self.containers.get(&address)
+    }
+
+    fn host_members(&self, stack: &str) -> Option<&Asker> {
+        self.on_host.get(stack)
+    }
+
+    fn is_internal(&self, client: &Asker) -> bool {
+        self.services_of(client).all(Service::is_internal)
+    }
+
+    fn name_of(&self, client: &Asker, address: Ipv4Addr) -> Option<String> {
+        let key = self.container(address)?.services.first()?;
+        let service = self.map.services.get(key).filter(|service| self.shares_network(client, service))?;
+        let replica = service.replicas.iter().find(|replica| replica.address() == Some(address))?;
+        Some(match replica.slot {
+            Slot::Number(number) => format!("{number}.{}.{}", key.service, key.stack),
+            Slot::Node(_) | Slot::Run(..) => format!("{}.{}", replica.alloc, key.stack),
+        })
+    }
+
+    fn resolve(&self, client: &Asker, name: &str) -> Option<Resolved> {
+        let (keys, selection) = self.select(client, name)?;
+        let mut resolved = Resolved::default();
+        for key in keys {
+            let service = self.map.services.get(key)?;
+            let found = self.resolve_service(client, key, service, selection);
+            resolved.addresses.extend(found.addresses);
+            resolved.zone_name = resolved.zone_name.or(found.zone_name);
+        }
+        resolved.addresses.sort_unstable();
+        resolved.addresses.dedup();
+        Some(resolved)
+    }
+}
+
+fn add_service(client: &mut Asker, service: &ServiceKey) {
+    if client.services.last() != Some(service) {
+        client.services.push(service.clone());
     }
 }
 

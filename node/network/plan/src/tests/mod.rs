@@ -13,6 +13,7 @@ use dunlin_gossip::model::{
     AllocId, EndpointMode, NetworkName, NodeName, Protocol, ServiceKey, ServiceName, Slot, StackName, TunnelInfo,
     TunnelKind,
 };
+use dunlin_names::MemberNames as _;
 
 const ONE: NodeId = NodeId([1; 16]);
 const TWO: NodeId = NodeId([2; 16]);
