@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::netlink::route;
+use crate::kernel::route;
 use crate::program::Program;
 use crate::{Error, iptables, sysctl};
 

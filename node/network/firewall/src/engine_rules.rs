@@ -3,11 +3,12 @@
 //! `nft flush ruleset`, which a reload of nftables runs, deletes them, and the engine does not notice. Its proxy still
 //! serves published ports, but no container with a published port can start.
 
+use dunlin_netlink::Socket;
+
 use crate::Error;
 use crate::firewall::open_socket;
 use crate::iptables::{self, LegacyFingerprint};
-use crate::netlink::Socket;
-use crate::netlink::nftables::{self, Family};
+use crate::kernel::nftables::{self, Family};
 use crate::program::Program;
 use crate::table::Table;
 

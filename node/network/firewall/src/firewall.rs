@@ -2,13 +2,13 @@
 
 use std::fmt;
 
+use dunlin_netlink::{SockProtocol, Socket};
 use dunlin_network::{HostPlan, Pools};
 use ipnet::Ipv4Net;
 
 use crate::flows::Sweeper;
 use crate::iptables::{self, LegacyFingerprint, Mode};
-use crate::netlink::Socket;
-use crate::netlink::nftables::{self, Family};
+use crate::kernel::nftables::{self, Family};
 use crate::ports::Ports;
 use crate::rules::{self, NetworkNumbers};
 use crate::sysctl::{self, Sysctl};
@@ -299,7 +299,7 @@ pub fn remove(config: &Config) -> Result<(), Error> {
 }
 
 pub(crate) fn open_socket() -> Result<Socket, Error> {
-    Socket::netfilter().map_err(Error::io("open a netfilter socket"))
+    Socket::open(SockProtocol::NetlinkNetFilter).map_err(Error::io("open a netfilter socket"))
 }
 
 /// Returns a minimal plan, used only to check that the kernel would accept the rules.

@@ -3,8 +3,9 @@
 //! This module adds the tunnel's device to the zone `trusted`, and opens dunlin's ports in the default zone. Both
 //! are runtime changes, so firewalld's configuration files stay untouched.
 
-use crate::netlink::Socket;
-use crate::netlink::nftables::Family;
+use dunlin_netlink::Socket;
+
+use crate::kernel::nftables::Family;
 use crate::program::Program;
 use crate::table::Table;
 use crate::{Config, Error};

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use dunlin_netlink::Socket;
 use dunlin_network::{Backends, HostPlan};
 
 use crate::Error;
-use crate::netlink::Socket;
-use crate::netlink::conntrack::{self, Flow};
+use crate::kernel::conntrack::{self, Flow};
 use crate::rules::{host_addresses, is_local};
 
 /// Deletes the tracked connections that are stale under a plan.

@@ -17,7 +17,7 @@ mod firewall;
 mod firewalld;
 mod flows;
 mod iptables;
-mod netlink;
+mod kernel;
 mod ports;
 mod program;
 mod rules;

@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
+use dunlin_netlink::Socket;
 use ipnet::Ipv4Net;
 
 use crate::Config;
-use crate::netlink::{Socket, route};
+use crate::kernel::route;
 use crate::table::Contents;
 
 /// This node's bridges and their ports, as of the last scan.

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_netlink::Socket;
+
 use crate::Error;
-use crate::netlink::Socket;
-use crate::netlink::nftables::{self, Family};
+use crate::kernel::nftables::{self, Family};
 use crate::program::Program;
 
 /// The contents of a table, in the syntax of `nft`.

@@ -5,10 +5,11 @@ use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::{Duration, SystemTime};
 
+use dunlin_netlink::{Attributes, Body, SockProtocol, Socket, bytes_at};
 use ipnet::IpNet;
 
-use crate::netlink::{Body, DUMP, Netlink, array, attributes, family_of, find_attribute, parse_address};
 use crate::peer::{Action, KEEPALIVE_SECONDS, PeerState, PeerUpdate, to_canonical};
+use crate::routes::family_of;
 use crate::{PrivateKey, PublicKey};
 
 /// Size of `genlmsghdr`.
@@ -48,19 +49,18 @@ const PLACEHOLDER: PublicKey = PublicKey([0x55; 32]);
 /// One WireGuard device of the kernel.
 #[derive(Debug)]
 pub(crate) struct KernelDevice {
-    netlink: Netlink,
+    netlink: Socket,
     family: u16,
     index: u32,
 }
 
 impl KernelDevice {
     pub(crate) fn open(index: u32) -> io::Result<Self> {
-        let mut netlink = Netlink::open(libc::NETLINK_GENERIC)?;
+        let mut netlink = Socket::open(SockProtocol::NetlinkGeneric)?;
         let question = Body::new(&[libc::CTRL_CMD_GETFAMILY as u8, 1, 0, 0])
             .with_text(libc::CTRL_ATTR_FAMILY_NAME as u16, "wireguard");
-        let replies = netlink.request(libc::GENL_ID_CTRL as u16, 0, &question)?;
-        let id =
-            replies.first().and_then(|body| array(find_attribute(body, HEADER, libc::CTRL_ATTR_FAMILY_ID as u16)?, 0));
+        let answer = netlink.request(libc::GENL_ID_CTRL as u16, 0, &question)?;
+        let id = Attributes::after(HEADER, &answer).bytes(libc::CTRL_ATTR_FAMILY_ID as u16);
         Ok(Self { netlink, family: u16::from_ne_bytes(id.ok_or(io::ErrorKind::InvalidData)?), index })
     }
 
@@ -72,14 +72,14 @@ impl KernelDevice {
 
     pub(crate) fn read_peers(&mut self) -> io::Result<BTreeMap<PublicKey, PeerState>> {
         let mut peers = BTreeMap::new();
-        for reply in self.netlink.request(self.family, DUMP, &self.command(GET_DEVICE))? {
-            for (_, entry) in attributes(find_attribute(&reply, HEADER, DEVICE_PEERS).unwrap_or_default(), 0) {
+        self.netlink.dump(self.family, &self.command(GET_DEVICE), |body| {
+            for (_, entry) in Attributes::after(HEADER, body).get(DEVICE_PEERS).unwrap_or_default().iter() {
                 // A peer with many subnets continues in the next message.
-                if let Some(key) = find_attribute(entry, 0, PEER_KEY).and_then(|key| array(key, 0)) {
+                if let Some(key) = entry.bytes(PEER_KEY) {
                     parse_peer(entry, peers.entry(PublicKey(key)).or_default());
                 }
             }
-        }
+        })?;
         Ok(peers)
     }
 
@@ -87,7 +87,7 @@ impl KernelDevice {
         let mut entries = updates.iter().flat_map(encode_update).peekable();
         while entries.peek().is_some() {
             let mut list = Body::default();
-            while let Some(entry) = entries.next_if(|_| list.0.len() < BYTES_PER_MESSAGE) {
+            while let Some(entry) = entries.next_if(|_| list.as_bytes().len() < BYTES_PER_MESSAGE) {
                 list = list.with_nested(0, &entry);
             }
             self.netlink.request(self.family, 0, &self.command(SET_DEVICE).with_nested(DEVICE_PEERS, &list))?;
@@ -159,22 +159,23 @@ fn encode_endpoint(endpoint: SocketAddr) -> Vec<u8> {
 }
 
 fn parse_endpoint(bytes: &[u8]) -> Option<SocketAddr> {
-    let port = u16::from_be_bytes(array(bytes, 2)?);
-    if i32::from(u16::from_ne_bytes(array(bytes, 0)?)) == libc::AF_INET {
-        return Some(SocketAddr::from((array::<4>(bytes, 4)?, port)));
+    let port = u16::from_be_bytes(bytes_at(bytes, 2)?);
+    if i32::from(u16::from_ne_bytes(bytes_at(bytes, 0)?)) == libc::AF_INET {
+        return Some(SocketAddr::from((bytes_at::<4>(bytes, 4)?, port)));
     }
-    let address = Ipv6Addr::from(array::<16>(bytes, 8)?);
-    let scope = u32::from_ne_bytes(array(bytes, 24)?);
+    let address = Ipv6Addr::from(bytes_at::<16>(bytes, 8)?);
+    let scope = u32::from_ne_bytes(bytes_at(bytes, 24)?);
     Some(to_canonical(SocketAddrV6::new(address, port, 0, scope).into()))
 }
 
-fn parse_peer(entry: &[u8], peer: &mut PeerState) {
-    let number = |value, offset| array(value, offset).map_or(0, u64::from_ne_bytes);
-    let parse_subnet = |(_, subnet)| {
-        let prefix = *find_attribute(subnet, 0, SUBNET_PREFIX)?.first()?;
-        IpNet::new(parse_address(find_attribute(subnet, 0, SUBNET_ADDRESS)?)?, prefix).ok()
-    };
-    for (kind, value) in attributes(entry, 0) {
+fn parse_subnet(subnet: Attributes<'_>) -> Option<IpNet> {
+    let [prefix] = subnet.bytes(SUBNET_PREFIX)?;
+    IpNet::new(subnet.address(SUBNET_ADDRESS)?, prefix).ok()
+}
+
+fn parse_peer(entry: Attributes<'_>, peer: &mut PeerState) {
+    let number = |value, offset| bytes_at(value, offset).map_or(0, u64::from_ne_bytes);
+    for (kind, Attributes(value)) in entry.iter() {
         match kind {
             PEER_ENDPOINT => peer.endpoint = parse_endpoint(value),
             PEER_KEEPALIVE => peer.has_keepalive = value != [0, 0],
@@ -184,7 +185,9 @@ fn parse_peer(entry: &[u8], peer: &mut PeerState) {
             }
             PEER_RECEIVED => peer.received_bytes = number(value, 0),
             PEER_SENT => peer.sent_bytes = number(value, 0),
-            PEER_SUBNETS => peer.subnets.extend(attributes(value, 0).filter_map(parse_subnet)),
+            PEER_SUBNETS => {
+                peer.subnets.extend(Attributes(value).iter().filter_map(|(_, subnet)| parse_subnet(subnet)))
+            }
             _ => {}
         }
     }

@@ -9,7 +9,7 @@
 //! | `tunnel` | the public type; keeps the device in the requested state |
 //! | `paths` | decides which endpoint or relay each peer gets; no I/O |
 //! | `device` | creates or adopts either kind of device, behind one common API |
-//! | `kernel`, `routes`, `netlink` | talk to the kernel |
+//! | `kernel`, `routes` | talk to the kernel over netlink |
 //! | `client`, `control` | start the process and talk to it |
 //! | `process` | the process: encrypts, decrypts and relays |
 
@@ -19,7 +19,6 @@ mod device;
 mod error;
 mod kernel;
 mod key;
-mod netlink;
 mod paths;
 mod peer;
 mod process;

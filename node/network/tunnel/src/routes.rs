@@ -4,11 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
+use dunlin_netlink::{APPEND, Attributes, Body, CREATE, EXCLUSIVE, SockProtocol, Socket, bytes_at};
 use ipnet::IpNet;
-
-use crate::netlink::{
-    APPEND, Body, CREATE, DUMP, EXCLUSIVE, Netlink, array, family_of, find_attribute, parse_address, parse_text,
-};
 
 /// Sizes of `ifinfomsg`, `ifaddrmsg`, `rtmsg` and `ndmsg`.
 const LINK_HEADER: usize = 16;
@@ -34,9 +31,8 @@ pub struct HostRoute {
 /// If the kernel does not list its routes.
 pub fn find_overlapping_routes(subnet: IpNet) -> io::Result<Vec<HostRoute>> {
     let mut routing = Routing::open()?;
-    let links = routing.0.request(libc::RTM_GETLINK, DUMP, &link_header(0, 0))?;
-    let names: BTreeMap<u32, String> =
-        links.iter().filter_map(|body| parse_link(body)).map(|link| (link.index, link.name)).collect();
+    let links = routing.0.list(libc::RTM_GETLINK, &link_header(0, 0), parse_link)?;
+    let names: BTreeMap<u32, String> = links.into_iter().map(|link| (link.index, link.name)).collect();
     let overlaps = |other: &IpNet| other.prefix_len() > 1 && (subnet.contains(other) || other.contains(&subnet));
     let routes = routing.list_routes()?.into_iter().filter(|route| overlaps(&route.destination));
     // Skip the table `local`. It has a route for each device address, and the subnets of those addresses are already
@@ -78,13 +74,13 @@ pub fn look_up_route(to: IpAddr) -> io::Result<Option<ChosenRoute>> {
         {
             return Ok(None);
         }
-        replies => replies?.into_iter().next().unwrap_or_default(),
+        answer => answer?,
     };
     let route = parse_route(&answer).ok_or(io::ErrorKind::InvalidData)?;
-    let links = routing.0.request(libc::RTM_GETLINK, 0, &link_header(route.link.unwrap_or_default(), 0))?;
-    let link = links.first().and_then(|body| parse_link(body)).ok_or(io::ErrorKind::InvalidData)?;
+    let link = routing.0.request(libc::RTM_GETLINK, 0, &link_header(route.link.unwrap_or_default(), 0))?;
+    let link = parse_link(&link).ok_or(io::ErrorKind::InvalidData)?;
     // The header has only the lowest byte of a table's number.
-    let table = find_attribute(&answer, ROUTE_HEADER, libc::RTA_TABLE).and_then(|value| array(value, 0));
+    let table = Attributes::after(ROUTE_HEADER, &answer).bytes(libc::RTA_TABLE);
     let is_usual = |table: &u32| [libc::RT_TABLE_MAIN, libc::RT_TABLE_LOCAL].map(u32::from).contains(table);
     let table = table.map(u32::from_ne_bytes).filter(|table| !is_usual(table));
     Ok(Some(ChosenRoute { device: link.name, table, has_gateway: route.has_gateway }))
@@ -96,12 +92,21 @@ pub fn look_up_route(to: IpAddr) -> io::Result<Option<ChosenRoute>> {
 /// # Errors
 /// If the kernel does not list its neighbours.
 pub fn list_unanswered_neighbours() -> io::Result<BTreeSet<IpAddr>> {
-    let replies = Routing::open()?.0.request(libc::RTM_GETNEIGH, DUMP, &Body::new(&[0; NEIGHBOUR_HEADER]))?;
-    let unanswered = replies.iter().filter_map(|body| {
-        let is_unanswered = u16::from_ne_bytes(array(body, 8)?) & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) != 0;
-        parse_address(find_attribute(body, NEIGHBOUR_HEADER, libc::NDA_DST)?).filter(|_| is_unanswered)
-    });
-    Ok(unanswered.collect())
+    let unanswered = Routing::open()?.0.list(libc::RTM_GETNEIGH, &Body::new(&[0; NEIGHBOUR_HEADER]), |body| {
+        let is_unanswered = u16::from_ne_bytes(bytes_at(body, 8)?) & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) != 0;
+        Attributes::after(NEIGHBOUR_HEADER, body).address(libc::NDA_DST).filter(|_| is_unanswered)
+    })?;
+    Ok(unanswered.into_iter().collect())
+}
+
+/// Opens a socket that is notified of every change to the host's devices, addresses and routes.
+pub(crate) fn subscribe() -> io::Result<Socket> {
+    let addresses = libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;
+    Socket::subscribe(libc::RTMGRP_LINK | addresses | libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV6_ROUTE)
+}
+
+pub(crate) fn family_of(address: IpAddr) -> u8 {
+    (if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 }) as u8
 }
 
 /// A network device.
@@ -129,17 +134,17 @@ struct Route {
 
 /// An rtnetlink socket.
 #[derive(Debug)]
-pub(crate) struct Routing(Netlink);
+pub(crate) struct Routing(Socket);
 
 impl Routing {
     pub(crate) fn open() -> io::Result<Self> {
-        Netlink::open(libc::NETLINK_ROUTE).map(Self)
+        Socket::open(SockProtocol::NetlinkRoute).map(Self)
     }
 
     pub(crate) fn find_link(&mut self, name: &str) -> io::Result<Option<Link>> {
         match self.0.request(libc::RTM_GETLINK, 0, &link_header(0, 0).with_text(libc::IFLA_IFNAME, name)) {
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
-            replies => Ok(replies?.first().and_then(|body| parse_link(body))),
+            answer => Ok(parse_link(&answer?)),
         }
     }
 
@@ -198,20 +203,18 @@ impl Routing {
 
     /// A device's addresses, without the link-local one that the kernel adds.
     fn list_addresses(&mut self, index: u32) -> io::Result<BTreeSet<IpNet>> {
-        let replies = self.0.request(libc::RTM_GETADDR, DUMP, &Body::new(&[0; ADDRESS_HEADER]))?;
-        let parse = |body: &Vec<u8>| {
-            let [_, prefix, _, scope] = array(body, 0)?;
-            let address = parse_address(find_attribute(body, ADDRESS_HEADER, libc::IFA_ADDRESS)?)?;
-            let is_listed = u32::from_ne_bytes(array(body, 4)?) == index && scope == libc::RT_SCOPE_UNIVERSE;
+        let addresses = self.0.list(libc::RTM_GETADDR, &Body::new(&[0; ADDRESS_HEADER]), |body| {
+            let [_, prefix, _, scope] = bytes_at(body, 0)?;
+            let address = Attributes::after(ADDRESS_HEADER, body).address(libc::IFA_ADDRESS)?;
+            let is_listed = u32::from_ne_bytes(bytes_at(body, 4)?) == index && scope == libc::RT_SCOPE_UNIVERSE;
             IpNet::new(address, prefix).ok().filter(|_| is_listed)
-        };
-        Ok(replies.iter().filter_map(parse).collect())
+        })?;
+        Ok(addresses.into_iter().collect())
     }
 
     /// All routes except default routes.
     fn list_routes(&mut self) -> io::Result<Vec<Route>> {
-        let replies = self.0.request(libc::RTM_GETROUTE, DUMP, &Body::new(&[0; ROUTE_HEADER]))?;
-        Ok(replies.iter().filter_map(|body| parse_route(body)).collect())
+        self.0.list(libc::RTM_GETROUTE, &Body::new(&[0; ROUTE_HEADER]), parse_route)
     }
 }
 
@@ -240,28 +243,28 @@ fn route_body(index: u32, subnet: IpNet, source: Option<IpAddr>) -> Body {
 }
 
 fn parse_link(body: &[u8]) -> Option<Link> {
-    let find = |kind| find_attribute(body, LINK_HEADER, kind);
-    let kind = find(libc::IFLA_LINKINFO).and_then(|info| find_attribute(info, 0, libc::IFLA_INFO_KIND));
-    let counter =
-        |offset| find(libc::IFLA_STATS64).and_then(|stats| array(stats, offset)).map_or(0, u64::from_ne_bytes);
+    let link = Attributes::after(LINK_HEADER, body);
+    let kind = link.get(libc::IFLA_LINKINFO).and_then(|info| info.text(libc::IFLA_INFO_KIND));
+    let stats = link.get(libc::IFLA_STATS64).unwrap_or_default().0;
+    let counter = |offset| bytes_at(stats, offset).map_or(0, u64::from_ne_bytes);
     Some(Link {
-        index: u32::from_ne_bytes(array(body, 4)?),
-        name: parse_text(find(libc::IFLA_IFNAME)?),
-        kind: kind.map(parse_text).unwrap_or_default(),
-        is_up: u32::from_ne_bytes(array(body, 8)?) & libc::IFF_UP as u32 != 0,
-        mtu: u32::from_ne_bytes(array(find(libc::IFLA_MTU)?, 0)?),
+        index: u32::from_ne_bytes(bytes_at(body, 4)?),
+        name: String::from_utf8_lossy(link.get(libc::IFLA_IFNAME)?.0).trim_end_matches('\0').to_owned(),
+        kind: kind.unwrap_or_default().to_owned(),
+        is_up: u32::from_ne_bytes(bytes_at(body, 8)?) & libc::IFF_UP as u32 != 0,
+        mtu: u32::from_ne_bytes(link.bytes(libc::IFLA_MTU)?),
         packets: counter(0).wrapping_add(counter(8)),
     })
 }
 
 fn parse_route(body: &[u8]) -> Option<Route> {
-    let find = |kind| find_attribute(body, ROUTE_HEADER, kind);
-    let [_, prefix, _, _, table, protocol] = array(body, 0)?;
+    let route = Attributes::after(ROUTE_HEADER, body);
+    let [_, prefix, _, _, table, protocol] = bytes_at(body, 0)?;
     Some(Route {
-        destination: IpNet::new(parse_address(find(libc::RTA_DST)?)?, prefix).ok()?,
-        link: find(libc::RTA_OIF).and_then(|value| array(value, 0)).map(u32::from_ne_bytes),
-        source: find(libc::RTA_PREFSRC).and_then(parse_address),
-        has_gateway: find(libc::RTA_GATEWAY).is_some() || find(ROUTE_VIA).is_some(),
+        destination: IpNet::new(route.address(libc::RTA_DST)?, prefix).ok()?,
+        link: route.bytes(libc::RTA_OIF).map(u32::from_ne_bytes),
+        source: route.address(libc::RTA_PREFSRC),
+        has_gateway: route.get(libc::RTA_GATEWAY).is_some() || route.get(ROUTE_VIA).is_some(),
         table,
         protocol,
     })

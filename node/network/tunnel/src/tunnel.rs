@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
+use dunlin_netlink::Socket;
 use ipnet::IpNet;
 
 use crate::client::stop_process;
 use crate::device::Device;
-use crate::netlink::Netlink;
 use crate::paths::Paths;
-use crate::routes::{Link, Routing};
+use crate::routes::{self, Link, Routing};
 use crate::{Error, Kind, Peer, PeerStatus, PrivateKey, PublicKey};
 
 /// The default MTU, which is IPv6's minimum. With WireGuard's 80 bytes of overhead, packets still fit through PPPoE and
@@ -72,7 +72,7 @@ impl fmt::Display for Repair {
 pub struct Tunnel {
     config: Config,
     routing: Routing,
-    notifications: Netlink,
+    notifications: Socket,
     device: Device,
     /// The desired addresses and routes. `None` until the caller sets them; an adopted device keeps its existing ones
     /// until then.
@@ -95,7 +95,7 @@ impl Tunnel {
     /// The host does not support a tunnel, or the device name or port is not available.
     pub fn open(config: Config) -> Result<Self, Error> {
         let mut routing = Routing::open().map_err(Error::during("open a netlink socket"))?;
-        let notifications = Netlink::subscribe().map_err(Error::during("watch the host's routes"))?;
+        let notifications = routes::subscribe().map_err(Error::during("watch the host's routes"))?;
         let device = Device::open(&config, &mut routing)?;
         let mut tunnel = Self {
             paths: Paths::new(config.key.public_key()),
@@ -159,7 +159,7 @@ impl Tunnel {
     pub fn tick(&mut self) -> Result<Vec<Repair>, Error> {
         let mut repairs = Vec::new();
         let packets = self.check_device(&mut repairs)?;
-        if self.notifications.take_notifications() || !self.are_routes_checked {
+        if self.notifications.discard_notifications() || !self.are_routes_checked {
             repairs.extend(self.check_routes()?.then_some(Repair::Routes));
         }
         if self.peers.is_none() {

@@ -10,13 +10,13 @@ mod walk;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
+use dunlin_netlink::Socket;
 use dunlin_network::{HostPlan, gateway};
 
 use self::walk::{ForeignTable, Hook, Packet};
 use crate::firewall::open_socket;
-use crate::netlink::Socket;
-use crate::netlink::nftables::Family;
-use crate::netlink::route::{self, Link};
+use crate::kernel::nftables::Family;
+use crate::kernel::route::{self, Link};
 use crate::rules::{PERMITTED_MARK, is_local};
 use crate::sysctl::{self, Sysctl};
 use crate::table::Table;

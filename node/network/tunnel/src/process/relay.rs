@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn};
+use dunlin_netlink::bytes_at;
 
 use super::MAX_PACKET;
 use super::peers::{Peers, Received};
 use super::socket::{Endpoint, Inbox, Outbox};
 use crate::PublicKey;
-use crate::netlink::array;
 use crate::peer::{Action, PeerUpdate};
 
 /// A registration expires after three missed keepalives.
@@ -131,7 +131,7 @@ impl Relay {
         }?;
         if is_handshake {
             // Both handshake messages carry the sender's session index after the message type.
-            self.sessions.insert((receiver, u32::from_le_bytes(array(datagram, 4)?)), (sender, now));
+            self.sessions.insert((receiver, u32::from_le_bytes(bytes_at(datagram, 4)?)), (sender, now));
         }
         Some(self.registrations.get(&receiver)?.endpoint)
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{Attributes, Socket, attribute};
+use dunlin_netlink::{Attributes, Body, Socket};
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_NFTABLES as u16) << 8;
 const GET_TABLE: u16 = SUBSYSTEM | libc::NFT_MSG_GETTABLE as u16;
@@ -34,14 +34,14 @@ impl Family {
 
 /// Returns the nftables generation, which each transaction of any program increments. That includes `iptables-nft`.
 pub(crate) fn generation(socket: &mut Socket) -> io::Result<u32> {
-    let answer = socket.request(GET_GENERATION, &[0; HEADER_LENGTH])?;
+    let answer = socket.request(GET_GENERATION, 0, &Body::new(&[0; HEADER_LENGTH]))?;
     let id = Attributes::after(HEADER_LENGTH, &answer).bytes(GENERATION_ID);
     id.map(u32::from_be_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 /// The handle of a table, if it exists. A table that is deleted and made again has a new handle.
 pub(crate) fn table_handle(socket: &mut Socket, family: Family, table: &str) -> io::Result<Option<u64>> {
-    match socket.request(GET_TABLE, &select(family, table)) {
+    match socket.request(GET_TABLE, 0, &select(family, table)) {
         Ok(answer) => {
             Ok(Some(Attributes::after(HEADER_LENGTH, &answer).bytes(TABLE_HANDLE).map_or(0, u64::from_be_bytes)))
         }
@@ -57,11 +57,11 @@ pub(crate) fn count_rules(socket: &mut Socket, family: Family, table: &str) -> i
     Ok(is_consistent.then_some(count))
 }
 
-fn select(family: Family, table: &str) -> Vec<u8> {
+fn select(family: Family, table: &str) -> Body {
     let family = match family {
         Family::Ip => libc::NFPROTO_IPV4,
         Family::Inet => libc::NFPROTO_INET,
         Family::Bridge => libc::NFPROTO_BRIDGE,
     };
-    [vec![family as u8, 0, 0, 0], attribute(TABLE_NAME, format!("{table}\0").as_bytes())].concat()
+    Body::new(&[family as u8, 0, 0, 0]).with_text(TABLE_NAME, table)
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use super::{Attributes, NESTED, Socket, attribute};
+use dunlin_netlink::{Attributes, Body, Socket};
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8;
 const GET: u16 = SUBSYSTEM | 1;
@@ -42,15 +42,12 @@ pub(crate) struct Flow {
 
 /// Deletes the entries that `is_stale` selects.
 pub(crate) fn delete_flows(socket: &mut Socket, is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
-    let mut requests = Vec::new();
-    socket.dump(GET, &HEADER, |body| {
+    let requests = socket.list(GET, &Body::new(&HEADER), |body| {
         let entry = Attributes::after(HEADER.len(), body);
-        if parse(entry).is_some_and(|flow| is_stale(&flow)) {
-            requests.extend(delete_request(entry));
-        }
+        if is_stale(&parse(entry)?) { delete_request(entry) } else { None }
     })?;
     for request in requests {
-        match socket.request(DELETE, &request) {
+        match socket.request(DELETE, 0, &request) {
             // An entry may expire between the dump and the request.
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -65,18 +62,20 @@ fn parse(entry: Attributes<'_>) -> Option<Flow> {
     let transport = original.get(TRANSPORT)?;
     Some(Flow {
         protocol: u8::from_be_bytes(transport.bytes(PROTOCOL)?).into(),
-        client: addresses.address(SOURCE)?,
-        target: addresses.address(DESTINATION)?,
+        client: addresses.bytes::<4>(SOURCE)?.into(),
+        target: addresses.bytes::<4>(DESTINATION)?.into(),
         port: transport.bytes(DESTINATION_PORT).map(u16::from_be_bytes),
-        server: entry.get(REPLY_TUPLE)?.get(ADDRESSES)?.address(SOURCE)?,
+        server: entry.get(REPLY_TUPLE)?.get(ADDRESSES)?.bytes::<4>(SOURCE)?.into(),
     })
 }
 
 /// Builds the request that deletes this entry. The request must include a tuple, or the kernel deletes all entries.
-fn delete_request(entry: Attributes<'_>) -> Option<Vec<u8>> {
-    let mut request = [HEADER.to_vec(), attribute(ORIGINAL_TUPLE | NESTED, entry.get(ORIGINAL_TUPLE)?.0)].concat();
+fn delete_request(entry: Attributes<'_>) -> Option<Body> {
+    let mut request = Body::new(&HEADER).with_nested(ORIGINAL_TUPLE, &Body::new(entry.get(ORIGINAL_TUPLE)?.0));
     for kind in [ID, ZONE] {
-        request.extend(entry.get(kind).map(|value| attribute(kind, value.0)).unwrap_or_default());
+        if let Some(value) = entry.get(kind) {
+            request = request.with(kind, value.0);
+        }
     }
     Some(request)
 }

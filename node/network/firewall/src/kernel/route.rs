@@ -2,12 +2,8 @@
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::AsRawFd as _;
 
-use nix::errno::Errno;
-use nix::sys::socket::SockProtocol;
-
-use super::{Attributes, NESTED, Socket, attribute, bytes_at};
+use dunlin_netlink::{Attributes, Body, SockProtocol, Socket, bytes_at};
 
 const LINK_HEADER_LENGTH: usize = 16;
 const ADDRESS_HEADER_LENGTH: usize = 8;
@@ -44,27 +40,22 @@ pub(crate) struct LinkPeer {
 
 /// Opens a socket for the requests of this module.
 pub(crate) fn open() -> io::Result<Socket> {
-    let socket = Socket::open(SockProtocol::NetlinkRoute, 0)?;
+    let socket = Socket::open(SockProtocol::NetlinkRoute)?;
     // Without strict checking the kernel ignores `TARGET_NAMESPACE`, and dumps the host's addresses.
-    let on = 1_i32;
-    let level = libc::SOL_NETLINK;
-    let option = libc::NETLINK_GET_STRICT_CHK;
-    // SAFETY: the pointer and the length describe `on`, which outlives the call.
-    let result = unsafe { libc::setsockopt(socket.descriptor.as_raw_fd(), level, option, (&raw const on).cast(), 4) };
-    Errno::result(result)?;
+    socket.enable_strict_checks()?;
     Ok(socket)
 }
 
 /// Opens a socket that is notified whenever a device is added, changed or removed.
 pub(crate) fn watch_links() -> io::Result<Socket> {
-    Socket::open(SockProtocol::NetlinkRoute, libc::RTMGRP_LINK as u32)
+    Socket::subscribe(libc::RTMGRP_LINK)
 }
 
 /// Lists all devices. Returns `None` if the devices changed during the listing.
 pub(crate) fn links(socket: &mut Socket) -> io::Result<Option<Vec<Link>>> {
     let mut links = Vec::new();
     let is_consistent =
-        socket.dump(libc::RTM_GETLINK, &[0; LINK_HEADER_LENGTH], |body| links.extend(parse_link(body)))?;
+        socket.dump(libc::RTM_GETLINK, &Body::new(&[0; LINK_HEADER_LENGTH]), |body| links.extend(parse_link(body)))?;
     Ok(is_consistent.then_some(links))
 }
 
@@ -90,37 +81,36 @@ fn parse_link(body: &[u8]) -> Option<Link> {
 }
 
 pub(crate) fn enable_hairpin(socket: &mut Socket, port: u32) -> io::Result<()> {
-    let settings = attribute(libc::IFLA_PROTINFO | NESTED, &attribute(HAIRPIN_MODE, &[1]));
-    let request = [&[libc::AF_BRIDGE as u8, 0, 0, 0][..], &port.to_ne_bytes(), &[0; 8], &settings].concat();
-    socket.request(libc::RTM_SETLINK, &request).map(drop)
+    let header = [[libc::AF_BRIDGE as u8, 0, 0, 0], port.to_ne_bytes(), [0; 4], [0; 4]];
+    let settings = Body::default().with(HAIRPIN_MODE, &[1]);
+    let request = Body::new(header.as_flattened()).with_nested(libc::IFLA_PROTINFO, &settings);
+    socket.request(libc::RTM_SETLINK, 0, &request).map(drop)
 }
 
 pub(crate) fn enable_netfilter(socket: &mut Socket, bridge: &str) -> io::Result<()> {
-    let kind = attribute(libc::IFLA_INFO_KIND, b"bridge\0");
-    let switches = NETFILTER_SWITCHES.map(|switch| attribute(switch, &[1]));
-    let data = attribute(libc::IFLA_INFO_DATA | NESTED, &switches.concat());
-    let name = attribute(libc::IFLA_IFNAME, format!("{bridge}\0").as_bytes());
-    let info = attribute(libc::IFLA_LINKINFO | NESTED, &[kind, data].concat());
-    socket.request(libc::RTM_NEWLINK, &[&[0; LINK_HEADER_LENGTH][..], &name, &info].concat()).map(drop)
+    let switches = NETFILTER_SWITCHES.into_iter().fold(Body::default(), |body, switch| body.with(switch, &[1]));
+    let info = Body::default().with_text(libc::IFLA_INFO_KIND, "bridge").with_nested(libc::IFLA_INFO_DATA, &switches);
+    let request = Body::new(&[0; LINK_HEADER_LENGTH])
+        .with_text(libc::IFLA_IFNAME, bridge)
+        .with_nested(libc::IFLA_LINKINFO, &info);
+    socket.request(libc::RTM_NEWLINK, 0, &request).map(drop)
 }
 
 /// The first IPv4 address of a device in another network namespace.
 pub(crate) fn peer_address(socket: &mut Socket, peer: LinkPeer) -> io::Result<Option<Ipv4Addr>> {
-    let namespace = attribute(TARGET_NAMESPACE, &peer.namespace.to_ne_bytes());
-    let request = [&[libc::AF_INET as u8, 0, 0, 0][..], &peer.index.to_ne_bytes(), &namespace].concat();
-    let mut first = None;
-    socket.dump(libc::RTM_GETADDR, &request, |body| {
-        first = first.or_else(|| Attributes::after(ADDRESS_HEADER_LENGTH, body).address(libc::IFA_LOCAL));
+    let header = [[libc::AF_INET as u8, 0, 0, 0], peer.index.to_ne_bytes()];
+    let request = Body::new(header.as_flattened()).with(TARGET_NAMESPACE, &peer.namespace.to_ne_bytes());
+    let addresses = socket.list(libc::RTM_GETADDR, &request, |body| {
+        Attributes::after(ADDRESS_HEADER_LENGTH, body).bytes::<4>(libc::IFA_LOCAL).map(Ipv4Addr::from)
     })?;
-    Ok(first)
+    Ok(addresses.first().copied())
 }
 
 /// Returns the output device's index and the source address of the host's route to `destination`.
 pub(crate) fn route_to(socket: &mut Socket, destination: Ipv4Addr) -> Option<(u32, Ipv4Addr)> {
-    let mut request = vec![libc::AF_INET as u8, 32];
-    request.resize(ROUTE_HEADER_LENGTH, 0);
-    request.extend(attribute(libc::RTA_DST, &destination.octets()));
-    let answer = socket.request(libc::RTM_GETROUTE, &request).ok()?;
+    let header = [[libc::AF_INET as u8, 32, 0, 0], [0; 4], [0; 4]];
+    let request = Body::new(header.as_flattened()).with(libc::RTA_DST, &destination.octets());
+    let answer = socket.request(libc::RTM_GETROUTE, 0, &request).ok()?;
     let route = Attributes::after(ROUTE_HEADER_LENGTH, &answer);
-    Some((u32::from_ne_bytes(route.bytes(libc::RTA_OIF)?), route.address(libc::RTA_PREFSRC)?))
+    Some((u32::from_ne_bytes(route.bytes(libc::RTA_OIF)?), route.bytes::<4>(libc::RTA_PREFSRC)?.into()))
 }

@@ -1,0 +1,5 @@
+//! Talks to the kernel over netlink.
+
+pub(crate) mod conntrack;
+pub(crate) mod nftables;
+pub(crate) mod route;
