@@ -44,8 +44,8 @@ pub fn has_program(name: &str) -> bool {
     std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(name).is_file()))
 }
 
-/// The `dunlin` binary under test. `DUNLIN_BINARY` overrides it; otherwise it is built once, with the feature
-/// `test-faults`. That feature lets tests inject faults through environment variables. No release has it.
+/// The `dunlin` binary under test. `DUNLIN_BINARY` overrides it; otherwise cargo builds it with this program's
+/// profile, from the packages that the tests have compiled already. Only a debug build lets tests inject faults.
 ///
 /// # Panics
 /// If the build fails.
