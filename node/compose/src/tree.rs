@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span, Tag};
 
-use crate::diagnostic::{Log, Mark};
+use crate::diagnostic::{Diagnostic, Log, Mark};
 use crate::layout::{self, LineShifts};
 use crate::resets::{MergeTag, Resets, Shape, Tagged};
 use crate::value::{ScalarType, scalar_type};
@@ -33,22 +33,26 @@ pub(crate) const TOO_MUCH: &str = "use fewer or smaller anchors, or split the fi
 
 /// A value and its position.
 #[derive(Clone, Debug)]
-pub(crate) struct Node {
+pub struct Node {
     pub(crate) mark: Mark,
-    pub(crate) kind: Kind,
+    /// The content.
+    pub kind: Kind,
 }
 
 /// The content of a node.
 #[derive(Clone, Debug)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// A single value.
     Scalar(Scalar),
+    /// A sequence.
     List(Vec<Node>),
+    /// A mapping, in the order of the file.
     Map(Vec<Entry>),
 }
 
 /// A scalar as written. The reader of each key decides its type.
 #[derive(Clone, Debug)]
-pub(crate) struct Scalar {
+pub struct Scalar {
     pub(crate) text: String,
     /// True if it is neither quoted nor a block. Only a plain scalar can be null, a number or a boolean.
     pub(crate) plain: bool,
@@ -56,10 +60,12 @@ pub(crate) struct Scalar {
 
 /// One key of a mapping.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
-    pub(crate) key: String,
+pub struct Entry {
+    /// The text of the key.
+    pub key: String,
     pub(crate) mark: Mark,
-    pub(crate) value: Node,
+    /// The value of the key.
+    pub value: Node,
 }
 
 /// One YAML document of a file.
@@ -70,7 +76,8 @@ pub(crate) struct Document {
 
 impl Node {
     /// The text of a scalar; empty for anything else.
-    pub(crate) fn text(&self) -> &str {
+    #[must_use]
+    pub fn text(&self) -> &str {
         match &self.kind {
             Kind::Scalar(scalar) => &scalar.text,
             Kind::List(_) | Kind::Map(_) => "",
@@ -78,8 +85,34 @@ impl Node {
     }
 
     /// True for a null value: `key:` or `key: null`.
-    pub(crate) fn is_null(&self) -> bool {
+    #[must_use]
+    pub fn is_null(&self) -> bool {
         matches!(&self.kind, Kind::Scalar(s) if scalar_type(&s.text, s.plain) == ScalarType::Null)
+    }
+
+    /// The value of `true` or `false`, unless it is quoted.
+    #[must_use]
+    pub fn boolean(&self) -> Option<bool> {
+        let Kind::Scalar(scalar) = &self.kind else { return None };
+        let ScalarType::Bool(value) = scalar_type(&scalar.text, scalar.plain) else { return None };
+        Some(value)
+    }
+
+    /// The value of a decimal, hexadecimal or octal integer, unless it is quoted.
+    #[must_use]
+    pub fn integer(&self) -> Option<i64> {
+        let Kind::Scalar(Scalar { text, plain: true }) = &self.kind else { return None };
+        match text.split_at_checked(2) {
+            Some(("0x", digits)) => i64::from_str_radix(digits, 16).ok(),
+            Some(("0o", digits)) => i64::from_str_radix(digits, 8).ok(),
+            _ => text.parse().ok(),
+        }
+    }
+
+    /// The line on which the value starts, from 1.
+    #[must_use]
+    pub const fn line(&self) -> u32 {
+        self.mark.line
     }
 
     /// The value of a key of this mapping, unless it is absent or null.
@@ -88,7 +121,8 @@ impl Node {
     }
 
     /// The entries of a mapping; empty for any other node.
-    pub(crate) fn entries(&self) -> &[Entry] {
+    #[must_use]
+    pub fn entries(&self) -> &[Entry] {
         match &self.kind {
             Kind::Map(entries) => entries,
             Kind::Scalar(_) | Kind::List(_) => &[],
@@ -134,6 +168,8 @@ impl Cost {
 /// The part of the size budget that the files of a project have used so far.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SizeBudget {
+    /// True for a file that is not a Compose file. Only its depth is limited.
+    is_unlimited: bool,
     nodes: usize,
     bytes: usize,
 }
@@ -141,6 +177,9 @@ pub(crate) struct SizeBudget {
 impl SizeBudget {
     /// Adds a cost. Returns an error message if a limit is exceeded.
     pub(crate) fn charge(&mut self, cost: Cost) -> Result<(), String> {
+        if self.is_unlimited {
+            return Ok(());
+        }
         self.nodes = self.nodes.saturating_add(cost.nodes);
         self.bytes = self.bytes.saturating_add(cost.bytes);
         if self.nodes > MAX_NODES {
@@ -226,6 +265,24 @@ pub(crate) fn read(text: &str, file: u32, budget: &mut SizeBudget, log: &mut Log
         log.error(Mark::start(file), "", what, "split it into several stacks");
         return None;
     }
+    let (roots, tagged) = read_roots(text, file, budget, log)?;
+    Some(roots.into_iter().map(|mut root| Document { resets: Resets::extract(&mut root, &tagged), root }).collect())
+}
+
+/// Parses the documents of a YAML file that is not a Compose file, such as a scenario of the simulator. Its size is not
+/// limited, and `!reset` has no effect. An empty file has one null document.
+///
+/// # Errors
+/// Returns the first problem: invalid YAML, a duplicate key, or too deep nesting.
+pub fn parse_documents(file: &str, text: &str) -> Result<Vec<Node>, Diagnostic> {
+    let mut log = Log::new(file);
+    let found = read_roots(text, 0, &mut SizeBudget { is_unlimited: true, ..SizeBudget::default() }, &mut log);
+    let (errors, _warnings) = log.finish();
+    errors.into_iter().next().map_or_else(|| Ok(found.unwrap_or_default().0), Err)
+}
+
+/// Parses the root of each document, and the merge tags in them. Logs an error and returns `None` on failure.
+fn read_roots(text: &str, file: u32, budget: &mut SizeBudget, log: &mut Log<'_>) -> Option<(Vec<Node>, Tagged)> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     log.set_last_line(file, last_line(text));
     let before = *budget;
@@ -250,7 +307,7 @@ fn build(
     file: u32,
     budget: &mut SizeBudget,
     log: &mut Log<'_>,
-) -> Result<Vec<Document>, Option<SyntaxError>> {
+) -> Result<(Vec<Node>, Tagged), Option<SyntaxError>> {
     let stack = Vec::new();
     let anchors = BTreeMap::new();
     let mut builder = Builder { file, moved, budget, log, stack, anchors, tagged: Tagged::new(), roots: Vec::new() };
@@ -269,7 +326,7 @@ fn build(
     if roots.is_empty() {
         roots.push(Node { mark: Mark::start(file), kind: Kind::Scalar(Scalar { text: String::new(), plain: true }) });
     }
-    Ok(roots.into_iter().map(|mut root| Document { resets: Resets::extract(&mut root, &tagged), root }).collect())
+    Ok((roots, tagged))
 }
 
 /// The remedy for a syntax error. Text copied from a web page can have non-breaking spaces, which YAML rejects.
@@ -482,7 +539,7 @@ impl Builder<'_, '_> {
             let Kind::Scalar(Scalar { text, plain }) = node.kind else {
                 return self.stop(mark, "a key must be a string, not a list or mapping", "write a plain key");
             };
-            if text.len() > MAX_KEY {
+            if text.len() > MAX_KEY && !self.budget.is_unlimited {
                 return self.stop(mark, format!("a key has more than {MAX_KEY} bytes"), "shorten it");
             }
             map.key = Some(Key { text, mark, plain });

@@ -109,7 +109,7 @@ impl World {
             Action::Scale { service, replicas, at } => self.scale(&service, replicas, &named(at)),
             Action::Rollout { service, order, at } => self.order_rollout(&service, order, &named(at)),
             Action::Remove { at } => self.remove(&named(at)),
-            Action::Order { how, hosts } => named(hosts).into_iter().for_each(|host| self.order(&how, host)),
+            Action::Order { how, hosts } => named(hosts).into_iter().for_each(|host| self.order(word, &how, host)),
             Action::Poison { at, place, first } => {
                 named(at).into_iter().for_each(|host| self.poison(host, place, first));
             }

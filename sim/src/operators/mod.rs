@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Sends an order about a node to the next responsive host.
-    pub(crate) fn order(&mut self, how: &Order, about: HostNo) {
+    pub(crate) fn order(&mut self, word: &'static str, how: &Order, about: HostNo) {
         let Some(at) = self.next_to_ask(about) else { return };
         let node = self.hosts[about as usize].id;
         let edit = match how {
@@ -236,7 +236,7 @@ impl World {
         let drops = p2_unknown_kinds::would_drop(self, at, &RecordId::node_orders(node));
         let about = WriteScope { orders: Some(node), drops, ..WriteScope::services(Vec::new()) };
         let request = Request::Order { node, edit, ack: Ack::Default, timeout: TIMEOUT };
-        self.write(at, how.word(), about, request);
+        self.write(at, word, about, request);
     }
 
     /// The allocations on a host that could move. Replicas of global services cannot.

@@ -1,5 +1,5 @@
 //! The actions of a timeline: deploy, scale, remove, crash, restart, cut, heal, host faults, calm and others. An action only
-//! describes what happens. The `fault` and `operators` modules carry it out.
+//! describes what happens. `timeline` has its notation, and the `fault` and `operators` modules carry it out.
 
 use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::Ratio;
@@ -158,21 +158,6 @@ pub enum Order {
     Label(String),
 }
 
-impl Order {
-    pub(crate) const fn word(&self) -> &'static str {
-        match self {
-            Self::Drain(_) => "drain",
-            Self::Undrain => "undrain",
-            Self::Cordon => "cordon",
-            Self::Uncordon => "uncordon",
-            Self::Remove => "remove-nodes",
-            Self::Taint(effect) => effect.as_str(),
-            Self::Untaint => "untaint",
-            Self::Label(_) => "label",
-        }
-    }
-}
-
 /// The versions that concurrent operators deploy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Files {
@@ -307,34 +292,6 @@ pub enum HostFault {
 }
 
 impl Action {
-    /// Returns the action's key in a scenario file.
-    #[must_use]
-    pub const fn word(&self) -> &'static str {
-        match self {
-            Self::Deploy { files: Files::Different, at: Target::Count(Count::Fixed(1)) } => "deploy",
-            Self::Deploy { files: Files::Different, at: Target::Hosts(hosts) } if hosts.len() == 1 => "deploy",
-            Self::Deploy { files: Files::Different, .. } => "conflict",
-            Self::Deploy { files: Files::Same, .. } => "double-deploy",
-            Self::Scale { .. } => "scale",
-            Self::Rollout { .. } => "rollout",
-            Self::Remove { .. } => "remove",
-            Self::Order { how, .. } => how.word(),
-            Self::WriteLoop { .. } => "write-loop",
-            Self::Poison { .. } => "poison",
-            Self::Crash { what: Crash::Agents, .. } => "crash-agents",
-            Self::Crash { what: Crash::Rolling { .. }, .. } => "roll",
-            Self::Crash { what: Crash::Hosts, .. } => "crash-hosts",
-            Self::Crash { what: Crash::Processes, .. } => "kill-processes",
-            Self::Crash { what: Crash::HungProcesses, .. } => "hang-processes",
-            Self::Restart { .. } => "restart",
-            Self::Cut { how, .. } => how.word(),
-            Self::Heal(_) => "heal",
-            Self::Network(_) => "network",
-            Self::HostFault { how, .. } => how.word(),
-            Self::Calm { .. } => "calm",
-        }
-    }
-
     /// Returns how long the action lasts after it starts.
     #[must_use]
     pub const fn lasts(&self) -> Nanos {
@@ -372,44 +329,6 @@ impl Action {
             | Self::HostFault { hosts: target, .. }
             | Self::Calm { core: target } => Some(target),
             Self::Restart { hosts: None, .. } | Self::Heal(None) | Self::Network(_) => None,
-        }
-    }
-}
-
-impl Cut {
-    const fn word(self) -> &'static str {
-        match self {
-            Self::Partition => "partition",
-            Self::Mute => "mute",
-            Self::Deaf => "deafen",
-            Self::Clog => "clog",
-            Self::Pairs => "sever",
-            Self::HalfPairs => "half-sever",
-            Self::Refuse => "refuse",
-            Self::Lossy(_) => "lossy",
-            Self::FlipFlop { .. } => "flip-flop",
-            Self::Swizzle { .. } => "swizzle",
-        }
-    }
-}
-
-impl HostFault {
-    const fn word(self) -> &'static str {
-        match self {
-            Self::SaveDisk => "save-disks",
-            Self::FailSync => "fail-syncs",
-            Self::FillDisk => "fill-disks",
-            Self::FreeDisk => "free-disks",
-            Self::StopEngine => "stop-engines",
-            Self::StartEngine => "start-engines",
-            Self::SlowDisk(_) => "slow-disks",
-            Self::JumpClock(_) => "jump-clocks",
-            Self::DriftClock(_) => "drift-clocks",
-            Self::Pause(_) => "pause",
-            Self::Suspend(_) => "suspend",
-            Self::Slow(_) => "slow",
-            Self::HangDrivers(_) => "hang-drivers",
-            Self::LoseCommands(_) => "lose-commands",
         }
     }
 }

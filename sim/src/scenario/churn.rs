@@ -11,9 +11,9 @@ use dunlin_gossip::rng::{Rng, Seed};
 use super::Scenario;
 use super::action::{Action, Crash, DiskState, Step, Target};
 use super::node::host_names;
-use super::notation::{quoted, time};
+use super::notation::{QUOTED, TIME, U64};
 use super::outages::{Outages, read};
-use super::yaml::Value;
+use super::syntax::{Checked, Keys, Mapping};
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
 
@@ -53,43 +53,41 @@ pub enum Source {
     },
 }
 
-impl Churn {
-    pub(super) fn parse(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.check_keys("from, to, file, faster, up, down")?;
-        let from = map.require("from")?.time()?;
-        let to_value = map.require("to")?;
-        let to = to_value.time()?;
-        if to <= from {
-            return Err(to_value.error("must be later than `from`"));
+/// The speed-up of a recording.
+pub(super) const FASTER: Checked<'_, u64> =
+    Checked(&U64, |faster| *faster > 0, "must be at least 1 (the recorded speed)");
+
+pub(super) const SYNTAX: Mapping<Churn> =
+    Mapping { defaults: Churn { from: 0, to: 0, source: Source::Generated { up: 0, down: 0 } }, keys };
+
+fn keys(churn: &mut Churn, _: &Churn, keys: &mut Keys<'_>) {
+    keys.required("from", &mut churn.from, &TIME);
+    keys.required("to", &mut churn.to, &TIME);
+    keys.check("to", churn.to > churn.from, "must be later than `from`");
+    if keys.has("file") {
+        churn.source = Source::Recorded { file: String::new(), faster: 0, outages: Arc::default() };
+    }
+    match &mut churn.source {
+        Source::Recorded { file, faster, outages } => {
+            keys.required("file", file, &QUOTED);
+            keys.required("faster", faster, &FASTER);
+            keys.on_read("file", &mut |name| {
+                let (path, text) = name.file()?;
+                *outages = Arc::new(read(&path, &text)?);
+                *file = path;
+                Ok(())
+            });
         }
-        let source = if let Some(name) = map.take("file") {
-            let faster_value = map.require("faster")?;
-            let faster = faster_value.number()?;
-            if faster == 0 {
-                return Err(faster_value.error("must be at least 1 (the recorded speed)"));
-            }
-            let (file, text) = name.file()?;
-            map.end("from, to, file, faster")?;
-            let outages = Arc::new(read(&file, &text)?);
-            Source::Recorded { file, faster, outages }
-        } else {
-            let source =
-                Source::Generated { up: shortest(&map.require("up")?)?, down: shortest(&map.require("down")?)? };
-            map.end("from, to, and `file` and `faster`, or `up` and `down`")?;
-            source
-        };
-        Ok(Self { from, to, source })
+        Source::Generated { up, down } => {
+            let shortest = Checked(&TIME, |time| *time >= MS, "must be at least 1ms");
+            keys.required("up", up, &shortest);
+            keys.required("down", down, &shortest);
+            keys.hint = "; a recording has `file` and `faster` instead of `up` and `down`";
+        }
     }
+}
 
-    /// Formats the value as YAML that parses back to an equal value.
-    pub(super) fn text(&self) -> String {
-        let source = match &self.source {
-            Source::Recorded { file, faster, .. } => format!("file: {}, faster: {faster}", quoted(file)),
-            Source::Generated { up, down } => format!("up: {}, down: {}", time(*up), time(*down)),
-        };
-        format!("{{from: {}, to: {}, {source}}}", time(self.from), time(self.to))
-    }
-
+impl Churn {
     /// Returns all outages as (host, start, end) in scenario time. `names` holds the names of the hosts.
     fn spans(&self, hosts: u32, names: &[Option<String>], seed: Seed) -> Vec<(HostNo, Nanos, Nanos)> {
         let of_hosts: Vec<Vec<(Nanos, Nanos)>> = match &self.source {
@@ -149,11 +147,6 @@ impl Churn {
             moments.into_iter().flat_map(|(at, both)| (0..).zip(both).map(move |(index, hosts)| (at, index, hosts)));
         lines.filter(|(_, _, hosts)| !hosts.is_empty()).map(|(at, index, hosts)| line(at, index, hosts)).collect()
     }
-}
-
-fn shortest(value: &Value<'_>) -> Result<Nanos, String> {
-    let time = value.time()?;
-    if time < MS { Err(value.error("must be at least 1ms")) } else { Ok(time) }
 }
 
 impl Scenario {

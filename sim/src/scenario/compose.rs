@@ -7,20 +7,21 @@ use dunlin_core::storage::{Cluster, Deploy, LocalPath, Survey};
 use dunlin_gossip::model::{Service, ServiceName, Waves};
 
 use super::model::line;
+use super::notation::TEXT;
+use super::service::behaviour_keys;
+use super::syntax::{Mapping, Maybe, Syntax as _};
 use super::waves::MAX_FIRST_WAVE;
 use super::yaml::Value;
-use super::{ServiceLine, WaveLine, parse};
+use super::{ServiceLine, WaveLine};
 use crate::world::queue::{MS, Nanos};
 
 /// Parses `compose` into its services and, if the file configures them, its waves.
-pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Option<WaveLine>), String> {
+pub(super) fn read(value: &Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Option<WaveLine>), String> {
     let place = value.error("cannot be run");
-    let reader = value.reader();
-    let mut map = value.map()?.check_keys("file, text, directory, variables, processes")?;
-    let variables = map.optional("variables", BTreeMap::new(), |v| {
-        v.map()?.all().map(|(key, value)| Ok((key, value.text()?))).collect::<Result<_, String>>()
-    })?;
-    let folder = map.optional("directory", None, |v| v.text().map(Some))?;
+    let reader = value.reader;
+    let mut map = value.map()?.check_keys(&["file", "text", "directory", "variables", "processes"])?;
+    let variables = map.take("variables").map_or(Ok(BTreeMap::new()), |all| all.table(Value::text))?;
+    let folder = Maybe(&TEXT).take(&mut map, "directory")?;
     let mut over = Vec::new();
     let (name, text, error) = match (map.take("file"), map.take("text")) {
         (Some(file), None) => {
@@ -51,7 +52,7 @@ pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Op
         for (name, value) in processes.map()?.all() {
             let found = lines.iter_mut().find(|line| line.name == name);
             let found = found.ok_or_else(|| value.error("is not a service of the Compose file"))?;
-            found.behaviour = parse::times(&mut value.map()?.check_keys(parse::TIMES)?, found.behaviour)?;
+            found.behaviour = Mapping { defaults: found.behaviour, keys: behaviour_keys }.read(&value)?;
         }
     }
     Ok((lines, project.waves.map(|asked| waves(asked, hosts))))

@@ -1,8 +1,8 @@
 //! The time span in which a service should run. Most services run from their deploy to the end of the run. Tasks from a
 //! recorded list come and go.
 
-use super::notation::time;
-use super::yaml::Map;
+use super::notation::TIME;
+use super::syntax::Keys;
 use crate::world::queue::Nanos;
 
 /// The `from` and `to` keys of a service.
@@ -15,27 +15,11 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
-    /// Takes `from` and `to` from a service's keys. They work by scaling, so only a service with a replica count
-    /// (`is_counted`) may have them.
-    pub(super) fn take(map: &mut Map<'_>, is_counted: bool) -> Result<Self, String> {
-        let from = map.take("from");
-        let to = map.take("to");
-        if let Some(value) = from.as_ref().or(to.as_ref()).filter(|_| !is_counted) {
-            return Err(value.error("is for services with long-running replicas, not for jobs or global services"));
-        }
-        let from = from.map_or(Ok(0), |v| v.time())?;
-        let to = to.map(|v| match v.time()? {
-            to if to > from => Ok(to),
-            _ => Err(v.error("must be later than `from`")),
-        });
-        Ok(Self { from, to: to.transpose()? })
-    }
-
-    /// Formats the span as keys of a service. Returns `None` if the service always runs.
-    pub(super) fn text(self) -> Option<String> {
-        let from = (self.from > 0).then(|| format!("from: {}", time(self.from)));
-        let keys: Vec<String> = from.into_iter().chain(self.to.map(|to| format!("to: {}", time(to)))).collect();
-        (!keys.is_empty()).then(|| keys.join(", "))
+    /// Declares `from` and `to` among a service's keys.
+    pub(super) fn keys(&mut self, keys: &mut Keys<'_>) {
+        keys.optional("from", &mut self.from, &0, &TIME);
+        keys.maybe("to", &mut self.to, &TIME);
+        keys.check("to", self.to.is_none_or(|to| to > self.from), "must be later than `from`");
     }
 
     /// True if the service should run at time `at`.

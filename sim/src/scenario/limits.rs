@@ -3,8 +3,8 @@
 //! Some promises hold only if little else goes wrong, for example that no healthy node is marked down or that an agent
 //! restart moves nothing. A scenario that tests such a promise sets a limit for it.
 
-use super::notation::{Count, count, time};
-use super::yaml::{Map, Value};
+use super::notation::{COUNT, Count, TIME};
+use super::syntax::{Mapping, Syntax as _};
 use crate::world::queue::Nanos;
 
 /// The `limits` key of a scenario. `None` means no limit.
@@ -56,73 +56,44 @@ pub struct Limits {
     pub dns_stale: Option<Nanos>,
 }
 
-const KEYS: &str = "false-positives, renewals, surplus-moves, abandoned, outages, drain-losses, shares, hurried, \
-                    unshared, gaps, reruns, crowded, overlaps, lost-runs, remains, left-out, early-signals, failover, \
-                    dark, duplicate, deploy, dns-stale";
-
-impl Limits {
-    pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.check_keys(KEYS)?;
-        Ok(Self {
-            false_positives: number(&mut map, "false-positives")?,
-            renewals: number(&mut map, "renewals")?,
-            surplus_moves: number(&mut map, "surplus-moves")?,
-            abandoned: number(&mut map, "abandoned")?,
-            outages: number(&mut map, "outages")?,
-            drain_losses: number(&mut map, "drain-losses")?,
-            shares: number(&mut map, "shares")?,
-            rate_limit_violations: number(&mut map, "hurried")?,
-            unbalanced: number(&mut map, "unshared")?,
-            gaps: number(&mut map, "gaps")?,
-            reruns: number(&mut map, "reruns")?,
-            parallelism_violations: number(&mut map, "crowded")?,
-            overlaps: number(&mut map, "overlaps")?,
-            lost_runs: number(&mut map, "lost-runs")?,
-            remains: number(&mut map, "remains")?,
-            left_out: number(&mut map, "left-out")?,
-            early_signals: number(&mut map, "early-signals")?,
-            failover: map.optional("failover", None, |v| v.time().map(Some))?,
-            outage: map.optional("dark", None, |v| v.time().map(Some))?,
-            duplicate: map.optional("duplicate", None, |v| v.time().map(Some))?,
-            deploy: map.optional("deploy", None, |v| v.time().map(Some))?,
-            dns_stale: map.optional("dns-stale", None, |v| v.time().map(Some))?,
-        })
-    }
-
-    /// Formats the limits as the entries of a YAML mapping, without the braces.
-    pub(crate) fn text(&self) -> String {
-        let counts = [
-            ("false-positives", self.false_positives),
-            ("renewals", self.renewals),
-            ("surplus-moves", self.surplus_moves),
-            ("abandoned", self.abandoned),
-            ("outages", self.outages),
-            ("drain-losses", self.drain_losses),
-            ("shares", self.shares),
-            ("hurried", self.rate_limit_violations),
-            ("unshared", self.unbalanced),
-            ("gaps", self.gaps),
-            ("reruns", self.reruns),
-            ("crowded", self.parallelism_violations),
-            ("overlaps", self.overlaps),
-            ("lost-runs", self.lost_runs),
-            ("remains", self.remains),
-            ("left-out", self.left_out),
-            ("early-signals", self.early_signals),
-        ];
-        let times = [
-            ("failover", self.failover),
-            ("dark", self.outage),
-            ("duplicate", self.duplicate),
-            ("deploy", self.deploy),
-            ("dns-stale", self.dns_stale),
-        ];
-        let counts = counts.into_iter().filter_map(|(name, limit)| Some(format!("{name}: {}", count(limit?))));
-        let times = times.into_iter().filter_map(|(name, limit)| Some(format!("{name}: {}", time(limit?))));
-        counts.chain(times).collect::<Vec<_>>().join(", ")
+pub(super) fn syntax() -> Mapping<Limits> {
+    Mapping {
+        defaults: Limits::default(),
+        keys: |limits, _, keys| {
+            keys.maybe("false-positives", &mut limits.false_positives, &COUNT);
+            keys.maybe("renewals", &mut limits.renewals, &COUNT);
+            keys.maybe("surplus-moves", &mut limits.surplus_moves, &COUNT);
+            keys.maybe("abandoned", &mut limits.abandoned, &COUNT);
+            keys.maybe("outages", &mut limits.outages, &COUNT);
+            keys.maybe("drain-losses", &mut limits.drain_losses, &COUNT);
+            keys.maybe("shares", &mut limits.shares, &COUNT);
+            keys.maybe("hurried", &mut limits.rate_limit_violations, &COUNT);
+            keys.maybe("unshared", &mut limits.unbalanced, &COUNT);
+            keys.maybe("gaps", &mut limits.gaps, &COUNT);
+            keys.maybe("reruns", &mut limits.reruns, &COUNT);
+            keys.maybe("crowded", &mut limits.parallelism_violations, &COUNT);
+            keys.maybe("overlaps", &mut limits.overlaps, &COUNT);
+            keys.maybe("lost-runs", &mut limits.lost_runs, &COUNT);
+            keys.maybe("remains", &mut limits.remains, &COUNT);
+            keys.maybe("left-out", &mut limits.left_out, &COUNT);
+            keys.maybe("early-signals", &mut limits.early_signals, &COUNT);
+            keys.maybe("failover", &mut limits.failover, &TIME);
+            keys.maybe("dark", &mut limits.outage, &TIME);
+            keys.maybe("duplicate", &mut limits.duplicate, &TIME);
+            keys.maybe("deploy", &mut limits.deploy, &TIME);
+            keys.maybe("dns-stale", &mut limits.dns_stale, &TIME);
+        },
     }
 }
 
-fn number(map: &mut Map<'_>, name: &str) -> Result<Option<Count>, String> {
-    map.optional(name, None, |v| v.count().map(Some))
+impl Limits {
+    /// Formats the limits as a YAML mapping.
+    pub(crate) fn text(&self) -> String {
+        syntax().write(self)
+    }
+}
+
+/// Parses the value of `limits`.
+pub(crate) fn read_limits(text: &str) -> Result<Limits, String> {
+    syntax().read_text("limits", text)
 }

@@ -7,18 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::model::{Mode, RolloutPolicy, Service, ServiceSpec, Strategy};
 
+use super::churn::FASTER;
 use super::model::line;
 use super::node::ZONE;
-use super::notation::{MAX_ZONES, zone_number};
-use super::yaml::{Map, Value, parse_u32};
+use super::notation::{MAX_ZONES, TIME, U32, zone_number};
+use super::syntax::{Checked, Maybe, Syntax as _};
+use super::yaml::{Map, Value};
 use super::zones::number_zones;
 use super::{InitialOrders, Lifetime, NodeLine, ServiceLine};
 use crate::bench::placing::list;
 use crate::world::queue::{MS, Nanos, SECOND};
 
 /// Parses `{file: nodes.csv, take: 30}`. Consecutive identical nodes without names are merged into one entry.
-pub(super) fn nodes(value: Value<'_>) -> Result<Vec<NodeLine>, String> {
-    let mut map = value.map()?.check_keys("file, take")?;
+pub(super) fn nodes(value: &Value<'_>) -> Result<Vec<NodeLine>, String> {
+    let mut map = value.map()?.check_keys(&["file", "take"])?;
     let (file, text) = map.require("file")?.file()?;
     let take = take(&mut map)?;
     let hosts = list::nodes(&file, &text)?;
@@ -63,9 +65,9 @@ fn zones(file: &str, places: &[list::Place]) -> Result<BTreeMap<String, u32>, St
 /// Parses `{file: tasks.csv, take: 200}`. Tasks with equal requests become one service. The services are named
 /// `task-1`, `task-2` and so on, in order of first appearance. With `faster`, each task is its own service and comes
 /// and goes as recorded.
-pub(super) fn tasks(value: Value<'_>) -> Result<Vec<ServiceLine>, String> {
+pub(super) fn tasks(value: &Value<'_>) -> Result<Vec<ServiceLine>, String> {
     let no_tasks = value.error("has no task in this time span; the replay starts at the first task plus `skip`");
-    let mut map = value.map()?.check_keys("file, take, from, to, faster, skip")?;
+    let mut map = value.map()?.check_keys(&["file", "take", "from", "to", "faster", "skip"])?;
     let (file, text) = map.require("file")?.file()?;
     let take = take(&mut map)?;
     let pace = TimeMapping::take(&mut map)?;
@@ -118,20 +120,16 @@ impl TimeMapping {
             let alone = from.or(to).or(skip);
             return alone.map_or(Ok(None), |v| Err(v.error("needs `faster`, the speed-up factor of the replay")));
         };
-        let faster = faster_value.number()?;
-        if faster == 0 {
-            return Err(faster_value.error("must be at least 1 (the recorded speed)"));
-        }
-        let (Some(from), Some(to)) = (from, to) else {
+        let faster = FASTER.read(&faster_value)?;
+        let (Some(from), Some(to_value)) = (from, to) else {
             return Err(faster_value.error("needs `from` and `to`: when the replay starts and ends"));
         };
-        let from = from.time()?;
-        let to_value = to;
-        let to = to_value.time()?;
+        let from = TIME.read(&from)?;
+        let to = TIME.read(&to_value)?;
         if to <= from {
             return Err(to_value.error("must be later than `from`"));
         }
-        let skip = skip.map_or(Ok(0), |v| v.time())? / SECOND;
+        let skip = skip.map_or(Ok(0), |skip| TIME.read(&skip))? / SECOND;
         Ok(Some(Self { from, to, faster, skip }))
     }
 
@@ -154,10 +152,7 @@ impl TimeMapping {
 
 /// Parses `take`, the number of rows to use.
 fn take(map: &mut Map<'_>) -> Result<Option<u32>, String> {
-    map.optional("take", None, |v| match parse_u32(&v)? {
-        0 => Err(v.error("must be at least 1; leave it out to take all")),
-        n => Ok(Some(n)),
-    })
+    Maybe(&Checked(&U32, |rows| *rows > 0, "must be at least 1; leave it out to take all")).take(map, "take")
 }
 
 /// Picks `take` items evenly spread over `all`. Lists are sorted by kind or time, so a prefix would be too uniform.

@@ -1,11 +1,14 @@
 //! A scenario describes a run as data: the hosts, the workload, the faults over time and what to check. The built-in
 //! scenarios are the files under `scenarios/`. The parity tests run the same files against real agents.
+//!
+//! The file format is declared once, for reading and writing: `file` has the top-level keys and `timeline` the actions.
+//! They are built from `syntax` and `notation`.
 
 mod action;
 mod churn;
 mod compose;
 mod decimal;
-mod keys;
+mod file;
 pub(crate) mod latency;
 mod lifetime;
 mod limits;
@@ -15,13 +18,13 @@ mod model;
 mod node;
 mod notation;
 mod outages;
-mod parse;
-mod parse_action;
 pub(crate) mod policy;
 mod schedule;
+mod service;
 mod service_network;
+mod syntax;
+mod timeline;
 mod waves;
-mod write;
 mod yaml;
 mod zones;
 
@@ -33,22 +36,24 @@ use dunlin_gossip::model::{Cron, Resources, RolloutPolicy, Service, UpdatePolicy
 
 pub use action::{Action, Crash, Cut, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
 pub use churn::{Churn, Source};
+pub use file::{is_compose, parse, parse_with};
+pub(crate) use latency::{conditions_text, read_conditions};
 pub use lifetime::Lifetime;
 pub use limits::Limits;
+pub(crate) use limits::read_limits;
 pub use matrix::{Matrix, Unit};
 pub(crate) use model::line as service_from_model;
-pub use model::{quoted, service_text};
+pub(crate) use node::read_node;
 pub use node::{InitialOrders, NodeLine};
-pub use notation::Count;
-pub(crate) use notation::time;
+pub use notation::{Count, quoted};
+pub(crate) use notation::{read_time, time};
 pub use outages::Outages;
-pub use parse::{is_compose, parse, parse_with};
-pub(crate) use parse::{read_conditions, read_limits, read_node, read_service, read_time};
 pub use policy::RolloutCommand;
+pub use service::service_text;
+pub(crate) use service::{read_service, service_line};
 pub use service_network::ServiceNetwork;
 pub use waves::WaveLine;
 pub(crate) use waves::read_waves;
-pub(crate) use write::{conditions_text, service_line};
 pub(crate) use zones::read_zones;
 pub use zones::{Zones, number_zones};
 
@@ -284,7 +289,7 @@ impl ServiceLine {
 
     /// Returns the behaviour of the service's processes if the scenario overrides nothing.
     pub(crate) fn default_behaviour(&self) -> Behaviour {
-        self.model.as_deref().map_or_else(parse::default_behaviour, model::behaviour)
+        self.model.as_deref().map_or(model::DEFAULT_BEHAVIOUR, model::behaviour)
     }
 }
 
@@ -350,7 +355,7 @@ mod tests {
                     timeline: [{at: 1s, scale: {service: web, replicas: 2}}]\nsettle: 5s\nend: 20s\n";
         parse("x", good)?;
         for (from, to, expected) in [
-            ("end: 20s\n", "end: 20s\nhosts: 5\n", "x:9: hosts: duplicate key, first at line 3"),
+            ("end: 20s\n", "end: 20s\nhosts: 5\n", "x:9:1: hosts: the key 'hosts' is given twice, first at 3:1"),
             ("1}\n", "1}\n  - replicas: 2\n    name: web\n", "x:7: services[1].name: is the name of an earlier"),
             (
                 "service: web",

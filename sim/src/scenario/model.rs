@@ -6,15 +6,30 @@
 
 use std::sync::Arc;
 
-use dunlin_gossip::model::{Cron, Mode, Prefer, Probe, RolloutPolicy, Service, ServiceName, ServiceSpec, Workload};
-use serde::Serialize;
+use dunlin_gossip::model::{Cron, Mode, Prefer, Probe, Resources, RolloutPolicy, Service, ServiceSpec, Workload};
 use serde_json::{Map as Object, Value as Json};
 
+use super::ServiceLine;
 use super::notation::Count;
 use super::yaml::Value;
-use super::{ServiceLine, parse};
 use crate::world::workload::Behaviour;
 
+/// The behaviour of a service that overrides nothing.
+pub(super) const DEFAULT_BEHAVIOUR: Behaviour = Behaviour {
+    version: 0,
+    start_ms: 20,
+    ready_ms: 50,
+    crash_ms: 0,
+    finish_ms: 0,
+    hang_ms: 0,
+    stop_ms: 5,
+    fail_one_in: 0,
+    bad_version: 0,
+    is_exclusive: false,
+    unchecked: false,
+    reserve: Resources::DEFAULT_REQUEST,
+    uses_milli: 0,
+};
 /// The default run time of a job's process.
 const JOB_MS: u64 = 2_000;
 /// The keys that `spec` has in addition to the fields of `ServiceSpec`.
@@ -62,15 +77,14 @@ pub(crate) fn line(name: &str, service: Service, rollout: RolloutPolicy) -> Serv
 pub(super) fn behaviour(service: &Service) -> Behaviour {
     let spec = &service.spec;
     let is_unchecked = spec.health.is_none();
-    let usual = parse::default_behaviour();
     Behaviour {
         // A process without a health check is ready as soon as it runs.
-        ready_ms: if is_unchecked { 0 } else { usual.ready_ms },
+        ready_ms: if is_unchecked { 0 } else { DEFAULT_BEHAVIOUR.ready_ms },
         finish_ms: if service.mode.job().is_some() { JOB_MS } else { 0 },
         unchecked: is_unchecked,
         is_exclusive: spec.prefer == Prefer::Majority,
         reserve: spec.reservation,
-        ..usual
+        ..DEFAULT_BEHAVIOUR
     }
 }
 
@@ -104,7 +118,7 @@ fn to_json(service: &Service, rollout: &RolloutPolicy) -> Json {
 /// Parses `spec` into a service and its rollout policy.
 pub(super) fn read(value: &Value<'_>) -> Result<(Service, RolloutPolicy), String> {
     let known = to_json(&default_service(), &RolloutPolicy::default());
-    let patch = value.json()?;
+    let patch = value.json();
     if let (Json::Object(patch), Json::Object(known)) = (&patch, &known)
         && let Some(key) = patch.keys().find(|key| !known.contains_key(*key))
     {
@@ -151,25 +165,12 @@ fn apply_patch(base: Json, patch: Json) -> Json {
     }
 }
 
-/// Formats a service of a running cluster as an entry of a scenario file's `services`.
-#[must_use]
-pub fn service_text(name: &ServiceName, service: Service, rollout: RolloutPolicy, on: Vec<u32>) -> String {
-    super::service_line(&ServiceLine { on, ..line(name.as_str(), service, rollout) })
-}
-
-/// Formats a value as JSON, which is also valid YAML. A string gets quotes.
-#[must_use]
-pub fn quoted(text: &(impl Serialize + ?Sized)) -> String {
-    serde_json::to_string(text).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::service_line;
-    use super::super::yaml::value;
+    use super::super::{read_service, service_line};
     use super::*;
     use dunlin_core::jobs::cron::parse as calendar;
-    use dunlin_gossip::model::{Affinity, Constraint, ConstraintOp, Job, PortSpec, Protocol};
+    use dunlin_gossip::model::{Affinity, Constraint, ConstraintOp, Job, PortSpec, Protocol, ServiceName};
 
     fn customized_service() -> Service {
         let mut service = default_service();
@@ -198,7 +199,7 @@ mod tests {
             for service in [default_service(), customized_service()] {
                 let written = line("web", Service { mode, ..service }, RolloutPolicy::default());
                 let text = service_line(&written);
-                assert_eq!(value("line", &text).and_then(parse::service)?, written, "{text}");
+                assert_eq!(read_service(&text)?, written, "{text}");
             }
         }
         Ok(())
@@ -209,7 +210,7 @@ mod tests {
         let plain = line("web", default_service(), RolloutPolicy::default());
         assert_eq!(text(&plain).as_deref(), Some("{}"));
         let bad = "{name: web, replicas: 1, spec: {constraint: []}}";
-        let error = value("line", bad).and_then(parse::service).expect_err("no such key");
+        let error = read_service(bad).expect_err("no such key");
         assert!(error.contains("has no key constraint; keys here are caches, constraints, "), "{error}");
     }
 }

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 
-use dunlin_gossip::model::{DeviceGroup, ExtraCapacity, ExtraResources, NodeName, Resources, Taint};
+use dunlin_gossip::model::{DeviceGroup, ExtraCapacity, NodeName, Resources, Taint};
 
-use super::Scenario;
-use super::model::quoted;
-use super::notation::{MAX_ZONES, zone_letter, zone_number};
-use super::yaml::{Value, parse_u32};
+use super::notation::{BOOLEAN, BYTES, MAX_ZONES, QUOTED, U32, U64, quoted, zone_letter, zone_number};
+use super::syntax::{Checked, Custom, Keys, List, Mapping, Scalar, Syntax as _, block_list};
+use super::yaml::Value;
 use super::zones::number_zones_except;
+use super::{MAX_HOSTS, Scenario};
 
 /// The label that holds a node's zone.
 pub(super) const ZONE: &str = "zone";
@@ -44,76 +44,85 @@ pub struct InitialOrders {
     pub taints: Vec<Taint>,
 }
 
-impl NodeLine {
-    /// Parses `{count: 3, zone: a, cpu-milli: 4000, memory: 8GiB, labels: {disk: ssd}}`.
-    pub(super) fn read(value: Value<'_>, usual: Resources) -> Result<Self, String> {
-        let known = "count, name, zone, cpu-milli, memory, pids, disk, devices, labels, cordoned, drained, taints";
-        let mut map = value.map()?.check_keys(known)?;
-        let count = map.take("count");
-        let name = map.take("name");
-        if let (Some(count), Some(_)) = (&count, &name) {
-            return Err(count.error("cannot be combined with `name`, which names a single host"));
-        }
-        let count = count.map_or(Ok(1), |v| match parse_u32(&v)? {
-            0 => Err(v.error("must be at least 1")),
-            n => Ok(n),
-        })?;
-        let name = name.map(|v| NodeName::new(&v.text()?).map_err(|e| v.error(&e.to_string()))).transpose()?;
-        let capacity = Resources {
-            cpu_milli: map.optional("cpu-milli", usual.cpu_milli, |v| v.number())?,
-            memory_bytes: map.optional("memory", usual.memory_bytes, |v| v.bytes())?,
-        };
-        let supply = ExtraCapacity {
-            further: ExtraResources {
-                pids: map.optional("pids", 0, |v| v.number())?,
-                disk_bytes: map.optional("disk", 0, |v| v.bytes())?,
-            },
-            devices: map.optional("devices", Vec::new(), |v| v.list()?.into_iter().map(devices).collect())?,
-        };
-        let labels = map.optional("labels", BTreeMap::new(), |v| {
-            v.map()?.all().map(|(key, value)| Ok((key, value.text()?))).collect::<Result<_, String>>()
-        })?;
-        let zone = map.optional("zone", None, |v| {
-            let zone = zone_number(&v.text()?);
-            zone.map(Some).ok_or_else(|| v.error("must be a letter such as a, b"))
-        })?;
-        let ordered = InitialOrders {
-            cordoned: map.optional("cordoned", false, |v| v.boolean())?,
-            drained: map.optional("drained", false, |v| v.boolean())?,
-            taints: map.optional("taints", Vec::new(), |v| v.list()?.into_iter().map(taint).collect())?,
-        };
-        Ok(Self { count, name, capacity, supply, labels, zone, ordered })
-    }
+/// `{count: 3, zone: a, cpu-milli: 4000, memory: 8GiB, labels: {disk: ssd}}`. `capacity` is the default.
+pub(super) fn syntax(capacity: Resources) -> Mapping<NodeLine> {
+    let defaults = NodeLine {
+        count: 1,
+        name: None,
+        capacity,
+        supply: ExtraCapacity::default(),
+        labels: BTreeMap::new(),
+        zone: None,
+        ordered: InitialOrders::default(),
+    };
+    Mapping { defaults, keys }
+}
 
+fn keys(line: &mut NodeLine, defaults: &NodeLine, keys: &mut Keys<'_>) {
+    keys.check("count", !keys.has("name"), "cannot be combined with `name`, which names a single host");
+    if line.name.is_none() {
+        keys.always("count", &mut line.count, &Checked(&U32, |count| *count > 0, "must be at least 1"));
+    }
+    keys.maybe("name", &mut line.name, &NAME);
+    keys.maybe("zone", &mut line.zone, &ZONE_LETTER);
+    keys.always("cpu-milli", &mut line.capacity.cpu_milli, &U64);
+    keys.always("memory", &mut line.capacity.memory_bytes, &BYTES);
+    keys.optional("pids", &mut line.supply.further.pids, &0, &U64);
+    keys.optional("disk", &mut line.supply.further.disk_bytes, &0, &BYTES);
+    keys.optional("devices", &mut line.supply.devices, &defaults.supply.devices, &List(&device_group()));
+    keys.optional("labels", &mut line.labels, &defaults.labels, &LABELS);
+    keys.optional("cordoned", &mut line.ordered.cordoned, &false, &BOOLEAN);
+    keys.optional("drained", &mut line.ordered.drained, &false, &BOOLEAN);
+    keys.optional("taints", &mut line.ordered.taints, &defaults.ordered.taints, &TAINTS);
+}
+
+const NAME: Custom<NodeName> = Custom {
+    read: |value| NodeName::new(&value.text()?).map_err(|e| value.error(&e.to_string())),
+    write: |name| quoted(name.as_str()),
+};
+const ZONE_LETTER: Scalar<u32> = Scalar {
+    parse: zone_number,
+    format: |zone| zone_letter(*zone).to_string(),
+    error: "must be a letter such as a, b",
+};
+const LABELS: Custom<BTreeMap<String, String>> = Custom { read: |value| value.table(Value::text), write: quoted };
+const TAINT: Scalar<Taint> = Scalar {
+    parse: Taint::parse,
+    format: Taint::to_string,
+    error: "must be KEY or KEY=VALUE, optionally followed by :no-schedule or :no-execute",
+};
+const TAINTS: Custom<Vec<Taint>> = Custom {
+    read: |value| List(&TAINT).read(value),
+    write: |taints| quoted(&taints.iter().map(|taint| TAINT.write(taint)).collect::<Vec<_>>()),
+};
+
+/// `{kind: gpu, model: A100, count: 2}`.
+fn device_group() -> Mapping<DeviceGroup> {
+    Mapping {
+        defaults: DeviceGroup { kind: "gpu".to_owned(), model: String::new(), count: 1 },
+        keys: |group, _, keys| {
+            keys.always("kind", &mut group.kind, &QUOTED);
+            keys.always("model", &mut group.model, &QUOTED);
+            keys.always("count", &mut group.count, &U32);
+        },
+    }
+}
+
+/// Parses one entry of `nodes`. `capacity` is the default.
+pub(crate) fn read_node(text: &str, capacity: Resources) -> Result<NodeLine, String> {
+    syntax(capacity).read_text("nodes", text)
+}
+
+/// Formats the value of `nodes`. It is empty if no host is listed.
+pub(super) fn list_text(nodes: &[NodeLine]) -> String {
+    if nodes.is_empty() { String::new() } else { block_list(nodes.iter().map(NodeLine::text)) }
+}
+
+impl NodeLine {
     /// Formats the entry as YAML that parses back to an equal value.
     #[must_use]
     pub fn text(&self) -> String {
-        let mut parts = vec![match &self.name {
-            Some(name) => format!("name: {}", quoted(name.as_str())),
-            None => format!("count: {}", self.count),
-        }];
-        parts.extend(self.zone.map(|zone| format!("zone: {}", zone_letter(zone))));
-        parts.push(format!("cpu-milli: {}, memory: {}MiB", self.capacity.cpu_milli, self.capacity.memory_bytes >> 20));
-        let ExtraCapacity { further, devices } = &self.supply;
-        parts.extend((further.pids > 0).then(|| format!("pids: {}", further.pids)));
-        parts.extend((further.disk_bytes > 0).then(|| format!("disk: {}MiB", further.disk_bytes >> 20)));
-        if !devices.is_empty() {
-            let group = |g: &DeviceGroup| {
-                format!("{{kind: {}, model: {}, count: {}}}", quoted(&g.kind), quoted(&g.model), g.count)
-            };
-            parts.push(format!("devices: [{}]", devices.iter().map(group).collect::<Vec<_>>().join(", ")));
-        }
-        if !self.labels.is_empty() {
-            parts.push(format!("labels: {}", quoted(&self.labels)));
-        }
-        let InitialOrders { cordoned, drained, taints } = &self.ordered;
-        parts.extend(cordoned.then(|| "cordoned: true".to_owned()));
-        parts.extend(drained.then(|| "drained: true".to_owned()));
-        if !taints.is_empty() {
-            let taints: Vec<String> = taints.iter().map(ToString::to_string).collect();
-            parts.push(format!("taints: {}", quoted(&taints)));
-        }
-        format!("{{{}}}", parts.join(", "))
+        syntax(self.capacity).write(self)
     }
 
     /// Returns the labels of one of these hosts that is in `zone`.
@@ -124,23 +133,32 @@ impl NodeLine {
     }
 }
 
-/// Parses `{kind: gpu, model: A100, count: 2}`.
-fn devices(value: Value<'_>) -> Result<DeviceGroup, String> {
-    let mut map = value.map()?.check_keys("kind, model, count")?;
-    let kind = map.optional("kind", "gpu".to_owned(), |v| v.text())?;
-    let model = map.optional("model", String::new(), |v| v.text())?;
-    let count = map.optional("count", 1, |v| parse_u32(&v))?;
-    Ok(DeviceGroup { kind, model, count })
-}
-
-/// Parses `gpu=yes:no-schedule`.
-fn taint(value: Value<'_>) -> Result<Taint, String> {
-    let error = value.error("must be KEY or KEY=VALUE, optionally followed by :no-schedule or :no-execute");
-    Taint::parse(&value.text()?).ok_or(error)
+/// Checks the entries of `nodes` and stores them. They set the number of hosts, unless the scenario states it.
+pub(super) fn set_nodes(scenario: &mut Scenario, mut nodes: Vec<NodeLine>, list: &Value<'_>) -> Result<(), String> {
+    if nodes.is_empty() {
+        return Err(list.error("must list at least one host; omit it if all hosts are identical"));
+    }
+    assign_zones(&mut nodes, list)?;
+    let listed = nodes.iter().try_fold(0_u32, |sum, line| sum.checked_add(line.count));
+    let listed = listed.ok_or_else(|| list.error("has too many hosts"))?;
+    let mut names = BTreeSet::new();
+    if let Some(twice) = nodes.iter().filter_map(|line| line.name.as_ref()).find(|name| !names.insert(*name)) {
+        return Err(list.error(&format!("names the host {twice} twice")));
+    }
+    if listed > MAX_HOSTS {
+        return Err(list.error(&format!("must list at most {MAX_HOSTS} hosts")));
+    }
+    if scenario.hosts == 0 {
+        scenario.hosts = listed;
+    }
+    let zones = nodes.iter().filter_map(|line| line.zone).max().map_or(1, |last| last + 1);
+    scenario.zones.count = scenario.zones.count.max(zones.min(MAX_ZONES));
+    scenario.nodes = nodes;
+    Ok(())
 }
 
 /// Assigns hosts without a zone letter to the zone that their `zone` label names. Fails if two zones have one name.
-pub(super) fn assign_zones(nodes: &mut [NodeLine], list: &Value<'_>) -> Result<(), String> {
+fn assign_zones(nodes: &mut [NodeLine], list: &Value<'_>) -> Result<(), String> {
     let mut zones = zone_names(nodes);
     let unplaced = nodes.iter().filter(|line| line.zone.is_none()).filter_map(|line| line.labels.get(ZONE));
     let names: BTreeSet<String> = unplaced.filter(|name| !zones.contains_key(*name)).cloned().collect();
@@ -169,19 +187,6 @@ pub(super) fn zone_names(nodes: &[NodeLine]) -> BTreeMap<String, u32> {
 pub(super) fn host_names(nodes: &[NodeLine]) -> Vec<Option<String>> {
     let names = |line: &NodeLine| repeat_n(line.name.as_ref().map(ToString::to_string), line.count as usize);
     nodes.iter().flat_map(names).collect()
-}
-
-/// Returns the number of listed hosts and the number of zones that they need.
-pub(super) fn totals(nodes: &[NodeLine], value: &Value<'_>) -> Result<(u32, u32), String> {
-    let hosts = nodes.iter().try_fold(0_u32, |sum, line| sum.checked_add(line.count));
-    let hosts = hosts.ok_or_else(|| value.error("has too many hosts"))?;
-    let zones = nodes.iter().filter_map(|line| line.zone).max().map_or(1, |last| last + 1);
-    let mut names: Vec<_> = nodes.iter().filter_map(|line| line.name.as_ref()).collect();
-    names.sort();
-    if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-        return Err(value.error(&format!("names the host {} twice", twice[0])));
-    }
-    Ok((hosts, zones.min(MAX_ZONES)))
 }
 
 impl Scenario {

@@ -21,7 +21,7 @@ type Span = (u64, u64);
 const SINCE_1970: u64 = 20 * 365 * 86_400_000;
 
 /// Outages of machines.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Outages {
     /// The sorted, disjoint outages of each machine. Machines are in order of first appearance in the file.
     machines: Vec<Vec<Span>>,

@@ -1,48 +1,36 @@
 //! The `schedule` key of a cron service. It has the same keys as in a Compose file, and times are in UTC.
 
-use dunlin_core::jobs::cron::parse;
-use dunlin_gossip::model::{Cron, Job, MissedPolicy, Overlap};
-use dunlin_gossip::time::Duration;
+use dunlin_core::jobs::cron;
+use dunlin_gossip::model::{Calendar, Cron, Job, MissedPolicy, Overlap};
 
-use super::notation::{quoted, time};
-use super::yaml::Value;
-use crate::world::queue::Nanos;
+use super::notation::{DURATION, U64, quoted};
+use super::syntax::{Custom, Mapping, Syntax as _, Words};
 
-/// Parses `{cron: "* * * * *", overlap: forbid, missed: skip, deadline: 30s, history: 2}`.
-pub(super) fn read(value: Value<'_>) -> Result<Cron, String> {
-    let mut map = value.map()?.check_keys("cron, overlap, missed, deadline, history")?;
-    let at = map.require("cron")?;
-    let calendar = parse(&at.text()?).map_err(|fault| at.error(&format!("{}; {}", fault.what, fault.remedy)))?;
-    let usual = Cron::of(calendar, Job::default());
-    Ok(Cron {
-        overlap: map.optional("overlap", usual.overlap, |v| {
-            let text = v.text()?;
-            let all = [Overlap::Allow, Overlap::Forbid, Overlap::Replace];
-            all.into_iter().find(|o| o.as_str() == text).ok_or_else(|| v.error("must be allow, forbid or replace"))
-        })?,
-        missed: map.optional("missed", usual.missed, |v| {
-            let text = v.text()?;
-            let all = [MissedPolicy::Skip, MissedPolicy::RunOnce];
-            all.into_iter().find(|m| m.as_str() == text).ok_or_else(|| v.error("must be skip or run-once"))
-        })?,
-        deadline: map.optional("deadline", None, |v| v.time().map(|t| Some(Duration::from_nanos(t))))?,
-        history: map.optional("history", usual.history, |v| {
-            u16::try_from(v.number()?).map_err(|_| v.error("must be a number of runs"))
-        })?,
-        ..usual
-    })
-}
+const CALENDAR: Custom<Calendar> = Custom {
+    read: |value| {
+        cron::parse(&value.text()?).map_err(|fault| value.error(&format!("{}; {}", fault.what, fault.remedy)))
+    },
+    write: |calendar| quoted(&calendar.to_string()),
+};
+const OVERLAP: Words<Overlap> =
+    Words(&[("allow", Overlap::Allow), ("forbid", Overlap::Forbid), ("replace", Overlap::Replace)]);
+const MISSED: Words<MissedPolicy> = Words(&[("skip", MissedPolicy::Skip), ("run-once", MissedPolicy::RunOnce)]);
+const HISTORY: Custom<u16> = Custom {
+    read: |value| u16::try_from(U64.read(value)?).map_err(|_| value.error("must be a number of runs")),
+    write: u16::to_string,
+};
 
-/// Formats a schedule in the syntax that [`read`] accepts.
-pub(super) fn text(cron: &Cron) -> String {
-    let usual = Cron::of(cron.calendar, Job::default());
-    let mut parts = vec![format!("cron: {}", quoted(&cron.calendar.to_string()))];
-    let mut part = |differs: bool, text: String| parts.extend(differs.then_some(text));
-    part(cron.overlap != usual.overlap, format!("overlap: {}", cron.overlap.as_str()));
-    part(cron.missed != usual.missed, format!("missed: {}", cron.missed.as_str()));
-    if let Some(deadline) = cron.deadline {
-        part(true, format!("deadline: {}", time(Nanos::try_from(deadline.as_nanos()).unwrap_or(Nanos::MAX))));
+/// `{cron: "* * * * *", overlap: forbid, missed: skip, deadline: 30s, history: 2}`.
+pub(super) fn syntax() -> Mapping<Cron> {
+    let every_minute = cron::parse("* * * * *").unwrap_or_else(|fault| unreachable!("{}", fault.what));
+    Mapping {
+        defaults: Cron::of(every_minute, Job::default()),
+        keys: |cron, defaults, keys| {
+            keys.required("cron", &mut cron.calendar, &CALENDAR);
+            keys.optional("overlap", &mut cron.overlap, &defaults.overlap, &OVERLAP);
+            keys.optional("missed", &mut cron.missed, &defaults.missed, &MISSED);
+            keys.maybe("deadline", &mut cron.deadline, &DURATION);
+            keys.optional("history", &mut cron.history, &defaults.history, &HISTORY);
+        },
     }
-    part(cron.history != usual.history, format!("history: {}", cron.history));
-    format!("{{{}}}", parts.join(", "))
 }

@@ -7,7 +7,8 @@ use dunlin_gossip::model::{Attachment, Image, NetworkRef, Service, ServiceName, 
 use ipnet::Ipv4Net;
 
 use super::Count;
-use super::notation::{count, time};
+use super::notation::{COUNT, QUOTED, SERVICE, TIME, quoted};
+use super::syntax::{Custom, List, Mapping, Syntax as _, flow_mapping};
 use super::yaml::Value;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
@@ -28,30 +29,40 @@ pub struct ServiceNetwork {
     pub networks: BTreeMap<String, Vec<String>>,
 }
 
+pub(super) fn syntax() -> Mapping<ServiceNetwork> {
+    Mapping {
+        defaults: ServiceNetwork {
+            hosts: Count::Percent(100),
+            others_from: None,
+            subnets: None,
+            networks: BTreeMap::new(),
+        },
+        keys: |network, _, keys| {
+            keys.always("hosts", &mut network.hosts, &COUNT);
+            keys.maybe("others-from", &mut network.others_from, &TIME);
+            keys.maybe("subnets", &mut network.subnets, &COUNT);
+            keys.always("networks", &mut network.networks, &NETWORKS);
+        },
+    }
+}
+
+const NETWORKS: Custom<BTreeMap<String, Vec<String>>> = Custom {
+    read: |value| value.table(|members| List(&QUOTED).read(members)),
+    write: |networks| {
+        let entries = networks.iter().map(|(name, members)| (quoted(name), List(&QUOTED).write(members)));
+        flow_mapping(&entries.collect::<Vec<_>>())
+    },
+};
+
+/// Checks that the networks list only services of the scenario. Those are known only after this key has been read.
+pub(super) fn check_members(value: &Value<'_>) -> Result<(), String> {
+    if let Some(networks) = value.map()?.take("networks") {
+        networks.table(|members| List(&SERVICE).read(members))?;
+    }
+    Ok(())
+}
+
 impl ServiceNetwork {
-    pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.check_keys("hosts, others-from, subnets, networks")?;
-        let members = |(name, list): (String, Value<'_>)| {
-            Ok((name, list.list()?.iter().map(Value::service).collect::<Result<_, String>>()?))
-        };
-        Ok(Self {
-            hosts: map.optional("hosts", Count::Percent(100), |v| v.count())?,
-            others_from: map.optional("others-from", None, |v| v.time().map(Some))?,
-            subnets: map.optional("subnets", None, |v| v.count().map(Some))?,
-            networks: map.optional("networks", BTreeMap::new(), |v| v.map()?.all().map(members).collect())?,
-        })
-    }
-
-    /// Formats the value as YAML that parses back to an equal value.
-    pub(super) fn text(&self) -> String {
-        let mut parts = vec![format!("hosts: {}", count(self.hosts))];
-        parts.extend(self.others_from.map(|at| format!("others-from: {}", time(at))));
-        parts.extend(self.subnets.map(|subnets| format!("subnets: {}", count(subnets))));
-        let networks: Vec<String> = self.networks.iter().map(|(name, all)| format!("{name:?}: {all:?}")).collect();
-        parts.push(format!("networks: {{{}}}", networks.join(", ")));
-        format!("{{{}}}", parts.join(", "))
-    }
-
     /// True if an agent that starts on this host at this time takes part.
     pub(crate) fn takes_part(&self, no: HostNo, hosts: u32, now: Nanos) -> bool {
         no < self.hosts.among(hosts) || self.others_from.is_some_and(|from| from <= now)

@@ -3,8 +3,8 @@
 use dunlin_gossip::model::{WaveSize, Waves};
 use dunlin_gossip::time::Duration;
 
-use super::notation::time;
-use super::yaml::{Value, parse_u32, value};
+use super::notation::{TIME, U32};
+use super::syntax::{Checked, Mapping, Syntax as _};
 use crate::world::queue::Nanos;
 
 /// The maximum size of the first wave.
@@ -19,21 +19,19 @@ pub struct WaveLine {
     pub wait: Nanos,
 }
 
-impl WaveLine {
-    pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.check_keys("first, wait")?;
-        let first_value = map.require("first")?;
-        let first = parse_u32(&first_value)?;
-        if first == 0 || first > MAX_FIRST_WAVE {
-            return Err(first_value.error("must be from 1 to 256"));
-        }
-        let wait = map.require("wait")?.time()?;
-        Ok(Self { first, wait })
-    }
+pub(super) const SYNTAX: Mapping<WaveLine> = Mapping {
+    defaults: WaveLine { first: 0, wait: 0 },
+    keys: |waves, _, keys| {
+        let size = Checked(&U32, |first| (1..=MAX_FIRST_WAVE).contains(first), "must be from 1 to 256");
+        keys.required("first", &mut waves.first, &size);
+        keys.required("wait", &mut waves.wait, &TIME);
+    },
+};
 
+impl WaveLine {
     /// Formats the value as YAML that parses back to an equal value.
     pub(crate) fn text(self) -> String {
-        format!("{{first: {}, wait: {}}}", self.first, time(self.wait))
+        SYNTAX.write(&self)
     }
 
     /// Converts the settings to the form that a deploy request carries.
@@ -44,5 +42,5 @@ impl WaveLine {
 
 /// Parses the value of `waves`.
 pub(crate) fn read_waves(text: &str) -> Result<WaveLine, String> {
-    WaveLine::read(value("waves", text)?)
+    SYNTAX.read_text("waves", text)
 }

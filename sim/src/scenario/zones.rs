@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::latency::{latency, table};
-use super::notation::{MAX_ZONES, zone_letter, zone_number};
-use super::yaml::{Value, parse_u32, value};
+use super::latency::TABLE;
+use super::notation::{MAX_ZONES, U32, zone_letter, zone_number};
+use super::syntax::{Checked, Mapping, Syntax, flow_mapping};
+use super::yaml::Value;
 use crate::world::queue::Nanos;
 
 /// The `zones` key of a scenario.
@@ -26,33 +27,23 @@ impl Default for Zones {
     }
 }
 
-impl Zones {
-    /// Parses `{count: 3, latency: metro, between: {a-b: [1ms, 2ms], c-c: loopback}}`.
-    pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.check_keys("count, latency, between")?;
-        let count_value = map.require("count")?;
-        let count = parse_u32(&count_value)?;
-        if count == 0 || count > MAX_ZONES {
-            return Err(count_value.error("must be from 1 to 26"));
-        }
-        let latency_of_all = map.optional("latency", Vec::new(), latency)?;
-        let between = map.optional("between", BTreeMap::new(), |v| between(v, count))?;
-        Ok(Self { count, latency: latency_of_all, between })
+/// `{count: 3, latency: metro, between: {a-b: [1ms, 2ms], c-c: loopback}}`.
+pub(super) fn syntax() -> Mapping<Zones> {
+    Mapping {
+        defaults: Zones::default(),
+        keys: |zones, defaults, keys| {
+            let count = Checked(&U32, |count| (1..=MAX_ZONES).contains(count), "must be from 1 to 26");
+            keys.required("count", &mut zones.count, &count);
+            keys.optional("latency", &mut zones.latency, &defaults.latency, &TABLE);
+            keys.optional("between", &mut zones.between, &defaults.between, &Between { zones: zones.count });
+        },
     }
+}
 
+impl Zones {
     /// Formats the value as YAML that parses back to an equal value.
     pub(crate) fn text(&self) -> String {
-        let mut parts = vec![format!("count: {}", self.count)];
-        if !self.latency.is_empty() {
-            parts.push(format!("latency: {}", table(&self.latency)));
-        }
-        if !self.between.is_empty() {
-            let pair = |((a, b), times): (&(u32, u32), &Vec<Nanos>)| {
-                format!("{}-{}: {}", zone_letter(*a), zone_letter(*b), table(times))
-            };
-            parts.push(format!("between: {{{}}}", self.between.iter().map(pair).collect::<Vec<_>>().join(", ")));
-        }
-        format!("{{{}}}", parts.join(", "))
+        syntax().write(self)
     }
 
     /// Returns the latencies between hosts in zones `a` and `b`, or `None` if the network's latencies apply.
@@ -63,27 +54,38 @@ impl Zones {
     }
 }
 
-/// Parses `{a-b: [1ms, 2ms], c-c: loopback}`.
-fn between(value: Value<'_>, count: u32) -> Result<BTreeMap<(u32, u32), Vec<Nanos>>, String> {
-    let mut all = BTreeMap::new();
-    for (key, times) in value.map()?.all() {
-        let pair = key.split_once('-').and_then(|(a, b)| Some((zone_number(a)?, zone_number(b)?)));
-        let Some((a, b)) = pair.filter(|(a, b)| *a.max(b) < count) else {
-            let last = zone_letter(count - 1);
-            return Err(
-                times.error(&format!("must be two zones, such as a-b, or a-a for one; the last zone is {last}"))
-            );
-        };
-        if all.insert((a.min(b), a.max(b)), latency(times.clone())?).is_some() {
-            return Err(times.error("duplicates the reverse pair; both directions have the same latency"));
+/// `{a-b: [1ms, 2ms], c-c: loopback}`, among this many zones.
+struct Between {
+    zones: u32,
+}
+
+impl Syntax<BTreeMap<(u32, u32), Vec<Nanos>>> for Between {
+    fn read(&self, value: &Value<'_>) -> Result<BTreeMap<(u32, u32), Vec<Nanos>>, String> {
+        let mut all = BTreeMap::new();
+        for (key, times) in value.map()?.all() {
+            let pair = key.split_once('-').and_then(|(a, b)| Some((zone_number(a)?, zone_number(b)?)));
+            let Some((a, b)) = pair.filter(|(a, b)| *a.max(b) < self.zones) else {
+                let last = zone_letter(self.zones - 1);
+                let why = format!("must be two zones, such as a-b, or a-a for one; the last zone is {last}");
+                return Err(times.error(&why));
+            };
+            if all.insert((a.min(b), a.max(b)), TABLE.read(&times)?).is_some() {
+                return Err(times.error("duplicates the reverse pair; both directions have the same latency"));
+            }
         }
+        Ok(all)
     }
-    Ok(all)
+
+    fn write(&self, all: &BTreeMap<(u32, u32), Vec<Nanos>>) -> String {
+        let entries =
+            all.iter().map(|((a, b), times)| (format!("{}-{}", zone_letter(*a), zone_letter(*b)), TABLE.write(times)));
+        flow_mapping(&entries.collect::<Vec<_>>())
+    }
 }
 
 /// Parses the value of `zones`.
 pub(crate) fn read_zones(text: &str) -> Result<Zones, String> {
-    Zones::read(value("zones", text)?)
+    syntax().read_text("zones", text)
 }
 
 /// Assigns a zone number to each name. A name that is a letter gets that letter's zone. The other names get the

@@ -376,7 +376,7 @@ pub fn tell(scenario: &Scenario) -> String {
         say(format!("waves({:?})", waves.text()));
     }
     if scenario.limits != Limits::default() {
-        say(format!("limits(\"{{{}}}\")", scenario.limits.text()));
+        say(format!("limits({:?})", scenario.limits.text()));
     }
     if scenario.network != Conditions::default() {
         say(format!("network({:?})", conditions_text(&scenario.network)));
