@@ -7,6 +7,7 @@
 //!
 //! The drivers make no decisions. The core decides on restarts, back-off and the meaning of a failed probe.
 
+mod blocking;
 mod cgroup;
 mod container;
 mod files;

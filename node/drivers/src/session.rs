@@ -31,13 +31,13 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
 
 use crate::Drivers;
+use crate::blocking::blocking;
 use crate::cgroup::CgroupJoiner;
 use crate::files::{AllocDirs, ProcessAttempt};
 use crate::keeper::reap::signal_group;
 use crate::keeper::record::{self, Identity, STARTED, StartRecord};
 use crate::keeper::{RunAs, mounts};
 use crate::probe::{self, KillGroupOnDrop};
-use crate::process::runner::blocking;
 use crate::process::terminal::{self, Ends, TerminalSize};
 
 /// The maximum number of concurrent commands on a node. Further ones are refused.

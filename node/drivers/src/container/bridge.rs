@@ -8,7 +8,7 @@ use bollard::errors::Error;
 use bollard::models::LocalNodeState;
 use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptions};
 
-use super::engine::{call, status};
+use super::calls::{call, status};
 use crate::Drivers;
 
 /// The Docker option that names a network's interface.

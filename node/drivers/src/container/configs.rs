@@ -15,7 +15,7 @@ use dunlin_gossip::model::ContainerFile;
 
 use super::engine::Engine;
 use super::resolv::{bind_file, set_selinux_label};
-use crate::process::runner::blocking;
+use crate::blocking::blocking;
 
 /// The permission bit that lets all users read a file.
 const READ_BY_ALL: u32 = 0o004;

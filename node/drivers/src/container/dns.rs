@@ -12,7 +12,8 @@ use dunlin_gossip::model::ContainerOption;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::engine::{Engine, RETRY_PAUSE, call, status};
+use super::calls::{call, status};
+use super::engine::{Engine, RETRY_PAUSE};
 use crate::resolv_conf::{PORT, ResolvConf};
 
 /// The resolver settings among a container's options.

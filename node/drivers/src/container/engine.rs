@@ -29,7 +29,6 @@ mod stored;
 mod survey;
 mod warnings;
 
-use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -58,6 +57,7 @@ pub use lookup::LOOKUP_TIMEOUT;
 use pulls::Pulls;
 
 use super::bridge;
+use super::calls::{call, describe_error, status, text};
 use super::implicit::ImplicitState;
 use super::logging;
 use super::network::{Interfaces, Networks};
@@ -66,8 +66,6 @@ use crate::PublishOn;
 use crate::files::AllocDirs;
 use crate::resolvers::Resolvers;
 
-/// Timeout of a call. A working engine answers within this, even on a busy host.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a ping. After two timeouts in a row, the engine counts as unavailable.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a failed call is retried.
@@ -373,33 +371,8 @@ impl Engine {
     }
 }
 
-pub(crate) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(Error::RequestTimeoutError))
-}
-
 fn exit(code: i64) -> Exit {
     i32::try_from(code).map_or(Exit::Lost, Exit::Code)
-}
-
-pub(crate) fn status(error: &Error) -> Option<u16> {
-    match error {
-        Error::DockerResponseServerError { status_code, .. } => Some(*status_code),
-        _ => None,
-    }
-}
-
-fn text(error: &Error) -> String {
-    match error {
-        Error::DockerResponseServerError { message, .. } => message.clone(),
-        other => other.to_string(),
-    }
-}
-
-pub(crate) fn describe_error(error: &Error) -> String {
-    match error {
-        Error::RequestTimeoutError => format!("the container engine did not answer within {CALL_TIMEOUT:?}"),
-        other => format!("the container engine refused: {}", text(other)),
-    }
 }
 
 fn start_failure(error: &Error, spec: &StartSpec) -> StartFailure {

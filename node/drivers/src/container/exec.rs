@@ -18,7 +18,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::engine::{Engine, State, call, describe_error};
+use super::calls::{call, describe_error};
+use super::engine::{Engine, State};
 use crate::session::{self, Client, Input, NOT_RUNNING};
 use crate::usage::Sample;
 use crate::{ExecCommand, ExecOutput, TerminalSize};

@@ -19,13 +19,13 @@ use nix::unistd::Pid;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
+use crate::blocking::blocking;
 use crate::files::make_private;
 use crate::keeper::guard::{GUARD, GuardSpec};
 use crate::keeper::proto::{Reply, Request, Status};
 use crate::keeper::{reap, record};
 use crate::process;
 use crate::process::link::{Link, try_lock};
-use crate::process::runner::blocking;
 
 /// How long a guard has to reply before it counts as absent.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,8 @@ use bollard::models::ExecConfig;
 use dunlin_gossip::model::{ContainerOption, Hook};
 use tokio::time::timeout;
 
-use super::engine::{Engine, call, describe_error};
+use super::calls::{call, describe_error};
+use super::engine::Engine;
 use super::exec::ENGINE_UNAVAILABLE;
 use crate::probe;
 

@@ -7,7 +7,7 @@ use bollard::models::HostConfigLogConfig;
 use bytes::Bytes;
 use dunlin_gossip::model::Logging;
 
-use super::engine::{describe_error, status};
+use super::calls::{describe_error, status};
 
 /// The default log driver.
 const DEFAULT_DRIVER: &str = "json-file";

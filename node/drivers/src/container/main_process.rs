@@ -14,7 +14,8 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::engine::{CALL_TIMEOUT, DEFAULT_SIGNAL, Engine, PING_TIMEOUT};
+use super::calls::CALL_TIMEOUT;
+use super::engine::{DEFAULT_SIGNAL, Engine, PING_TIMEOUT};
 use crate::keeper::reap::container_processes;
 use crate::keeper::record::Identity;
 use crate::signal;

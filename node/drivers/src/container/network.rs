@@ -31,10 +31,11 @@ pub use cleanup::remove_docker_networks;
 pub use tag::NameTag;
 
 use super::bridge::BRIDGE_OPTION;
-use super::engine::{Engine, PING_TIMEOUT, call, describe_error, status};
+use super::calls::{call, describe_error, status};
+use super::engine::{Engine, PING_TIMEOUT};
 use super::volumes::sees_host;
 use crate::Drivers;
-use crate::process::runner::blocking;
+use crate::blocking::blocking;
 
 /// The label whose value is the name of the tunnel device that a Docker network belongs to.
 const TUNNEL_LABEL: &str = "dunlin.tunnel";

@@ -11,12 +11,12 @@ use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Occasion, Report, 
 use dunlin_gossip::model::VolumeName;
 
 use super::arrivals::Arrival;
-use super::engine::call;
+use super::calls::call;
 use super::volumes::sees_host;
 use crate::Drivers;
+use crate::blocking::blocking;
 use crate::keeper::record;
 use crate::paths;
-use crate::process::runner::blocking;
 
 /// The label by which Docker Compose knows the containers of a project.
 const PROJECT: &str = "com.docker.compose.project";

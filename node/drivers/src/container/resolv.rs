@@ -16,10 +16,11 @@ use dunlin_core::contract::StartSpec;
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use nix::errno::Errno;
 
+use super::calls::status;
 use super::dns::DnsSettings;
-use super::engine::{Engine, status};
+use super::engine::Engine;
+use crate::blocking::blocking;
 use crate::keeper::mounts;
-use crate::process::runner::blocking;
 use crate::resolv_conf::{self, RESOLV_CONF, ResolvConf};
 
 /// The SELinux label of mounts with `z`. Engines offer `z` only in the mount syntax that creates missing sources.

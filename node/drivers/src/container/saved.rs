@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::engine::{ContainerInfo, Engine, State};
 use super::main_process::MainProcess;
 use super::network::Interfaces;
+use crate::blocking::blocking;
 use crate::files::make_private;
 use crate::keeper::record;
-use crate::process::runner::blocking;
 
 const OPTIONS: &str = "options.json";
 const ADDRESS: &str = "address.json";

@@ -21,9 +21,9 @@ use dunlin_images::{Digest, Store};
 use super::engine::Engine;
 use super::implicit::{Watchlist, provide_copy};
 use super::resolv::set_selinux_label;
+use crate::blocking::blocking;
 use crate::files::{AllocDirs, make_private};
 use crate::paths;
-use crate::process::runner::blocking;
 
 impl Engine {
     /// Writes a spec's shipments, and returns the spec with its mounts pointing at them.

@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use live::Live;
 pub(crate) use output::send;
 
-use super::engine::{CALL_TIMEOUT, ContainerInfo, CreateError, Engine, RETRY_PAUSE, State};
+use super::calls::CALL_TIMEOUT;
+use super::engine::{ContainerInfo, CreateError, Engine, RETRY_PAUSE, State};
 use super::guard::{self, Guards, Lease};
 use super::hooks;
 use super::main_process::ProcessWatch;

@@ -16,7 +16,8 @@ use dunlin_gossip::model::{
 };
 
 use super::arrivals::Arrival;
-use super::engine::{Engine, call, describe_error, status, with_default_tag};
+use super::calls::{call, describe_error, status};
+use super::engine::{Engine, with_default_tag};
 
 /// The engine's built-in volume driver, which is the default.
 const LOCAL_DRIVER: &str = "local";

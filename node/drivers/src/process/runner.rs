@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ProcessDriver;
 use super::link::{Link, try_lock};
+use crate::blocking::blocking;
 use crate::files::ProcessAttempt;
 use crate::keeper::proto::{Reply, Request};
 use crate::keeper::reap::{kill_orphans, signal_group};
@@ -436,11 +437,4 @@ fn signal_keeper(dir: &Path, signal: Signal) {
         // The keeper is the leader and only member of its process group.
         signal_group(keeper.pid, Some(signal));
     }
-}
-
-/// Runs blocking file I/O on a thread that may block.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> std::io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
 }

@@ -8,7 +8,8 @@ use bollard::query_parameters::ListContainersOptions;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, PortHolder, PublishedPort};
 
-use super::{Engine, LABEL, call, read};
+use super::{Engine, LABEL, read};
+use crate::container::calls::call;
 use crate::ports;
 
 impl Engine {

@@ -17,10 +17,11 @@ use futures_util::stream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::time::timeout;
 
+use super::Engine;
 use super::pulls::Job;
 use super::queue::{Queue, STALL_TIMEOUT};
 use super::stored::{check_architecture, give_to_engine, has_image};
-use super::{Engine, call, text};
+use crate::container::calls::{call, text};
 use crate::{Drivers, ImageSource, PullAnswer};
 
 /// A node that is asked to pull an image answers within this time, even if it has not finished.

@@ -11,7 +11,8 @@ use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
 use hyper::Method;
 use tokio::net::UnixStream;
 
-use super::{CALL_TIMEOUT, Engine};
+use super::Engine;
+use crate::container::calls::CALL_TIMEOUT;
 
 /// The engine's address from `DOCKER_HOST`, or the default.
 pub(crate) fn host_from_environment() -> String {

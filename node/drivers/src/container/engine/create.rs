@@ -4,7 +4,8 @@ use bollard::models::{ContainerCreateBody, HostConfig, PortMap};
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{Image, Logging, Workload};
 
-use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, image_env, start_failure, status, text};
+use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, image_env, start_failure};
+use crate::container::calls::{status, text};
 use crate::container::{bridge, logging, options};
 use crate::keeper::record;
 

@@ -12,8 +12,9 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::Engine;
 use super::routes::RegistrySettings;
-use super::{Engine, call};
+use crate::container::calls::call;
 
 /// How long a description is reused. Podman needs seconds for one, and Docker reloads some settings without a restart.
 const FRESH_FOR: Duration = Duration::from_secs(30);

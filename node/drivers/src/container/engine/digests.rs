@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
 use dunlin_core::images::Reference;
 
-use super::{Engine, call};
+use super::Engine;
 use crate::Drivers;
+use crate::container::calls::call;
 
 /// Digits of a digest in a tag, as many as `docker images` shows of an id.
 const SHORT_DIGEST: usize = 12;

@@ -4,7 +4,8 @@ use bollard::Docker;
 use bollard::models::ContainerCreateBody;
 use dunlin_core::contract::{StartFailure, StartSpec};
 
-use super::{CreateError, call, describe_error, status};
+use super::CreateError;
+use crate::container::calls::{call, describe_error, status};
 
 /// Removes from the request each default variable that the image sets itself.
 pub(super) async fn drop_defaults(

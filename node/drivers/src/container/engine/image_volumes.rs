@@ -9,7 +9,8 @@ use dunlin_images::Digest;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{Engine, call, status, with_default_tag};
+use super::{Engine, with_default_tag};
+use crate::container::calls::{call, status};
 
 impl Engine {
     /// The `VOLUME` paths of an image, by its name in the engine. `None` if the engine lacks the image.

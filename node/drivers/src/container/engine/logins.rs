@@ -10,8 +10,8 @@ use dunlin_core::registries::{TOKEN_USER, host_of, server_address};
 use hyper::Method;
 use hyper::header::HeaderValue;
 
-use super::{call, text};
 use crate::Drivers;
+use crate::container::calls::{call, text};
 
 const HEADER: &str = "x-registry-auth";
 

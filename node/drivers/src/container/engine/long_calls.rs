@@ -6,7 +6,8 @@ use bollard::Docker;
 use bollard::errors::Error;
 use tokio::time::{sleep, timeout};
 
-use super::{CALL_TIMEOUT, ContainerInfo, DEFAULT_SIGNAL, Engine, RETRY_PAUSE, State, call};
+use super::{ContainerInfo, DEFAULT_SIGNAL, Engine, RETRY_PAUSE, State};
+use crate::container::calls::{CALL_TIMEOUT, call};
 
 /// The time limit for creating or starting a container. A guess: far longer than relabelling a media folder takes.
 const LONG_CALL: Duration = Duration::from_secs(3_600);

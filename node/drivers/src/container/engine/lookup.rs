@@ -14,10 +14,11 @@ use futures_util::future::join_all;
 use hyper::Method;
 use tokio::time::timeout;
 
+use super::Engine;
 use super::head::{self, Found, LookupError};
 use super::warnings::one_line;
-use super::{Engine, text};
 use crate::Drivers;
+use crate::container::calls::text;
 
 /// Timeout of a registry lookup. A guess: one needs several round trips to Docker Hub.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

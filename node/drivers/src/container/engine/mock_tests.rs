@@ -14,6 +14,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::Login;
+use crate::container::calls::CALL_TIMEOUT;
 use crate::tests::adoption::{container_spec, start};
 use crate::{Drivers, EngineObstacle};
 

@@ -17,7 +17,8 @@ use tokio::time::timeout;
 
 use super::digests::abbreviate;
 use super::queue::Queue;
-use super::{Engine, call, describe_error, status, stored, with_default_tag};
+use super::{Engine, stored, with_default_tag};
+use crate::container::calls::{call, describe_error, status};
 use crate::{Drivers, ImageSource};
 
 /// How long a start waits for a missing image. It is less than the core's timeout for a start (5 minutes), so that the

@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::text;
+use crate::container::calls::text;
 
 /// A pull fails after this long without progress. A guess: unpacking a large layer may be silent for minutes.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(600);

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use hyper::Method;
 use tokio::time::timeout;
 
-use super::{CALL_TIMEOUT, Engine};
+use super::Engine;
+use crate::container::calls::CALL_TIMEOUT;
 
 impl Engine {
     /// Asks for the version, for which Docker asks containerd. Returns true if that hangs. The engine then counts as

@@ -5,8 +5,8 @@ use dunlin_core::images::BUILT_LABEL;
 use dunlin_core::images::eviction::Pressure;
 use dunlin_images::Space;
 
-use super::call;
 use crate::Drivers;
+use crate::container::calls::call;
 
 /// A younger image may be a stage of a build that is still running. A guess.
 const MIN_AGE: &str = "10m";

@@ -21,7 +21,8 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
 use super::queue::STALL_TIMEOUT;
-use super::{Engine, call, status, text, with_default_tag};
+use super::{Engine, with_default_tag};
+use crate::container::calls::{call, status, text};
 use crate::{Drivers, ImageSource};
 
 /// Numbers the pulls. Each uses its own repository name, so removing its reference does not disturb another pull.

@@ -5,8 +5,9 @@ use bollard::query_parameters::{InspectNetworkOptions, ListContainersOptionsBuil
 use dunlin_core::engines::{EngineNetwork, Inquiry, Limit, Report};
 use futures_util::future::join_all;
 
-use super::{LABEL, call};
+use super::LABEL;
 use crate::Drivers;
+use crate::container::calls::call;
 
 /// The most containers of a network that are named, and the most networks of an inquiry that are looked at.
 const MAX_CONTAINERS: usize = 3;

@@ -15,7 +15,8 @@ use dunlin_gossip::time::Wall;
 
 use super::unnamed::find_content;
 use super::watchlist::{EMPTY, Entry, fingerprint, walk_files};
-use crate::container::engine::{Engine, call, status};
+use crate::container::calls::{call, status};
+use crate::container::engine::Engine;
 
 /// The label of a container whose unnamed volumes have got names. Containers of earlier versions lack it.
 pub(super) const NAMES_VOLUMES: &str = "dunlin.names-volumes";

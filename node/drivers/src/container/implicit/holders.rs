@@ -16,7 +16,8 @@ use bollard::query_parameters::{
 use dunlin_gossip::model::VolumeName;
 use futures_util::TryStreamExt as _;
 
-use crate::container::engine::{Engine, call, describe_error, status};
+use crate::container::calls::{call, describe_error, status};
+use crate::container::engine::Engine;
 
 /// The repository of the empty image. No registry has this name.
 const IMAGE: &str = "dunlin.invalid/volume-holder";

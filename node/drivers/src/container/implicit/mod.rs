@@ -26,10 +26,11 @@ use tokio::time::{Instant, sleep};
 pub(crate) use copies::provide_copy;
 pub(crate) use watchlist::Watchlist;
 
-use super::engine::{Engine, call, status};
+use super::engine::Engine;
 use crate::Shared;
+use crate::blocking::blocking;
+use crate::container::calls::{call, status};
 use crate::files::AllocDirs;
-use crate::process::runner::blocking;
 use holders::Holders;
 
 /// How often the watchlist is checked. If a host fails within this time of a container's first write, another node may

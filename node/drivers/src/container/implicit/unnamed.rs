@@ -16,8 +16,9 @@ use dunlin_gossip::model::{AllocId, DataOwner, ReplicaKey, ServiceKey, Slot, Vol
 
 use super::earlier::{NAMES_VOLUMES, anonymous_volumes};
 use super::watchlist::{Content, EMPTY, Entry, fingerprint};
-use crate::container::engine::{CreateError, Engine, State, call, describe_error, status};
-use crate::process::runner::blocking;
+use crate::blocking::blocking;
+use crate::container::calls::{call, describe_error, status};
+use crate::container::engine::{CreateError, Engine, State};
 
 /// The most characters of a target that appear in its volume's name.
 const MAX_STEM: usize = 24;

@@ -13,8 +13,9 @@ use dunlin_network::{NetworkMap, gateway, subnet_of};
 
 use super::NameTag;
 use super::{endpoint_at, routes};
-use crate::container::engine::{Engine, State, call, describe_error};
-use crate::process::runner::blocking;
+use crate::blocking::blocking;
+use crate::container::calls::{call, describe_error};
+use crate::container::engine::{Engine, State};
 
 /// The networks that a running container is connected to.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -10,7 +10,8 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use ipnet::Ipv4Net;
 
 use super::{NODE_LABEL, NameTag, NetworkLink, TUNNEL_LABEL};
-use crate::container::engine::{CALL_TIMEOUT, Engine, call, describe_error, host_from_environment, status};
+use crate::container::calls::{CALL_TIMEOUT, call, describe_error, status};
+use crate::container::engine::{Engine, host_from_environment};
 
 /// The pause before the next try, if the engine is away or a network still has containers.
 const RETRY: Duration = Duration::from_secs(5);

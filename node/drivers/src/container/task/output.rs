@@ -9,8 +9,8 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::blocking::blocking;
 use crate::container::engine::{Engine, State};
-use crate::process::runner::blocking;
 
 /// How often a follower polls for the next attempt.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

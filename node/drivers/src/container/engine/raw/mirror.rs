@@ -14,9 +14,10 @@ use bollard::models::{ContainerCreateBody, ContainerCreateResponse, Mount};
 use dunlin_gossip::model::AllocId;
 
 use crate::Drivers;
-use crate::container::engine::{Engine, text};
+use crate::blocking::blocking;
+use crate::container::calls::text;
+use crate::container::engine::Engine;
 use crate::files::{AllocDirs, make_private};
-use crate::process::runner::blocking;
 
 /// How Docker begins to name a source that it does not find.
 const UNSEEN: &str = "bind source path does not exist: ";
