@@ -227,9 +227,9 @@ impl Drivers {
             DriverCommand::Forget { alloc } => self.shared.dispatch(alloc, TaskCommand::Forget),
             DriverCommand::Recorded(volume) => {
                 let engine = Arc::clone(&self.shared.engine);
-                self.shared.runtime.spawn(async move { engine.unwatch(volume).await });
+                self.shared.runtime.spawn(async move { engine.implicit.unwatch(volume).await });
             }
-            DriverCommand::Protect(volumes) => self.shared.engine.protect(volumes),
+            DriverCommand::Protect(volumes) => self.shared.engine.implicit.protect(volumes),
             DriverCommand::Probe { alloc, token, trial } => {
                 let ProbeRequest { probe, ports, address, timeout } = *trial;
                 let address = ports::probe_address(address, self.shared.bind);

@@ -74,7 +74,7 @@ async fn remove_containers(engine: &Engine) -> Option<Vec<String>> {
         sleep(engine::RETRY_PAUSE).await;
         containers = engine.list(None).await.ok()?;
     }
-    engine.protect(BTreeSet::new());
+    engine.implicit.protect(BTreeSet::new());
     engine.clean_up_volumes().await;
     engine.remove_holder_image().await;
     engine.release_images(async { Some(BTreeSet::new()) }).await;

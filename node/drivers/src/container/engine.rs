@@ -58,7 +58,7 @@ use pulls::Pulls;
 
 use super::bridge;
 use super::calls::{call, describe_error, status, text};
-use super::implicit::ImplicitState;
+use super::implicit::ImplicitData;
 use super::logging;
 use super::network::{Interfaces, Networks};
 use super::volumes;
@@ -93,7 +93,7 @@ pub(crate) struct Engine {
     pub(crate) resolvers: Arc<Resolvers>,
     pub(crate) dirs: AllocDirs,
     pub(crate) new_volumes: Mutex<volumes::NewVolumes>,
-    pub(crate) implicit: ImplicitState,
+    pub(crate) implicit: ImplicitData,
     /// Limits the number of concurrent health checks inside containers.
     pub(crate) checks: Semaphore,
     pub(crate) networks: Networks,
@@ -180,7 +180,7 @@ impl Engine {
             publish_on,
             gpus,
             resolvers,
-            implicit: ImplicitState::new(&dirs),
+            implicit: ImplicitData::new(&dirs),
             dirs,
             new_volumes,
             checks,

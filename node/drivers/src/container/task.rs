@@ -438,7 +438,7 @@ impl ContainerTask {
         self.last = Some((live.attempt, exit));
         self.save_running().await;
         // The core must know of the data before it lets another node start the replica.
-        for written in self.engine.find_writes_of(self.alloc).await {
+        for written in self.engine.implicit.find_writes_of(self.alloc).await {
             self.emit(DriverEvent::Written(Box::new(written))).await;
         }
         self.emit(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;

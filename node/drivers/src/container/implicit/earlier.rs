@@ -95,7 +95,7 @@ impl Engine {
         let alloc = Some(earlier.alloc);
         let created = earlier.container.created.unwrap_or_default();
         let since = is_running(earlier.container).then(|| Wall(created.cast_unsigned().saturating_mul(1_000)));
-        let saved = self.on_watchlist(move |list| {
+        let saved = self.implicit.on_watchlist(move |list| {
             if !list.select(|entry| entry.volume == volume)?.is_empty() {
                 return Ok(());
             }

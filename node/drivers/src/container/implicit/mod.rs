@@ -39,9 +39,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often holders are restored, in case `docker container prune` has removed them.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The driver's state for implicit data.
+/// The unnamed volumes and shipped files of one node.
 #[derive(Debug)]
-pub(crate) struct ImplicitState {
+pub(crate) struct ImplicitData {
     pub(super) watchlist: Arc<Watchlist>,
     holders: Holders,
     /// Shared while a container is created, exclusive while unused volumes and copies are removed.
@@ -52,7 +52,7 @@ pub(crate) struct ImplicitState {
     needs_cleanup: AtomicBool,
 }
 
-impl ImplicitState {
+impl ImplicitData {
     pub(crate) fn new(dirs: &AllocDirs) -> Self {
         Self {
             watchlist: Arc::new(Watchlist::new(dirs.clone())),
@@ -68,19 +68,12 @@ impl ImplicitState {
         self.creating.read().await
     }
 
-    /// Asks for a cleanup soon.
-    pub(crate) fn request_cleanup(&self) {
-        self.needs_cleanup.store(true, Ordering::Relaxed);
-    }
-}
-
-impl Engine {
     /// Runs a blocking operation on the watchlist.
     async fn on_watchlist<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Watchlist) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let watchlist = Arc::clone(&self.implicit.watchlist);
+        let watchlist = Arc::clone(&self.watchlist);
         blocking(move || work(&watchlist)).await
     }
 
@@ -98,10 +91,17 @@ impl Engine {
 
     /// Sets the volumes that get a holder.
     pub(crate) fn protect(&self, volumes: BTreeSet<VolumeName>) {
-        self.implicit.holders.set_wanted(volumes);
-        self.implicit.request_cleanup();
+        self.holders.set_wanted(volumes);
+        self.request_cleanup();
     }
 
+    /// Asks for a cleanup soon.
+    pub(crate) fn request_cleanup(&self) {
+        self.needs_cleanup.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Engine {
     /// Updates the holders, and removes the unwritten volumes and copies that no container mounts. Returns false if it
     /// has to be tried again.
     pub(crate) async fn clean_up_volumes(&self) -> bool {
@@ -109,14 +109,14 @@ impl Engine {
         if self.import_earlier_volumes(&docker).await.is_err() || !self.update_holders(&docker).await {
             return false;
         }
-        if self.on_watchlist(Watchlist::is_empty).await.unwrap_or(true) {
+        if self.implicit.on_watchlist(Watchlist::is_empty).await.unwrap_or(true) {
             return true;
         }
         let Ok(_exclusive) = self.implicit.creating.try_write() else { return false };
         // Data is checked only after the list shows that nothing can write to it any more.
         let Ok(containers) = call(self.list_labelled(&docker, Vec::new())).await else { return false };
         let mounted = mounted_names(&containers);
-        for volume in self.on_watchlist(move |list| list.find_unneeded(&mounted)).await.unwrap_or_default() {
+        for volume in self.implicit.on_watchlist(move |list| list.find_unneeded(&mounted)).await.unwrap_or_default() {
             let is_removed = if volume.is_folder() {
                 let path = volume.0.clone();
                 blocking(move || copies::remove_copy(path.as_ref())).await.unwrap_or_default()
@@ -125,7 +125,7 @@ impl Engine {
                 removal.err().is_none_or(|error| status(&error) == Some(404))
             };
             if is_removed {
-                self.unwatch(volume).await;
+                self.implicit.unwatch(volume).await;
             }
         }
         true
@@ -163,7 +163,7 @@ pub(crate) async fn watch(drivers: Weak<Shared>) {
     let reports = async {
         while let Some(shared) = drivers.upgrade() {
             if shared.engine.implicit.watchlist.may_have_work() {
-                for written in shared.engine.on_watchlist(Watchlist::report_due).await.unwrap_or_default() {
+                for written in shared.engine.implicit.on_watchlist(Watchlist::report_due).await.unwrap_or_default() {
                     shared.emit(DriverEvent::Written(Box::new(written))).await;
                 }
             }

@@ -106,7 +106,7 @@ impl Engine {
         let mut targets: BTreeSet<String> = declared.iter().map(|path| normalize(path)).collect();
         // A volume with data stays mounted even if the image no longer declares it.
         let replica = spec.replica.clone();
-        let written = self.on_watchlist(move |list| {
+        let written = self.implicit.on_watchlist(move |list| {
             let of_replica = list.select(|entry| target_in(&replica, entry).is_some())?;
             let written = of_replica.iter().filter(|entry| entry.check() != Content::Unwritten);
             Ok(written.filter_map(|entry| target_in(&replica, entry)).collect::<Vec<_>>())
@@ -130,7 +130,7 @@ impl Engine {
         if origin.is_none() {
             return Ok(None);
         }
-        let found = self.on_watchlist(move |list| {
+        let found = self.implicit.on_watchlist(move |list| {
             let mut entries = list.select(|entry| entry.origin == origin)?;
             entries.sort_by_key(|entry| entry.alloc != Some(alloc));
             let written = entries.iter().find(|entry| entry.check() != Content::Unwritten);
@@ -165,7 +165,7 @@ impl Engine {
         let alloc = spec.alloc;
         for UnwatchedVolume { volume, origin, is_new } in unwatched {
             let path = find_content(docker, &volume).await.map_err(|error| failed(describe_error(&error)))?;
-            let saved = self.on_watchlist(move |list| {
+            let saved = self.implicit.on_watchlist(move |list| {
                 let before = list.select(|entry| entry.volume == volume)?.pop();
                 let since = before.as_ref().and_then(|before| before.since);
                 let unwritten = match (&path, before) {
