@@ -14,7 +14,7 @@ use bollard::errors::Error;
 use dunlin_core::images::cache::split;
 use dunlin_images::Digest;
 use futures_util::stream;
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use tokio::time::timeout;
 
 use super::Engine;
@@ -85,14 +85,14 @@ impl Engine {
     async fn pull_and_export(&self, store: &Arc<dyn ImageSource>, docker: Docker, image: &str) -> Result<(), String> {
         let name = self.find_name(&docker, image).await;
         if has_image(&docker, &name).await != Some(true) {
-            self.pull_and_tag(docker.clone(), image, std::future::ready(false)).await?;
+            self.pull_and_tag(docker.clone(), image, std::future::ready(false).boxed()).await?;
         }
         let name = self.find_name(&docker, image).await;
         let store = Arc::clone(store);
         let queue = Arc::clone(&self.pulls.queue);
         let reference = image.to_owned();
         let job = async move { queue.run(export(&*store, docker, &queue, &reference, &name)).await };
-        self.pulls.wait_for(Job::Export, image, job).await
+        self.pulls.wait_for(Job::Export, image, job.boxed()).await
     }
 }
 

@@ -12,6 +12,8 @@ use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, StartFailure};
 use dunlin_core::images::cache;
 use dunlin_core::images::stored::{StoredImage, files_of};
 use dunlin_gossip::model::Workload;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -30,7 +32,10 @@ const MAX_PENDING: usize = 100;
 /// The result of a pull, or none while it runs.
 type PullResult = Option<Result<(), String>>;
 
-/// What is done with an image.
+/// The work of a job. It is boxed, because each future that waits for an image would otherwise contain it.
+type Work = BoxFuture<'static, Result<(), String>>;
+
+/// The kind of work on an image.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Job {
     /// Gets it onto this node.
@@ -81,12 +86,7 @@ impl Pulls {
     }
 
     /// Waits for the result of a job. Runs `fetch`, unless that job is already in progress.
-    pub(super) async fn wait_for(
-        &self,
-        job: Job,
-        image: &str,
-        fetch: impl Future<Output = Result<(), String>> + Send + 'static,
-    ) -> Result<(), String> {
+    pub(super) async fn wait_for(&self, job: Job, image: &str, fetch: Work) -> Result<(), String> {
         let mut end = self.join(job, image, fetch)?;
         match end.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(ended)) => ended.clone(),
@@ -95,12 +95,7 @@ impl Pulls {
         }
     }
 
-    fn join(
-        &self,
-        job: Job,
-        image: &str,
-        fetch: impl Future<Output = Result<(), String>> + Send + 'static,
-    ) -> Result<watch::Receiver<PullResult>, String> {
+    fn join(&self, job: Job, image: &str, fetch: Work) -> Result<watch::Receiver<PullResult>, String> {
         let key = (job, image.to_owned());
         let mut pending = self.pending();
         if let Some(end) = pending.get(&key) {
@@ -147,7 +142,7 @@ impl Engine {
             return Err(StartFailure::Other(text));
         }
         let docker = self.client()?;
-        let from_cache = self.install_cached(docker.clone(), image);
+        let from_cache = self.install_cached(docker.clone(), image).boxed();
         let why = match timeout(PULL_TIMEOUT, self.pull_and_tag(docker, image, from_cache)).await {
             Ok(Ok(())) => return Ok(()),
             // The advice comes first, because registry errors are long and get truncated.
@@ -164,7 +159,7 @@ impl Engine {
         &self,
         docker: Docker,
         image: &str,
-        from_cache: impl Future<Output = bool> + Send + 'static,
+        from_cache: BoxFuture<'static, bool>,
     ) -> Result<(), String> {
         let (client, credentials) = self.logins.authorize(docker.clone(), image);
         let name = with_default_tag(image);
@@ -179,7 +174,7 @@ impl Engine {
             let options = CreateImageOptionsBuilder::default().from_image(&source).build();
             queue.pull(|| client.create_image(Some(options.clone()), None, credentials.clone())).await
         };
-        self.pulls.wait_for(Job::Pull, &name, fetch).await?;
+        self.pulls.wait_for(Job::Pull, &name, fetch.boxed()).await?;
         if self.find_name(&docker, image).await == image {
             self.retain_image(image).await;
             self.move_plain_tag(image).await;
@@ -192,7 +187,7 @@ impl Engine {
     /// Fetches an image from the nodes' stores and waits for it. The fetch continues if this future is dropped.
     async fn install(&self, image: StoredImage, local_name: String) -> Result<(), StartFailure> {
         let store = self.image_store().map_err(|problem| StartFailure::Other(problem.to_string()))?;
-        self.await_stored(&image, stored::install(store, self.client()?, image.clone(), local_name)).await
+        self.await_stored(&image, stored::install(store, self.client()?, image.clone(), local_name).boxed()).await
     }
 
     /// Fetches a container's shipped files from the nodes' stores. The fetch continues if this future is dropped.
@@ -208,18 +203,14 @@ impl Engine {
             let fetch = async move {
                 store.fetch_stored(&name, &digest).await.map(drop).map_err(|problem| problem.to_string())
             };
-            self.await_stored(&files, fetch).await?;
+            self.await_stored(&files, fetch.boxed()).await?;
         }
         Ok(())
     }
 
-    async fn await_stored(
-        &self,
-        image: &StoredImage,
-        fetch: impl Future<Output = Result<(), String>> + Send + 'static,
-    ) -> Result<(), StartFailure> {
+    async fn await_stored(&self, image: &StoredImage, fetch: Work) -> Result<(), StartFailure> {
         let queue = Arc::clone(&self.pulls.queue);
-        let fetch = async move { queue.run(fetch).await };
+        let fetch = async move { queue.run(fetch).await }.boxed();
         let why = match timeout(PULL_TIMEOUT, self.pulls.wait_for(Job::Pull, &image.to_string(), fetch)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(why)) => format!("did not reach this node: {why}"),
@@ -265,10 +256,13 @@ mod tests {
     async fn pull_continues_without_waiter_and_later_caller_joins() {
         let pulls = Pulls::new();
         let (arrive, arrived) = oneshot::channel::<()>();
-        let first =
-            pulls.wait_for(Job::Pull, "a:1", async { arrived.await.map_err(|_| "nobody fetches it".to_owned()) });
+        let first = pulls.wait_for(
+            Job::Pull,
+            "a:1",
+            async { arrived.await.map_err(|_| "nobody fetches it".to_owned()) }.boxed(),
+        );
         assert!(timeout(Duration::ZERO, first).await.is_err(), "the pull is still running");
-        let anew = || async { Err("it began anew".to_owned()) };
+        let anew = || async { Err("it began anew".to_owned()) }.boxed();
         let (second, sent) = tokio::join!(pulls.wait_for(Job::Pull, "a:1", anew()), async { arrive.send(()) });
         assert_eq!((second, sent), (Ok(()), Ok(())));
         assert_eq!(
@@ -287,7 +281,7 @@ mod tests {
                 let _alive = alive;
                 std::future::pending().await
             };
-            pulls.join(Job::Pull, image, fetch).unwrap();
+            pulls.join(Job::Pull, image, fetch.boxed()).unwrap();
             is_alive
         };
         let removed = start("removed:1");
@@ -301,9 +295,9 @@ mod tests {
     async fn pending_pulls_are_limited() {
         let pulls = Pulls::new();
         let ends: Vec<_> =
-            (0..MAX_PENDING).map(|n| pulls.join(Job::Pull, &n.to_string(), std::future::pending())).collect();
+            (0..MAX_PENDING).map(|n| pulls.join(Job::Pull, &n.to_string(), std::future::pending().boxed())).collect();
         assert!(ends.iter().all(Result::is_ok));
-        assert!(pulls.join(Job::Pull, "another", std::future::pending()).is_err());
-        assert!(pulls.join(Job::Pull, "0", std::future::pending()).is_ok(), "a pending pull can be joined");
+        assert!(pulls.join(Job::Pull, "another", std::future::pending().boxed()).is_err());
+        assert!(pulls.join(Job::Pull, "0", std::future::pending().boxed()).is_ok(), "a pending pull can be joined");
     }
 }
