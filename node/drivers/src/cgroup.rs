@@ -189,7 +189,9 @@ impl CgroupJoiner {
     pub(crate) fn enter(&self) -> io::Result<()> {
         for mut file in &self.procs_files {
             // "0" means the writing process.
-            if let (Err(error), true) = (file.write_all(b"0"), self.required) {
+            if let Err(error) = file.write_all(b"0")
+                && self.required
+            {
                 return Err(error);
             }
         }

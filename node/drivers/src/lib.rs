@@ -222,7 +222,9 @@ impl Drivers {
             DriverCommand::Extend { alloc, until } => self.shared.dispatch(alloc, TaskCommand::Extend(until)),
             DriverCommand::Clear { alloc } => {
                 let ended = self.shared.table().clear(alloc);
-                ended.into_iter().for_each(|ended| self.shared.dispatch(ended, TaskCommand::Forget));
+                if let Some(ended) = ended {
+                    self.shared.dispatch(ended, TaskCommand::Forget);
+                }
             }
             DriverCommand::Forget { alloc } => self.shared.dispatch(alloc, TaskCommand::Forget),
             DriverCommand::Recorded(volume) => {
@@ -418,7 +420,9 @@ impl Shared {
         }
         let new = self.table().open();
         self.is_open.send_replace(true);
-        new.into_iter().for_each(|new| self.spawn_task(new));
+        for task in new {
+            self.spawn_task(task);
+        }
     }
 
     /// Removes containers that no task owns: those that adoption missed or whose removal failed. A task is registered
@@ -452,7 +456,9 @@ impl Shared {
 
     fn dispatch(self: &Arc<Self>, alloc: AllocId, command: TaskCommand) {
         let new = self.table().dispatch(alloc, command);
-        new.into_iter().for_each(|new| self.spawn_task(new));
+        if let Some(task) = new {
+            self.spawn_task(task);
+        }
     }
 
     fn spawn_task(self: &Arc<Self>, NewTask { alloc, kind, inbox }: NewTask) {

@@ -53,7 +53,9 @@ pub async fn remove_workloads(data: &Path, cluster: ClusterId, node: NodeId) -> 
         let guards = fs::read_dir(data.join("guards")).into_iter().flatten().flatten().map(|entry| entry.path());
         join_all(keepers.chain(guards).map(wait_for_keeper)).await;
         // A keeper removes its groups, unless it was killed.
-        processes.iter().for_each(|process| cgroup::remove(&process.spec.cgroups));
+        for process in &processes {
+            cgroup::remove(&process.spec.cgroups);
+        }
         dirs.allocs().collect::<Vec<_>>().into_iter().try_for_each(|alloc| dirs.forget(alloc))?;
         engine.sweep_mirror().await;
     }

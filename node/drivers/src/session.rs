@@ -265,7 +265,11 @@ async fn forward_output(
     let leader = child.id();
     // Kills the process group on every return path. The child is reaped only afterwards, so its id is not reused.
     let group = KillGroupOnDrop(leader);
-    let signal = |signal| leader.into_iter().for_each(|leader| signal_group(leader, Some(signal)));
+    let signal = |signal| {
+        if let Some(leader) = leader {
+            signal_group(leader, Some(signal));
+        }
+    };
     let chunks = stream::select(read_chunks(Some(output), ExecOutput::Stdout), read_chunks(errors, ExecOutput::Stderr));
     let mut chunks = pin!(chunks);
     let mut end = pin!(wait_for_exit(leader));

@@ -44,7 +44,7 @@ pub fn pids() -> u64 {
     let number = |text: String| text.trim().parse::<u64>().ok();
     let kernel = fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(number).unwrap_or(UNKNOWN_PIDS);
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    kernel.min(limit(Path::new("/sys/fs/cgroup"), &groups, "pids", ("pids.max", "pids.max")).unwrap_or(u64::MAX))
+    kernel.min(limit(Path::new("/sys/fs/cgroup"), &groups, "pids", "pids.max", "pids.max").unwrap_or(u64::MAX))
 }
 
 /// The size of the file system that holds a folder, or its nearest existing ancestor; 0 if unknown.
@@ -72,7 +72,7 @@ fn allowed_cpus(status: &str) -> Option<u64> {
 }
 
 fn memory_limit(root: &Path, groups: &str) -> Option<u64> {
-    limit(root, groups, "memory", ("memory.max", "memory.limit_in_bytes"))
+    limit(root, groups, "memory", "memory.max", "memory.limit_in_bytes")
 }
 
 /// The CPU quota of this process's cgroups, in thousandths of a CPU.
@@ -93,10 +93,10 @@ fn cpu_quota(root: &Path, groups: &str) -> Option<u64> {
     })
 }
 
-/// The smallest limit of a cgroup controller. The last argument has the file names for cgroup v2 and v1.
-fn limit(root: &Path, groups: &str, controller: &str, (new, old): (&'static str, &'static str)) -> Option<u64> {
+/// The smallest limit of a cgroup controller, whose file has one name in cgroup v2 and one in v1.
+fn limit(root: &Path, groups: &str, controller: &str, v2_file: &str, v1_file: &str) -> Option<u64> {
     smallest(root, groups, controller, |folder, is_v2| {
-        fs::read_to_string(folder.join(if is_v2 { new } else { old })).ok()?.trim().parse().ok()
+        fs::read_to_string(folder.join(if is_v2 { v2_file } else { v1_file })).ok()?.trim().parse().ok()
     })
 }
 

@@ -154,7 +154,9 @@ impl Engine {
                     let with_replica = code == KILLED && matches!(engine.running_container(alloc).await, Ok(None));
                     let _gone = client.frames.send(session::exit_frame(Some(code), with_replica)).await;
                 }
-                Some(Err(why)) => drop(client.frames.send(ExecOutput::Ended { code: 1, why }).await),
+                Some(Err(why)) => {
+                    let _gone = client.frames.send(ExecOutput::Ended { code: 1, why }).await;
+                }
                 None => engine.kill_inside(&made.id, &container).await,
             }
         });
@@ -218,7 +220,9 @@ async fn wait_for_exit_code(docker: &Docker, exec: &str) -> Result<i64, String> 
     let mut pause = POLL_INTERVAL;
     loop {
         let state = docker.inspect_exec(exec).await.map_err(|error| describe_error(&error))?;
-        if let (Some(false), Some(code)) = (state.running, state.exit_code) {
+        if state.running == Some(false)
+            && let Some(code) = state.exit_code
+        {
             return Ok(code);
         }
         sleep(pause).await;

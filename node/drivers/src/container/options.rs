@@ -20,14 +20,15 @@ const UNMASK_SYSTEM_PATHS: &str = "systempaths=unconfined";
 pub(crate) fn set(options: &[ContainerOption], stack: &StackName, engine: &str, body: &mut ContainerCreateBody) {
     let mut host = body.host_config.take().unwrap_or_default();
     for option in options.iter().cloned() {
-        set_one(option, (stack, engine), body, &mut host);
+        set_one(option, stack, engine, body, &mut host);
     }
     body.host_config = Some(host);
 }
 
 fn set_one(
     option: ContainerOption,
-    (stack, engine): (&StackName, &str),
+    stack: &StackName,
+    engine: &str,
     body: &mut ContainerCreateBody,
     host: &mut HostConfig,
 ) {

@@ -126,24 +126,28 @@ async fn volumes(docker: &Docker, info: &SystemInfo, names: Vec<VolumeName>, wat
     let Ok(listed) = call(docker.list_volumes(None::<ListVolumesOptions>)).await else { return Findings::new() };
     // Cloned machines have the same engine id, and engines in containers the same boot id.
     let engine = format!("{}:{}", record::boot_id().unwrap_or_default(), info.id.as_deref().unwrap_or_default());
+    let listed = listed.volumes.unwrap_or_default();
     let look = move || {
-        let listed = listed.volumes.unwrap_or_default();
         for (name, finding) in &mut findings {
-            let (wanted, inside) = name.0.split_once('/').unwrap_or((&name.0, ""));
-            let Some(volume) = listed.iter().find(|volume| volume.name == wanted) else { continue };
-            let folder = PathBuf::from(&volume.mountpoint).join(inside);
-            if !inside.is_empty() && !folder.try_exists().is_ok_and(|exists| exists) {
-                continue;
-            }
-            // A plugin or a device keeps the data elsewhere, so that the volume says nothing about this node.
-            let kind = if is_local(volume) && !paths::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
-            let identity = format!("{engine}:{}", volume.mountpoint);
-            *finding =
-                Some(Finding { kind, identity, digest: None, is_changing: watch && paths::is_changing(&folder) });
+            *finding = inspect_volume(&listed, &engine, name, watch);
         }
         Ok(findings)
     };
     blocking(look).await.unwrap_or_default()
+}
+
+/// Inspects a volume of this engine, or a folder inside it. None if it does not exist. Blocks.
+fn inspect_volume(listed: &[Volume], engine: &str, name: &VolumeName, watch: bool) -> Option<Finding> {
+    let (wanted, inside) = name.0.split_once('/').unwrap_or((&name.0, ""));
+    let volume = listed.iter().find(|volume| volume.name == wanted)?;
+    let folder = PathBuf::from(&volume.mountpoint).join(inside);
+    if !inside.is_empty() && !folder.try_exists().is_ok_and(|exists| exists) {
+        return None;
+    }
+    // A plugin or a device keeps the data elsewhere, so that the volume says nothing about this node.
+    let kind = if is_local(volume) && !paths::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
+    let identity = format!("{engine}:{}", volume.mountpoint);
+    Some(Finding { kind, identity, digest: None, is_changing: watch && paths::is_changing(&folder) })
 }
 
 async fn running(docker: &Docker) -> Vec<ContainerSummary> {

@@ -17,7 +17,7 @@ use super::engine::{ContainerInfo, Engine, State};
 use super::main_process::MainProcess;
 use super::network::Interfaces;
 use crate::blocking::blocking;
-use crate::files::make_private;
+use crate::files::{AllocDirs, make_private};
 use crate::keeper::record;
 
 const OPTIONS: &str = "options.json";
@@ -105,30 +105,23 @@ impl Engine {
         let dirs = self.dirs.clone();
         let load = move || {
             let this_boot = record::boot_id()?;
-            let found = |alloc: AllocId| {
-                let (boot, data, running): (String, String, Running) = read(&dirs.work(alloc), RUNNING).ok()?;
-                let Running { attempt, id, stack, may_be_done } = running;
-                let is_current = boot == this_boot && data == dirs.data();
-                let state = State::Running;
-                let address: Option<(u32, Ipv4Addr)> = read(&dirs.work(alloc), ADDRESS).ok();
-                let interfaces = Interfaces::at(address.filter(|(of, _)| *of == attempt).map(|(_, address)| address));
-                is_current.then_some(ContainerInfo {
-                    alloc,
-                    attempt,
-                    id,
-                    stack,
-                    state,
-                    is_leased: false,
-                    may_be_done,
-                    data,
-                    boot,
-                    interfaces,
-                })
-            };
-            Ok(dirs.allocs().filter_map(found).collect())
+            Ok(dirs.allocs().filter_map(|alloc| read_running(&dirs, alloc, &this_boot)).collect())
         };
         blocking(load).await.unwrap_or_default()
     }
+}
+
+/// Reads the saved container of an allocation. None if it is from another boot or another data directory.
+fn read_running(dirs: &AllocDirs, alloc: AllocId, this_boot: &str) -> Option<ContainerInfo> {
+    let (boot, data, running): (String, String, Running) = read(&dirs.work(alloc), RUNNING).ok()?;
+    if boot != this_boot || data != dirs.data() {
+        return None;
+    }
+    let Running { attempt, id, stack, may_be_done } = running;
+    let address: Option<(u32, Ipv4Addr)> = read(&dirs.work(alloc), ADDRESS).ok();
+    let interfaces = Interfaces::at(address.filter(|(of, _)| *of == attempt).map(|(_, address)| address));
+    let state = State::Running;
+    Some(ContainerInfo { alloc, attempt, id, stack, state, is_leased: false, may_be_done, data, boot, interfaces })
 }
 
 fn write(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {

@@ -140,7 +140,7 @@ fn write_stored(store: Option<&Store>, reference: &str, root: &Path) -> io::Resu
             PackedKind::Folder => fs::create_dir(&path)?,
             PackedKind::Link(target) => symlink(target, &path)?,
         }
-        set_owner_and_mode(&path, (entry.uid, entry.gid), entry.mode)
+        set_owner_and_mode(&path, entry.uid, entry.gid, entry.mode)
     };
     files::unpack(store, &digest, write).map_err(io::Error::other)
 }
@@ -160,10 +160,10 @@ fn write_entry(path: &Path, entry: &TreeEntry) -> io::Result<()> {
         EntryKind::Link(target) => symlink(target, path)?,
         EntryKind::Stored(_) => return Err(io::Error::other("stored files can only be mounted as a copy")),
     }
-    set_owner_and_mode(path, (entry.uid, entry.gid), entry.mode)
+    set_owner_and_mode(path, entry.uid, entry.gid, entry.mode)
 }
 
-fn set_owner_and_mode(path: &Path, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
+fn set_owner_and_mode(path: &Path, uid: u32, gid: u32, mode: u32) -> io::Result<()> {
     // Only root can change a file's owner. Under any other agent, the files keep the agent's user.
     let _kept_by_the_agent = lchown(path, Some(uid), Some(gid));
     let kind = fs::symlink_metadata(path)?.file_type();

@@ -85,7 +85,9 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
     let mut control = Control::open()?;
     let first = take_first_client()?;
     if let Err(why) = check_spec(&spec) {
-        first.into_iter().for_each(|first| control.add(first, Some(&Reply::Failed(why.clone()))));
+        if let Some(first) = first {
+            control.add(first, Some(&Reply::Failed(why)));
+        }
         return fs::remove_dir_all(dir);
     }
     let container = spec.container.clone();
@@ -97,7 +99,9 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
     let container = spec.container;
     let mut guard = Guard { container, control, watchdog, main: None, is_engine_done: false, is_stopping: false };
     let status = guard.status();
-    first.into_iter().for_each(|first| guard.control.add(first, Some(&status)));
+    if let Some(first) = first {
+        guard.control.add(first, Some(&status));
+    }
     release_memory();
     while !guard.is_done() {
         guard.serve_clients()?;

@@ -61,7 +61,8 @@ fn drop_all_but_code() -> Option<Range> {
     code.first().copied()
 }
 
-fn drop_pages((start, length): Range) {
+fn drop_pages(range: Range) {
+    let (start, length) = range;
     // SAFETY: the range is a private, read-only file mapping without copied pages ("Anonymous" is zero; relocated pages
     // would count there). It has the same content when read from the file again, so no reference sees a change.
     let _best_effort = unsafe { libc::madvise(start as *mut libc::c_void, length, libc::MADV_DONTNEED) };

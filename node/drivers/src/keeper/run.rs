@@ -347,7 +347,11 @@ impl Keeper {
                 Request::Status => {}
                 Request::Stop { signal, grace_ms } => self.stop(signal, grace_ms),
                 Request::Kill => self.stop(Signal::SIGKILL as i32, 0),
-                Request::Extend { until } => self.watchdog.iter().for_each(|watchdog| watchdog.extend(until)),
+                Request::Extend { until } => {
+                    if let Some(watchdog) = &self.watchdog {
+                        watchdog.extend(until);
+                    }
+                }
             }
             let status = self.status();
             self.control.reply(client, &status);

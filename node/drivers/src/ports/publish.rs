@@ -153,7 +153,7 @@ mod tests {
         text.split_whitespace().map(|ip| ip.parse().unwrap()).collect()
     }
 
-    fn choose(setting: PublishOn, (own, host): (&str, &str), named: &str, taken: &str) -> String {
+    fn choose(setting: PublishOn, own: &str, host: &str, named: &str, taken: &str) -> String {
         let host = ips(host);
         let taken: Vec<IpAddr> = ips(taken);
         let is_free = |ip| !taken.iter().any(|taken| super::super::overlaps(*taken, ip));
@@ -163,32 +163,32 @@ mod tests {
 
     #[test]
     fn private_host_publishes_on_all_addresses() {
-        assert_eq!(choose(PublishOn::Auto, ("192.168.1.7", HOME), "", ""), "0.0.0.0 ::1");
+        assert_eq!(choose(PublishOn::Auto, "192.168.1.7", HOME, "", ""), "0.0.0.0 ::1");
     }
 
     #[test]
     fn public_address_stays_closed_unless_it_is_the_node_s_own() {
-        assert_eq!(choose(PublishOn::Auto, ("100.64.0.7", RENTED), "", ""), "100.64.0.7 127.0.0.1 ::1");
-        assert_eq!(choose(PublishOn::Auto, ("203.0.113.7", RENTED), "", ""), "0.0.0.0 ::1");
-        assert_eq!(choose(PublishOn::Auto, ("203.0.113.7 2001:db8::7", RENTED), "", ""), "0.0.0.0 ::1 2001:db8::7");
+        assert_eq!(choose(PublishOn::Auto, "100.64.0.7", RENTED, "", ""), "100.64.0.7 127.0.0.1 ::1");
+        assert_eq!(choose(PublishOn::Auto, "203.0.113.7", RENTED, "", ""), "0.0.0.0 ::1");
+        assert_eq!(choose(PublishOn::Auto, "203.0.113.7 2001:db8::7", RENTED, "", ""), "0.0.0.0 ::1 2001:db8::7");
     }
 
     #[test]
     fn file_or_option_opens_public_addresses() {
-        assert_eq!(choose(PublishOn::Auto, ("100.64.0.7", RENTED), "0.0.0.0", ""), "0.0.0.0");
-        assert_eq!(choose(PublishOn::Advertised, ("100.64.0.7", RENTED), "::", ""), "100.64.0.7 ::");
-        assert_eq!(choose(PublishOn::All, ("100.64.0.7", RENTED), "", ""), "0.0.0.0 ::");
+        assert_eq!(choose(PublishOn::Auto, "100.64.0.7", RENTED, "0.0.0.0", ""), "0.0.0.0");
+        assert_eq!(choose(PublishOn::Advertised, "100.64.0.7", RENTED, "::", ""), "100.64.0.7 ::");
+        assert_eq!(choose(PublishOn::All, "100.64.0.7", RENTED, "", ""), "0.0.0.0 ::");
     }
 
     #[test]
     fn loopback_node_and_option_advertised_publish_on_the_own_address_only() {
-        assert_eq!(choose(PublishOn::Auto, ("127.0.30.1", HOME), "", ""), "127.0.30.1");
-        assert_eq!(choose(PublishOn::Advertised, ("192.168.1.7", HOME), "", ""), "192.168.1.7");
+        assert_eq!(choose(PublishOn::Auto, "127.0.30.1", HOME, "", ""), "127.0.30.1");
+        assert_eq!(choose(PublishOn::Advertised, "192.168.1.7", HOME, "", ""), "192.168.1.7");
     }
 
     #[test]
     fn address_where_another_program_has_the_port_is_left_out() {
-        let chosen = choose(PublishOn::Auto, ("192.168.1.7", HOME), "", "127.0.0.53 172.17.0.1");
+        let chosen = choose(PublishOn::Auto, "192.168.1.7", HOME, "", "127.0.0.53 172.17.0.1");
         assert_eq!(chosen, "127.0.0.1 192.168.1.7 ::1");
     }
 

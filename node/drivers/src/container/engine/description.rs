@@ -1,4 +1,4 @@
-//! What the engine says about itself in `GET /info`.
+//! Reads the engine's description of itself from `GET /info`.
 //!
 //! The answer is read field by field, because the client library rejects all of it for one value that it does not know.
 
