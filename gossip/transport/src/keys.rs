@@ -6,13 +6,14 @@
 
 use std::fmt;
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use dunlin_atomic_file::{AtomicFile, Durability};
 use dunlin_gossip::id::{NodeId, hex};
 use hkdf::Hkdf;
 use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _, SubjectPublicKeyInfo};
@@ -242,13 +243,7 @@ pub(crate) fn write<const N: usize>(data: &Path, name: &str, fields: [(&str, &[u
     };
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(fail(&folder))?;
     let path = folder.join(name);
-    let temporary = folder.join(format!("{name}.new"));
-    let mut options = fs::OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&temporary).map_err(fail(&temporary))?;
-    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(fail(&temporary))?;
-    fs::rename(&temporary, &path).map_err(fail(&path))?;
-    fs::File::open(&folder).and_then(|f| f.sync_all()).map_err(fail(&folder))
+    AtomicFile::new(&path).private().write(text.as_bytes(), Durability::New).map_err(fail(&path))
 }
 
 /// Reads the fields of a key file in the order of `labels`. Returns `None` if the file does not exist.

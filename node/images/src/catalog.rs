@@ -1,12 +1,12 @@
 //! The catalog of complete images, and garbage collection of the blobs that it does not list.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use dunlin_atomic_file::{AtomicFile, Durability};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -63,12 +63,8 @@ impl Store {
         if entries == *lock(&self.catalog) {
             return Ok(());
         }
-        let next = self.root.join("catalog.next");
-        let mut file = File::create(&next)?;
-        file.write_all(&serde_json::to_vec(&entries).map_err(std::io::Error::from)?)?;
-        file.sync_all()?;
-        fs::rename(next, self.root.join(CATALOG))?;
-        File::open(&self.root)?.sync_all()?;
+        let json = serde_json::to_vec(&entries).map_err(std::io::Error::from)?;
+        AtomicFile::new(&self.root.join(CATALOG)).write(&json, Durability::New)?;
         *lock(&self.catalog) = entries;
         Ok(())
     }

@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use dunlin_atomic_file::{AtomicFile, Durability};
 use dunlin_drivers::NameTag;
 use serde::{Deserialize, Serialize};
 
@@ -50,10 +51,8 @@ impl Footprint {
     /// Saves the footprint, which marks the service network as set up. The names then survive a move of the data
     /// directory.
     pub(super) fn save(self, data: &Path) -> io::Result<()> {
-        let partial = file(data).with_extension("partial");
         fs::create_dir_all(folder(data))?;
-        fs::write(&partial, serde_json::to_vec(&self)?)?;
-        fs::rename(partial, file(data))
+        AtomicFile::new(&file(data)).write(&serde_json::to_vec(&self)?, Durability::Unsynced)
     }
 
     /// Deletes the saved footprint, which marks the service network as removed.

@@ -1,11 +1,12 @@
 //! `dunlin secret`: the values of external secrets and configs on this machine. No command here prints a value.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use dunlin_atomic_file::{AtomicFile, Durability};
 use dunlin_compose::{Diagnostic, ExternalKind, Project, is_external_name};
 use dunlin_gossip::limits::MAX_RECORD;
 use serde::Serialize;
@@ -110,11 +111,7 @@ fn read_value(file: &Path) -> Result<String, Failure> {
 /// Replaces the file in one step, so that a deploy never reads half a value. Only its owner can read it.
 fn store(path: &Path, value: &str) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
-    let partial = path.with_file_name(format!(".partial-{}", std::process::id()));
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-    let stored =
-        file.write_all(value.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&partial, path));
-    stored.inspect_err(|_| drop(fs::remove_file(&partial)))
+    AtomicFile::shared(path).private().write(value.as_bytes(), Durability::OldOrNew)
 }
 
 fn rows() -> Result<Vec<Row>, Failure> {

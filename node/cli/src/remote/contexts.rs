@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use dunlin_atomic_file::{AtomicFile, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::Address;
@@ -59,9 +60,7 @@ impl Contexts {
         let write = || {
             let text = toml::to_string(self).map_err(std::io::Error::other)?;
             std::fs::create_dir_all(path.parent().unwrap_or(path))?;
-            let partial = path.with_extension(format!("partial-{}", std::process::id()));
-            std::fs::write(&partial, text)?;
-            std::fs::rename(&partial, path)
+            AtomicFile::shared(path).write(text.as_bytes(), Durability::Unsynced)
         };
         write().map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))
     }

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
+use dunlin_atomic_file::{AtomicFile, Durability};
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use serde::de::DeserializeOwned;
@@ -126,9 +127,7 @@ fn read_running(dirs: &AllocDirs, alloc: AllocId, this_boot: &str) -> Option<Con
 
 fn write(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
     make_private(dir)?;
-    let partial = dir.join(name).with_extension("partial");
-    fs::write(&partial, serde_json::to_vec(value)?)?;
-    fs::rename(partial, dir.join(name))
+    AtomicFile::new(&dir.join(name)).write(&serde_json::to_vec(value)?, Durability::Unsynced)
 }
 
 fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<T> {

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use dunlin_atomic_file::{AtomicFile, Durability};
 use dunlin_core::contract::Exit;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -193,11 +194,7 @@ impl ProcStat {
 /// Writes a record atomically: a reader sees either the old or the new content.
 pub(crate) fn write<T: Serialize>(dir: &Path, name: &str, record: &T) -> io::Result<()> {
     let bytes = serde_json::to_vec(record).map_err(io::Error::other)?;
-    let temporary = dir.join(format!("{name}.tmp"));
-    let mut file = create_private(&temporary)?;
-    file.write_all(&bytes)?;
-    file.sync_all()?;
-    fs::rename(temporary, dir.join(name))
+    AtomicFile::new(&dir.join(name)).private().write(&bytes, Durability::OldOrNew)
 }
 
 /// Reads a record. Returns none if the file does not exist.

@@ -1,14 +1,12 @@
 //! WireGuard's keys, and the file that holds the private one.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::{fmt, str};
+use std::{fmt, fs, io, str};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use boringtun::x25519;
+use dunlin_atomic_file::{AtomicFile, Durability};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 /// A host's public key. It prints and parses as base64, like the keys of `wg`.
@@ -63,14 +61,7 @@ impl PrivateKey {
             read => return read?.trim().parse(),
         }
         let key = Self(random_bytes()?.into());
-        let draft = path.with_added_extension("new");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-        writeln!(file, "{}", key.to_base64())?;
-        file.sync_all()?;
-        fs::rename(&draft, path)?;
-        if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            File::open(parent)?.sync_all()?;
-        }
+        AtomicFile::new(path).private().write(format!("{}\n", key.to_base64()).as_bytes(), Durability::New)?;
         Ok(key)
     }
 

@@ -4,12 +4,13 @@
 //! those, including the pages of commands that it no longer has.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
 
 use clap_complete::Shell;
+use dunlin_atomic_file::{AtomicFile, Durability};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
 use crate::failure::Failure;
@@ -148,12 +149,7 @@ pub(super) fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result
     }
     let write = || {
         path.parent().map_or(Ok(()), |folder| DirBuilder::new().recursive(true).mode(0o755).create(folder))?;
-        let partial = PathBuf::from(format!("{}.partial", path.display()));
-        let mut file = File::create(&partial)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(partial, path)
+        AtomicFile::new(path).mode(mode).write(content, Durability::OldOrNew)
     };
     write().map(|()| true).map_err(io_failure("write", path))
 }
