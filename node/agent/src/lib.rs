@@ -18,6 +18,7 @@ pub mod identity;
 mod images;
 pub mod network;
 mod registries;
+mod relay;
 mod run;
 pub mod settings;
 mod shutdown;

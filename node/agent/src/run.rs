@@ -9,6 +9,7 @@ pub(crate) mod exec_events;
 mod peers;
 mod queue;
 pub(crate) mod read;
+pub(crate) mod samples;
 mod sources;
 
 use std::any::Any;
@@ -21,7 +22,6 @@ use std::time::Duration;
 use dunlin_core::contract::{
     CurrentRecord, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
 };
-use dunlin_core::images::{self, Pinning};
 use dunlin_core::{Node, query};
 use dunlin_drivers::Drivers;
 use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
@@ -32,10 +32,14 @@ use dunlin_peer::Incoming;
 use dunlin_transport::{Net, NetEvent};
 use tokio::sync::oneshot;
 
+use call::{Call, Listing, Rows};
+use changes::Hub;
+pub(crate) use queue::{AgentHandle, CallQueue};
+use queue::{Work, answer_listing};
+use samples::Samples;
 use sources::Wake;
 pub(crate) use sources::{Sources, StopSignals};
 
-use crate::api::usage::{self, Samples};
 use crate::disk::{Disk, Progress};
 use crate::dns::NameServer;
 use crate::identity::certificates::CertManager;
@@ -44,11 +48,9 @@ use crate::identity::{lan, seeds};
 use crate::images::ImageStore;
 use crate::network::{Network, Report};
 use crate::registries::Keyring;
-use crate::run::call::Call;
-use crate::run::changes::Hub;
-use crate::run::queue::answer_listing;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
+use crate::status::metrics::{self, Measured};
 use crate::upgrade::Upgrader;
 use crate::watchdog::Pulse;
 
@@ -97,7 +99,7 @@ pub(crate) struct Agent {
     pub(crate) counters: Counters,
     pub(crate) upgrader: Arc<Upgrader>,
     changes: Hub,
-    samples: Samples,
+    pub(crate) samples: Samples,
     pulse: Arc<Pulse>,
     at_hand: CurrentRecord,
     pending: BTreeMap<RequestId, Pending>,
@@ -227,7 +229,8 @@ impl Agent {
                 self.handle(Input::Driver(event));
             }
             Wake::Network(report) => self.on_network(report),
-            Wake::Api(call) => self.on_call(call),
+            Wake::Api(Work::Call(call)) => self.on_call(call),
+            Wake::Api(Work::Action(action)) => action(self),
             Wake::Disk(progress) => self.on_disk(progress),
             Wake::Deadline => self.handle(Input::Deadline),
             Wake::CertificateCheck => {
@@ -310,44 +313,31 @@ impl Agent {
     }
 
     fn on_call(&mut self, call: Call) {
-        // Send errors are ignored: a caller that has gone needs no reply.
         match call {
-            Call::Request(asker, request, back) => self.request(Pending::Api(back), asker, request),
+            Call::Read(read) => read(&self.node),
+            Call::Request(asker, request, back) => self.request(Pending::Api(back), asker, *request),
             Call::List(listing, clients) => answer_listing(self.list(listing), clients),
-            Call::Allocations(key, back) => drop(back.send(read::json(&query::allocations_of(&self.node, &key)))),
-            Call::UnneededDirectories(idle, back) => {
-                drop(back.send(crate::storage::work_dirs::unneeded(&self.node, idle)))
-            }
-            Call::Ask(question, back) => drop(back.send(read::question(&self.node, *question))),
-            Call::NodeNames(ids, back) => {
-                drop(back.send(ids.into_iter().map(|id| read::name(&self.node, id)).collect()));
-            }
-            Call::Service(text, back) => drop(back.send(read::service(&self.node, &text))),
-            Call::ServicesToRestart(names, back) => drop(back.send(read::services_to_restart(&self.node, &names))),
-            Call::Revision(service, text, back) => drop(back.send(read::revision(&self.node, &service, &text))),
-            Call::Conflict(text, back) => drop(back.send(read::conflict(&self.node, &text))),
-            Call::Volume(volume, back) => drop(back.send(self.node.home_of_unused(&volume))),
-            Call::Storage(stack, back) => drop(back.send(read::storage(&self.node, stack.as_ref()))),
-            Call::Locate(of, back) => drop(back.send(read::locate(&self.node, of))),
-            Call::Command(wanted, back) => drop(back.send(self.log_exec(&wanted))),
-            Call::Node(text, shared_name, back) => drop(back.send(read::resolve_node(&self.node, &text, shared_name))),
-            Call::Resolve(name, back) => drop(back.send(self.names.explain(&self.node, &name))),
-            Call::Zone(back) => drop(back.send(self.names.zone())),
-            Call::SeedSearch(at, back) => drop(back.send(seeds::seed_search(self.node.gossip(), at))),
-            Call::Pinning(stack, back) => drop(back.send(Pinning::new(self.node.view(), &stack, clock::wall()))),
-            Call::ImagesInUse(back) => drop(back.send(images::in_use(self.node.view()))),
-            Call::StoreFacts(back) => drop(back.send(images::stored::StoreFacts::new(self.node.view()))),
-            Call::CachePlan(digest, back) => drop(back.send(images::cache::CachePlan::new(self.node.view(), &digest))),
+            Call::Zone(back) => call::reply(back, self.names.zone()),
+            Call::SeedSearch(at, back) => call::reply(back, seeds::seed_search(self.node.gossip(), at)),
             Call::LogEvent(event) => self.log_event(*event),
-            Call::Engines(back) => drop(back.send(images::engines(self.node.view()))),
-            Call::Registries(back) => drop(back.send(self.keyring.rows())),
-            Call::Doctor(back) => drop(back.send(self.examine())),
-            Call::Rotate(back) => drop(back.send(self.rotate_for_operator())),
             Call::Changes(newcomer) => self.changes.subscribe(newcomer),
-            Call::Usage(of, back) => {
-                drop(back.send(usage::select(&self.node, &self.samples, of.as_ref(), clock::wall())))
+        }
+    }
+
+    /// Takes a snapshot of a listing's rows.
+    fn list(&self, listing: Listing) -> Rows {
+        match listing {
+            Listing::Query(_, query) => query(&self.node),
+            Listing::Status => call::to_rows(self.snapshot()),
+            Listing::Metrics => {
+                let measured = Measured {
+                    status: self.snapshot(),
+                    dns: self.names.answers(),
+                    tunnel: self.network.tunnel_status(),
+                    problems: query::problems(&self.node, clock::wall()),
+                };
+                Box::new(move || metrics::text(&measured).into_bytes())
             }
-            Call::Events(back) => drop(back.send(self.events.follow())),
         }
     }
 
@@ -365,7 +355,7 @@ impl Agent {
 
     fn on_reply(&mut self, id: RequestId, reply: Reply) {
         match self.pending.remove(&id) {
-            Some(Pending::Api(back)) => drop(back.send(reply)),
+            Some(Pending::Api(back)) => call::reply(back, reply),
             Some(Pending::Newcomer(newcomer)) => {
                 let by = Certifier {
                     authority: &self.net.credentials().authority,

@@ -37,6 +37,7 @@ use crate::identity::setup::{self, Membership};
 use crate::identity::{lan, seeds};
 use crate::images;
 use crate::network::{self, Network};
+use crate::run::CallQueue;
 use crate::run::call::LoopHandle;
 use crate::run::read;
 use crate::run::{Agent, End, Parts, Sources, StopSignals, offending_record};
@@ -268,10 +269,10 @@ async fn begin(
     let (names, drivers) =
         start_dns_and_drivers(settings, &membership, seed, &resolvers, at.ip(), driver_events).await?;
 
-    let (handle, calls) = LoopHandle::new();
+    let (handle, agent_handle, calls) = CallQueue::new();
     let images = images::ImageStore::open(settings, me, net.clone(), handle.clone());
     drivers.set_image_store(images.clone());
-    let api = Api::open(settings, me, net.clone(), handle.clone(), at)?;
+    let api = Api::open(settings, me, net.clone(), handle.clone(), agent_handle, at)?;
     let (network, network_reports) = Network::start(settings, me, at.ip(), &drivers).await?;
     let (certs, handed) = CertManager::new(membership.keys.clone(), settings, net.clone());
     let sources = Sources {

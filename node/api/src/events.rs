@@ -1,12 +1,54 @@
-//! An event as the API serves it.
+//! The streams of events and of changed rows.
 
 use dunlin_core::contract::{AllocationEvent, Event, EventReason};
-use dunlin_gossip::contract::{MemberState, NoticeLevel};
-use schemars::JsonSchema;
+pub use dunlin_core::query::feed::Topic;
+use dunlin_gossip::contract::NoticeLevel;
+use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::content::{Content, JSON, describe_text, raw_content};
+use crate::route::routes;
+
+routes! {
+    /// This node's recent events; follow=true streams them as server-sent events
+    GET "/v1/events" ListEvents {
+        /// Keep sending new events.
+        follow: bool,
+    } -> Events, Read;
+
+    /// The rows of listings and then their changes, as server-sent events
+    GET "/v1/changes" FollowChanges {
+        /// The [`Topic`]s, separated by commas; by default all.
+        topics: Option<String>,
+        /// The id of the last `synced` event that the client has.
+        since: Option<String>,
+    } -> ChangeStream, Read, open_to_ui();
+}
+
+raw_content! {
+    /// The server-sent events `reset`, `rows` and `synced`.
+    ChangeStream = describe_text("text/event-stream")
+}
+
+/// A JSON array of events. With `follow`, the response is a stream of server-sent events instead.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Events(pub Vec<EventRow>);
+
+impl Content for Events {
+    fn describe(schemas: &mut SchemaGenerator) -> Option<Value> {
+        let event = schemas.subschema_for::<EventRow>();
+        let data = json!({"type": "string", "contentMediaType": JSON, "contentSchema": event});
+        let item = json!({"type": "object", "properties": {"data": data}, "required": ["data"]});
+        Some(json!({
+            JSON: {"schema": {"type": "array", "items": event}},
+            "text/event-stream": {"schema": {"type": "array", "items": item}},
+        }))
+    }
+}
 
 /// One row of `GET /v1/events`, and one `data:` line of its stream.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct EventRow {
     /// The time of the event by the node's wall clock, in milliseconds since 1970.
     pub at: u64,
@@ -21,8 +63,7 @@ pub struct EventRow {
     /// `stack/service.slot`.
     pub replica: Option<String>,
     /// The member's new state, for a membership event: `alive`, `suspect`, `down` or `left`.
-    #[schemars(with = "Option<String>")]
-    pub state: Option<MemberState>,
+    pub state: Option<String>,
     /// The new phase of an allocation, if `reason` is `phase-changed`.
     pub phase: Option<String>,
     /// The stable code of what happened, such as `claimed`. Older agents send one only for kind `member`.
@@ -51,7 +92,7 @@ impl EventRow {
             node: node.or_else(|| event.node.map(|n| n.to_string())),
             service: event.service.as_ref().map(ToString::to_string),
             replica: event.replica.as_ref().map(ToString::to_string),
-            state: event.member().map(|change| change.state),
+            state: event.member().map(|change| change.state.to_string()),
             phase,
             reason: Some(event.reason.code().into()),
             text: event.reason.to_string(),

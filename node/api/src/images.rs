@@ -1,7 +1,44 @@
-//! The bodies and answers of the routes under `/v1/images`.
+//! The images that nodes store and share without a registry.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::content::{describe_bytes, raw_content};
+use crate::route::routes;
+
+routes! {
+    /// Images in the stores of the live nodes
+    GET "/v1/images" ListImages -> Vec<ImageRow>, Read;
+
+    /// Replicas that wait for a stored image, with the progress of each transfer
+    GET "/v1/images/transfers" ListTransfers -> Vec<TransferRow>, Read;
+
+    /// Whether a deploy should push a local image; nothing changes
+    POST "/v1/images/check" CheckImage(LocalImageBody) -> PushAdvice, Transient;
+
+    /// Start a push: which parts of an image this node's store lacks
+    POST "/v1/images/prepare" PreparePush(LocalImageBody) -> MissingParts, Transient;
+
+    /// Upload a layer as gzip; the id is its diff id
+    PUT "/v1/images/layers/{id}" UploadLayer {
+        /// The digest of the uncompressed layer.
+        id: String,
+    } (LayerArchive) -> StoredLayer, Write("dunlin image ls");
+
+    /// Finish the push of an image, and have a second node copy it
+    POST "/v1/images" FinishPush(PushBody) -> PushedImage, Write("dunlin image ls");
+
+    /// Remove the images of a name that no revision needs
+    POST "/v1/images/remove" RemoveImage(RemoveImageBody) -> RemovedImages, Write("dunlin image ls");
+
+    /// Open the store's registry API, and return its address and password
+    POST "/v1/images/endpoint" OpenImageEndpoint -> ImageEndpoint, Transient;
+}
+
+raw_content! {
+    /// A compressed layer.
+    LayerArchive = describe_bytes("A tar archive as gzip")
+}
 
 /// One row of `GET /v1/images`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -29,7 +66,7 @@ pub struct ImageRow {
 }
 
 /// One row of `GET /v1/images/transfers`: a replica that waits for a stored or cached image.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TransferRow {
     /// `stack/service.slot`.
     pub replica: String,

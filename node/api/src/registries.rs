@@ -1,9 +1,33 @@
-//! The documents of `/v1/registries`.
+//! The cluster's logins at image registries.
 
 use std::fmt;
 
+use dunlin_core::contract::RegistryProblem;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::WrittenBody;
+use crate::route::routes;
+
+routes! {
+    /// Logins at image registries, without their passwords
+    GET "/v1/registries" ListRegistries -> Vec<RegistryRow>, Read;
+
+    /// Check a login at an image registry, and give it to all nodes
+    POST "/v1/registries" AddLogin(LoginBody) -> WrittenBody, Write("dunlin registry ls");
+
+    /// Remove the login at a registry; the id is its host
+    DELETE "/v1/registries/{id}" RemoveLogin {
+        /// The registry's host.
+        id: String,
+    } -> WrittenBody, Write("dunlin registry ls");
+
+    /// The digest of an image in its registry
+    GET "/v1/registries/digest" LookUpDigest {
+        /// The image's reference.
+        image: String = RegistryProblem::MissingImage,
+    } -> RegistryDigest, Read;
+}
 
 /// A password or an access token. Responses never contain one.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]

@@ -1,9 +1,46 @@
-//! The bodies and responses of the routes under `/v1/upgrade`.
+//! The steps that replace the binaries of agents.
 
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::content::{describe_bytes, raw_content};
+use crate::route::routes;
+
+routes! {
+    /// The binary that each node runs, or the node with the given id
+    GET "/v1/upgrade" ListBinaries {
+        /// The id of the only node to ask.
+        node: Option<String>,
+    } -> Vec<NodeBinary>, Read, strict();
+
+    /// Take or renew the lock for a run of an upgrade; returns the run that holds it
+    POST "/v1/upgrade/runs/{id}" LockUpgrade {
+        /// The run's id, which the client chooses.
+        id: String,
+    } -> RunHolder, Write("dunlin nodes");
+
+    /// Upload the binary of a run; returns its digest
+    PUT "/v1/upgrade/runs/{id}" UploadBinary {
+        /// The run's id.
+        id: String,
+    } (BinaryFile) -> String, Write("dunlin nodes");
+
+    /// Free the lock of a run, and delete its upload
+    DELETE "/v1/upgrade/runs/{id}" FinishUpgrade {
+        /// The run's id.
+        id: String,
+    } -> (), Write("dunlin nodes");
+
+    /// Have a node check the uploaded binary, switch to it, or go back
+    POST "/v1/upgrade/steps" RunUpgradeStep(StepBody) -> (), Write("dunlin nodes");
+}
+
+raw_content! {
+    /// An executable file.
+    BinaryFile = describe_bytes("A dunlin binary")
+}
 
 /// A run loses its lock if it does not renew it for this long.
 pub const RUN_LEASE: Duration = Duration::from_secs(10);

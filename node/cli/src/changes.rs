@@ -3,11 +3,11 @@
 use std::io::{self, BufRead, BufReader, Read as _};
 use std::time::Duration;
 
-pub(crate) use dunlin_core::query::feed::Topic;
+use dunlin_api::{FollowChanges, ResponseBody, Topic};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::client::{Client, ResponseBody, percent_encode};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
 
 /// The pause before the first attempt to reconnect. It doubles with each further one.
@@ -45,7 +45,8 @@ struct Data {
 /// Follows the changes of some topics.
 pub(crate) struct Changes {
     client: Client,
-    path: String,
+    /// The names of the topics, separated by commas.
+    topics: String,
     /// The id of the last `synced` event. It is none while later rows have arrived, since only a reset undoes those.
     last_id: Option<String>,
     stream: Option<BufReader<ResponseBody>>,
@@ -56,14 +57,7 @@ impl Changes {
     /// Prepares to follow these topics. It connects only when the first message is asked for.
     pub(crate) fn new(client: &Client, topics: &[Topic]) -> Self {
         let names: Vec<&str> = topics.iter().map(|topic| topic.as_str()).collect();
-        let path = format!("changes?topics={}", names.join(","));
-        Self { client: client.clone(), path, last_id: None, stream: None, pause: Duration::ZERO }
-    }
-
-    /// Makes the first rows include the write with this stamp.
-    pub(crate) fn at_least(mut self, hlc: Option<u64>) -> Self {
-        self.path.extend(hlc.map(|hlc| format!("&at_least={hlc}")));
-        self
+        Self { client: client.clone(), topics: names.join(","), last_id: None, stream: None, pause: Duration::ZERO }
     }
 
     /// Blocks until the next message.
@@ -93,8 +87,8 @@ impl Changes {
     fn connect(&mut self) -> Result<BufReader<ResponseBody>, Failure> {
         std::thread::sleep(self.pause);
         self.pause = (self.pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
-        let since = self.last_id.as_ref().map(|id| format!("&since={}", percent_encode(id))).unwrap_or_default();
-        self.client.stream(&format!("{}{since}", self.path)).map(BufReader::new)
+        let changes = FollowChanges { topics: Some(self.topics.clone()), since: self.last_id.clone() };
+        self.client.stream(changes).map(BufReader::new)
     }
 }
 

@@ -13,7 +13,6 @@ mod failure;
 mod manual;
 mod remote;
 mod render;
-mod rows;
 
 use std::process::ExitCode;
 

@@ -14,7 +14,7 @@ use dunlin_gossip::model::{Home, NodeOrders, Rollout, Service, StackManifest};
 use dunlin_gossip::wire::{Class, DesiredKind, Kind, Record, RecordId, codec};
 use jiff::Timestamp;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::snapshot::Snapshot;
@@ -25,19 +25,19 @@ use crate::view::{merged_orders, merged_rollout};
 const RESTARTED_PATH: &str = "spec.later.starting.anew";
 
 /// A register with more than one value.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ConflictRow {
     /// The register's name: `STACK/SERVICE`, `STACK`, `rollout:STACK/SERVICE`, `volume:NAME` or `node:NAME`. For other
     /// kinds, the register's key.
     pub what: String,
     /// `service`, `stack`, `rollout`, `token`, `node` (its orders), `volume` (its home) or `other`.
-    pub kind: &'static str,
+    pub kind: String,
     /// The values: first the one in force, then the others from newest to oldest.
     pub versions: Vec<VersionRow>,
 }
 
 /// One value of a register.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct VersionRow {
     /// The hash of its record, which identifies the version.
     pub version: String,
@@ -61,7 +61,7 @@ pub struct VersionRow {
 }
 
 /// A field in which two versions differ.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct FieldRow {
     /// The field's path, such as `spec.environment.VERSION`.
     pub field: String,
@@ -173,7 +173,7 @@ pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -
         newest_first.iter().map(|record| version(cluster, subject, record, is_whole && *record == in_force, &force));
     Some(ConflictRow {
         what: register_name(cluster, winner.id()),
-        kind: subject.as_str(),
+        kind: subject.as_str().into(),
         versions: versions.collect(),
     })
 }

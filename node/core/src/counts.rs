@@ -3,12 +3,12 @@
 
 use dunlin_gossip::contract::GossipOutput;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::contract::Output;
 
 /// Counters of a node's outputs since its start.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Counts {
     /// Membership packets sent.
     pub packets: u64,

@@ -63,7 +63,7 @@ pub(crate) fn refuses(node: &Node, me: NodeId, replica: &ReplicaKey, now: Instan
 /// Why each unplaceable replica waits, by replica name. Replicas that are about to be claimed are left out.
 pub(crate) fn waiting(node: &Node) -> BTreeMap<String, String> {
     let rows = query::allocations(node).into_iter();
-    let waiting = rows.filter(|row| row.reason.is_some_and(WaitReason::is_blocking));
+    let waiting = rows.filter(|row| row.reason.as_deref().is_some_and(WaitReason::is_blocking));
     waiting.map(|row| (row.replica, row.detail)).collect()
 }
 

@@ -33,7 +33,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let problems = query::host_problems(node);
         let name = |key: &str, reason| format!("{reason}:{}", key.rsplit(':').next().unwrap_or_default());
         let listed: BTreeSet<String> =
-            problems.iter().map(|row| name(&row.key, row.reason)).filter(|fault| !may_hang.contains(fault)).collect();
+            problems.iter().map(|row| name(&row.key, &row.reason)).filter(|fault| !may_hang.contains(fault)).collect();
         if listed != faults {
             let detail = format!("host {} lists the faults {listed:?}, and the true ones are {faults:?}", host.no);
             return Err(Broken { invariant: "p3-host-faults", about: Subjects::of_hosts([host.no]), detail });

@@ -46,7 +46,7 @@ pub(super) fn blocked_rollouts(world: &World) -> BTreeSet<ServiceKey> {
     let node = judged_node(world);
     let has_rollout = |service: &ServiceKey| node.is_some_and(|node| node.view().rollout(service).is_some());
     let rows = node.filter(|_| wanted.iter().any(|(service, _)| has_rollout(service))).map(query::rollouts);
-    let waiting = rows.into_iter().flatten().filter(|row| BLOCKED.contains(&row.state));
+    let waiting = rows.into_iter().flatten().filter(|row| BLOCKED.contains(&row.state.as_str()));
     let waiting: BTreeSet<String> = waiting.map(|row| row.service).collect();
     let is_blocked = |(service, wanted): &(ServiceKey, Arc<Service>)| {
         let waits = has_rollout(service) && waiting.contains(&service.to_string());

@@ -1,13 +1,14 @@
 //! `GET /v1/changes`: the rows of the listings and then their changes, as server-sent events.
 //!
-//! The `hub` computes the changes in the agent's loop. Each viewer has a task that only copies text. A viewer that
-//! reads too slowly subscribes again, and so resumes from the `backlog` or is reset.
+//! The [`Hub`](crate::run::changes::Hub) computes the changes in the agent's loop. Each viewer has a task
+//! that only copies text. A viewer that reads too slowly subscribes again, and so resumes from the backlog or is reset.
 
 mod text;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_api::FollowChanges;
 use dunlin_core::Node;
 use dunlin_core::contract::{Problem, RequestProblem};
 use dunlin_core::query::feed::{Feed, Topic};
@@ -17,8 +18,8 @@ use futures_util::stream;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, timeout_at};
 
-use super::Context;
-use super::routes::{Answer, stream_answer, stream_permit};
+use super::answer::{Answer, stream_answer};
+use super::router::{ApiCall, Router};
 use crate::run::call::LoopHandle;
 use crate::run::changes::backlog::Batch;
 use crate::run::changes::{Start, Subscription};
@@ -36,12 +37,19 @@ pub fn snapshot_text(node: &Node, wall: Wall) -> String {
     [text::RESET, &rows, &text::synced("snapshot", &crate::run::read::name(node, node.view().me()), wall)].concat()
 }
 
-/// Opens a stream of the comma-separated `topics`, by default all. `since` is the id of the state that the client has.
-pub(super) async fn follow(context: &Context, topics: Option<&str>, since: Option<&str>) -> Result<Answer, Problem> {
-    let topics = topics.map_or_else(|| Ok(Topic::ALL.to_vec()), parse_topics)?;
-    let permit = stream_permit(context)?;
+pub(super) fn add_routes(router: &mut Router) {
+    router.add_raw(follow);
+}
+
+async fn follow(call: ApiCall<FollowChanges>) -> Result<Answer, Problem> {
+    let ApiCall { context, params, http, .. } = call;
+    let topics = params.topics.as_deref().map_or_else(|| Ok(Topic::ALL.to_vec()), parse_topics)?;
+    // A browser that reconnects sends `Last-Event-ID` but repeats its stale query, so the header wins.
+    let last = http.headers().get("last-event-id").and_then(|id| id.to_str().ok());
+    let since = last.map(str::to_owned).or(params.since);
+    let permit = context.stream_permit()?;
     let node = context.handle.names(vec![context.me]).await?.concat();
-    let Subscription { start, id, batches } = context.handle.changes(since.map(str::to_owned)).await?;
+    let Subscription { start, id, batches } = context.handle.changes(since).await?;
     let handle = context.handle.clone();
     let unsent = Box::new(std::iter::empty());
     let mut viewer = Viewer { handle, node, topics, id, batches, unsent, is_synced: false };
@@ -136,7 +144,7 @@ mod tests {
             sender.send(Arc::new(Batch { id: id.to_owned(), changes: Tables::default().take_changes() })).unwrap();
         }
         let hub = async {
-            let Some(Call::Changes((since, back))) = calls.next().await else { panic!("no subscription") };
+            let Some(Call::Changes((since, back))) = calls.recv().await else { panic!("no subscription") };
             let start = Start::Reset(Tables::default().take_changes());
             back.send(Subscription { start, id: "a-3".to_owned(), batches: sender.subscribe() }).unwrap();
             since

@@ -1,69 +1,95 @@
 //! Deploy and plan. Both first ask the nodes which data they have, then let the core decide about volumes and paths.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use dunlin_api::{DeployBody, UnnamedVolumesRow};
+use dunlin_api::{DeployBody, DeployStack, PlanDeploy, Planned, UnnamedVolumesRow, WrittenBody};
 use dunlin_core::contract::{Ack, DeployOptions, Problem, Request};
+use dunlin_core::engines::{Inquiry, Report, find_gaps};
+use dunlin_core::query::ask;
 use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
+use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
-use dunlin_gossip::model::{Requester, Service, ServiceName, StackName};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Requester, RolloutPolicy, Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use hyper::StatusCode;
+use tokio::time::sleep;
 
-use super::routes::{Answer, answer_question, deployable_stack, json, submit, write_timeout};
-use super::{Context, unnamed};
-use crate::run::call::Question;
+use super::context::{Context, write_timeout};
+use super::lookup::deployable_stack;
+use super::router::{ApiCall, Router};
+use super::{digests, unnamed};
+use crate::engines::{ENGINE, SURVEY};
 use crate::storage::survey;
-use crate::{engines, images};
 
 /// How long a deploy waits for all nodes to store a volume's home. A slower node may get the services first.
 const SPREAD_MS: u64 = 3_000;
 /// How many homes are written concurrently.
 const CONCURRENCY: usize = 64;
+/// Engines that are asked at a time.
+const AT_A_TIME: usize = 32;
 
-/// `POST /v1/plan`.
-pub(super) async fn plan(context: &Arc<Context>, body: DeployBody) -> Result<Answer, Problem> {
-    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, options, .. } = body;
-    let stack = deployable_stack(&stack)?;
-    let mut warnings = images::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
-    warnings.extend(engines::survey(context, &services).await?);
-    let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
-    let notes = unnamed.into_iter().flat_map(|row| row.notes).collect();
-    answer_question(context, Question::Plan { stack, decided: Box::new(decided), policies, options, warnings, notes })
-        .await
+pub(super) fn add_routes(router: &mut Router) {
+    router.add(plan);
+    router.add(deploy);
 }
 
-/// `POST /v1/deploy`.
-pub(super) async fn deploy(context: &Arc<Context>, by: &Requester, body: DeployBody) -> Result<Answer, Problem> {
-    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, waves, options, ack, timeout_ms } =
-        body;
+async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Problem> {
+    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, options, .. } =
+        call.read_body().await?;
+    let context = &call.context;
     let stack = deployable_stack(&stack)?;
-    let mut warnings = images::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
-    warnings.extend(engines::survey(context, &services).await?);
+    let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
+    warnings.extend(survey_engines(context, &services).await?);
+    let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
+    let mut plan = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??;
+    plan.warnings.extend(warnings);
+    plan.notes.extend(unnamed.into_iter().flat_map(|row| row.notes));
+    Ok(plan)
+}
+
+/// Predicts what a deploy would do. Fails if the core would refuse it.
+fn forecast(
+    node: &Node,
+    stack: &StackName,
+    decided: &Decided,
+    policies: &BTreeMap<ServiceName, RolloutPolicy>,
+    options: &DeployOptions,
+) -> Result<Planned, Problem> {
+    let removals = node.check_replacement(stack, &decided.services, options)?;
+    let view = node.view().with_homes(decided);
+    let mut plan = ask::plan(&view, &node.voters().voters, stack, &decided.services, policies)?;
+    plan.warnings.splice(..0, decided.warnings());
+    plan.warnings.extend(removals);
+    plan.notes = decided.remarks().collect();
+    Ok(plan)
+}
+
+async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Problem> {
+    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, waves, options, ack, timeout_ms } =
+        call.read_body().await?;
+    let ApiCall { context, by, .. } = &call;
+    let stack = deployable_stack(&stack)?;
+    let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
+    warnings.extend(survey_engines(context, &services).await?);
     let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
     if !decided.homes.is_empty() || !decided.detached.is_empty() {
         // A deploy that the core would refuse must change no homes.
-        let plan = Question::Plan {
-            stack: stack.clone(),
-            decided: Box::new(decided.clone()),
-            policies: policies.clone(),
-            options: options.clone(),
-            warnings: Vec::new(),
-            notes: Vec::new(),
-        };
-        context.handle.question(plan).await?;
+        let stack = stack.clone();
+        let decided = decided.clone();
+        let policies = policies.clone();
+        let options = options.clone();
+        context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??;
     }
     let mut notes: Vec<String> = decided.remarks().collect();
     let data_warnings: Vec<String> = decided.warnings().collect();
     let Decided { services, homes, detached, .. } = decided;
     record_homes(context, by, homes).await?;
     for volume in detached {
-        submit(context, by, Request::DetachData { volume }).await?;
+        context.submit(by, Request::DetachData { volume }).await?;
     }
     let request =
         Request::Deploy { stack, services, policies, waves, options, ack, timeout: write_timeout(timeout_ms) };
-    let mut written = submit(context, by, request).await?;
+    let mut written = context.submit(by, request).await?;
     written.warnings.splice(..0, data_warnings);
     written.warnings.extend(warnings);
     for row in unnamed {
@@ -71,7 +97,25 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Requester, body: DeployB
         written.unknown_images.extend((!row.is_image_known).then_some(row.service));
     }
     written.notes = notes;
-    json(StatusCode::OK, &written)
+    Ok(written)
+}
+
+/// Asks all engines about the services of a deploy, and returns the warnings.
+async fn survey_engines(context: &Context, services: &BTreeMap<ServiceName, Service>) -> Result<Vec<String>, Problem> {
+    let Some(inquiry) = &Inquiry::new(services) else { return Ok(Vec::new()) };
+    let ask = |node: NodeId| async move {
+        if node == context.me {
+            return Some((node, context.drivers.report_on_engine(inquiry).await));
+        }
+        Some((node, ENGINE.ask(&context.net, node, inquiry).await.ok()?))
+    };
+    let engines = context.handle.read(|node| images::engines(node.view())).await?;
+    let answers = stream::iter(engines).map(ask).buffer_unordered(AT_A_TIME);
+    let answers: Vec<_> = answers.take_until(sleep(SURVEY)).collect().await;
+    let (nodes, reports): (Vec<NodeId>, Vec<Report>) = answers.into_iter().flatten().unzip();
+    let mut reports: Vec<(String, Report)> = context.handle.names(nodes).await?.into_iter().zip(reports).collect();
+    reports.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(find_gaps(services, &reports).iter().map(ToString::to_string).collect())
 }
 
 /// Decides how the deploy's folders and files are mounted, and describes its unnamed volumes. Writes nothing.
@@ -82,7 +126,7 @@ async fn decide(
     paths: BTreeMap<String, LocalPath>,
     options: &DeployOptions,
 ) -> Result<(Decided, Vec<UnnamedVolumesRow>), Problem> {
-    let mut cluster = context.handle.storage(Some(stack.clone())).await?;
+    let mut cluster = context.read_storage(Some(stack.clone())).await?;
     // The storage rules assume that the client's paths are on this node. Over SSH, they are on no node.
     if paths.values().filter_map(|local| local.found.as_ref()).any(paths::is_from_other_machine) {
         cluster.me = Cluster::empty().me;
@@ -114,7 +158,7 @@ async fn record_homes(context: &Context, by: &Requester, homes: Vec<FoundHome>) 
             ack: Ack::All,
             timeout: write_timeout(SPREAD_MS),
         };
-        submit(context, by, request).await.map(drop)
+        context.submit(by, request).await.map(drop)
     };
     stream::iter(homes).map(write).buffer_unordered(CONCURRENCY).try_collect().await
 }

@@ -1,40 +1,38 @@
 //! Runs a command inside a replica: relays the client's input to the command's node, and the output back.
 
-use std::sync::Arc;
-
 use bytes::Buf as _;
+use dunlin_api::ExecCommand;
 use dunlin_api::session::ExecBody;
 use dunlin_core::contract::{Problem, RequestProblem};
-use dunlin_gossip::model::Requester;
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use http_body_util::BodyExt as _;
-use hyper::body::Body;
 
-use super::Context;
-use super::routes::{Answer, BODY_TIMEOUT, parse, stream_answer, stream_permit, with_node_name};
-use crate::api::relay::{self, ClientInput};
+use super::answer::{Answer, stream_answer};
+use super::router::{ApiCall, BODY_TIMEOUT, Router, parse};
+use crate::relay::{self, ClientInput};
 use crate::run::exec_events::ExecRequest;
 
 /// Maximum length of a body's first line. It is forwarded in a request header, which is limited to 64 KiB.
 const MAX_COMMAND: usize = 48 * 1024;
 
+pub(super) fn add_routes(router: &mut Router) {
+    router.add_raw(exec);
+}
+
 /// Runs a command until it exits or the client disconnects.
-pub(super) async fn exec<B>(context: &Arc<Context>, by: &Requester, body: B) -> Result<Answer, Problem>
-where
-    B: Body + Send + 'static,
-    B::Data: Send,
-{
-    let input = body.into_data_stream().map(|piece| piece.ok().map(|mut piece| piece.copy_to_bytes(piece.remaining())));
+async fn exec(call: ApiCall<ExecCommand>) -> Result<Answer, Problem> {
+    let ApiCall { context, by, http, .. } = call;
+    let input = http.into_body().into_data_stream().map(Result::ok);
     let (line, input) = first_line(input.boxed()).await?;
     let command: ExecBody = parse(&line)?;
 
     let wanted = ExecRequest::new(&command, by.clone(), context.me).ok_or(RequestProblem::InvalidCommand)?;
-    let permit = stream_permit(context)?;
-    let node = context.handle.command(wanted).await?;
-    match relay::exec(context.me, &context.net, &context.drivers, node, by, command, input).await {
+    let permit = context.stream_permit()?;
+    let node = context.agent.run(move |agent| agent.log_exec(&wanted)).await??;
+    match relay::exec(context.me, &context.net, &context.drivers, node, &by, command, input).await {
         Ok(output) => Ok(stream_answer("application/octet-stream", permit, output)),
-        Err(problem) => Err(with_node_name(context, node, problem).await),
+        Err(problem) => Err(context.with_node_name(node, problem).await),
     }
 }
 

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dunlin_api::{
-    ImageEndpoint, ImageRow, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody,
-    RemovedImages, StoredLayer, TransferRow,
+    CheckImage, FinishPush, ImageEndpoint, ImageRow, ListImages, ListTransfers, LocalImageBody, MissingParts,
+    OpenImageEndpoint, PreparePush, PushAdvice, PushBody, PushedImage, RemoveImage, RemovedImages, StoredLayer,
+    TransferRow, UploadLayer,
 };
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::stored::{Presence, StoreFacts, StoredImage, store_name};
@@ -18,13 +18,10 @@ use dunlin_core::images::{Reference, cache};
 use dunlin_gossip::id::NodeId;
 use dunlin_images::{Digest, Entry, Manifest, Password, Store, StoreError};
 use futures_util::future::try_join_all;
-use hyper::StatusCode;
-use hyper::body::Body;
 
-use super::Context;
-use super::routes::{Answer, collect, json, parse};
-use super::table::ImageRoute;
-use crate::images::{ImageStore, Request, SURVEY, ask_registry, current, parse_digest};
+use super::digests::ask_registry;
+use super::router::{ApiCall, Router};
+use crate::images::{Request, SURVEY, current, parse_digest};
 
 /// How long all nodes together get to delete an image.
 const REMOVAL: Duration = Duration::from_secs(30);
@@ -33,37 +30,15 @@ const MAX_PROGRESS_NODES: usize = 64;
 /// The most digests of one image that are looked up. Podman lists two for each pull that gave that image.
 const MAX_DIGESTS: usize = 8;
 
-pub(super) async fn answer<B>(context: &Context, route: ImageRoute, id: &str, body: B) -> Result<Answer, Problem>
-where
-    B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let store = Arc::clone(&context.images);
-    let ok = StatusCode::OK;
-    match route {
-        ImageRoute::List => json(ok, &list(&store).await?),
-        ImageRoute::Transfers => json(ok, &list_transfers(&store).await?),
-        ImageRoute::Check => json(ok, &advise(context, &store, parse(&collect(body).await?)?).await?),
-        ImageRoute::Prepare => json(ok, &prepare(&store, parse(&collect(body).await?)?).await?),
-        ImageRoute::Upload => {
-            let diff_id = parse_digest(id)?;
-            let writer = store.append_body(store.create_blob().await?, body).await?;
-            let stored = store.on_disk(move |disk| {
-                let layer = writer.commit(None)?;
-                disk.set_alias(&diff_id, &layer.digest)?;
-                Ok(StoredLayer { digest: layer.digest.to_string(), bytes: layer.size })
-            });
-            json(ok, &stored.await?)
-        }
-        ImageRoute::Push => json(ok, &push(&store, parse(&collect(body).await?)?).await?),
-        ImageRoute::Remove => json(ok, &remove(context, &store, parse(&collect(body).await?)?).await?),
-        ImageRoute::Endpoint => {
-            let endpoint = store.endpoint().await?;
-            let username = Password::USER.to_owned();
-            let password = endpoint.password.reveal().to_owned();
-            json(ok, &ImageEndpoint { address: endpoint.address.to_string(), username, password })
-        }
-    }
+pub(super) fn add_routes(router: &mut Router) {
+    router.add(list);
+    router.add(list_transfers);
+    router.add(advise);
+    router.add(prepare);
+    router.add(upload_layer);
+    router.add(push);
+    router.add(remove);
+    router.add(open_endpoint);
 }
 
 fn name_of(facts: &StoreFacts, node: NodeId) -> String {
@@ -79,7 +54,8 @@ fn identify(entry: &Entry) -> (&str, &str) {
     cache::split(&entry.name).unwrap_or((&entry.name, entry.digest.as_str()))
 }
 
-async fn list(store: &ImageStore) -> Result<Vec<ImageRow>, Problem> {
+async fn list(call: ApiCall<ListImages>) -> Result<Vec<ImageRow>, Problem> {
+    let store = Arc::clone(&call.context.images);
     let facts = store.facts().await?;
     let inventories = store.inventories(facts.members.keys().copied().collect()).await;
     let newest = current(inventories.values().flat_map(|inventory| &inventory.images));
@@ -111,7 +87,8 @@ async fn list(store: &ImageStore) -> Result<Vec<ImageRow>, Problem> {
 }
 
 /// Lists image transfers. Asks only nodes on which a replica may be waiting, so an idle cluster sends nothing.
-async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem> {
+async fn list_transfers(call: ApiCall<ListTransfers>) -> Result<Vec<TransferRow>, Problem> {
+    let store = Arc::clone(&call.context.images);
     let facts = store.facts().await?;
     let is_live = |node: &NodeId| facts.members.contains_key(node);
     let nodes: BTreeSet<NodeId> = facts.waiting.iter().map(|waiting| waiting.node).filter(is_live).collect();
@@ -134,7 +111,10 @@ async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem>
     Ok(rows.collect())
 }
 
-async fn advise(context: &Context, store: &ImageStore, image: LocalImageBody) -> Result<PushAdvice, Problem> {
+async fn advise(mut call: ApiCall<CheckImage>) -> Result<PushAdvice, Problem> {
+    let store = Arc::clone(&call.context.images);
+    let image = call.read_body().await?;
+    let context = &call.context;
     let facts = store.facts().await?;
     let request = Request::Presence { image: image.name.clone() };
     let repository = Reference::parse(&image.name).repository;
@@ -160,7 +140,9 @@ fn find_pushed(disk: &Store, id: &Digest) -> Option<Digest> {
     disk.resolve_alias(id).map(|found| found.digest).filter(|found| disk.entries().iter().any(|e| e.digest == *found))
 }
 
-async fn prepare(store: &ImageStore, image: LocalImageBody) -> Result<MissingParts, Problem> {
+async fn prepare(mut call: ApiCall<PreparePush>) -> Result<MissingParts, Problem> {
+    let store = Arc::clone(&call.context.images);
+    let image = call.read_body().await?;
     store.facts().await?.check_architecture(&store_name(&image.name)?, &image.architecture)?;
     let (id, diff_ids) = parse_ids(&image)?;
     store.make_room(0).await;
@@ -175,7 +157,21 @@ async fn prepare(store: &ImageStore, image: LocalImageBody) -> Result<MissingPar
     Ok(missing.await?)
 }
 
-async fn push(store: &ImageStore, PushBody { image, config, for_deploy }: PushBody) -> Result<PushedImage, Problem> {
+async fn upload_layer(call: ApiCall<UploadLayer>) -> Result<StoredLayer, Problem> {
+    let store = Arc::clone(&call.context.images);
+    let diff_id = parse_digest(&call.params.id)?;
+    let writer = store.append_body(store.create_blob().await?, call.http.into_body()).await?;
+    let stored = store.on_disk(move |disk| {
+        let layer = writer.commit(None)?;
+        disk.set_alias(&diff_id, &layer.digest)?;
+        Ok(StoredLayer { digest: layer.digest.to_string(), bytes: layer.size })
+    });
+    Ok(stored.await?)
+}
+
+async fn push(mut call: ApiCall<FinishPush>) -> Result<PushedImage, Problem> {
+    let store = Arc::clone(&call.context.images);
+    let PushBody { image, config, for_deploy } = call.read_body().await?;
     let name = store_name(&image.name)?;
     let (id, diff_ids) = parse_ids(&image)?;
     let manifest = store.on_disk(move |disk| {
@@ -191,8 +187,9 @@ async fn push(store: &ImageStore, PushBody { image, config, for_deploy }: PushBo
     Ok(PushedImage { reference, copy_on: copy.clone().and_then(Result::ok), warning: copy.and_then(Result::err) })
 }
 
-async fn remove(context: &Context, store: &ImageStore, body: RemoveImageBody) -> Result<RemovedImages, Problem> {
-    let name = store_name(&body.name)?;
+async fn remove(mut call: ApiCall<RemoveImage>) -> Result<RemovedImages, Problem> {
+    let store = Arc::clone(&call.context.images);
+    let name = store_name(&call.read_body().await?.name)?;
     let facts = store.facts().await?;
     let mut removed = BTreeSet::new();
     let mut kept = BTreeSet::new();
@@ -219,7 +216,7 @@ async fn remove(context: &Context, store: &ImageStore, body: RemoveImageBody) ->
     let images: Vec<_> = images.into_iter().collect();
     let request = Request::Remove { images: images.clone() };
     let mut freed: BTreeMap<_, Option<u64>> = store.ask_all(holders.iter().copied().collect(), &request, REMOVAL).await;
-    freed.insert(context.me, store.remove(images).await);
+    freed.insert(call.context.me, store.remove(images).await);
     let failed = holders.into_iter().filter(|node| freed.get(node).is_none_or(Option::is_none));
     Ok(RemovedImages {
         failed_on: failed.map(|node| name_of(&facts, node)).collect(),
@@ -227,4 +224,12 @@ async fn remove(context: &Context, store: &ImageStore, body: RemoveImageBody) ->
         removed: removed.into_iter().collect(),
         kept: kept.into_iter().collect(),
     })
+}
+
+async fn open_endpoint(call: ApiCall<OpenImageEndpoint>) -> Result<ImageEndpoint, Problem> {
+    let store = Arc::clone(&call.context.images);
+    let endpoint = store.endpoint().await?;
+    let username = Password::USER.to_owned();
+    let password = endpoint.password.reveal().to_owned();
+    Ok(ImageEndpoint { address: endpoint.address.to_string(), username, password })
 }

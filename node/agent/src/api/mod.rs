@@ -3,28 +3,33 @@
 //! Requests are limited in size, number and time. Every error is a JSON document `{error, kind, remedy}`. This module
 //! makes no decisions: it passes writes to the core, serves reads from the core's view, and relays the output of
 //! workloads on other nodes.
+//!
+//! [`dunlin_api`] declares the routes. Each file of handlers adds its own to the [`Router`].
 
+mod answer;
 pub mod changes;
+mod context;
 mod deadline;
 mod deploy;
+mod digests;
+mod events;
 mod exec;
+mod health;
 mod images;
+mod logs;
+mod lookup;
 mod network;
-mod one_service;
-mod openapi;
-mod orders;
-mod refusal;
+mod nodes;
 mod registries;
-pub(crate) mod relay;
-mod restart;
-mod routes;
-mod table;
+mod router;
+mod services;
 mod trust;
 mod unnamed;
 mod upgrade;
-pub(crate) mod usage;
+mod usage;
 mod volumes;
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -46,17 +51,16 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::images::ImageStore;
+use crate::run::AgentHandle;
 use crate::run::call::LoopHandle;
 use crate::settings::Settings;
 use crate::upgrade::Upgrader;
+use context::{Context, MAX_READERS};
 use deadline::WriteDeadline;
-
-pub use crate::status::snapshot::PeerSnapshot;
+use router::Router;
 
 /// Maximum number of clients that wait for a response. Further clients wait to be accepted.
 const MAX_CLIENTS: usize = 128;
-/// Maximum number of clients that read a streaming response, with no time limit. Further clients are refused.
-const MAX_READERS: usize = 512;
 /// Timeout for receiving the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a client to read a whole response. It is shorter than the CLI's timeout, so that the CLI outlasts
@@ -74,19 +78,26 @@ pub struct ApiError {
     remedy: &'static str,
 }
 
-/// The state that all routes share.
-#[derive(Debug)]
-pub(crate) struct Context {
-    pub(crate) handle: LoopHandle,
-    pub(crate) net: Net,
-    pub(crate) drivers: Arc<Drivers>,
-    pub(crate) images: Arc<ImageStore>,
-    pub(crate) upgrader: Arc<Upgrader>,
-    pub(crate) me: NodeId,
-    pub(crate) at: SocketAddr,
-    pub(crate) settings: Settings,
-    /// Permits for clients that read a streaming response.
-    readers: Arc<Semaphore>,
+/// Builds the router, with the handler of every route.
+fn router() -> Router {
+    let mut router = Router::default();
+    changes::add_routes(&mut router);
+    deploy::add_routes(&mut router);
+    events::add_routes(&mut router);
+    exec::add_routes(&mut router);
+    health::add_routes(&mut router);
+    images::add_routes(&mut router);
+    logs::add_routes(&mut router);
+    network::add_routes(&mut router);
+    nodes::add_routes(&mut router);
+    registries::add_routes(&mut router);
+    services::add_routes(&mut router);
+    trust::add_routes(&mut router);
+    unnamed::add_routes(&mut router);
+    upgrade::add_routes(&mut router);
+    usage::add_routes(&mut router);
+    volumes::add_routes(&mut router);
+    router
 }
 
 /// An open API socket that is not served yet.
@@ -95,6 +106,7 @@ pub(crate) struct Api {
     path: PathBuf,
     net: Net,
     handle: LoopHandle,
+    agent: AgentHandle,
     me: NodeId,
     at: SocketAddr,
     settings: Settings,
@@ -113,9 +125,10 @@ impl Api {
         me: NodeId,
         net: Net,
         handle: LoopHandle,
+        agent: AgentHandle,
         at: SocketAddr,
     ) -> Result<Self, ApiError> {
-        let path = settings.data_dir.join("dunlin.sock");
+        let path = settings.data_dir.join(dunlin_api::SOCKET_NAME);
         let fail = |source: io::Error| {
             let remedy = match source.kind() {
                 io::ErrorKind::InvalidInput => "the path is too long for a socket: choose a shorter --data-dir",
@@ -135,14 +148,14 @@ impl Api {
         if let Err(error) = chown(&path, None, Some(group)) {
             tracing::debug!(%error, "the socket keeps the agent's own group");
         }
-        Ok(Self { listener, path, net, handle, me, at, settings: settings.clone() })
+        Ok(Self { listener, path, net, handle, agent, me, at, settings: settings.clone() })
     }
 
     /// Starts serving requests.
     pub(crate) fn serve(self, drivers: Arc<Drivers>, images: Arc<ImageStore>, upgrader: Arc<Upgrader>) -> Serving {
-        let Self { listener, path, net, handle, me, at, settings } = self;
+        let Self { listener, path, net, handle, agent, me, at, settings } = self;
         let readers = Arc::new(Semaphore::new(MAX_READERS));
-        let context = Arc::new(Context { handle, net, drivers, images, upgrader, me, at, settings, readers });
+        let context = Arc::new(Context { handle, agent, net, drivers, images, upgrader, me, at, settings, readers });
         Serving { path, task: tokio::spawn(accept(listener, context)) }
     }
 }
@@ -168,6 +181,7 @@ async fn caller(stream: &UnixStream) -> Requester {
 
 async fn accept(listener: UnixListener, context: Arc<Context>) {
     let room = Arc::new(Semaphore::new(MAX_CLIENTS));
+    let router = Arc::new(router());
     let mut clients = tokio::task::JoinSet::new();
     loop {
         while clients.try_join_next().is_some() {}
@@ -181,18 +195,19 @@ async fn accept(listener: UnixListener, context: Arc<Context>) {
             }
         };
         let context = Arc::clone(&context);
+        let router = Arc::clone(&router);
         clients.spawn(async move {
             let permit = &Mutex::new(Some(permit));
             let by = caller(&stream).await;
             let service = service_fn(|request| {
-                let answer = routes::answer(Arc::clone(&context), by.clone(), request);
+                let answer = router.answer(Arc::clone(&context), by.clone(), request);
                 async move {
                     let answer = answer.await;
                     // A streaming response holds a reader permit, so its client permit is released for the next client.
-                    if answer.as_ref().is_ok_and(|answer| answer.size_hint().exact().is_none()) {
+                    if answer.size_hint().exact().is_none() {
                         permit.lock().unwrap_or_else(PoisonError::into_inner).take();
                     }
-                    answer
+                    Ok::<_, Infallible>(answer)
                 }
             });
             let holds_permit = || permit.lock().unwrap_or_else(PoisonError::into_inner).is_some();
@@ -203,5 +218,18 @@ async fn accept(listener: UnixListener, context: Arc<Context>) {
                 tracing::debug!(%error, "an API client disconnected");
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_declared_route_has_a_handler() {
+        let router = router();
+        for route in dunlin_api::all_routes() {
+            assert!(router.find(route.method, route.path).is_some(), "{} {}", route.method, route.path);
+        }
     }
 }

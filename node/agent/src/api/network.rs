@@ -1,15 +1,32 @@
-//! Changes the address range of the service network.
+//! The service network and the cluster's DNS.
 
-use std::sync::Arc;
-
+use dunlin_api::{ExportZone, GetNetwork, ResolveName, ResolvedName, SetNetworkPool, WrittenBody};
 use dunlin_core::contract::{Problem, Request, RequestProblem};
-use dunlin_gossip::model::Requester;
+use dunlin_core::query;
 
-use super::Context;
-use super::routes::{Answer, answer_write};
+use super::answer::{Answer, full_answer};
+use super::router::{ApiCall, Router};
 
-pub(super) async fn set_pool(context: &Arc<Context>, by: &Requester, range: Option<&str>) -> Result<Answer, Problem> {
-    let text = range.ok_or(RequestProblem::MissingRange)?;
-    let range = text.parse().map_err(|_| RequestProblem::NotARange { text: text.into() })?;
-    answer_write(context, by, Request::SetNetworkPool { range }).await
+pub(super) fn add_routes(router: &mut Router) {
+    router.add_listing::<GetNetwork>(query::network);
+    router.add(set_pool);
+    router.add(resolve_name);
+    router.add_raw(export_zone);
+}
+
+async fn set_pool(call: ApiCall<SetNetworkPool>) -> Result<WrittenBody, Problem> {
+    let text = &call.params.range;
+    let range = text.parse().map_err(|_| RequestProblem::NotARange { text: text.clone() })?;
+    call.submit(Request::SetNetworkPool { range }).await
+}
+
+async fn resolve_name(call: ApiCall<ResolveName>) -> Result<ResolvedName, Problem> {
+    let name = call.params.name;
+    call.context.agent.run(move |agent| agent.names.explain(&agent.node, &name)).await
+}
+
+async fn export_zone(call: ApiCall<ExportZone>) -> Result<Answer, Problem> {
+    let zone = call.context.handle.zone().await?;
+    let lines: String = zone.export().iter().map(|record| format!("{record}\n")).collect();
+    Ok(full_answer("text/dns", lines.into()))
 }

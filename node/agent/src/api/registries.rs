@@ -1,22 +1,31 @@
 //! The routes under `/v1/registries`: logins and digest lookups.
 
-use std::sync::Arc;
-
-use dunlin_api::{LoginBody, RegistryDigest};
+use dunlin_api::{AddLogin, ListRegistries, LookUpDigest, RegistryDigest, RegistryRow, RemoveLogin, WrittenBody};
 use dunlin_core::contract::{Problem, RegistryProblem, Request};
+use dunlin_core::images::Resolved;
 use dunlin_core::registries::{MAX_NAME, MAX_PASSWORD, parse_host};
 use dunlin_drivers::Login;
-use dunlin_gossip::model::Requester;
 use dunlin_host::clock;
 use dunlin_transport::VaultKey;
-use hyper::StatusCode;
 
-use super::Context;
-use super::routes::{Answer, answer_write, decode, json};
-use crate::{images, registries};
+use super::digests::ask_registry;
+use super::router::{ApiCall, Router};
+use crate::registries;
+
+pub(super) fn add_routes(router: &mut Router) {
+    router.add(list);
+    router.add(login);
+    router.add(logout);
+    router.add(look_up_digest);
+}
+
+async fn list(call: ApiCall<ListRegistries>) -> Result<Vec<RegistryRow>, Problem> {
+    call.context.agent.run(|agent| agent.keyring.rows()).await
+}
 
 /// Checks a login through the container engine, then encrypts it and writes it to the replicated state.
-pub(super) async fn login(context: &Arc<Context>, by: &Requester, body: LoginBody) -> Result<Answer, Problem> {
+async fn login(mut call: ApiCall<AddLogin>) -> Result<WrittenBody, Problem> {
+    let body = call.read_body().await?;
     let body = Login { registry: parse_host(&body.registry)?, username: body.username, password: body.password.0 };
     if !(1..=MAX_NAME).contains(&body.username.len()) || body.username.contains(char::is_control) {
         return Err(RegistryProblem::InvalidUser.into());
@@ -24,18 +33,20 @@ pub(super) async fn login(context: &Arc<Context>, by: &Requester, body: LoginBod
     if !(1..=MAX_PASSWORD).contains(&body.password.len()) {
         return Err(RegistryProblem::InvalidPassword.into());
     }
-    context.drivers.check_login(&body).await?;
-    let key = VaultKey::new(&context.net.credentials().authority);
+    call.context.drivers.check_login(&body).await?;
+    let key = VaultKey::new(&call.context.net.credentials().authority);
     let login = registries::seal(&key, &body, clock::wall()).ok_or(RegistryProblem::InvalidPassword)?;
-    answer_write(context, by, Request::SetRegistryLogin { registry: body.registry, login: Some(login) }).await
+    call.submit(Request::SetRegistryLogin { registry: body.registry, login: Some(login) }).await
 }
 
-pub(super) async fn logout(context: &Arc<Context>, by: &Requester, id: &str) -> Result<Answer, Problem> {
-    let registry = decode(id).ok_or(RegistryProblem::InvalidHost)?;
-    answer_write(context, by, Request::SetRegistryLogin { registry, login: None }).await
+async fn logout(call: ApiCall<RemoveLogin>) -> Result<WrittenBody, Problem> {
+    call.submit(Request::SetRegistryLogin { registry: call.params.id.clone(), login: None }).await
 }
 
-pub(super) async fn digest(context: &Context, image: Option<&str>) -> Result<Answer, Problem> {
-    let image = image.ok_or(RegistryProblem::MissingImage)?;
-    json(StatusCode::OK, &RegistryDigest { digest: images::digest_in_registry(context, image).await? })
+async fn look_up_digest(call: ApiCall<LookUpDigest>) -> Result<RegistryDigest, Problem> {
+    let digest = match ask_registry(&call.context, &call.params.image).await? {
+        Some(Resolved::Digest(digest)) => Some(digest),
+        Some(Resolved::Built | Resolved::Failed { .. }) | None => None,
+    };
+    Ok(RegistryDigest { digest })
 }

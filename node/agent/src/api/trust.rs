@@ -1,26 +1,33 @@
-//! Removes nodes permanently and rotates the certificate authority (CA).
+//! Creates and revokes join tokens, removes nodes permanently, and rotates the certificate authority (CA).
 //!
 //! For a compromised node the order matters: the node is removed before any new secret is created.
 //!
-//! An operation runs to completion even if the client disconnects. Stopping halfway would leave credentials valid that
-//! may have been stolen.
+//! A removal or a rotation runs to completion even if the client disconnects. Stopping halfway would leave credentials
+//! valid that may have been stolen.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::{Admitted, Aftermath, RemoveNodeBody, RemovedNode, Rotation, WrittenBody};
-use dunlin_core::contract::{AgentProblem, NodeProblem, Problem, ProblemKind, Request};
-use dunlin_core::query::trust::AdmittedRow;
+use dunlin_api::{
+    Admitted, Aftermath, CreateToken, LeaveCluster, ListTokens, NewToken, RemoveNode, RemoveNodeBody, RemovedNode,
+    RevokeToken, RotateAuthority, Rotation, TokenBody, WrittenBody,
+};
+use dunlin_core::Node;
+use dunlin_core::contract::{AgentProblem, NodeProblem, Problem, ProblemKind, Request, RequestProblem, TokenProblem};
+use dunlin_core::query;
+use dunlin_core::query::trust::{AdmittedNode, AdmittedRow};
 use dunlin_core::text::token_text;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Requester, TokenId};
+use dunlin_gossip::model::{Requester, Token, TokenId};
+use dunlin_host::clock;
+use dunlin_transport::JoinToken;
 use futures_util::future::join_all;
-use hyper::StatusCode;
 use tokio::time::{Instant, sleep};
 
-use super::routes::{Answer, json, submit, write_timeout};
-use super::{Context, relay};
-use crate::run::call::{ResolvedNode, StartedRotation};
+use super::context::{Context, write_timeout};
+use super::lookup::{self, SharedName};
+use super::router::{ApiCall, Router};
+use crate::identity::certificates::StartedRotation;
+use crate::relay;
 
 /// How long a rate-limited write is retried, because half of the work is already done. Even after the largest deploy,
 /// the next write is accepted within a minute.
@@ -31,25 +38,73 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How many peers a leaving node asks to remove it. One is enough, but it may run an older version.
 const LEAVE_PEERS: usize = 8;
 
+/// A node that is to be removed.
+struct Target {
+    known: AdmittedNode,
+    /// The nodes that it admitted.
+    admitted: Vec<AdmittedRow>,
+    /// The tokens that it issued.
+    tokens: Vec<TokenId>,
+}
+
+pub(super) fn add_routes(router: &mut Router) {
+    router.add_listing::<ListTokens>(query::tokens);
+    router.add(create_token);
+    router.add(revoke_token);
+    router.add(remove_node);
+    router.add(leave);
+    router.add(rotate);
+}
+
+async fn create_token(mut call: ApiCall<CreateToken>) -> Result<NewToken, Problem> {
+    let TokenBody { label, ttl_s, uses } = call.read_body().await?;
+    let context = &call.context;
+    let credentials = context.net.credentials();
+    let me = context.me;
+    let created = clock::wall();
+    let expires = created.plus(Duration::from_secs(ttl_s));
+    if ttl_s == 0 || label.len() > 200 {
+        return Err(TokenProblem::InvalidLifetimeOrLabel.into());
+    }
+    let token = JoinToken::generate(credentials.cluster, credentials.authority.fingerprint(), me, expires)
+        .map_err(|e| AgentProblem::Internal { error: e.to_string() })?;
+    let secret_hash = token.secret_hash();
+    let kept = Token { id: token.id, secret_hash, issuer: me, label, created, expires, uses };
+    let written = call.submit(Request::CreateToken(kept)).await?;
+    let text = token.to_text();
+    let join = format!("DUNLIN_TOKEN={} dunlin agent --join {}", *text, context.at);
+    let id = format!("{:016x}", token.id.0);
+    Ok(NewToken { id, token: text.to_string(), expires_ms: expires.0, join, written })
+}
+
+async fn revoke_token(call: ApiCall<RevokeToken>) -> Result<WrittenBody, Problem> {
+    let text = &call.params.id;
+    let id = u64::from_str_radix(text, 16).map_err(|_| RequestProblem::NotAToken { text: text.clone() })?;
+    call.submit(Request::RemoveTokens(vec![TokenId(id)])).await
+}
+
 /// Runs `work` on its own task, so that it completes even if the client disconnects.
-async fn run_detached(work: impl Future<Output = Result<Answer, Problem>> + Send + 'static) -> Result<Answer, Problem> {
+async fn run_detached<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Problem>> + Send + 'static,
+) -> Result<T, Problem> {
     tokio::spawn(work).await.unwrap_or_else(|ended| Err(AgentProblem::Interrupted { error: ended.to_string() }.into()))
 }
 
-/// Removes a node.
-pub(super) async fn remove_node(
-    context: &Arc<Context>,
-    by: &Requester,
-    body: RemoveNodeBody,
-) -> Result<Answer, Problem> {
-    let context = Arc::clone(context);
-    let by = by.clone();
-    run_detached(async move { remove(&context, &by, body).await }).await
+async fn remove_node(mut call: ApiCall<RemoveNode>) -> Result<RemovedNode, Problem> {
+    let body = call.read_body().await?;
+    run_detached(async move { remove(&call.context, &call.by, body).await }).await
 }
 
-async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Result<Answer, Problem> {
-    let RemoveNodeBody { node, compromised, ack, timeout_ms } = body;
-    let target = context.handle.node_to_remove(node).await?;
+fn find_target(node: &Node, text: &str) -> Result<Target, Problem> {
+    let known = lookup::find_node(node, text, SharedName::Refuse)?;
+    let admitted = query::trust::admitted_by(node, known.node);
+    let tokens = query::trust::tokens_of(node, known.node);
+    Ok(Target { known, admitted, tokens })
+}
+
+async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Result<RemovedNode, Problem> {
+    let RemoveNodeBody { node: text, compromised, ack, timeout_ms } = body;
+    let target = context.handle.read(move |node| find_target(node, &text)).await??;
     let id = target.known.node;
     let name = target.known.name.clone();
     if id == context.me {
@@ -59,7 +114,7 @@ async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Resu
         return Err(NodeProblem::AlreadyRemoved { name, node: id }.into());
     }
     let request = Request::RemoveNode { node: id, ack, timeout: write_timeout(timeout_ms) };
-    let mut written = submit(context, by, request).await?;
+    let mut written = context.submit(by, request).await?;
     let compromised = if compromised {
         let (aftermath, revoked) = contain_compromise(context, by, target).await?;
         written = revoked.into_iter().fold(written, WrittenBody::and);
@@ -67,24 +122,25 @@ async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Resu
     } else {
         None
     };
-    json(StatusCode::OK, &RemovedNode { id: id.to_string(), name, written, compromised })
+    Ok(RemovedNode { id: id.to_string(), name, written, compromised })
 }
 
 /// Asks peers to remove this node, which cannot write its own removal.
 ///
 /// A peer that removes the node drops its connection instead of replying. So the response only names the peers that
 /// were asked, and the event `self-removed` or the agent's exit confirms the removal.
-pub(super) async fn leave(context: &Context) -> Result<Answer, Problem> {
+async fn leave(call: ApiCall<LeaveCluster>) -> Result<Vec<String>, Problem> {
+    let context = &call.context;
     let peers: Vec<NodeId> = context.net.quic_stats().rtt.into_keys().take(LEAVE_PEERS).collect();
     let names = context.handle.names(peers.clone()).await?;
     join_all(peers.into_iter().map(|peer| relay::request_removal(&context.net, peer))).await;
-    json(StatusCode::OK, &names)
+    Ok(names)
 }
 
 async fn contain_compromise(
     context: &Context,
     by: &Requester,
-    target: ResolvedNode,
+    target: Target,
 ) -> Result<(Aftermath, Option<WrittenBody>), Problem> {
     // Revoke the node's own tokens first: an attacker could join with them during the rotation.
     let (mut tokens_revoked, written) = revoke(context, by, target.tokens).await?;
@@ -95,17 +151,14 @@ async fn contain_compromise(
     Ok((Aftermath { admitted, tokens_revoked, authority }, written))
 }
 
-/// Rotates the CA.
-pub(super) async fn rotate(context: &Arc<Context>, by: &Requester) -> Result<Answer, Problem> {
-    let context = Arc::clone(context);
-    let by = by.clone();
-    run_detached(async move { json(StatusCode::OK, &new_authority(&context, &by).await?) }).await
+async fn rotate(call: ApiCall<RotateAuthority>) -> Result<Rotation, Problem> {
+    run_detached(async move { new_authority(&call.context, &call.by).await }).await
 }
 
 /// Creates a new CA and revokes all join tokens. A token names the CA that a joining node trusts, so tokens of the old
 /// CA are useless.
 async fn new_authority(context: &Context, by: &Requester) -> Result<Rotation, Problem> {
-    let StartedRotation { from, to, tokens } = context.handle.rotate().await?;
+    let StartedRotation { from, to, tokens } = context.agent.run(|agent| agent.rotate_for_operator()).await??;
     let (tokens_revoked, written) = revoke(context, by, tokens).await?;
     Ok(Rotation { from, to, tokens_revoked, written })
 }
@@ -118,7 +171,7 @@ async fn revoke(
 ) -> Result<(Vec<String>, Option<WrittenBody>), Problem> {
     let end = Instant::now() + RETRY_TIMEOUT;
     loop {
-        match submit(context, by, Request::RemoveTokens(tokens.clone())).await {
+        match context.submit(by, Request::RemoveTokens(tokens.clone())).await {
             Ok(written) => return Ok((tokens.into_iter().map(token_text).collect(), Some(written))),
             // There were no tokens, or another request has already revoked them.
             Err(problem) if problem.kind() == ProblemKind::NotFound => return Ok((Vec::new(), None)),

@@ -1,19 +1,18 @@
 //! Tells what becomes of the unnamed volumes of services. Only a node that has an image knows its `VOLUME` paths.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::UnnamedVolumesRow;
+use dunlin_api::{ListUnnamedVolumes, UnnamedVolumesRow};
 use dunlin_core::contract::Problem;
 use dunlin_core::storage::{Cluster, Inquiry, Occasion, describe_unnamed};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceKey, ServiceName, StackName, Workload};
-use hyper::StatusCode;
 use tokio::time::Instant;
 
-use super::Context;
-use super::routes::{Answer, deployable_stack, json};
+use super::context::Context;
+use super::lookup::deployable_stack;
+use super::router::{ApiCall, Router};
 use crate::storage::survey;
 
 /// How many nodes are asked besides those that run the services. An image that none of them has is probably new.
@@ -21,12 +20,16 @@ const OTHER_NODES: usize = 8;
 /// How long the nodes may take. A deploy does not wait long for a note.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// `GET /v1/unnamed-volumes`.
-pub(super) async fn list(context: &Arc<Context>, stack: Option<&str>) -> Result<Answer, Problem> {
-    let stack = deployable_stack(stack.unwrap_or_default())?;
-    let cluster = context.handle.storage(Some(stack.clone())).await?;
+pub(super) fn add_routes(router: &mut Router) {
+    router.add(list);
+}
+
+async fn list(call: ApiCall<ListUnnamedVolumes>) -> Result<Vec<UnnamedVolumesRow>, Problem> {
+    let context = &call.context;
+    let stack = deployable_stack(&call.params.stack)?;
+    let cluster = context.read_storage(Some(stack.clone())).await?;
     let services = cluster.in_force.iter().map(|(name, service)| (name.clone(), Service::clone(service))).collect();
-    json(StatusCode::OK, &describe(context, &cluster, &stack, services).await)
+    Ok(describe(context, &cluster, &stack, services).await)
 }
 
 /// The services of a deploy whose unnamed volumes may differ from those of the running stack.

@@ -2,27 +2,23 @@
 //! for steps, and reads each node's binary until the node is back.
 
 use std::io;
-use std::pin::pin;
 use std::time::Duration;
 
-use bytes::Bytes;
-use dunlin_api::{NodeBinary, RunHolder, StepBody};
+use dunlin_api::{
+    FinishUpgrade, ListBinaries, LockUpgrade, NodeBinary, NodeRow, RunHolder, RunUpgradeStep, UploadBinary,
+};
 use dunlin_core::contract::{AgentProblem, Problem};
+use dunlin_core::query;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Requester;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
-use hyper::StatusCode;
-use hyper::body::Body;
-use serde::Deserialize;
 use tokio::io::{AsyncWriteExt as _, duplex};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Context;
-use super::routes::{Answer, collect, json, parse};
-use super::table::UpgradeRoute;
+use super::context::Context;
+use super::router::{ApiCall, Router};
 use crate::images::parse_digest;
-use crate::run::call::Listing;
 use crate::upgrade::peers::Order;
 use crate::upgrade::{blocking, files};
 
@@ -35,53 +31,22 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// The bytes of an upload between the socket and the file.
 const UPLOAD_BUFFER: usize = 256 << 10;
 
-/// The fields of a row of `GET /v1/nodes` that a survey needs.
-#[derive(Deserialize)]
-struct Member {
-    id: String,
-    name: String,
-    state: Option<String>,
-    me: bool,
-}
-
-/// Answers a request. `id` is the run in the path, and `node` the query parameter.
-pub(super) async fn answer<B>(
-    context: &Context,
-    by: &Requester,
-    route: UpgradeRoute,
-    (id, node): (&str, Option<&str>),
-    body: B,
-) -> Result<Answer, Problem>
-where
-    B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let upgrader = &context.upgrader;
-    let ok = StatusCode::OK;
-    match route {
-        UpgradeRoute::Survey => json(ok, &survey(context, node).await?),
-        UpgradeRoute::Lock => json(ok, &take_lock(context, by, id).await?),
-        UpgradeRoute::Upload => {
-            require_lock(context, by, id).await?;
-            json(ok, &upload(context, body).await?)
-        }
-        UpgradeRoute::Step => json(ok, &step(context, by, parse(&collect(body).await?)?).await?),
-        UpgradeRoute::Finish => {
-            if upgrader.lock.release(id).await {
-                let _absent = tokio::fs::remove_file(upgrader.files.upload()).await;
-            }
-            json(ok, &())
-        }
-    }
+pub(super) fn add_routes(router: &mut Router) {
+    router.add(survey);
+    router.add(lock);
+    router.add(upload);
+    router.add(step);
+    router.add(finish);
 }
 
 fn failed(error: impl ToString) -> Problem {
     AgentProblem::RelayFailed { error: error.to_string() }.into()
 }
 
-async fn survey(context: &Context, only: Option<&str>) -> Result<Vec<NodeBinary>, Problem> {
-    let mut members: Vec<Member> = context.upgrader.read(Listing::Nodes).await.map_err(failed)?;
-    members.retain(|member| only.is_none_or(|id| member.id == id));
+async fn survey(call: ApiCall<ListBinaries>) -> Result<Vec<NodeBinary>, Problem> {
+    let context = &call.context;
+    let mut members = context.handle.read(query::nodes).await?;
+    members.retain(|member| call.params.node.as_ref().is_none_or(|id| member.id == *id));
     let deadline = Instant::now() + SURVEY_TIMEOUT;
     let rows = stream::iter(members).map(|member| describe(context, member, deadline)).buffer_unordered(CONCURRENCY);
     let mut rows: Vec<NodeBinary> = rows.collect().await;
@@ -89,7 +54,8 @@ async fn survey(context: &Context, only: Option<&str>) -> Result<Vec<NodeBinary>
     Ok(rows)
 }
 
-async fn describe(context: &Context, Member { id, name, state, me }: Member, deadline: Instant) -> NodeBinary {
+async fn describe(context: &Context, member: NodeRow, deadline: Instant) -> NodeBinary {
+    let NodeRow { id, name, state, me, .. } = member;
     let state = state.unwrap_or_else(|| "not a member yet".to_owned());
     let answer = match NodeId::parse(&id).filter(|_| me || matches!(state.as_str(), "alive" | "suspect")) {
         Some(node) => timeout_at(deadline, context.upgrader.status_of(node)).await.unwrap_or_else(|e| Err(e.into())),
@@ -98,6 +64,10 @@ async fn describe(context: &Context, Member { id, name, state, me }: Member, dea
     let too_old = answer.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Unsupported);
     let error = answer.as_ref().err().map(|error| error.to_string().replace(&id, &name));
     NodeBinary { node: name, id, me, alive: me || state == "alive", binary: answer.ok(), too_old, error }
+}
+
+async fn lock(call: ApiCall<LockUpgrade>) -> Result<RunHolder, Problem> {
+    take_lock(&call.context, &call.by, &call.params.id).await
 }
 
 async fn take_lock(context: &Context, by: &Requester, run: &str) -> Result<RunHolder, Problem> {
@@ -117,14 +87,16 @@ async fn require_lock(context: &Context, by: &Requester, run: &str) -> Result<()
 }
 
 /// Stores the body as the file that nodes fetch, and returns its digest.
-async fn upload(context: &Context, body: impl Body<Data = Bytes>) -> Result<String, Problem> {
+async fn upload(call: ApiCall<UploadBinary>) -> Result<String, Problem> {
+    let ApiCall { context, by, params, http } = call;
+    require_lock(&context, &by, &params.id).await?;
     let path = context.upgrader.files.upload();
     let (mut writer, reader) = duplex(UPLOAD_BUFFER);
     let forward = async move {
-        let mut body = pin!(body);
+        let mut body = http.into_body();
         loop {
-            let Some(frame) = body.frame().await.map(|frame| frame.map_err(drop)) else { return Ok(()) };
-            let piece = frame.map_err(|()| failed("the upload broke off"))?.into_data().unwrap_or_default();
+            let Some(frame) = body.frame().await else { return Ok(()) };
+            let piece = frame.map_err(|_| failed("the upload broke off"))?.into_data().unwrap_or_default();
             if writer.write_all(&piece).await.is_err() {
                 // Writing the file has failed, and `files::receive` returns that error.
                 return Ok(());
@@ -135,12 +107,22 @@ async fn upload(context: &Context, body: impl Body<Data = Bytes>) -> Result<Stri
     blocking(move || files::digest(&path)).await.map(|digest| digest.to_string()).map_err(failed)
 }
 
-async fn step(context: &Context, by: &Requester, body: StepBody) -> Result<(), Problem> {
+async fn step(mut call: ApiCall<RunUpgradeStep>) -> Result<(), Problem> {
+    let body = call.read_body().await?;
+    let ApiCall { context, by, .. } = &call;
     require_lock(context, by, &body.run).await?;
-    let node = context.handle.node(body.node).await?.known.node;
+    let node = context.find_node(body.node).await?.node;
     let digest = parse_digest(&body.digest)?;
     let by = by.as_str().to_owned();
     let order = Order { step: body.step, digest, timeout_ms: body.timeout_ms, by };
     let done = timeout(STEP_TIMEOUT, context.upgrader.send_order(node, order)).await;
     done.map_err(|_| failed("the node did not finish the step in 10 minutes"))?.map_err(failed)
+}
+
+async fn finish(call: ApiCall<FinishUpgrade>) -> Result<(), Problem> {
+    let upgrader = &call.context.upgrader;
+    if upgrader.lock.release(&call.params.id).await {
+        let _absent = tokio::fs::remove_file(upgrader.files.upload()).await;
+    }
+    Ok(())
 }

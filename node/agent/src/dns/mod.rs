@@ -10,8 +10,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_api::ResolvedName;
 use dunlin_core::Node;
-use dunlin_core::query::{self, NamedRow};
+use dunlin_core::query;
 use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Upstream};
 use dunlin_drivers::keeper;
 use dunlin_drivers::resolv_conf::PORT;
@@ -22,8 +23,6 @@ use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 use dunlin_names::{Instance, NameChange, NameStatus, PendingChanges, Zone};
 use dunlin_network::{Host, NetworkMap, NetworkNames};
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use crate::settings::{DNS, Settings, WorkloadDns};
 use host_resolver::{host_conf, read_upstreams};
@@ -58,22 +57,6 @@ pub(crate) struct NameServer {
     knows_zone: bool,
     /// When the round-trip times are next refreshed.
     measure_at: Instant,
-}
-
-/// The records at a DNS name, and the allocations behind them.
-#[derive(Debug, Serialize, JsonSchema)]
-#[schemars(rename = "ResolvedName")]
-pub struct Explained {
-    /// The fully qualified name.
-    pub name: String,
-    /// `exists`, `nothing` (NXDOMAIN), `forwarded` or `refused`.
-    pub standing: &'static str,
-    /// All its records, as lines of a zone file.
-    pub records: Vec<String>,
-    /// The `stack/service` that the name refers to.
-    pub service: Option<String>,
-    /// That service's allocations, with the reason for each one that is excluded.
-    pub instances: Vec<NamedRow>,
 }
 
 impl NameServer {
@@ -304,29 +287,29 @@ impl NameServer {
         self.server.zone()
     }
 
-    /// Explains the records at a name, and which allocations are excluded and why, as JSON.
-    pub(crate) fn explain(&self, node: &Node, typed: &str) -> Vec<u8> {
+    /// Explains the records at a name, and which allocations are excluded and why.
+    pub(crate) fn explain(&self, node: &Node, typed: &str) -> ResolvedName {
         let zone = self.server.zone();
         let name = zone.parse_input(typed);
         let (standing, records) = zone.describe(&name);
         let target = zone.service_of(&name);
         let choice = zone.explain(&name);
         let left_out = |instance: &Instance| choice.why_not(instance).map(str::to_owned);
-        let explained = Explained {
+        ResolvedName {
             name: name.to_string(),
             standing: match standing {
                 NameStatus::Exists => "exists",
                 NameStatus::Nothing => "nothing",
                 NameStatus::NotOurs if self.server.forwards(&name) => "forwarded",
                 NameStatus::NotOurs => "refused",
-            },
+            }
+            .to_owned(),
             records: records.iter().map(ToString::to_string).collect(),
             service: target.as_ref().map(|(service, stack)| format!("{stack}/{service}")),
             instances: target
                 .map(|(service, stack)| query::named(node, &service, &stack, left_out))
                 .unwrap_or_default(),
-        };
-        crate::run::read::json(&explained)
+        }
     }
 
     pub(crate) async fn stop(self) {

@@ -251,7 +251,7 @@ mod tests {
         let alone = Arc::new(Zone::new("dunlin.internal", "c1", 1));
         for look in ["at once", "come up"] {
             assert!(!step(looking.as_mut()).await);
-            let Some(Call::Zone(back)) = futures_util::FutureExt::now_or_never(calls.next()).flatten() else {
+            let Some(Call::Zone(back)) = futures_util::FutureExt::now_or_never(calls.recv()).flatten() else {
                 panic!("no request for the zone: {look}")
             };
             back.send(Arc::clone(&alone)).unwrap();

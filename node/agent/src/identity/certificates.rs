@@ -23,7 +23,6 @@ use tokio::sync::mpsc;
 
 use crate::identity::setup::{Membership, SetupError};
 use crate::run::Agent;
-use crate::run::call::StartedRotation;
 use crate::settings::Settings;
 
 /// Minimum interval between two handover requests to the same member.
@@ -179,6 +178,16 @@ impl CertManager {
 /// The fingerprint of the CA, in hexadecimal.
 pub(crate) fn fingerprint(credentials: &Credentials) -> String {
     hex(&credentials.authority.fingerprint())
+}
+
+/// A CA rotation that has started.
+#[derive(Clone, Debug)]
+pub(crate) struct StartedRotation {
+    /// The fingerprints of the old CA and the new CA.
+    pub(crate) from: String,
+    pub(crate) to: String,
+    /// All existing join tokens. They name the old CA.
+    pub(crate) tokens: Vec<dunlin_gossip::model::TokenId>,
 }
 
 impl Agent {

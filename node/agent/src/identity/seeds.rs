@@ -213,7 +213,7 @@ mod tests {
 
         let (handle, mut calls) = LoopHandle::new();
         let somebody_is_lost = async {
-            while let Some(call) = calls.next().await {
+            while let Some(call) = calls.recv().await {
                 if let Call::SeedSearch(mut leads, back) = call {
                     leads.retain(|at| *at != living.local_addr());
                     back.send(Some(SeedSearch { alive: 2, rank: 0, leads })).expect("the caller is waiting");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use dunlin_core::contract::{ImageProblem, Problem};
-use dunlin_core::images::cache::split;
+use dunlin_core::images::cache::{CachePlan, split};
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_drivers::PullAnswer;
 use dunlin_gossip::id::NodeId;
@@ -58,7 +58,9 @@ impl ImageStore {
             return Ok(Some(entry));
         }
         let Some(progress) = Digest::parse(digest).map(|digest| self.track(&digest)) else { return Ok(None) };
-        let plan = self.handle.cache_plan(digest.to_owned()).await.map_err(|problem| problem.to_string())?;
+        let wanted = digest.to_owned();
+        let plan = self.handle.read(move |node| CachePlan::new(node.view(), &wanted)).await;
+        let plan = plan.map_err(|problem| problem.to_string())?;
         for puller in plan.pullers {
             lock(&progress).puller = Some(puller);
             let Some(copy) = self.wait_for_puller(puller, image).await? else { continue };

@@ -64,7 +64,7 @@ impl ImageStore {
     }
 
     /// The images of all live nodes, by name.
-    pub(super) async fn list_uploads(&self) -> Result<BTreeMap<String, Uploads>, Problem> {
+    pub(crate) async fn list_uploads(&self) -> Result<BTreeMap<String, Uploads>, Problem> {
         let inventories = self.inventories(self.facts().await?.members.into_keys().collect()).await;
         let mut uploads: BTreeMap<String, Uploads> = BTreeMap::new();
         for entry in inventories.into_values().flat_map(|inventory| inventory.images) {

@@ -67,7 +67,7 @@ impl ImageStore {
     }
 
     pub(crate) async fn facts(&self) -> Result<StoreFacts, Problem> {
-        self.handle.store_facts().await
+        self.handle.read(|node| StoreFacts::new(node.view())).await
     }
 
     /// Runs a call of the store on a thread that may block.

@@ -44,7 +44,7 @@ pub(crate) use removal::remove_for_good;
 pub use removal::{RemovalError, remove_network};
 pub use settings::{NetworkMode, NetworkSettings, TUNNEL_PORT, parse_pool, save_pool};
 pub use startup::{NetworkError, Obstacle};
-pub(crate) use status::{ServiceNetworkStatus, TunnelPeerStatus};
+pub(crate) use status::{TunnelPeerStatus, TunnelStatus};
 pub(crate) use worker::Report;
 use worker::{Wanted, WorkerStatus};
 

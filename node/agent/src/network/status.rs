@@ -3,31 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
+use dunlin_api::status::ServiceNetworkStatus;
 use dunlin_tunnel::{Kind, PeerStatus, UserSpaceReason};
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use super::Network;
 use super::worker::Part;
 
-/// The state of the service network on this node.
-#[derive(Default, Serialize, JsonSchema)]
-#[schemars(rename = "ServiceNetworkSight")]
-pub(crate) struct ServiceNetworkStatus {
-    /// The kind of its WireGuard device: `kernel`, `user-space`, or `off` if the node takes no part.
-    pub(crate) kind: &'static str,
-    /// Why the device is of this kind, or why the network is off.
-    pub(crate) reason: String,
-    /// The device's name; null without one.
-    pub(crate) device: Option<String>,
-    /// The host's own address in the network; null until it has a subnet.
-    pub(crate) address: Option<String>,
-    /// Why the rules or the tunnel are out of date; null if both are in force.
-    pub(crate) failure: Option<String>,
+/// The details of the service network that only the metrics show.
+#[derive(Default)]
+pub(crate) struct TunnelStatus {
     /// The number of repairs since the agent started, for the firewall and for the tunnel.
-    #[serde(skip)]
     pub(crate) repairs: Vec<(&'static str, u64)>,
-    #[serde(skip)]
     pub(crate) peers: Vec<TunnelPeerStatus>,
 }
 
@@ -47,7 +33,11 @@ impl Network {
         let status = match &self.active {
             Ok(active) => active.status.borrow(),
             Err(obstacle) => {
-                return ServiceNetworkStatus { kind: "off", reason: obstacle.to_string(), ..Default::default() };
+                return ServiceNetworkStatus {
+                    kind: "off".to_owned(),
+                    reason: obstacle.to_string(),
+                    ..Default::default()
+                };
             }
         };
         let (kind, reason) = match status.kind {
@@ -58,16 +48,20 @@ impl Network {
                 ("user-space", "an earlier agent has started the process")
             }
         };
-        let repairs = |part: Part| (part.as_str(), status.repairs.get(&part).copied().unwrap_or_default());
         ServiceNetworkStatus {
-            kind,
+            kind: kind.to_owned(),
             reason: reason.to_owned(),
             device: Some(status.device.clone()),
             address: status.address.map(|address| address.to_string()),
             failure: status.failure(),
-            repairs: Part::ALL.map(repairs).to_vec(),
-            peers: self.name_peers(&status.peers),
         }
+    }
+
+    pub(crate) fn tunnel_status(&self) -> TunnelStatus {
+        let Ok(active) = &self.active else { return TunnelStatus::default() };
+        let status = active.status.borrow();
+        let repairs = Part::ALL.map(|part| (part.as_str(), status.repairs.get(&part).copied().unwrap_or_default()));
+        TunnelStatus { repairs: repairs.to_vec(), peers: self.name_peers(&status.peers) }
     }
 
     fn name_peers(&self, peers: &[PeerStatus]) -> Vec<TunnelPeerStatus> {

@@ -39,7 +39,7 @@ const LINGER: Duration = Duration::from_secs(60);
 /// How many batches a viewer may lag behind before it has to subscribe again.
 const LAG: usize = 16;
 
-/// What a new viewer gets first.
+/// The rows that a new viewer gets first.
 #[derive(Debug)]
 pub(crate) enum Start {
     /// All rows, which replace those that the viewer has.
@@ -111,12 +111,16 @@ impl Hub {
     /// When [`Hub::run`] has work to do.
     pub(crate) fn next_deadline(&self, node: &Node, events: &EventLog) -> Option<Instant> {
         let Some(active) = &self.active else { return (!self.newcomers.is_empty()).then_some(Instant::ZERO) };
-        Some(match () {
-            () if active.pass.is_some() => active.paused_until,
-            () if !self.newcomers.is_empty() => Instant::ZERO,
-            () if self.batches.receiver_count() == 0 => active.viewed_at + LINGER,
-            () if node.is_touched() || events.count() > active.events_seen => active.paused_until,
-            () => active.recheck_at.min(active.sweep_at).max(active.paused_until),
+        Some(if active.pass.is_some() {
+            active.paused_until
+        } else if !self.newcomers.is_empty() {
+            Instant::ZERO
+        } else if self.batches.receiver_count() == 0 {
+            active.viewed_at + LINGER
+        } else if node.is_touched() || events.count() > active.events_seen {
+            active.paused_until
+        } else {
+            active.recheck_at.min(active.sweep_at).max(active.paused_until)
         })
     }
 

@@ -11,9 +11,9 @@ use dunlin_peer::Router;
 
 use super::Agent;
 use super::exec_events::ExecRequest;
-use crate::api::{relay, usage};
+use super::samples;
 use crate::storage::survey;
-use crate::{engines, images, upgrade};
+use crate::{engines, images, relay, upgrade};
 
 /// A closure runs within a turn of the loop, and its future on a task of its own.
 pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
@@ -38,7 +38,7 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         async { incoming.accept().await.map(drop) }
     });
     router.answer(&relay::ROUND_TRIPS, |agent, ()| ready(relay::encode_own_trips(&agent.net)));
-    router.answer(&usage::USAGE, |agent, ()| ready(agent.samples.rows(clock::wall())));
+    router.answer(&samples::USAGE, |agent, ()| ready(agent.samples.rows(clock::wall())));
     router.serve(&survey::SURVEY, |agent, (), incoming| survey::serve(Arc::clone(&agent.drivers), incoming));
     router.answer(&engines::ENGINE, |agent, inquiry| {
         let drivers = Arc::clone(&agent.drivers);
@@ -113,7 +113,7 @@ mod tests {
         golden.check(&relay::LEAVE, r#""leave""#);
         golden.check(&survey::SURVEY, r#""survey""#);
         let rows = r#"[{"allocation":"0f","cpu_milli":1,"memory_bytes":2,"at_ms":3}]"#;
-        golden.check_query(&usage::USAGE, r#""usage""#, rows);
+        golden.check_query(&samples::USAGE, r#""usage""#, rows);
         let lookup = r#"{"resolve-image":{"image":"redis:7","local":"if_built"}}"#;
         golden.check_query(&images::peers::RESOLVE_IMAGE, lookup, r#"{"digest":"sha256:0f"}"#);
         golden.check_query(&images::peers::RESOLVE_IMAGE, lookup, "null");

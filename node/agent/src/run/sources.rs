@@ -11,10 +11,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::queue::{CallQueue, Work};
 use crate::disk::Progress;
 use crate::network::Report;
-use crate::run::call::Call;
-use crate::run::queue::CallQueue;
 
 /// The error for a disk thread that exits without reporting why. Otherwise writes would be lost unnoticed.
 const DISK_GONE: &str = "the disk thread has exited; restart the agent, and report this with the log";
@@ -24,7 +23,7 @@ pub(super) enum Wake {
     Net(NetEvent),
     Driver(DriverEvent),
     Network(Report),
-    Api(Call),
+    Api(Work),
     Disk(Progress),
     Deadline,
     CertificateCheck,
@@ -101,7 +100,7 @@ impl Sources {
             Some(event) = self.net.recv() => Wake::Net(event),
             Some(event) = self.drivers.recv() => Wake::Driver(event),
             Some(report) = self.network.recv() => Wake::Network(report),
-            Some(call) = self.calls.next() => Wake::Api(call),
+            Some(work) = self.calls.next() => Wake::Api(work),
             changed = self.disk.changed() => {
                 let mut progress = self.disk.borrow_and_update().clone();
                 if changed.is_err() {
@@ -128,7 +127,7 @@ mod tests {
     async fn closed_progress_channel_is_a_disk_failure() {
         let (_net, net) = mpsc::channel(1);
         let (_drivers, drivers) = mpsc::channel(1);
-        let (_handle, calls) = crate::run::call::LoopHandle::new();
+        let (_handle, _agent, calls) = CallQueue::new();
         let (_handed, handed) = mpsc::channel(1);
         let (report, disk) = watch::channel(Progress::default());
         drop(report);

@@ -4,14 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dunlin_api::status::{Flows, Turns};
 use dunlin_core::contract::{Event, MemberEvent};
 use dunlin_gossip::contract::{FrameClass, LinkId, MemberState};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::frame_class;
 use dunlin_transport::NetEvent;
-use schemars::JsonSchema;
-use serde::Serialize;
 
 /// The counters for one peer.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,43 +24,14 @@ pub(crate) struct PeerCounters {
     pub(crate) flaps: u64,
 }
 
-/// Frames of one class in one direction.
-#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
-#[schemars(rename = "FrameCount")]
-pub(crate) struct Flow {
-    pub(crate) frames: u64,
-    pub(crate) bytes: u64,
-}
-
-/// Frames by class in one direction.
-#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
-pub(crate) struct Flows {
-    /// Greetings, acknowledgements and member lists.
-    pub(crate) control: Flow,
-    /// New records.
-    pub(crate) push: Flow,
-    /// Anti-entropy and full copies.
-    pub(crate) sync: Flow,
-}
-
-impl Flows {
-    fn count(&mut self, class: FrameClass, bytes: usize) {
-        let flow = match class {
-            FrameClass::Control => &mut self.control,
-            FrameClass::Push => &mut self.push,
-            FrameClass::Sync => &mut self.sync,
-        };
-        flow.frames += 1;
-        flow.bytes += bytes as u64;
-    }
-}
-
-/// The count and duration of the loop's turns.
-#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
-pub(crate) struct Turns {
-    pub(crate) count: u64,
-    pub(crate) spent_us: u64,
-    pub(crate) longest_us: u64,
+fn count_frame(flows: &mut Flows, class: FrameClass, bytes: usize) {
+    let flow = match class {
+        FrameClass::Control => &mut flows.control,
+        FrameClass::Push => &mut flows.push,
+        FrameClass::Sync => &mut flows.sync,
+    };
+    flow.frames += 1;
+    flow.bytes += bytes as u64;
 }
 
 /// All counters of the agent.
@@ -101,7 +71,7 @@ impl Counters {
             NetEvent::Packet { from, .. } => self.peers.entry(*from).or_default().heard = Some(now),
             NetEvent::Frame { link, bytes } => {
                 if let Some(class) = frame_class(bytes) {
-                    self.received.count(class, bytes.len());
+                    count_frame(&mut self.received, class, bytes.len());
                 }
                 if let Some(peer) = self.links.get(link) {
                     self.peers.entry(*peer).or_default().heard = Some(now);
@@ -126,7 +96,7 @@ impl Counters {
     }
 
     pub(crate) fn record_sent(&mut self, class: FrameClass, bytes: usize) {
-        self.sent.count(class, bytes);
+        count_frame(&mut self.sent, class, bytes);
     }
 
     /// Counts an event that changes a member's state, and ignores all others.

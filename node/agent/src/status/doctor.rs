@@ -11,16 +11,16 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use dunlin_api::status::StatusSnapshot;
 use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::query::{self, AllocationRow, NodeRow};
 use dunlin_core::text::register_text;
-use dunlin_gossip::contract::{DiskStall, MemberState};
+use dunlin_gossip::contract::DiskStall;
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 
 use crate::network::Checkup;
 use crate::run::Agent;
-use crate::status::snapshot::StatusSnapshot;
 
 pub(crate) use space::add_free_space;
 pub(crate) use zone::{Serves, ask_for_cluster, dns, resolved_conf, resolver};
@@ -80,7 +80,7 @@ impl Agent {
         let (listens, zone) = self.names.served();
         let cluster = self.names.cluster().to_owned();
         let nodes = query::nodes(&self.node);
-        let alive = snapshot.peers.iter().filter(|peer| peer.state == MemberState::Alive);
+        let alive = snapshot.peers.iter().filter(|peer| peer.state == "alive");
         let offsets: Vec<(&str, i64)> =
             alive.filter_map(|peer| Some((peer.node.as_str(), peer.clock_offset_ms?))).collect();
         let mut checks = vec![
@@ -89,7 +89,7 @@ impl Agent {
             disk(&snapshot, self.node.gossip().disk_stall()),
             certificate(snapshot.trust.certificate_until_ms, self.certs.lifetime),
         ];
-        let lives = |row: &&NodeRow| matches!(row.state, Some(MemberState::Alive | MemberState::Suspect));
+        let lives = |row: &&NodeRow| matches!(row.state.as_deref(), Some("alive" | "suspect"));
         let named = names(nodes.iter().filter(lives).map(|row| row.name.as_str()));
         checks.extend([
             members(&snapshot, &self.network.without_agent()),
@@ -178,9 +178,9 @@ fn doubted(renewed: Option<Instant>, now: Instant) -> Option<u64> {
 
 /// Checks whether peers reach this node's port, judging by the packets that arrive.
 fn port(snapshot: &StatusSnapshot, doubted: Option<u64>) -> CheckRow {
-    let alive = || snapshot.peers.iter().filter(|peer| peer.state == MemberState::Alive);
+    let alive = || snapshot.peers.iter().filter(|peer| peer.state == "alive");
     let newest = alive().filter_map(|peer| peer.view_age_ms).min();
-    let there = snapshot.peers.iter().filter(|peer| peer.state != MemberState::Left);
+    let there = snapshot.peers.iter().filter(|peer| peer.state != "left");
     let ages: Vec<Option<u64>> = there.map(|peer| peer.view_age_ms).collect();
     if snapshot.peers.is_empty() {
         return check(PORT, Verdict::Ok, "there are no other members", "");
@@ -240,7 +240,7 @@ fn certificate(until_ms: u64, lifetime: Duration) -> CheckRow {
 /// Checks for absent members. `without_agent` has the ids of down nodes whose hosts still answer.
 fn members(snapshot: &StatusSnapshot, without_agent: &BTreeSet<String>) -> CheckRow {
     let mut gone = Vec::new();
-    for peer in snapshot.peers.iter().filter(|peer| matches!(peer.state, MemberState::Down | MemberState::Suspect)) {
+    for peer in snapshot.peers.iter().filter(|peer| matches!(peer.state.as_str(), "down" | "suspect")) {
         let since = match peer.since_ms {
             Some(since) => format!("for {} s", clock::wall().0.saturating_sub(since) / 1_000),
             None => "since before this agent started".to_owned(),

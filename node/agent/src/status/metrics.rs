@@ -6,14 +6,20 @@
 
 use std::fmt::Write as _;
 
+use dunlin_api::status::{Counted, FrameCount, PeerSnapshot, ServiceNetworkStatus, StatusSnapshot};
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::ProblemRow;
 use dunlin_dns::{AnswerTimes, DnsAnswers};
-use dunlin_gossip::contract::MemberState;
 
-use crate::network::{ServiceNetworkStatus, TunnelPeerStatus};
-use crate::status::counters::Flow;
-use crate::status::snapshot::{PeerSnapshot, StatusSnapshot};
+use crate::network::{TunnelPeerStatus, TunnelStatus};
+
+/// The values behind the metrics, taken in one turn of the loop.
+pub(crate) struct Measured {
+    pub(crate) status: StatusSnapshot,
+    pub(crate) dns: DnsAnswers,
+    pub(crate) tunnel: TunnelStatus,
+    pub(crate) problems: Vec<ProblemRow>,
+}
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -116,7 +122,7 @@ const FAMILIES: &[(&str, Kind, &str)] = &[
 type Sample = (String, String);
 
 /// Renders all metrics.
-pub(crate) fn text(snapshot: &StatusSnapshot, problems: &[ProblemRow]) -> String {
+pub(crate) fn text(measured: &Measured) -> String {
     let mut out = String::new();
     for (name, kind, help) in FAMILIES {
         let kind = match kind {
@@ -127,7 +133,7 @@ pub(crate) fn text(snapshot: &StatusSnapshot, problems: &[ProblemRow]) -> String
         // Writing to a string does not fail.
         let _infallible = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
         let family = name.strip_prefix("dunlin_").unwrap_or(name);
-        let samples = if family == "problems" { count_problems(problems) } else { samples(family, snapshot) };
+        let samples = if family == "problems" { count_problems(&measured.problems) } else { samples(family, measured) };
         for (labels, value) in samples {
             let _infallible = writeln!(out, "{name}{labels} {value}");
         }
@@ -135,9 +141,13 @@ pub(crate) fn text(snapshot: &StatusSnapshot, problems: &[ProblemRow]) -> String
     out
 }
 
-fn samples(family: &str, snapshot: &StatusSnapshot) -> Vec<Sample> {
-    let found = own(family, snapshot).or_else(|| traffic(family, snapshot));
-    found.or_else(|| service_network(family, &snapshot.service_network)).unwrap_or_else(|| members(family, snapshot))
+fn samples(family: &str, measured: &Measured) -> Vec<Sample> {
+    let Measured { status, dns, tunnel, .. } = measured;
+    own(family, status)
+        .or_else(|| names(family, dns))
+        .or_else(|| traffic(family, status))
+        .or_else(|| service_network(family, &status.service_network, tunnel))
+        .unwrap_or_else(|| members(family, status))
 }
 
 /// One sample for each reason, so that zero differs from a missing value.
@@ -176,7 +186,7 @@ fn own(family: &str, s: &StatusSnapshot) -> Option<Vec<Sample>> {
         "turns_total" => one(s.turns.count),
         "turn_seconds_total" => one(micros(s.turns.spent_us)),
         "turn_seconds_max" => one(micros(s.turns.longest_us)),
-        _ => return names(family, &s.dns.all),
+        _ => return None,
     })
 }
 
@@ -216,11 +226,11 @@ fn names(family: &str, dns: &DnsAnswers) -> Option<Vec<Sample>> {
 
 /// Samples about traffic and queues.
 fn traffic(family: &str, s: &StatusSnapshot) -> Option<Vec<Sample>> {
-    let udp = |what: fn(&crate::status::snapshot::Counted) -> [u64; 2]| {
+    let udp = |what: fn(&Counted) -> [u64; 2]| {
         let both = [("packets", &s.network_packets), ("quic", &s.network_quic)];
         both.into_iter().flat_map(|(kind, counted)| both_ways(kind, what(counted))).collect()
     };
-    let frames = |what: fn(&Flow) -> u64| {
+    let frames = |what: fn(&FrameCount) -> u64| {
         let sent = &s.frames_sent;
         let received = &s.frames_received;
         let kinds = [
@@ -267,20 +277,20 @@ fn traffic(family: &str, s: &StatusSnapshot) -> Option<Vec<Sample>> {
 }
 
 /// Samples about the service network and its tunnel.
-fn service_network(family: &str, network: &ServiceNetworkStatus) -> Option<Vec<Sample>> {
+fn service_network(family: &str, network: &ServiceNetworkStatus, tunnel: &TunnelStatus) -> Option<Vec<Sample>> {
     let each = |value: fn(&TunnelPeerStatus) -> Option<u64>| {
         let sample = |peer: &TunnelPeerStatus| {
             Some((labels(&[("node", &peer.node), ("id", &peer.id)]), value(peer)?.to_string()))
         };
-        network.peers.iter().filter_map(sample).collect()
+        tunnel.peers.iter().filter_map(sample).collect()
     };
-    let answering = network.peers.iter().filter(|peer| peer.is_answering).count();
+    let answering = tunnel.peers.iter().filter(|peer| peer.is_answering).count();
     Some(match family {
-        "network_info" => vec![by("kind", network.kind, 1)],
+        "network_info" => vec![by("kind", &network.kind, 1)],
         "network_failed" => one(u64::from(network.failure.is_some())),
-        "network_repairs_total" => network.repairs.iter().map(|(part, count)| by("part", part, count)).collect(),
+        "network_repairs_total" => tunnel.repairs.iter().map(|(part, count)| by("part", part, count)).collect(),
         "tunnel_peers" => {
-            vec![by("state", "answering", answering), by("state", "silent", network.peers.len() - answering)]
+            vec![by("state", "answering", answering), by("state", "silent", tunnel.peers.len() - answering)]
         }
         "tunnel_last_handshake_seconds" => each(|peer| peer.last_handshake),
         "tunnel_sent_bytes_total" => each(|peer| Some(peer.sent_bytes)),
@@ -303,7 +313,7 @@ fn members(family: &str, s: &StatusSnapshot) -> Vec<Sample> {
             by("state", "down", counts.down),
             by("state", "left", counts.left),
         ],
-        "member_alive" => each(|peer| Some(u64::from(peer.state == MemberState::Alive).to_string())),
+        "member_alive" => each(|peer| Some(u64::from(peer.state == "alive").to_string())),
         "member_view_age_seconds" => each(|peer| Some(millis(i64::try_from(peer.view_age_ms?).ok()?))),
         "member_clock_offset_seconds" => each(|peer| peer.clock_offset_ms.map(millis)),
         "member_rtt_seconds" => each(|peer| peer.rtt_us.map(micros)),

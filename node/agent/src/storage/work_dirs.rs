@@ -19,7 +19,8 @@ const SWEEP: Duration = Duration::from_secs(60);
 pub(crate) async fn sweep(handle: LoopHandle, drivers: Arc<Drivers>) {
     loop {
         let _either = timeout(SWEEP, drivers.wait_for_released_directory()).await;
-        let Ok(unneeded) = handle.unneeded_directories(drivers.idle_directories().await).await else { return };
+        let idle = drivers.idle_directories().await;
+        let Ok(unneeded) = handle.read(|node| unneeded(node, idle)).await else { return };
         if let Err(error) = drivers.remove_directories(unneeded).await {
             tracing::warn!(%error, "cannot delete the directory of a replica that has left this node");
         }
@@ -27,7 +28,7 @@ pub(crate) async fn sweep(handle: LoopHandle, drivers: Arc<Drivers>) {
 }
 
 /// Returns the replicas whose directories may be deleted. Names that are not replica names are skipped.
-pub(crate) fn unneeded(node: &Node, mut replicas: Vec<String>) -> Vec<String> {
+fn unneeded(node: &Node, mut replicas: Vec<String>) -> Vec<String> {
     let me = node.view().me();
     replicas.retain(|text| parse_replica(text, me).is_some_and(|replica| !query::is_directory_needed(node, &replica)));
     replicas

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use dunlin_api::{BinaryStatus, Step};
+use dunlin_api::{BinaryStatus, ListAllocations, Step};
+use dunlin_core::query;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::Digest;
 use dunlin_transport::Net;
@@ -234,7 +235,8 @@ impl Upgrader {
 
     async fn request_trial(&self, order: &Order, permit: SemaphorePermit<'_>) -> Result<(), UpgradeError> {
         let status: Status = self.read(Listing::Status).await?;
-        let baseline = Baseline::new(&status.node, status.has_peers(), self.read(Listing::Allocations).await?);
+        let allocations = self.read(Listing::of::<ListAllocations>(query::allocations)).await?;
+        let baseline = Baseline::new(&status.node, status.has_peers(), allocations);
         let files = self.files.clone();
         blocking(move || {
             let _absent = fs::remove_file(files.failure());
@@ -248,7 +250,7 @@ impl Upgrader {
     }
 
     /// Reads a listing of this agent.
-    pub(crate) async fn read<T: DeserializeOwned>(&self, listing: Listing) -> Result<T, UpgradeError> {
+    async fn read<T: DeserializeOwned>(&self, listing: Listing) -> Result<T, UpgradeError> {
         let text = self.handle.list(listing).await.map_err(|problem| io::Error::other(problem.to_string()));
         text.and_then(|text| Ok(serde_json::from_slice(&text)?)).map_err(UpgradeError::during("read the node's state"))
     }

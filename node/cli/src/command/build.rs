@@ -4,7 +4,7 @@ mod docker;
 
 use std::collections::BTreeSet;
 
-use dunlin_api::RegistryDigest;
+use dunlin_api::{ImageRow, ListImages, LookUpDigest};
 use dunlin_compose::{Build, Project};
 use dunlin_core::images::stored::{StoredImage, store_name};
 use dunlin_core::images::{PullPolicy, Reference};
@@ -13,9 +13,8 @@ use dunlin_gossip::model::{Image, ServiceName, Workload};
 use self::docker::Builder;
 use super::image::{self, LocalImage};
 use crate::args::BuildFlags;
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
-use crate::rows::ImageRow;
 
 /// Where the nodes get the image of a service that has `build`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -82,7 +81,7 @@ pub(super) fn build_images(
     if project.builds.is_empty() {
         return Ok(reused);
     }
-    let stored: Vec<ImageRow> = match client.get("images") {
+    let stored: Vec<ImageRow> = match client.get(ListImages) {
         Ok(stored) => stored,
         // An agent of the first version has no store.
         Err(failure) if !flags.build && project.builds.values().all(|build| build.has_image_key) => {
@@ -174,8 +173,7 @@ fn check_without_builder(project: &Project, flags: BuildFlags, why: &str) -> Res
 /// True if a registry has the image; false if none answers. The agent sends the query, since it has the cluster's
 /// logins.
 fn is_in_registry(client: &Client, image: &str) -> bool {
-    let path = format!("registries/digest?image={}", percent_encode(image));
-    let is_there = client.get(&path).is_ok_and(|found: RegistryDigest| found.digest.is_some());
+    let is_there = client.get(LookUpDigest { image: image.to_owned() }).is_ok_and(|found| found.digest.is_some());
     if !is_there {
         eprintln!("no registry offers {image}");
     }

@@ -1,6 +1,6 @@
 //! `dunlin conflicts`: lists concurrent writes and resolves them.
 
-use dunlin_api::{ResolveBody, WrittenBody};
+use dunlin_api::{ConflictRow, ListConflicts, ResolveBody, ResolveConflict, VersionRow};
 
 use super::listing::{self, fetch};
 use super::{CommandResult, write};
@@ -9,7 +9,6 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::{cell, short_id};
-use crate::rows::{ConflictRow, VersionRow};
 
 /// The hint for a conflict whose versions are merged, so that no single one is in force.
 const MERGED: &str = "these versions are merged; the next change to this item resolves the conflict";
@@ -22,7 +21,7 @@ pub(super) fn run(client: &Client, args: &Conflicts) -> CommandResult {
 }
 
 fn show(client: &Client, args: &Conflicts) -> CommandResult {
-    listing::show(&fetch(client, "conflicts", &args.listing)?, &args.listing, |conflicts: Vec<ConflictRow>| {
+    listing::show(&fetch(client, ListConflicts, &args.listing)?, &args.listing, |conflicts: Vec<ConflictRow>| {
         if conflicts.is_empty() {
             eprintln!("no conflicts");
         }
@@ -66,7 +65,7 @@ fn lines(conflict: &ConflictRow) -> Vec<String> {
 }
 
 fn resolve_conflict(client: &Client, args: &Resolve) -> CommandResult {
-    let listed: Vec<ConflictRow> = client.get("conflicts")?;
+    let listed = client.get(ListConflicts)?;
     let named = |row: &&ConflictRow| row.what == args.what;
     let of_service = |row: &&ConflictRow| row.what.split_once('/').is_some_and(|(_, name)| name == args.what);
     let found = listed.iter().find(named).or_else(|| listed.iter().find(of_service));
@@ -79,7 +78,7 @@ fn resolve_conflict(client: &Client, args: &Resolve) -> CommandResult {
         ack: write::ack(&args.durability)?,
         timeout_ms: write::timeout_ms(&args.durability),
     };
-    let written: WrittenBody = client.post("conflicts", &body, write::timeout(&args.durability))?;
+    let written = client.send(ResolveConflict, &body, write::timeout(&args.durability))?;
     write::report(&written, &format!("conflict of {} resolved", conflict.what), args.json)
 }
 
@@ -102,13 +101,13 @@ fn choose(versions: &[VersionRow], keep: &str) -> Result<String, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_api::read_lenient;
     use serde_json::json;
 
     use super::*;
-    use crate::rows::FromJson as _;
 
     fn conflict() -> ConflictRow {
-        ConflictRow::from_json(&json!({"what": "shop/web", "kind": "service", "versions": [
+        read_lenient::<ConflictRow>(&json!({"what": "shop/web", "kind": "service", "versions": [
             {"version": "00aa11bb22cc33dd", "in_force": true, "removed": false, "author": "ann", "node": "n1",
              "at_ms": 0, "difference": []},
             {"version": "12aa11bb22cc33dd", "in_force": false, "removed": false, "author": "", "node": "n2",
@@ -138,7 +137,7 @@ mod tests {
         let mut conflict = json!({"what": "node:n2", "kind": "node",
                                   "versions": [version("00aa", "drain.since"), version("12aa", "labels.rack")]});
         conflict["versions"][1]["removed"] = json!(true);
-        let conflict = ConflictRow::from_json(&conflict);
+        let conflict = read_lenient::<ConflictRow>(&conflict);
         let lines = lines(&conflict);
         assert_eq!(lines[1], "  1  merged    1970-01-01T00:00:00.000Z  by ann on n1  [00aa]");
         assert_eq!(lines[3], "  2            1970-01-01T00:00:00.000Z  by ann on n1, a removal  [12aa]");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use dunlin_api::{DeployBody, UnnamedVolumesRow, WrittenBody, default_timeout_ms};
+use dunlin_api::{DeployBody, DeployStack, ListUnnamedVolumes, WrittenBody, default_timeout_ms};
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
 
@@ -28,7 +28,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     body.ack = write::ack(&args.durability)?;
     body.timeout_ms = write::timeout_ms(&args.durability);
     let within = write::timeout(&args.durability);
-    let written: WrittenBody = client.post("deploy", &body, within)?;
+    let written = client.send(DeployStack, &body, within)?;
     let code = write::report(&written, &format!("stack {stack} accepted"), args.json)?;
     if let Some(stack_wait) = stack_wait {
         stack_wait.wait(client, &written, started, within)?;
@@ -45,7 +45,7 @@ fn print_late_notes(client: &Client, stack: &str, written: &WrittenBody) {
         return;
     }
     // The deploy has succeeded, so a failure to get the notes is no error.
-    let rows: Vec<UnnamedVolumesRow> = client.get(&format!("unnamed-volumes?stack={stack}")).unwrap_or_default();
+    let rows = client.get(ListUnnamedVolumes { stack: stack.to_string() }).unwrap_or_default();
     let notes = rows.iter().filter(|row| written.unknown_images.contains(&row.service)).flat_map(|row| &row.notes);
     for note in notes.filter(|note| !written.notes.contains(note)) {
         eprintln!("note: {note}");
@@ -74,7 +74,7 @@ pub(super) fn build_body(
     print_warnings(&mut project);
     let folder = project.folder.as_ref().and_then(|folder| Path::new(folder).join(".").canonicalize().ok());
     let mut folder = folder.map(|folder| folder.display().to_string());
-    if client.remote_address().is_some() {
+    if client.transport().remote_address().is_some() {
         local_paths::warn_of_unsent(&project);
         // The agent records the folder as its own, where the same path may hold another project.
         folder = folder.map(|folder| format!("{}:{folder}", dunlin_host::name()));
@@ -138,7 +138,7 @@ mod tests {
             durability: Durability { ack: None, timeout: 60 },
             json: false,
         };
-        let failure = run(&Client::new(&dir), &args).expect_err("it went back");
+        let failure = run(&crate::client::local(&dir), &args).expect_err("it went back");
         assert!(failure.message().starts_with("s/web rolled-back"), "{}", failure.message());
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }

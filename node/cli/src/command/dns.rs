@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use dunlin_api::{ExportZone, ResolveName, ResolvedName};
 use dunlin_dns::{DnsConfig, DnsServer};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -17,13 +18,12 @@ use serde_json::json;
 use tokio::time::MissedTickBehavior;
 
 use super::CommandResult;
-use super::listing::{fetch, show, with_at_least};
+use super::listing::{fetch, show};
 use crate::args::{BenchServer, Dns, DnsQuery, Listing};
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
-use crate::render::table::{Table, cell, yes_no};
-use crate::rows::ResolvedName;
+use crate::render::table::{Table, cell, or_empty, yes_no};
 
 pub(super) fn run(client: &Client, args: &Dns) -> CommandResult {
     match args {
@@ -34,7 +34,7 @@ pub(super) fn run(client: &Client, args: &Dns) -> CommandResult {
 }
 
 fn query(client: &Client, args: &DnsQuery) -> CommandResult {
-    let answer = fetch(client, &format!("dns?name={}", percent_encode(&args.name)), &args.listing)?;
+    let answer = fetch(client, ResolveName { name: args.name.clone() }, &args.listing)?;
     show(&answer, &args.listing, print_resolved)
 }
 
@@ -55,7 +55,7 @@ fn print_resolved(answer: ResolvedName) -> Result<(), Failure> {
         table.row(vec![
             cell(&row.replica),
             cell(&row.node),
-            cell(&row.address),
+            cell(or_empty(&row.address)),
             row.ports.join(","),
             yes_no(row.answered),
             cell(&row.why_not),
@@ -65,7 +65,7 @@ fn print_resolved(answer: ResolvedName) -> Result<(), Failure> {
 }
 
 fn export(client: &Client, listing: &Listing) -> CommandResult {
-    let lines = BufReader::new(client.stream(&with_at_least("dns/zone", listing.at_least))?).lines();
+    let lines = BufReader::new(client.at_least(listing.at_least).stream(ExportZone)?).lines();
     let mut records = Vec::new();
     for line in lines {
         let line = line.map_err(|error| Failure::failed(format!("the export was interrupted: {error}; try again")))?;
@@ -81,7 +81,7 @@ fn export(client: &Client, listing: &Listing) -> CommandResult {
 }
 
 fn bench(args: &BenchServer) -> CommandResult {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
     runtime.block_on(serve(args))
 }

@@ -2,17 +2,18 @@
 
 use std::process::ExitCode;
 
+use dunlin_api::{CheckRow, RunChecks, Verdict, read_lenient};
+
 use super::CommandResult;
 use super::listing::fetch;
 use crate::args::Listing;
 use crate::client::Client;
 use crate::render;
-use crate::rows::{CheckRow, FromJson as _};
 
 pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
-    let document = fetch(client, "doctor", args)?;
-    let checks = Vec::<CheckRow>::from_json(&document);
-    if let Some(address) = client.remote_address().filter(|_| !args.json) {
+    let document = fetch(client, RunChecks, args)?;
+    let checks = read_lenient::<Vec<CheckRow>>(&document);
+    if let Some(address) = client.transport().remote_address().filter(|_| !args.json) {
         eprintln!("these checks are of {address}; run the fixes there");
     }
     if args.json {
@@ -20,12 +21,12 @@ pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
     } else {
         checks.iter().flat_map(lines).try_for_each(|line| render::print_line(&line))?;
     }
-    let fails = checks.iter().any(|check| check.verdict == "fail");
+    let fails = checks.iter().any(|check| check.verdict == Verdict::Fail);
     Ok(if fails { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 fn lines(check: &CheckRow) -> Vec<String> {
-    let mut lines = vec![format!("{:<5} {:<14} {}", check.verdict, check.check, check.seen)];
+    let mut lines = vec![format!("{:<5} {:<14} {}", check.verdict.as_str(), check.check, check.seen)];
     if !check.remedy.is_empty() {
         lines.push(format!("{:<20} -> {}", "", check.remedy));
     }
@@ -41,7 +42,7 @@ mod tests {
         let check = |verdict: &str, remedy: &str| {
             lines(&CheckRow {
                 check: "disk".into(),
-                verdict: verdict.into(),
+                verdict: verdict.to_owned().into(),
                 seen: "full".into(),
                 remedy: remedy.into(),
             })

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use dunlin_api::session::{ExecBody, Frame};
+use dunlin_api::{AllocationRow, ExecCommand, ListAllocations, RequestBody};
 
 use super::CommandResult;
 use super::input::Input;
@@ -14,11 +15,10 @@ use super::listing::matches;
 use super::logs::{no_replicas_failure, note};
 use super::run::parse_env_option;
 use crate::args::Exec;
-use crate::client::{Client, RequestBody};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::terminal::{self, RawMode};
-use crate::rows::AllocationRow;
 
 /// The number of bytes per read from standard input.
 const CHUNK_SIZE: usize = 16 * 1024;
@@ -38,7 +38,7 @@ pub(super) fn run(client: &Client, args: &Exec) -> CommandResult {
         working_dir: args.workdir.clone(),
         terminal: (is_terminal && !args.no_tty).then(|| terminal::size().unwrap_or_default()),
     };
-    let (mut answer, writer) = client.open_session("exec", &body)?;
+    let (mut answer, writer) = client.open_session(ExecCommand, &body)?;
     let writer = Arc::new(Mutex::new(writer));
     let raw = match body.terminal {
         Some(_) => {
@@ -67,7 +67,7 @@ pub(super) fn run(client: &Client, args: &Exec) -> CommandResult {
 
 /// Finds the id of the allocation to run in. If the service has several replicas, picks one and prints its name.
 fn choose_allocation(client: &Client, what: &str) -> Result<String, Failure> {
-    let rows: Vec<AllocationRow> = client.get("allocations")?;
+    let rows = client.get(ListAllocations::default())?;
     let matching: Vec<&AllocationRow> = rows.iter().filter(|row| matches(&row.replica, what)).collect();
     let services: BTreeSet<&str> = matching.iter().map(|row| row.service.as_str()).collect();
     let replicas: BTreeSet<&str> = matching.iter().map(|row| row.replica.as_str()).collect();
@@ -152,7 +152,7 @@ mod tests {
         let frames = String::from_utf8(frames).expect("a text");
         let answer = move |request: &str| if request.contains("exec") { frames.clone() } else { rows.to_owned() };
         let _requests = agent(&dir, move |request| Some(answer(request)));
-        let client = Client::new(&dir);
+        let client = crate::client::local(&dir);
         (dir, client)
     }
 

@@ -10,8 +10,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_api::{
-    ImageEndpoint, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody, RemovedImages,
-    StoredLayer,
+    CheckImage, FinishPush, ImageEndpoint, ImageRow, ListImages, ListTransfers, LocalImageBody, OpenImageEndpoint,
+    PreparePush, PushAdvice, PushBody, PushedImage, RemoveImage, RemoveImageBody, StoredLayer, TransferRow,
+    UploadLayer,
 };
 use dunlin_compose::Project;
 use dunlin_core::images::origin::Origin;
@@ -30,7 +31,6 @@ use crate::failure::{Failure, Kind};
 use crate::render::progress::with_progress;
 use crate::render::table::{Table, cell};
 use crate::render::{self, age, bytes};
-use crate::rows::{ImageRow, TransferRow};
 
 /// The timeout for a query or a removal that involves all nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(40);
@@ -51,16 +51,16 @@ impl From<StoreError> for Failure {
 
 pub(super) fn run(client: &Client, args: &Image) -> CommandResult {
     match args {
-        Image::Ls(listing) => return show(&fetch(client, "images", listing)?, listing, print_images),
+        Image::Ls(listing) => return show(&fetch(client, ListImages, listing)?, listing, print_images),
         Image::Push { name, json } => {
             let pushed = upload(client, inspect(name)?, false)?;
             if *json { render::json(&pushed) } else { render::print_line(&pushed.reference) }?;
         }
         Image::Rm { name, json } => remove(client, name, *json)?,
         Image::Endpoint { json } => {
-            let endpoint: ImageEndpoint = client.post("images/endpoint", &(), Duration::ZERO)?;
+            let endpoint = client.get(OpenImageEndpoint)?;
             let ImageEndpoint { address, username, password } = &endpoint;
-            if let Some(host) = client.remote_address() {
+            if let Some(host) = client.transport().remote_address() {
                 let login = host.ssh_arguments().join(" ");
                 eprintln!("the address is local to {host}; forward it with: ssh -N -L {address}:{address} {login}");
             }
@@ -103,8 +103,7 @@ fn print_images(rows: Vec<ImageRow>) -> Result<(), Failure> {
 }
 
 fn remove(client: &Client, name: &str, json: bool) -> Result<(), Failure> {
-    let done: RemovedImages =
-        client.post("images/remove", &RemoveImageBody { name: name.to_owned() }, QUERY_TIMEOUT)?;
+    let done = client.send(RemoveImage, &RemoveImageBody { name: name.to_owned() }, QUERY_TIMEOUT)?;
     if json {
         render::json(&done)?;
     } else {
@@ -144,7 +143,7 @@ pub(super) fn push(client: &Client, local_name: &str) -> Result<String, Failure>
 
 /// Uploads the layers that the agent's store lacks, and waits until a second node has the image.
 fn upload(client: &Client, image: LocalImageBody, for_deploy: bool) -> Result<PushedImage, Failure> {
-    let missing: MissingParts = client.post("images/prepare", &image, QUERY_TIMEOUT)?;
+    let missing = client.send(PreparePush, &image, QUERY_TIMEOUT)?;
     let name = image.name.clone();
     let layers = image.diff_ids.len();
     let mut sent = Vec::new();
@@ -155,9 +154,9 @@ fn upload(client: &Client, image: LocalImageBody, for_deploy: bool) -> Result<Pu
         let saved = saved.map_err(|error| Failure::failed(format!("cannot export {name} from the engine: {error}")))?;
         let read = archive::read(saved, wanted, &scratch_folder(), |layer| {
             let text = format!("{name}: layer {} of {}, {}", sent.len() + 1, missing.layers.len(), bytes(layer.size));
-            let path = format!("images/layers/{}", layer.diff_id);
+            let upload = UploadLayer { id: layer.diff_id.to_string() };
             let stored: StoredLayer =
-                with_progress(|| text.clone(), || client.put(&path, layer.compress(), QUERY_TIMEOUT))?;
+                with_progress(|| text.clone(), || client.upload(upload, layer.compress(), QUERY_TIMEOUT))?;
             sent.push(stored.bytes);
             Ok::<(), Failure>(())
         });
@@ -166,7 +165,7 @@ fn upload(client: &Client, image: LocalImageBody, for_deploy: bool) -> Result<Pu
     }
     let body = PushBody { image, config, for_deploy };
     let pushed: PushedImage =
-        with_progress(|| format!("{name}: copying to a second node"), || client.post("images", &body, COPY_TIMEOUT))?;
+        with_progress(|| format!("{name}: copying to a second node"), || client.send(FinishPush, &body, COPY_TIMEOUT))?;
     let copy = pushed.copy_on.as_ref().map(|node| format!("; {node} keeps a copy")).unwrap_or_default();
     eprintln!("pushed {name}: {} of {layers} layers were new, {}{copy}", sent.len(), bytes(sent.iter().sum()));
     if let Some(why) = &pushed.warning {
@@ -214,7 +213,7 @@ fn is_push_needed(client: &Client, name: &str) -> bool {
 }
 
 fn check(client: &Client, image: &LocalImageBody) -> Option<PushAdvice> {
-    client.post("images/check", image, QUERY_TIMEOUT).ok()
+    client.send(CheckImage, image, QUERY_TIMEOUT).ok()
 }
 
 /// How an image came to the local engine.
@@ -246,7 +245,7 @@ pub(super) fn is_in_engine(name: &str) -> bool {
 
 /// Fetches the replicas that wait for a stored image. Empty if the request fails, as it does with an older agent.
 pub(super) fn fetch_transfers(client: &Client) -> Vec<TransferRow> {
-    client.get("images/transfers").unwrap_or_default()
+    client.get(ListTransfers).unwrap_or_default()
 }
 
 /// Describes the progress of an image transfer.
@@ -254,7 +253,7 @@ pub(super) fn describe(transfer: &TransferRow) -> String {
     let TransferRow { node, image, done_bytes, total_bytes, pulled_by, .. } = transfer;
     cell(&match (transfer.unpacking, *total_bytes) {
         (true, _) => format!("{node} is unpacking image {image}"),
-        (false, 0) if !pulled_by.is_empty() => format!("{node} gets image {image} through {pulled_by}"),
+        (false, 0) if let Some(pulled_by) = pulled_by => format!("{node} gets image {image} through {pulled_by}"),
         (false, 0) => format!("{node} is looking for image {image}"),
         (false, total) => format!("{node} has {} of {} of image {image}", bytes(*done_bytes), bytes(total)),
     })

@@ -7,9 +7,12 @@ use std::io::Read as _;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use dunlin_api::{
+    AllocationRow, FailureRow, ListAllocations, ListPastAllocations, PastAllocationRow, ReadLogs, RolloutRow,
+};
+
 use super::logs::note;
-use crate::client::{Client, percent_encode};
-use crate::rows::{AllocationRow, FailureRow, PastAllocationRow, RolloutRow};
+use crate::client::Client;
 
 /// The number of lines shown per replica.
 const LINES: usize = 5;
@@ -78,11 +81,11 @@ pub(super) fn show_rollouts(client: &Client, mut rollouts: Vec<RolloutRow>) {
 }
 
 fn fetch_current(client: &Client) -> Vec<AllocationRow> {
-    client.get("allocations").unwrap_or_default()
+    client.get(ListAllocations::default()).unwrap_or_default()
 }
 
 fn fetch_past(client: &Client) -> Vec<PastAllocationRow> {
-    client.get("allocations/past").unwrap_or_default()
+    client.get(ListPastAllocations).unwrap_or_default()
 }
 
 fn is_failing(row: &AllocationRow) -> bool {
@@ -127,8 +130,8 @@ fn show(client: &Client, find: impl FnOnce(&Client) -> Vec<Source> + Send + 'sta
 }
 
 fn read_excerpt(client: &Client, Source { id, replica, node }: &Source) -> Option<String> {
-    let stream =
-        client.stream(&format!("logs?replica={}&allocation={id}&tail={LINES}", percent_encode(replica))).ok()?;
+    let logs = ReadLogs { allocation: Some(id.clone()), ..super::output::logs_of(replica, false, Some(LINES)) };
+    let stream = client.stream(logs).ok()?;
     let mut output = Vec::new();
     stream.take(MAX_BYTES).read_to_end(&mut output).ok()?;
     (!output.is_empty()).then(|| format!("last output of {replica} on {node}:{}", indent(&output)))

@@ -3,40 +3,50 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
+use dunlin_api::status::PeerSnapshot;
+use dunlin_api::{
+    AllocationRow, Endpoint, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks, NoBody, NodeRow,
+    ServiceRow, StackRow, read_lenient,
+};
 use dunlin_core::text::cpus;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::CommandResult;
 use crate::args::{Listing, Ps};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::render::table::{Table, cell, short_id, yes_no};
+use crate::render::table::{Table, cell, or_empty, short_id, yes_no};
 use crate::render::{self, age, bytes};
-use crate::rows::{self, AllocationRow, FromJson, NodeRow, PeerRow, ServiceRow, StackRow};
 
 /// Fetches a JSON document, once the agent has the write that `--at-least` names.
-pub(super) fn fetch(client: &Client, path: &str, listing: &Listing) -> Result<Value, Failure> {
-    client.get(&with_at_least(path, listing.at_least))
+pub(super) fn fetch(
+    client: &Client,
+    endpoint: impl Endpoint<Body = NoBody>,
+    listing: &Listing,
+) -> Result<Value, Failure> {
+    client.at_least(listing.at_least).get(endpoint.untyped())
 }
 
 /// Prints a document as it is for `--json`. Otherwise reads its rows and passes them to `print`.
-pub(super) fn show<T: FromJson>(
+pub(super) fn show<T: DeserializeOwned + Default>(
     document: &Value,
     listing: &Listing,
     print: impl FnOnce(T) -> Result<(), Failure>,
 ) -> CommandResult {
-    if listing.json { render::json(document) } else { print(T::from_json(document)) }?;
+    if listing.json { render::json(document) } else { print(read_lenient(document)) }?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Adds the `at_least` parameter to a path, which makes the agent wait for that write.
-pub(super) fn with_at_least(path: &str, at_least: Option<u64>) -> String {
-    let sign = if path.contains('?') { '&' } else { '?' };
-    at_least.map_or_else(|| path.to_owned(), |hlc| format!("{path}{sign}at_least={hlc}"))
+/// Keeps the rows of a JSON list that pass a test, each with all its fields.
+pub(super) fn retain_rows<T: DeserializeOwned + Default>(list: &mut Value, mut keep: impl FnMut(&T) -> bool) {
+    if let Value::Array(items) = list {
+        items.retain(|item| keep(&read_lenient(item)));
+    }
 }
 
 pub(super) fn nodes(client: &Client, args: &Listing) -> CommandResult {
-    show(&fetch(client, "nodes", args)?, args, print_nodes)
+    show(&fetch(client, ListNodes, args)?, args, print_nodes)
 }
 
 fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
@@ -66,12 +76,12 @@ pub(super) fn state(row: &NodeRow) -> String {
         (row.voter, ",voter"),
         (!row.taints.is_empty(), ",tainted"),
     ];
-    let state = row.faults.iter().fold(cell(&row.state), |text, fault| text + "," + fault);
+    let state = row.faults.iter().fold(cell(or_empty(&row.state)), |text, fault| text + "," + fault);
     marks.into_iter().filter(|(is_set, _)| *is_set).fold(state, |text, (_, mark)| text + mark)
 }
 
 pub(super) fn services(client: &Client, args: &Listing) -> CommandResult {
-    show(&fetch(client, "services", args)?, args, print_services)
+    show(&fetch(client, ListServices, args)?, args, print_services)
 }
 
 fn print_services(rows: Vec<ServiceRow>) -> Result<(), Failure> {
@@ -108,7 +118,7 @@ pub(super) fn service_detail(row: &ServiceRow) -> String {
 }
 
 pub(super) fn stacks(client: &Client, args: &Listing) -> CommandResult {
-    show(&fetch(client, "stacks", args)?, args, print_stacks)
+    show(&fetch(client, ListStacks, args)?, args, print_stacks)
 }
 
 fn print_stacks(rows: Vec<StackRow>) -> Result<(), Failure> {
@@ -122,12 +132,12 @@ fn print_stacks(rows: Vec<StackRow>) -> Result<(), Failure> {
 }
 
 pub(super) fn ps(client: &Client, args: &Ps) -> CommandResult {
-    let mut document = fetch(client, "allocations", &args.listing)?;
+    let mut document = fetch(client, ListAllocations::default(), &args.listing)?;
     if !args.all {
         hide_replaced(&mut document);
     }
     if let Some(what) = &args.what {
-        rows::retain(&mut document, |row: &AllocationRow| matches(&row.replica, what));
+        retain_rows(&mut document, |row: &AllocationRow| matches(&row.replica, what));
     }
     show(&document, &args.listing, |rows: Vec<AllocationRow>| {
         print_allocations(&with_transfers(client, rows.clone()), args.what.as_deref())?;
@@ -188,10 +198,10 @@ fn reserves(row: &AllocationRow) -> String {
 
 /// Hides allocations that were lost with their node if the replica is ready or has finished elsewhere.
 fn hide_replaced(document: &mut Value) {
-    let all = Vec::<AllocationRow>::from_json(document).into_iter();
+    let all = read_lenient::<Vec<AllocationRow>>(document).into_iter();
     let replaced: BTreeSet<String> =
         all.filter(|row| row.ready || row.phase == "exited").map(|row| row.replica).collect();
-    rows::retain(document, |row: &AllocationRow| row.phase != "lost" || !replaced.contains(&row.replica));
+    retain_rows(document, |row: &AllocationRow| row.phase != "lost" || !replaced.contains(&row.replica));
 }
 
 /// True if `what` names this replica (`shop/web.3`), its service or its stack. The stack prefix is optional.
@@ -223,7 +233,7 @@ const JSON_ONLY_FIELDS: [&str; 16] = [
 
 /// Prints every field that the agent sends, also one that this build does not know.
 pub(super) fn status(client: &Client, args: &Listing) -> CommandResult {
-    let value = fetch(client, "status", args)?;
+    let value = fetch(client, GetStatus, args)?;
     if args.json {
         render::json(&value)?;
         return Ok(ExitCode::SUCCESS);
@@ -237,7 +247,7 @@ pub(super) fn status(client: &Client, args: &Listing) -> CommandResult {
         };
         render::print_line(&format!("{:<16} {shown}", key.replace('_', " ")))?;
     }
-    print_peers(&Vec::from_json(&value["peers"]))
+    print_peers(&read_lenient::<Vec<PeerSnapshot>>(&value["peers"]))
 }
 
 /// The kind of the node's tunnel and the reason for it, then those of its details that are set.
@@ -271,7 +281,7 @@ fn format_object(object: &Value) -> String {
 }
 
 /// Prints the table of this node's peers.
-fn print_peers(rows: &[PeerRow]) -> CommandResult {
+fn print_peers(rows: &[PeerSnapshot]) -> CommandResult {
     if rows.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
@@ -315,8 +325,15 @@ mod tests {
         let runs = json!([{"state": "succeeded"}, {"state": "failed"}]);
         let row = json!({"next_run_ms": 0, "runs": runs, "waiting": ["2 nodes: no container engine"]});
         let all = "next 1970-01-01T00:00:00.000Z; last succeeded failed; 2 nodes: no container engine";
-        assert_eq!(service_detail(&ServiceRow::from_json(&row)), all);
+        assert_eq!(service_detail(&read_lenient::<ServiceRow>(&row)), all);
         assert_eq!(service_detail(&ServiceRow::default()), "-");
+    }
+
+    #[test]
+    fn retained_rows_keep_their_unknown_fields() {
+        let mut list = json!([{"name": "oslo", "rack": 3}, {"name": "rome"}]);
+        retain_rows(&mut list, |row: &NodeRow| row.name == "oslo");
+        assert_eq!(list, json!([{"name": "oslo", "rack": 3}]));
     }
 
     #[test]
@@ -326,7 +343,7 @@ mod tests {
         rows.extend([row("shop/web.1", "healthy", true), row("shop/web.2", "starting", false)]);
         let mut document = json!(rows);
         hide_replaced(&mut document);
-        let left = Vec::<AllocationRow>::from_json(&document);
+        let left = read_lenient::<Vec<AllocationRow>>(&document);
         let left: Vec<String> = left.iter().map(|row| format!("{} {}", row.replica, row.phase)).collect();
         assert_eq!(left, ["shop/web.2 lost", "shop/web.1 healthy", "shop/web.2 starting"]);
     }

@@ -12,16 +12,16 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
+use dunlin_api::{AllocationRow, ListAllocations, ListServices, ReadLogs, ResponseBody, Topic};
+
 use super::CommandResult;
-use super::listing::{matches, with_at_least};
-use super::output::{follow_from, has_ended, newest, path};
+use super::listing::matches;
+use super::output::{follow_from, has_ended, logs_of, newest};
 use super::watch::{TICK, Watch};
 use crate::args::Logs;
-use crate::changes::Topic;
-use crate::client::{Client, ResponseBody};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
-use crate::rows::{AllocationRow, ServiceRow};
 use cache::AllocationCache;
 use marker::Marker;
 
@@ -110,7 +110,7 @@ fn fetch_selected(client: &Client, args: &Logs) -> Result<Vec<AllocationRow>, Fa
     let is_all = args.what.is_empty();
     let mut is_reported = false;
     let is_selected = |row: &AllocationRow, what: &str| matches(&row.replica, what);
-    let mut rows: Vec<AllocationRow> = client.get(&with_at_least("allocations", args.at_least))?;
+    let mut rows: Vec<AllocationRow> = client.at_least(args.at_least).get(ListAllocations::default())?;
     let mut watch = Watch::new(client, &[Topic::Allocations], None);
     loop {
         rows.retain(|row| is_all || args.what.iter().any(|what| is_selected(row, what)));
@@ -140,7 +140,7 @@ fn fetch_selected(client: &Client, args: &Logs) -> Result<Vec<AllocationRow>, Fa
 /// # Errors
 /// The service does not exist.
 pub(super) fn no_replicas_failure(client: &Client, what: &str, at_least: Option<u64>) -> Result<Failure, Failure> {
-    let services: Vec<ServiceRow> = client.get(&with_at_least("services", at_least))?;
+    let services = client.at_least(at_least).get(ListServices)?;
     // `matches` expects a replica name, so append an empty slot number.
     if !services.iter().any(|row| matches(&format!("{}.", row.service), what)) {
         return Err(Failure::usage(format!("no stack, service or replica is named {what}"), "dunlin ps lists them"));
@@ -203,8 +203,8 @@ struct Output {
 impl Output {
     /// Reads the output that exists now.
     fn read(&mut self, client: &Client, lines: &mpsc::SyncSender<ReaderEvent>) -> Result<(), Failure> {
-        let only = if self.id.is_empty() { String::new() } else { format!("&allocation={}", self.id) };
-        let stream = client.stream(&(path(&self.replica, false, self.tail) + &only))?;
+        let allocation = Some(self.id.clone()).filter(|id| !id.is_empty());
+        let stream = client.stream(ReadLogs { allocation, ..logs_of(&self.replica, false, self.tail) })?;
         self.forward(stream, lines).map(drop)
     }
 
@@ -250,8 +250,8 @@ impl Output {
         match self.tail {
             None => follow_from(client, &self.replica, self.read),
             // With `--tail` the offset is unknown, so output written during the interruption is skipped.
-            Some(_) if self.read > 0 => client.stream(&path(&self.replica, true, Some(0))),
-            Some(_) => client.stream(&path(&self.replica, true, self.tail)),
+            Some(_) if self.read > 0 => client.stream(logs_of(&self.replica, true, Some(0))),
+            Some(_) => client.stream(logs_of(&self.replica, true, self.tail)),
         }
     }
 
@@ -328,7 +328,8 @@ mod tests {
             ("503 No\r\ncontent-length: 48", r#"{"error":"it is gone","kind":"","remedy":"wait"}"#),
             ("200 OK", "listening\n"),
         ];
-        let events = read_all(&Client::new(&dir), vec![output("s/a.0", "0 | "), output("s/a.1", "1 | ")], true);
+        let events =
+            read_all(&crate::client::local(&dir), vec![output("s/a.0", "0 | "), output("s/a.1", "1 | ")], true);
         let mut open = Vec::new();
         for _ in 0..2 {
             let (mut stream, _) = agent.accept().expect("a connection");
@@ -364,7 +365,7 @@ mod tests {
             current = output;
             Some(format!(r#"[{{"id": "{id}", "replica": "s/a.1", "phase": "{phase}", "epoch": {id}}}]"#))
         });
-        let lines: Vec<String> = read_all(&Client::new(&dir), vec![output("s/a.1", "")], true)
+        let lines: Vec<String> = read_all(&crate::client::local(&dir), vec![output("s/a.1", "")], true)
             .iter()
             .map(|event| match event {
                 ReaderEvent::Output(bytes) => String::from_utf8(bytes).expect("text"),
@@ -385,7 +386,7 @@ mod tests {
         let requests = agent(&dir, move |_| Some(polls.pop().unwrap_or_else(|| "[]".to_owned())));
         let of = |n: u32| Output { id: UNCLAIMED.to_owned(), ..output(&format!("s/a.{n}"), "") };
         let began = Instant::now();
-        let events = read_all(&Client::new(&dir), (0..50).map(of).collect(), true);
+        let events = read_all(&crate::client::local(&dir), (0..50).map(of).collect(), true);
         assert_eq!(events.iter().count(), 0);
         let most = 1 + began.elapsed().as_millis() / POLL_INTERVAL.as_millis();
         let polls = requests.try_iter().count();
@@ -400,7 +401,7 @@ mod tests {
         let rows = format!("[{}]", (0..=MAX_FOLLOWED).map(row).collect::<Vec<_>>().join(","));
         let _requests = agent(&dir, move |_| Some(rows.clone()));
         let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
-        let failure = run(&Client::new(&dir), &args).expect_err("they are too many");
+        let failure = run(&crate::client::local(&dir), &args).expect_err("they are too many");
         assert!(failure.message().contains("257 replicas; the limit is 256"), "{}", failure.message());
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
@@ -423,7 +424,7 @@ mod tests {
         ] {
             let what: Vec<String> = what.split_whitespace().map(str::to_owned).collect();
             let args = Logs { what, follow: false, previous: false, tail: None, at_least: None };
-            let failure = run(&Client::new(&dir), &args).expect_err(expected);
+            let failure = run(&crate::client::local(&dir), &args).expect_err(expected);
             assert!(failure.message().contains(expected), "{}", failure.message());
             assert_eq!(failure.kind == Kind::Usage, expected.contains("no stack"), "{expected}");
         }
@@ -436,16 +437,18 @@ mod tests {
         let row = |name: &str| format!(r#"{{"id": "1", "replica": "s/{name}.1", "node": "n1", "phase": "running"}}"#);
         let rows = format!("[{}]", ["a", "b", "c"].map(row).join(","));
         let requests = agent(&dir, move |request| {
-            Some(match () {
-                () if request.contains("logs?") => "done\n".to_owned(),
-                () if request.contains("services") => r#"[{"service": "s/none"}]"#.to_owned(),
-                () => rows.clone(),
+            Some(if request.contains("logs?") {
+                "done\n".to_owned()
+            } else if request.contains("services") {
+                r#"[{"service": "s/none"}]"#.to_owned()
+            } else {
+                rows.clone()
             })
         });
         for (what, outputs) in [("s/a b none", 2), ("", 3)] {
             let what = what.split_whitespace().map(str::to_owned).collect();
             let args = Logs { what, follow: false, previous: false, tail: None, at_least: None };
-            let code = run(&Client::new(&dir), &args).expect("it is printed");
+            let code = run(&crate::client::local(&dir), &args).expect("it is printed");
             assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
             assert_eq!(requests.try_iter().filter(|line| line.contains("logs?")).count(), outputs);
         }
@@ -465,7 +468,7 @@ mod tests {
             Some(if request.contains("services") { r#"[{"service": "s/a"}]"# } else { "done\n" }.to_owned())
         });
         let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
-        let code = run(&Client::new(&dir), &args).expect("it is printed");
+        let code = run(&crate::client::local(&dir), &args).expect("it is printed");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
         let requests: Vec<String> = requests.try_iter().collect();
         // The log request follows two polls of all allocations, one of the services, and two for the replica.
@@ -487,7 +490,7 @@ mod tests {
             Some(format!(r#"[{{"id": "{n}", "replica": "s/a.1", "node": "n{n}", "phase": "{phase}", "epoch": {n}}}]"#))
         });
         let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
-        let code = run(&Client::new(&dir), &args).expect("it is printed");
+        let code = run(&crate::client::local(&dir), &args).expect("it is printed");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use dunlin_api::{GetNetwork, NetworkReport, NetworkRow, SetNetworkPool, read_lenient};
+
 use super::listing::{fetch, show};
 use super::{CommandResult, write};
 use crate::args::{Listing, Network};
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
-use crate::render::table::{Table, cell, yes_no};
-use crate::rows::{FromJson, NetworkReport, NetworkRow};
+use crate::render::table::{Table, cell, or_empty, yes_no};
 
 /// An agent answers a write within 10 s.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -18,15 +19,14 @@ const NO_NETWORK: &str = "no node has the service network; `dunlin status` shows
 pub(super) fn run(client: &Client, args: &Network) -> CommandResult {
     match args {
         Network::Ls(listing) => {
-            let report = fetch(client, "network", listing)?;
-            let has_pools = NetworkReport::from_json(&report).container_pool.is_some();
+            let report = fetch(client, GetNetwork, listing)?;
+            let has_pools = read_lenient::<NetworkReport>(&report).container_pool.is_some();
             show(&report["networks"], listing, |rows: Vec<NetworkRow>| print_networks(&rows, has_pools))
         }
         Network::Inspect { name, listing } => inspect(client, name, listing),
-        Network::Hosts(listing) => show(&fetch(client, "network", listing)?, listing, print_hosts),
+        Network::Hosts(listing) => show(&fetch(client, GetNetwork, listing)?, listing, print_hosts),
         Network::Pool { range, json } => {
-            let path = format!("network/pool?range={}", percent_encode(range));
-            let written = client.post(&path, &serde_json::json!({}), WRITE_TIMEOUT)?;
+            let written = client.call(SetNetworkPool { range: range.clone() }, WRITE_TIMEOUT)?;
             write::report(&written, &format!("the service network moves to {range}"), *json)
         }
     }
@@ -47,9 +47,9 @@ fn print_networks(rows: &[NetworkRow], has_pools: bool) -> Result<(), Failure> {
 }
 
 fn inspect(client: &Client, name: &str, listing: &Listing) -> CommandResult {
-    let report = fetch(client, "network", listing)?;
+    let report = fetch(client, GetNetwork, listing)?;
     let mut networks = report["networks"].as_array().into_iter().flatten();
-    let Some(network) = networks.find(|network| NetworkRow::from_json(network).name == name) else {
+    let Some(network) = networks.find(|network| read_lenient::<NetworkRow>(network).name == name) else {
         return Err(Failure::new(
             Kind::Failed,
             format!("there is no network {name}"),
@@ -87,7 +87,7 @@ fn print_members(network: NetworkRow) -> Result<(), Failure> {
         render::print_line("\nThe network is internal: it gives its members no outside access.")?;
     }
     if !network.admitted_hosts.is_empty() {
-        let hosts = cell(&network.admitted_hosts.join(", "));
+        let hosts = cell(&Vec::from_iter(network.admitted_hosts).join(", "));
         render::print_line(&format!(
             "\nAll processes on these hosts are members, because a member uses the host's network: {hosts}"
         ))?;
@@ -104,7 +104,7 @@ fn print_hosts(report: NetworkReport) -> Result<(), Failure> {
             format!("{}{}", cell(&host.node), if host.down { " (down)" } else { "" }),
             cell(host.device.as_deref().unwrap_or("off")),
             cell(&host.port.map(|port| port.to_string()).unwrap_or_default()),
-            cell(&host.address),
+            cell(or_empty(&host.address)),
             cell(&subnets.join(", ")),
         ]);
     }

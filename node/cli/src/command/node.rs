@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dunlin_api::{Aftermath, OrderWord, RemoveNodeBody, RemovedNode, Rotation};
+use dunlin_api::{Aftermath, AppointVoters, OrderWord, RemoveNode, RemoveNodeBody, RotateAuthority, Rotation};
 
 use super::{CommandResult, node_edit, write};
 use crate::args::{Durability, Node};
@@ -43,8 +43,7 @@ pub(super) fn run(client: &Client, args: &Node, data_dir: &Path) -> CommandResul
 }
 
 fn new_voters(client: &Client, lost_are_off: bool, json: bool) -> CommandResult {
-    let path = format!("nodes/voters?lost_are_off={lost_are_off}");
-    let written = client.post(&path, &serde_json::json!({}), WRITE_TIMEOUT)?;
+    let written = client.call(AppointVoters { lost_are_off }, WRITE_TIMEOUT)?;
     write::report(&written, "this node is the first new voter, and others are added automatically", json)
 }
 
@@ -56,7 +55,7 @@ fn rm(client: &Client, node: &str, compromised: bool, durability: &Durability, j
         timeout_ms: write::timeout_ms(durability),
     };
     let within = write::timeout(durability) + if compromised { TIMEOUT } else { Duration::ZERO };
-    let removed: RemovedNode = client.post("nodes/remove", &body, within)?;
+    let removed = client.send(RemoveNode, &body, within)?;
     if json {
         render::json(&removed)?;
         return Ok(write::code(&removed.written));
@@ -71,7 +70,7 @@ fn rm(client: &Client, node: &str, compromised: bool, durability: &Durability, j
 
 /// `dunlin ca rotate`
 pub(super) fn rotate(client: &Client, json: bool) -> CommandResult {
-    let rotation: Rotation = client.post("ca/rotate", &serde_json::json!({}), TIMEOUT)?;
+    let rotation = client.call(RotateAuthority, TIMEOUT)?;
     if json {
         render::json(&rotation)?;
         return Ok(rotation.written.as_ref().map_or(ExitCode::SUCCESS, write::code));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{OrderNodeBody, OrderWord, OrderedNode};
+use dunlin_api::{AllocationRow, ListNodes, NodeRow, OrderNode, OrderNodeBody, OrderWord, OrderedNode, Topic};
 use dunlin_core::amount::{Dialect, parse_duration};
 use dunlin_gossip::model::Taint;
 
@@ -12,12 +12,10 @@ use super::output::get_with_retry;
 use super::watch::{TICK, Watch};
 use super::{CommandResult, write};
 use crate::args::{NodeEditOptions, NodeEntries};
-use crate::changes::Topic;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::progress;
-use crate::rows::{AllocationRow, NodeRow};
 
 /// The longest deadline of a drain.
 const MAX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
@@ -63,7 +61,7 @@ pub(super) fn edit_entries(client: &Client, order: OrderWord, args: &NodeEntries
             None => body.set.push(what.clone()),
             Some((name, None)) => body.remove.push(name.to_owned()),
             Some((taint, Some(_))) if order == OrderWord::Taint => {
-                let nodes: Vec<NodeRow> = client.get("nodes")?;
+                let nodes = client.get(ListNodes)?;
                 body.remove.push(taint_to_remove(&nodes, &args.node, taint)?);
             }
             Some((_, Some((label, _)))) => {
@@ -108,7 +106,7 @@ fn body(node: &str, order: OrderWord, options: &NodeEditOptions) -> Result<Order
 }
 
 fn send(client: &Client, body: OrderNodeBody, options: &NodeEditOptions) -> Result<OrderedNode, Failure> {
-    client.post("nodes/order", &body, write::timeout(&options.durability))
+    client.send(OrderNode, &body, write::timeout(&options.durability))
 }
 
 fn report(ordered: &OrderedNode, word: &str, json: bool) -> CommandResult {
@@ -131,7 +129,7 @@ fn wait_until_empty(client: &Client, node: &OrderedNode, started: Instant, withi
             let rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
             let left = remaining_replicas(&rows, &node.id);
             if left.is_empty() {
-                let nodes: Vec<NodeRow> = get_with_retry(client, "nodes")?;
+                let nodes: Vec<NodeRow> = get_with_retry(client, ListNodes)?;
                 if is_down(&nodes, &node.id) {
                     let text = format!("node {} is down; its replicas may still be running", node.name);
                     return Err(Failure::new(Kind::Failed, text, "restart its agent, or power off that host"));
@@ -158,7 +156,7 @@ fn wait_until_empty(client: &Client, node: &OrderedNode, started: Instant, withi
 
 /// True if the node is down. Its replicas restart elsewhere, but nothing confirms that they have stopped on it.
 fn is_down(nodes: &[NodeRow], id: &str) -> bool {
-    nodes.iter().any(|row| row.id == id && row.state == "down")
+    nodes.iter().any(|row| row.id == id && row.state.as_deref() == Some("down"))
 }
 
 /// The replicas that still run on a node, each with its phase and detail.
@@ -188,11 +186,11 @@ mod tests {
     use std::collections::BTreeSet;
 
     use dunlin_api::WrittenBody;
+    use dunlin_api::read_lenient;
     use serde_json::json;
 
     use super::*;
     use crate::command::tests::agent;
-    use crate::rows::FromJson as _;
 
     #[test]
     fn deadline_needs_unit_and_is_at_most_30_days() {
@@ -212,7 +210,7 @@ mod tests {
             json!({"name": "oslo", "id": "8c69", "taints": ["gpu=old:no-execute", "gpu=old:no-schedule"]}),
             json!({"name": "rome", "id": "77aa", "taints": ["gpu=new:no-schedule"]}),
         ];
-        let nodes = nodes.each_ref().map(NodeRow::from_json);
+        let nodes = nodes.each_ref().map(read_lenient::<NodeRow>);
         let back = |node: &str, text: &str| {
             taint_to_remove(&nodes, node, text).map_err(|failure| failure.message().to_owned())
         };
@@ -229,7 +227,7 @@ mod tests {
     #[test]
     fn only_node_in_state_down_counts_as_down() {
         let nodes = [json!({"id": "1", "state": "down"}), json!({"id": "2", "state": "alive"}), json!({"id": "3"})];
-        let nodes = nodes.each_ref().map(NodeRow::from_json);
+        let nodes = nodes.each_ref().map(read_lenient::<NodeRow>);
         assert_eq!(["1", "2", "3"].map(|id| is_down(&nodes, id)), [true, false, false]);
     }
 
@@ -240,7 +238,7 @@ mod tests {
         let _requests = agent(&dir, move |request| (!seen.insert(request.to_owned())).then(|| "[]".to_owned()));
         let written = WrittenBody { hlc: 7, ..WrittenBody::default() };
         let node = OrderedNode { id: "1".to_owned(), name: "oslo".to_owned(), written };
-        let waited = wait_until_empty(&Client::new(&dir), &node, Instant::now(), Duration::from_secs(60));
+        let waited = wait_until_empty(&crate::client::local(&dir), &node, Instant::now(), Duration::from_secs(60));
         assert!(waited.is_ok(), "{waited:?}");
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
@@ -249,7 +247,7 @@ mod tests {
     fn exited_replicas_do_not_count_as_remaining() {
         let row = |replica: &str, node: &str, phase: &str| json!({"replica": replica, "node_id": node, "phase": phase, "detail": ""});
         let rows = [row("a/b.1", "1", "healthy"), row("a/b.2", "2", "healthy"), row("a/b.3", "1", "exited")];
-        let rows = rows.each_ref().map(AllocationRow::from_json);
+        let rows = rows.each_ref().map(read_lenient::<AllocationRow>);
         assert_eq!(remaining_replicas(&rows, "1").into_keys().collect::<Vec<_>>(), ["a/b.1"]);
     }
 }

@@ -4,11 +4,11 @@ use std::io::{Read as _, copy, sink};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use dunlin_api::{AllocationRow, Endpoint, NoBody, ReadLogs, ResponseBody};
 use serde::de::DeserializeOwned;
 
-use crate::client::{Client, ResponseBody, percent_encode};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
-use crate::rows::AllocationRow;
 
 /// How long to wait for the local agent to restart, for example during an upgrade.
 pub(super) const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,10 +19,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// The agent rejects the request as invalid, or still fails after [`RESTART_TIMEOUT`].
-pub(super) fn get_with_retry<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
+pub(super) fn get_with_retry<E>(client: &Client, endpoint: E) -> Result<E::Response, Failure>
+where
+    E: Endpoint<Body = NoBody, Response: DeserializeOwned> + Clone,
+{
     let since = Instant::now();
     loop {
-        match client.get(path) {
+        match client.get(endpoint.clone()) {
             Err(failure) if failure.kind != Kind::Usage && since.elapsed() < RESTART_TIMEOUT => sleep(RETRY_INTERVAL),
             answer => return answer,
         }
@@ -40,10 +43,9 @@ pub(super) fn has_ended(row: &AllocationRow) -> bool {
     matches!(row.phase.as_str(), "exited" | "failed")
 }
 
-/// The API path for a replica's output, or for its last `tail` lines.
-pub(super) fn path(replica: &str, follow: bool, tail: Option<usize>) -> String {
-    let tail = tail.map_or_else(String::new, |n| format!("&tail={n}"));
-    format!("logs?replica={}&follow={follow}{tail}", percent_encode(replica))
+/// The request for a replica's output, or for its last `tail` lines.
+pub(super) fn logs_of(replica: &str, follow: bool, tail: Option<usize>) -> ReadLogs {
+    ReadLogs { replica: Some(replica.to_owned()), allocation: None, follow, tail: tail.map(|lines| lines as u64) }
 }
 
 /// Follows a replica's output, skipping the `read` bytes that were read before.
@@ -51,11 +53,11 @@ pub(super) fn path(replica: &str, follow: bool, tail: Option<usize>) -> String {
 /// # Errors
 /// The agent is unreachable, or cannot reach the replica's node.
 pub(super) fn follow_from(client: &Client, replica: &str, read: u64) -> Result<ResponseBody, Failure> {
-    let mut stream = client.stream(&path(replica, true, None))?;
+    let mut stream = client.stream(logs_of(replica, true, None))?;
     if read > 0 {
         let cut = |e: std::io::Error| Failure::failed(format!("the output of {replica} was interrupted: {e}"));
         // The start of a long output is discarded. If less is kept than was read, skip all that is kept.
-        let kept = copy(&mut client.stream(&path(replica, false, None))?, &mut sink()).map_err(cut)?;
+        let kept = copy(&mut client.stream(logs_of(replica, false, None))?, &mut sink()).map_err(cut)?;
         copy(&mut stream.by_ref().take(read.min(kept)), &mut sink()).map_err(cut)?;
     }
     Ok(stream)
@@ -72,7 +74,7 @@ mod tests {
         let _requests = agent(&dir, |_| Some("one\ntwo\n".to_owned()));
         for (read, rest) in [(0, "one\ntwo\n"), (4, "two\n"), (1 << 40, "")] {
             let mut found = String::new();
-            let mut stream = follow_from(&Client::new(&dir), "shop/web.1", read).expect("an output");
+            let mut stream = follow_from(&crate::client::local(&dir), "shop/web.1", read).expect("an output");
             stream.read_to_string(&mut found).expect("a text");
             assert_eq!(found, rest, "after {read}");
         }

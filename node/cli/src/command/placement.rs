@@ -1,17 +1,18 @@
 //! `dunlin plan`, `whatif` and `explain`: read-only queries about placement.
 
-use dunlin_api::WhatIfBody;
+use dunlin_api::{
+    CandidateRow, Endpoint as _, ExplainReplica, Explained, Headroom, Move, PlanDeploy, Planned, Supposed, WhatIf,
+    WhatIfBody,
+};
 use dunlin_core::query::ask::Change;
-use serde_json::Value;
 
-use super::listing::{fetch, show, with_at_least};
+use super::listing::{fetch, show};
 use super::{CommandResult, deploy, image};
 use crate::args::{Explain, Plan, Whatif};
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::render::table::{Table, cell};
 use crate::render::{self, bytes};
-use crate::rows::{CandidateRow, Explanation, Headroom, Move, PlanResult, WhatIfResult};
 
 /// The request timeout. These queries do not wait for other nodes.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
@@ -19,8 +20,8 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
     let (stack, project) = deploy::read_project(&args.source)?;
     let body = deploy::build_body(stack, project, &args.source, client, None)?;
-    let answer: Value = client.post(&with_at_least("plan", args.listing.at_least), &body, TIMEOUT)?;
-    show(&answer, &args.listing, |planned: PlanResult| {
+    let answer = client.at_least(args.listing.at_least).send(PlanDeploy.untyped(), &body, TIMEOUT)?;
+    show(&answer, &args.listing, |planned: Planned| {
         planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         planned.notes.iter().for_each(|note| eprintln!("note: {note}"));
         print_changes(&planned.changes)?;
@@ -30,18 +31,18 @@ pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
 }
 
 /// Counts the unchanged and the waiting replicas. A replica that stays for lack of room counts as unchanged.
-fn summarize(planned: &PlanResult) -> String {
-    let stay = planned.changes.iter().filter(|row| row.action == "stay").count() as u64;
+fn summarize(planned: &Planned) -> String {
+    let stay = planned.changes.iter().filter(|row| row.action == "stay").count();
     format!("{} unchanged, {} would wait", planned.keep + stay, planned.waiting.saturating_sub(stay))
 }
 
 pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
     let body = WhatIfBody { changes: parse_changes(args)? };
-    let answer: Value = client.post(&with_at_least("whatif", args.listing.at_least), &body, TIMEOUT)?;
+    let answer = client.at_least(args.listing.at_least).send(WhatIf.untyped(), &body, TIMEOUT)?;
     show(&answer, &args.listing, print_whatif)
 }
 
-fn print_whatif(answer: WhatIfResult) -> Result<(), Failure> {
+fn print_whatif(answer: Supposed) -> Result<(), Failure> {
     print_changes(&answer.changes)?;
     render::print_line(&format!("{} would move or start, {} would fit on no node", answer.moves, answer.unplaceable))?;
     if !answer.names_empty.is_empty() {
@@ -54,8 +55,8 @@ fn print_whatif(answer: WhatIfResult) -> Result<(), Failure> {
 }
 
 pub(super) fn explain(client: &Client, args: &Explain) -> CommandResult {
-    let answer = fetch(client, &format!("explain?replica={}", percent_encode(&args.replica)), &args.listing)?;
-    show(&answer, &args.listing, |answer: Explanation| {
+    let answer = fetch(client, ExplainReplica { replica: args.replica.clone() }, &args.listing)?;
+    show(&answer, &args.listing, |answer: Explained| {
         print_explained(&answer)?;
         for transfer in image::fetch_transfers(client).iter().filter(|transfer| transfer.replica == answer.replica) {
             render::print_line(&image::describe(transfer))?;
@@ -65,7 +66,7 @@ pub(super) fn explain(client: &Client, args: &Explain) -> CommandResult {
     })
 }
 
-fn print_explained(answer: &Explanation) -> Result<(), Failure> {
+fn print_explained(answer: &Explained) -> Result<(), Failure> {
     render::print_line(&format!("{}: {}", answer.replica, cell(&answer.asks.join(", "))))?;
     if let Some(waits) = &answer.waits {
         render::print_line(&format!("the current revision {waits}"))?;
@@ -146,15 +147,15 @@ fn parse_changes(args: &Whatif) -> Result<Vec<Change>, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_api::read_lenient;
     use serde_json::json;
 
     use super::*;
-    use crate::rows::FromJson as _;
 
     #[test]
     fn replica_that_stays_for_lack_of_room_counts_as_unchanged() {
         let changes = json!([{"action": "stay"}, {"action": "stay"}, {"action": "wait"}, {"action": "start"}]);
         let planned = json!({"keep": 1, "waiting": 3, "changes": changes});
-        assert_eq!(summarize(&PlanResult::from_json(&planned)), "3 unchanged, 1 would wait");
+        assert_eq!(summarize(&read_lenient::<Planned>(&planned)), "3 unchanged, 1 would wait");
     }
 }

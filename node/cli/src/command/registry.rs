@@ -5,7 +5,7 @@ mod docker_login;
 use std::io::{self, IsTerminal as _, Read as _};
 use std::time::Duration;
 
-use dunlin_api::{LoginBody, Password, WrittenBody};
+use dunlin_api::{AddLogin, ListRegistries, LoginBody, Password, RegistryRow, RemoveLogin};
 use dunlin_core::contract::Problem;
 use dunlin_core::registries::{MAX_PASSWORD, parse_host};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
@@ -13,11 +13,10 @@ use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use super::listing::{fetch, show};
 use super::{CommandResult, write};
 use crate::args::{Registry, RegistryLogin};
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::{Table, cell};
-use crate::rows::RegistryRow;
 
 /// The timeout for checking the login with the registry and writing it.
 const TIMEOUT: Duration = Duration::from_secs(45);
@@ -25,10 +24,10 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 pub(super) fn run(client: &Client, args: &Registry) -> CommandResult {
     match args {
         Registry::Login(args) => login(client, args),
-        Registry::Ls(listing) => show(&fetch(client, "registries", listing)?, listing, print_logins),
+        Registry::Ls(listing) => show(&fetch(client, ListRegistries, listing)?, listing, print_logins),
         Registry::Logout { registry, json } => {
             let registry = host(registry)?;
-            let written: WrittenBody = client.delete(&format!("registries/{}", percent_encode(&registry)), TIMEOUT)?;
+            let written = client.call(RemoveLogin { id: registry.clone() }, TIMEOUT)?;
             write::report(&written, &format!("logged out of {registry}"), *json)
         }
     }
@@ -46,7 +45,7 @@ fn login(client: &Client, args: &RegistryLogin) -> CommandResult {
         None => docker_login::find(&registry)?,
     };
     let what = format!("logged in to {registry} as {}", cell(&username));
-    let written: WrittenBody = client.post("registries", &LoginBody { registry, username, password }, TIMEOUT)?;
+    let written = client.send(AddLogin, &LoginBody { registry, username, password }, TIMEOUT)?;
     write::report(&written, &what, args.json)
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use dunlin_api::{RestartBody, Restarted};
+use dunlin_api::{RestartBody, RestartServices};
 
 use super::wait::StackWait;
 use super::{CommandResult, write};
@@ -18,7 +18,7 @@ pub(super) fn run(client: &Client, args: &Restart) -> CommandResult {
         ack: write::ack(&args.durability)?,
         timeout_ms: write::timeout_ms(&args.durability),
     };
-    let restarted: Restarted = client.post("restart", &body, within)?;
+    let restarted = client.send(RestartServices, &body, within)?;
     let services = &restarted.services;
     let written = &restarted.written;
     let code = if args.json {
@@ -71,7 +71,7 @@ mod tests {
             durability: Durability { ack: None, timeout: 60 },
             json: false,
         };
-        let failure = run(&Client::new(&dir), &args).expect_err("it went back");
+        let failure = run(&crate::client::local(&dir), &args).expect_err("it went back");
         assert!(failure.message().starts_with("b/db rolled-back"), "{}", failure.message());
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }

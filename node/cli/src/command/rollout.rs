@@ -3,19 +3,17 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{RolloutBody, RolloutWord, WrittenBody};
+use dunlin_api::{ListRollouts, OrderRollout, RevisionRow, RolloutBody, RolloutRow, RolloutWord, Topic, read_lenient};
 use serde_json::Value;
 
-use super::listing::{fetch, matches, show};
+use super::listing::{fetch, matches, retain_rows, show};
 use super::watch::{TICK, Watch};
 use super::{CommandResult, write};
 use crate::args::{Durability, History, Rollback, Rollout, RolloutStatus};
-use crate::changes::Topic;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
-use crate::render::table::{Table, cell, short_id};
+use crate::render::table::{Table, cell, or_empty, short_id};
 use crate::render::{self, age};
-use crate::rows::{self, FromJson as _, RevisionRow, RolloutRow};
 
 /// The largest clock difference between two nodes, in milliseconds.
 const MAX_CLOCK_SKEW_MS: u64 = 300_000;
@@ -50,7 +48,7 @@ fn send_action(
         ack: write::ack(durability)?,
         timeout_ms: write::timeout_ms(durability),
     };
-    let written: WrittenBody = client.post("rollouts", &body, write::timeout(durability))?;
+    let written = client.send(OrderRollout, &body, write::timeout(durability))?;
     let code = write::report(&written, &format!("{service}: {done}"), json)?;
     if !json {
         eprintln!("watch it with: dunlin rollout status {service}");
@@ -64,10 +62,10 @@ fn status(client: &Client, args: &RolloutStatus) -> CommandResult {
     let mut over_at = None;
     let mut watch = Watch::new(client, &[Topic::Rollouts], args.listing.at_least);
     // The first request is not retried: an agent that has never answered is not restarting.
-    let mut all = fetch(client, "rollouts", &args.listing)?;
+    let mut all = fetch(client, ListRollouts, &args.listing)?;
     let (value, rows) = loop {
         let value = select(all, args)?;
-        let rows = Vec::<RolloutRow>::from_json(&value);
+        let rows = read_lenient::<Vec<RolloutRow>>(&value);
         let is_over = rows.iter().all(|row| is_over(&row.state));
         let monitor = longest_monitor(&rows);
         over_at = over_at.filter(|_| is_over).or_else(|| is_over.then(Instant::now));
@@ -146,7 +144,7 @@ fn print(rows: &[RolloutRow]) -> Result<(), Failure> {
             cell(&row.state),
             format!("{}/{}", row.updated, row.replicas),
             short_id(&row.revision),
-            short_id(&row.from),
+            short_id(or_empty(&row.from)),
             cell(&row.order),
             cell(&row.on_failure),
             cell(&row.detail),
@@ -164,9 +162,9 @@ fn print(rows: &[RolloutRow]) -> Result<(), Failure> {
 }
 
 fn history(client: &Client, args: &History) -> CommandResult {
-    let mut document = fetch(client, "rollouts", &args.listing)?;
+    let mut document = fetch(client, ListRollouts, &args.listing)?;
     retain_matching(&mut document, &args.service);
-    let names: Vec<String> = Vec::<RolloutRow>::from_json(&document).into_iter().map(|row| row.service).collect();
+    let names: Vec<String> = read_lenient::<Vec<RolloutRow>>(&document).into_iter().map(|row| row.service).collect();
     match names.len() {
         0 => Err(Failure::usage(format!("there is no service {}", args.service), "dunlin services lists them")),
         1 => show(&document[0]["revisions"], &args.listing, print_revisions),
@@ -179,7 +177,7 @@ fn history(client: &Client, args: &History) -> CommandResult {
 
 /// Keeps the rollouts that match a stack or service name.
 fn retain_matching(document: &mut Value, what: &str) {
-    rows::retain(document, |row: &RolloutRow| matches(&format!("{}.0", row.service), what));
+    retain_rows(document, |row: &RolloutRow| matches(&format!("{}.0", row.service), what));
 }
 
 fn print_revisions(revisions: Vec<RevisionRow>) -> Result<(), Failure> {
@@ -223,7 +221,7 @@ mod tests {
         });
         let listing = Listing { json: true, at_least: None };
         let args = RolloutStatus { what: None, wait: true, timeout: 60, listing };
-        let code = status(&Client::new(&dir), &args).expect("an answer");
+        let code = status(&crate::client::local(&dir), &args).expect("an answer");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::FAILURE));
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
@@ -240,7 +238,7 @@ mod tests {
         });
         let listing = Listing { json: true, at_least: None };
         let args = RolloutStatus { what: None, wait: true, timeout: 60, listing };
-        let code = status(&Client::new(&dir), &args).expect("an answer");
+        let code = status(&crate::client::local(&dir), &args).expect("an answer");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
@@ -255,7 +253,7 @@ mod tests {
         });
         let listing = Listing { json: true, at_least: None };
         let args = RolloutStatus { what: None, wait: true, timeout: 60, listing };
-        let failure = status(&Client::new(&dir), &args).expect_err("nothing was answered");
+        let failure = status(&crate::client::local(&dir), &args).expect_err("nothing was answered");
         assert_eq!(failure.kind, Kind::Failed);
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }

@@ -8,21 +8,19 @@ use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use dunlin_api::{AddBody, DropBody, WrittenBody};
+use dunlin_api::{AddBody, AddService, AllocationRow, DropBody, ListAllocations, ListServices, RemoveService, Topic};
 use dunlin_core::contract::{UNNAMED_RUN, WaitReason};
 use dunlin_gossip::model::Service;
 use serde_json::{Map, Value, json};
 
-use super::output::{follow_from, get_with_retry, has_ended, newest, path};
+use super::output::{follow_from, get_with_retry, has_ended, logs_of, newest};
 use super::watch::Watch;
 use super::{CommandResult, input, project, write};
 use crate::args::Run;
-use crate::changes::Topic;
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::cell;
-use crate::rows::{AllocationRow, ServiceRow};
 
 /// How often the job's row is checked. If that takes a request to an older agent, the interval doubles up to the maximum
 /// while nothing changes. The end of the output cuts it short.
@@ -51,7 +49,7 @@ pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
         ack: write::ack(&args.durability)?,
         timeout_ms: write::timeout_ms(&args.durability),
     };
-    let written: WrittenBody = client.post("services", &body, write::timeout(&args.durability))?;
+    let written = client.send(AddService, &body, write::timeout(&args.durability))?;
     written.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     let service = format!("{}/{name}", args.stack);
     if args.detach {
@@ -66,7 +64,7 @@ pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
         let ack = write::ack(&args.durability)?;
         let body = DropBody { service: service.clone(), ack, timeout_ms: write::timeout_ms(&args.durability) };
         let within = write::timeout(&args.durability);
-        if let Err(failure) = client.post::<_, WrittenBody>("services/remove", &body, within) {
+        if let Err(failure) = client.send(RemoveService, &body, within) {
             // If the program ran, its exit code matters more than the failed removal.
             if ended.is_none() {
                 return Err(failure);
@@ -102,7 +100,7 @@ fn is_deployed(client: &Client, name: &str) -> Result<bool, Failure> {
         return Ok(false);
     }
     let service = name.split_once('.').map_or(name, |(service, _)| service);
-    Ok(client.get::<Vec<ServiceRow>>("services")?.iter().any(|row| row.service == service))
+    Ok(client.get(ListServices)?.iter().any(|row| row.service == service))
 }
 
 /// Generates a name that is very likely unused. The cluster rejects a duplicate.
@@ -147,7 +145,9 @@ fn specification(args: &Run, name: &str, variable: &dyn Fn(&str) -> Option<Strin
         })),
     );
     let mut job = json!({"backoff_limit": args.retries});
-    if let (Some(time), Value::Object(job)) = (&args.max_time, &mut job) {
+    if let Some(time) = &args.max_time
+        && let Value::Object(job) = &mut job
+    {
         job.insert("timeout".to_owned(), verbatim(time));
     }
     set("x-dunlin", Some(json!({"job": job, "priority": args.priority.unwrap_or(0)})));
@@ -221,8 +221,8 @@ impl<'a> JobFollower<'a> {
     /// Returns `None` if the deadline has passed, the job has never run, and no node accepts it. The cluster enforces
     /// the time limit only from the job's start.
     fn follow_to_exit(&mut self, hlc: u64, deadline: Option<Instant>) -> Result<Option<ExitCode>, Failure> {
-        let first = format!("allocations?service={}&at_least={hlc}", percent_encode(&self.service));
-        let mut rows: Vec<AllocationRow> = get_with_retry(self.client, &first)?;
+        let first = ListAllocations { service: Some(self.service.clone()) };
+        let mut rows: Vec<AllocationRow> = get_with_retry(&self.client.at_least(Some(hlc)), first)?;
         let mut watch = Watch::for_service(self.client, &self.service);
         let mut pause = POLL_INTERVAL;
         let mut last = AllocationRow::default();
@@ -331,7 +331,7 @@ impl<'a> JobFollower<'a> {
         let (printed, was_interrupted) =
             reading.map_or((0, false), |reading| (reading.printed, reading.was_interrupted));
         let mut whole = Vec::new();
-        let stream = self.client.stream(&path(&self.replica, false, None));
+        let stream = self.client.stream(logs_of(&self.replica, false, None));
         let warning = match stream.map(|mut stream| stream.read_to_end(&mut whole)) {
             // The start of a long output is discarded, so the amount missed during the interruption is unknown.
             Ok(Ok(_)) if was_interrupted && printed > whole.len() => {
@@ -352,12 +352,12 @@ fn is_refused(row: &AllocationRow) -> bool {
 #[cfg(test)]
 mod tests {
     use clap::{CommandFactory as _, Parser as _};
+    use dunlin_api::read_lenient;
     use dunlin_gossip::model::{Job, Mode, Workload};
 
     use super::*;
     use crate::args::{Cli, Command};
     use crate::command::tests::agent;
-    use crate::rows::FromJson as _;
 
     fn parse_args(words: &str) -> Run {
         let words = ["dunlin", "run"].into_iter().chain(words.split_whitespace());
@@ -392,13 +392,13 @@ mod tests {
 
     #[test]
     fn output_of_losing_claim_is_not_followed() {
-        let client = Client::new(std::path::Path::new("nowhere"));
+        let client = crate::client::local(std::path::Path::new("nowhere"));
         let mut follower = JobFollower::new(&client, "default/x");
-        follower.update(&AllocationRow::from_json(
+        follower.update(&read_lenient::<AllocationRow>(
             &json!({"id": "1", "phase": "stopping", "detail": "n2 holds the claim that wins"}),
         ));
         assert_eq!(follower.reading, None);
-        follower.update(&AllocationRow::from_json(&json!({"id": "2", "phase": "running", "detail": ""})));
+        follower.update(&read_lenient::<AllocationRow>(&json!({"id": "2", "phase": "running", "detail": ""})));
         let id = "2".to_owned();
         let printed = 0;
         let is_over = false;
@@ -415,10 +415,10 @@ mod tests {
             output.push_str(if request.contains("follow=true") { "a line\n" } else { "" });
             Some(output.clone())
         });
-        let client = Client::new(&dir);
+        let client = crate::client::local(&dir);
         let mut follower = JobFollower::new(&client, "shop/x");
         for (printed, was_interrupted) in [(7, false), (14, true)] {
-            follower.update(&AllocationRow::from_json(&json!({"id": "1", "phase": "running"})));
+            follower.update(&read_lenient::<AllocationRow>(&json!({"id": "1", "phase": "running"})));
             for _ in 0..100 {
                 follower.print_for(POLL_INTERVAL).expect("an output");
                 if follower.reading.as_ref().is_some_and(|reading| reading.is_over) {
@@ -437,7 +437,7 @@ mod tests {
     fn possible_loss_of_output_gives_warning() {
         let dir = std::env::temp_dir().join(format!("dunlin-rest-{}", std::process::id()));
         let _requests = agent(&dir, |_| Some("what is kept".to_owned()));
-        let client = Client::new(&dir);
+        let client = crate::client::local(&dir);
         let mut follower = JobFollower::new(&client, "shop/x");
         for (printed, was_interrupted, rest, is_cut) in
             [(5, true, "is kept", false), (12, true, "", false), (13, false, "", false), (13, true, "", true)]
@@ -455,7 +455,8 @@ mod tests {
             r#"[{"id": "1", "replica": "shop/x.1", "phase": "running", "ended_ms": 5, "exit_code": 0, "epoch": 1}]"#;
         let dir = std::env::temp_dir().join(format!("dunlin-lags-{}", std::process::id()));
         let requests = agent(&dir, |request| Some(if request.contains("allocations") { ENDED } else { "" }.to_owned()));
-        let code = JobFollower::new(&Client::new(&dir), "shop/x").follow_to_exit(7, None).expect("it ended well");
+        let code =
+            JobFollower::new(&crate::client::local(&dir), "shop/x").follow_to_exit(7, None).expect("it ended well");
         assert_eq!(code, Some(ExitCode::SUCCESS));
         let first = requests.recv().expect("a request");
         assert!(first.contains("allocations?service=shop/x&"), "only its own rows are read: {first}");
@@ -471,7 +472,7 @@ mod tests {
             let was_up = std::mem::replace(&mut is_up, true);
             was_up.then(|| if request.contains("allocations") { ENDED.to_owned() } else { String::new() })
         });
-        let ended = JobFollower::new(&Client::new(&dir), "shop/x").follow_to_exit(7, None);
+        let ended = JobFollower::new(&crate::client::local(&dir), "shop/x").follow_to_exit(7, None);
         assert!(matches!(ended, Ok(Some(_))), "{ended:?}");
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
@@ -486,7 +487,8 @@ mod tests {
             let answer = if request.starts_with("POST") { WRITTEN } else { read };
             (!request.contains("services/remove")).then(|| answer.to_owned())
         });
-        let code = run(&Client::new(&dir), &parse_args("--rm --stack default --name x -- true")).expect("it has ended");
+        let code = run(&crate::client::local(&dir), &parse_args("--rm --stack default --name x -- true"))
+            .expect("it has ended");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
         assert!(requests.try_iter().any(|line| line.contains("services/remove")));
         std::fs::remove_dir_all(&dir).expect("cleanup");
@@ -494,8 +496,9 @@ mod tests {
 
     #[test]
     fn job_is_given_up_only_for_a_known_blocking_reason() {
-        let row =
-            |reason: &str| AllocationRow::from_json(&json!({"phase": "waiting", "reason": reason, "detail": "any"}));
+        let row = |reason: &str| {
+            read_lenient::<AllocationRow>(&json!({"phase": "waiting", "reason": reason, "detail": "any"}))
+        };
         assert!(is_refused(&row("no-node-fits")));
         assert!(!is_refused(&row("claimable")));
         assert!(!is_refused(&row("from-a-newer-agent")));
@@ -504,7 +507,7 @@ mod tests {
     #[test]
     fn job_is_kept_if_the_agent_sends_no_reason() {
         let row = json!({"phase": "waiting", "detail": "2 nodes: did not start: no such program"});
-        assert!(!is_refused(&AllocationRow::from_json(&row)));
+        assert!(!is_refused(&read_lenient::<AllocationRow>(&row)));
     }
 
     #[test]

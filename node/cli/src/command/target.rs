@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use dunlin_api::SOCKET_NAME;
+
 use super::{ROOT_DATA_DIR, default_data_dir};
 use crate::args::{Cli, Command, Dns, Node, Sim};
-use crate::client::{Client, SOCKET_NAME};
+use crate::client::{self, Client};
 use crate::failure::Failure;
 use crate::remote::contexts::{self, Contexts, DEFAULT};
 use crate::remote::{Address, Remote};
@@ -24,14 +26,14 @@ pub(super) fn variable(name: &str) -> Option<String> {
 pub(super) fn connect(cli: &Cli, data_dir: &Path) -> Result<Client, Failure> {
     let addresses = choose(cli, variable, || Contexts::load(&contexts::path()))?;
     if addresses.is_empty() {
-        return Ok(Client::new(agent_dir(data_dir)));
+        return Ok(client::local(agent_dir(data_dir)));
     }
     let mut remote = Remote::connect(addresses)?;
     // An upgrade restarts its coordinator, and only that node has the run's lease and the uploaded file.
     if matches!(cli.command, Command::Upgrade(_)) {
         remote.pin_address();
     }
-    Ok(Client::remote(remote))
+    Ok(client::remote(remote))
 }
 
 /// Returns the addresses to try; none for this machine. Options come first, then variables, then the current context.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_api::{NewToken, TokenBody, WrittenBody};
+use dunlin_api::{CreateToken, ListTokens, RevokeToken, TokenBody, TokenRow};
 
 use super::listing::{fetch, show};
 use super::{CommandResult, write};
@@ -11,13 +11,12 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::{Table, cell};
-use crate::rows::TokenRow;
 
 pub(super) fn run(client: &Client, args: &Token) -> CommandResult {
     match args {
         Token::Create { label, hours, uses, json } => {
             let body = TokenBody { label: label.clone(), ttl_s: u64::from(*hours) * 3_600, uses: *uses };
-            let token: NewToken = client.post("tokens", &body, Duration::from_secs(10))?;
+            let token = client.send(CreateToken, &body, Duration::from_secs(10))?;
             if *json {
                 render::json(&token)?;
             } else {
@@ -32,9 +31,9 @@ pub(super) fn run(client: &Client, args: &Token) -> CommandResult {
             }
             Ok(write::code(&token.written))
         }
-        Token::Ls(listing) => show(&fetch(client, "tokens", listing)?, listing, print_tokens),
+        Token::Ls(listing) => show(&fetch(client, ListTokens, listing)?, listing, print_tokens),
         Token::Rm { id, json } => {
-            let written: WrittenBody = client.delete(&format!("tokens/{id}"), Duration::from_secs(10))?;
+            let written = client.call(RevokeToken { id: id.clone() }, Duration::from_secs(10))?;
             write::report(&written, &format!("token {id} revoked"), *json)
         }
     }

@@ -25,6 +25,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
+use dunlin_api::{Endpoint as _, GetStatus, Topic};
 use ratatui::crossterm::event::{self, Event, KeyEventKind};
 use ratatui::layout::Size;
 use serde::de::IgnoredAny;
@@ -32,7 +33,7 @@ use serde::de::IgnoredAny;
 use super::CommandResult;
 use super::logs::follower::{LogFollower, LogLine};
 use crate::args::Top;
-use crate::changes::{Changes, Topic};
+use crate::changes::Changes;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::render::now_ms;
@@ -53,7 +54,7 @@ pub(super) fn run(client: &Client, args: &Top) -> CommandResult {
         return Err(Failure::usage("dunlin top needs a terminal on standard input and output", remedy));
     }
     // A missing agent is an ordinary error, and SSH can still ask for a password.
-    client.get::<IgnoredAny>("status")?;
+    client.get(GetStatus.read_as::<IgnoredAny>())?;
     let first_command = (!args.view.is_empty()).then(|| args.view.join(" "));
     let ended = Session::start(client, first_command).and_then(Session::run);
     ended.map_err(|error| Failure::failed(format!("cannot use the terminal: {error}")))?

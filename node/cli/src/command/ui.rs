@@ -13,6 +13,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use dunlin_api::{Endpoint as _, ListProblems};
 use serde::de::IgnoredAny;
 
 use super::CommandResult;
@@ -47,7 +48,7 @@ pub(super) fn run(client: &Client, args: &Ui) -> CommandResult {
 
 /// Fails in the terminal, and not in the browser, if the agent is unreachable or too old.
 fn check_agent(client: &Client) -> Result<(), Failure> {
-    match client.get::<IgnoredAny>("problems") {
+    match client.get(ListProblems.read_as::<IgnoredAny>()) {
         Err(failure) if failure.kind == Kind::Usage => {
             Err(Failure::new(Kind::Failed, "the agent is too old for `dunlin ui`", "upgrade it, or use another node"))
         }

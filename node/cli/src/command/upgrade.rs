@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dunlin_agent::upgrade::UpgradeError;
 use dunlin_agent::upgrade::files::{self, Processor};
-use dunlin_api::NodeBinary;
+use dunlin_api::{ListBinaries, NodeBinary};
 use dunlin_images::Digest;
 
 use super::CommandResult;
@@ -25,7 +25,7 @@ use report::Report;
 /// The shortest prefix that is accepted as a node's id.
 const SHORTEST_ID: usize = 4;
 
-/// What every part of an upgrade needs to know.
+/// The facts that every part of an upgrade needs.
 struct Job<'a> {
     client: &'a Client,
     args: &'a Upgrade,
@@ -43,7 +43,7 @@ pub(super) fn run(client: &Client, args: &Upgrade, data_dir: &Path) -> CommandRe
     Processor::of(&args.file).map_err(unusable)?;
     let job = Job { client, args, digest: files::digest(&args.file).map_err(unusable)? };
     let mut report = Report::new(&job.digest, args.json);
-    match client.get::<Vec<NodeBinary>>("upgrade") {
+    match client.get(ListBinaries::default()) {
         Ok(nodes) => {
             // Report an unknown node before the lock is taken.
             select(nodes, args)?;

@@ -4,18 +4,17 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dunlin_api::WrittenBody;
+use dunlin_api::{AllocationRow, ListAllocations, ListVolumes, MoveVolume, RemoveVolume, VolumeRow, WrittenBody};
 use dunlin_core::storage::normalize;
 use dunlin_gossip::model::VolumeName;
 
 use super::listing::{fetch, show};
 use super::{CommandResult, project, write};
 use crate::args::Volume;
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
-use crate::render::table::{Table, cell};
-use crate::rows::{AllocationRow, VolumeRow};
+use crate::render::table::{Table, cell, or_empty};
 
 /// The timeout for a removal. The engine on the home node gets 30 s of it.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(45);
@@ -26,11 +25,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn run(client: &Client, args: &Volume) -> CommandResult {
     match args {
-        Volume::Ls(listing) => show(&fetch(client, "volumes", listing)?, listing, print_volumes),
+        Volume::Ls(listing) => show(&fetch(client, ListVolumes, listing)?, listing, print_volumes),
         Volume::Home { name, node, now, json } => {
             let name = parse_name(name);
-            let path = format!("{}?node={}&now={now}", route(&name), percent_encode(node));
-            let written = client.post(&path, &serde_json::json!({}), WRITE_TIMEOUT)?;
+            let home = MoveVolume { id: name.0.clone(), node: node.clone(), now: *now };
+            let written = client.call(home, WRITE_TIMEOUT)?;
             write::report(&written, &format!("the data of {} is now on {node}", name.describe()), *json)
         }
         Volume::Rm { name, forget, json } => {
@@ -49,7 +48,7 @@ fn print_volumes(rows: Vec<VolumeRow>) -> Result<(), Failure> {
     for row in &rows {
         let mounted_by = cell(&row.mounted_by.join(", "));
         let mut cells =
-            vec![cell(&row.volume), cell(&row.node), cell(&row.state), render::age(row.since_ms), mounted_by];
+            vec![cell(&row.volume), cell(&row.node), cell(or_empty(&row.state)), render::age(row.since_ms), mounted_by];
         if has_implicit {
             cells.push(cell(row.created_for.as_deref().unwrap_or_default()));
         }
@@ -67,18 +66,13 @@ pub(super) fn parse_name(word: &str) -> VolumeName {
     VolumeName(normalize(&Path::new(&here).join(word).to_string_lossy()))
 }
 
-fn route(name: &VolumeName) -> String {
-    format!("volumes/{}", percent_encode(&name.0).replace('/', "%2F"))
-}
-
 pub(super) fn remove(client: &Client, name: &VolumeName, forget: bool) -> Result<WrittenBody, Failure> {
-    let query = if forget { "?forget=true" } else { "" };
-    client.delete(&format!("{}{query}", route(name)), REMOVE_TIMEOUT)
+    client.call(RemoveVolume { id: name.0.clone(), forget }, REMOVE_TIMEOUT)
 }
 
 /// Fetches the name of a volume's home node. Empty if it has none, in which case the removal fails too.
 fn home(client: &Client, name: &VolumeName) -> Result<String, Failure> {
-    let rows: Vec<VolumeRow> = client.get("volumes")?;
+    let rows = client.get(ListVolumes)?;
     Ok(rows.into_iter().find(|row| row.volume == name.0).map(|row| row.node).unwrap_or_default())
 }
 
@@ -105,10 +99,10 @@ pub(super) fn fetch_stack_volumes(
     let until = Instant::now() + within;
     let prefix = format!("{stack}/");
     let is_left = |row: &AllocationRow| row.service.starts_with(&prefix) && row.phase != "lost";
-    while Instant::now() < until && client.get::<Vec<AllocationRow>>("allocations")?.iter().any(is_left) {
+    while Instant::now() < until && client.get(ListAllocations::default())?.iter().any(is_left) {
         sleep(RETRY_INTERVAL);
     }
-    let rows: Vec<VolumeRow> = client.get("volumes")?;
+    let rows = client.get(ListVolumes)?;
     let own = rows.into_iter().filter(|row| row.stack.as_deref() == Some(stack));
     Ok(own.map(|row| (VolumeName(row.volume), row.node)).collect())
 }

@@ -4,17 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use dunlin_api::WrittenBody;
+use dunlin_api::{RolloutRow, ServiceRow, StackRow, Topic, WrittenBody};
 use dunlin_compose::Project;
 use dunlin_gossip::model::{FailureAction, ServiceName};
 
 use super::watch::{TICK, Watch};
 use super::{image, rollout};
-use crate::changes::Topic;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::table::cell;
-use crate::rows::{RolloutRow, ServiceRow, StackRow};
 
 /// The polling interval for image transfers. Each poll queries other nodes.
 const IMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -253,10 +251,10 @@ fn describe_wave(watch: &mut Watch, stack: &str) -> Result<Option<String>, Failu
 
 #[cfg(test)]
 mod tests {
+    use dunlin_api::read_lenient;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::rows::FromJson as _;
 
     /// Converts a result to the condition's text and suggested command, or to the error message.
     fn simplify(open: Result<Option<Pending>, Failure>) -> Result<Option<(String, &'static str)>, String> {
@@ -266,7 +264,7 @@ mod tests {
     #[test]
     fn wait_fails_only_once_a_later_write_replaces_or_removes_the_revision() {
         let check = |asked: &str, written: Value| {
-            let rollout = RolloutRow::from_json(&json!({"asked": asked, "written": written}));
+            let rollout = read_lenient::<RolloutRow>(&json!({"asked": asked, "written": written}));
             check_revision("s/w", "ours", 7, Some(&rollout)).map_err(|failure| failure.message().to_owned())
         };
         let by_bob = |hlc: u64| json!({"hlc": hlc, "author": "bob", "node": "n2"});
@@ -285,7 +283,7 @@ mod tests {
                 "service": "s/j", "kind": kind, "state": state,
                 "replicas_wanted": 3, "succeeded": 2, "failed": 1,
             });
-            simplify(pending_condition(&ServiceRow::from_json(&row), &RolloutRow::default()))
+            simplify(pending_condition(&read_lenient::<ServiceRow>(&row), &RolloutRow::default()))
         };
         assert_eq!(open("job", "running"), Ok(Some(("s/j 2/3 finished".to_owned(), "ps"))));
         assert_eq!(open("global-job", "complete"), Ok(None));
@@ -299,7 +297,7 @@ mod tests {
             let rollout =
                 json!({"service": "s/w", "state": state, "updated": updated, "replicas": 2, "detail": detail});
             let row = json!({"service": "s/w", "kind": "service", "ready": 2, "updated": 2});
-            simplify(pending_condition(&ServiceRow::from_json(&row), &RolloutRow::from_json(&rollout)))
+            simplify(pending_condition(&read_lenient::<ServiceRow>(&row), &read_lenient::<RolloutRow>(&rollout)))
         };
         // Two are ready and two are new, but only one is both.
         assert_eq!(open("updating", 1, ""), Ok(Some(("s/w updating 1/2".to_owned(), "ps"))));

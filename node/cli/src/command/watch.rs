@@ -7,13 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use dunlin_api::{
+    Endpoint as _, ListAllocations, ListEvents, ListNodes, ListProblems, ListRollouts, ListServices, ListStacks, Topic,
+    read_lenient,
+};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::output::{RESTART_TIMEOUT, get_with_retry};
-use crate::changes::{Changes, Message, Topic};
-use crate::client::{Client, percent_encode};
+use crate::changes::{Changes, Message};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
-use crate::rows::FromJson;
 
 /// The shortest and the longest pause between two polls.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
@@ -90,23 +94,33 @@ impl Watch {
     ///
     /// # Errors
     /// A listing is needed, and the agent stays unreachable.
-    pub(super) fn rows<T: FromJson>(&mut self, topic: Topic) -> Result<Vec<T>, Failure> {
+    pub(super) fn rows<T: DeserializeOwned + Default>(&mut self, topic: Topic) -> Result<Vec<T>, Failure> {
         if let Some(shared) = self.shared.as_deref().filter(|_| !self.is_polling()) {
             return Ok(lock(shared)
                 .tables
                 .get(&topic)
                 .into_iter()
                 .flat_map(BTreeMap::values)
-                .map(T::from_json)
+                .map(read_lenient)
                 .collect());
         }
-        let service = self.service.iter().map(|service| format!("service={}", percent_encode(service)));
-        let query: Vec<String> = service.chain(self.at_least.map(|hlc| format!("at_least={hlc}"))).collect();
         let began = Instant::now();
-        let list =
-            get_with_retry(&self.client, format!("{}?{}", topic.as_str(), query.join("&")).trim_end_matches('?'));
+        let list = self.fetch(topic);
         self.spent += began.elapsed();
-        list.map(|list: Value| Vec::from_json(&list))
+        Ok(read_lenient(&list?))
+    }
+
+    fn fetch(&self, topic: Topic) -> Result<Value, Failure> {
+        let client = &self.client.at_least(self.at_least);
+        match topic {
+            Topic::Nodes => get_with_retry(client, ListNodes.untyped()),
+            Topic::Stacks => get_with_retry(client, ListStacks.untyped()),
+            Topic::Services => get_with_retry(client, ListServices.untyped()),
+            Topic::Allocations => get_with_retry(client, ListAllocations { service: self.service.clone() }.untyped()),
+            Topic::Rollouts => get_with_retry(client, ListRollouts.untyped()),
+            Topic::Problems => get_with_retry(client, ListProblems.untyped()),
+            Topic::Events => get_with_retry(client, ListEvents { follow: false }.untyped()),
+        }
     }
 
     /// Waits until the rows may have changed, or for `longest`. Returns false if they have not changed.
@@ -152,7 +166,7 @@ impl Watch {
         let mirror =
             Mirror { tables: BTreeMap::new(), link: Link::Opening, has_changed: true, synced_at: Instant::now() };
         let shared = Arc::new((Mutex::new(mirror), Condvar::new()));
-        let changes = Changes::new(&self.client, self.topics).at_least(self.at_least);
+        let changes = Changes::new(&self.client.at_least(self.at_least), self.topics);
         let weak = Arc::downgrade(&shared);
         let filter = Arc::clone(&self.filter);
         std::thread::spawn(move || follow(changes, &weak, &filter));
@@ -214,9 +228,10 @@ mod tests {
     use std::io::{BufRead as _, BufReader, Write as _};
     use std::os::unix::net::{UnixListener, UnixStream};
 
+    use dunlin_api::NodeRow;
+
     use super::*;
     use crate::command::tests::agent;
-    use crate::rows::NodeRow;
 
     fn names(watch: &mut Watch) -> Vec<String> {
         watch.rows::<NodeRow>(Topic::Nodes).expect("rows").into_iter().map(|row| row.name).collect()
@@ -226,7 +241,7 @@ mod tests {
     fn older_agent_is_polled() {
         let dir = tempfile::tempdir().expect("a folder");
         let requests = agent(dir.path(), |_| Some(r#"[{"name": "oslo"}]"#.to_owned()));
-        let mut watch = Watch::new(&Client::new(dir.path()), &[Topic::Nodes], Some(7));
+        let mut watch = Watch::new(&crate::client::local(dir.path()), &[Topic::Nodes], Some(7));
         assert!(watch.wait(Duration::ZERO).expect("an answer") && watch.is_polling());
         assert_eq!(names(&mut watch), ["oslo"]);
         assert!(requests.recv().expect("a request").contains("/v1/nodes?at_least=7 "));
@@ -242,7 +257,7 @@ mod tests {
             let body = r#"{"error": "busy", "kind": "too-many", "reason": "too-many-streams"}"#;
             write!(stream, "HTTP/1.1 429 Too Many Requests\r\n\r\n{body}").expect("room");
         });
-        let mut watch = Watch::new(&Client::new(dir.path()), &[Topic::Nodes], None);
+        let mut watch = Watch::new(&crate::client::local(dir.path()), &[Topic::Nodes], None);
         assert!(watch.wait(Duration::ZERO).expect("an answer") && watch.is_polling());
         agent.join().expect("a request");
     }
@@ -270,7 +285,7 @@ mod tests {
             let (second, _) = serve(&socket, &put("half"));
             (second, serve(&socket, &[reset, &put("rome"), synced].concat()))
         });
-        let mut watch = Watch::new(&Client::new(dir.path()), &[Topic::Nodes], None);
+        let mut watch = Watch::new(&crate::client::local(dir.path()), &[Topic::Nodes], None);
         loop {
             watch.wait(TICK).expect("an agent");
             match names(&mut watch).join(" ").as_str() {

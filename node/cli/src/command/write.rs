@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dunlin_api::{DropBody, RemoveBody, ScaleBody, WrittenBody};
+use dunlin_api::{DropBody, RemoveBody, RemoveService, RemoveStack, ScaleBody, ScaleService, WrittenBody};
 use dunlin_core::contract::Ack;
 
 use super::{CommandResult, volume};
@@ -74,7 +74,7 @@ pub(super) fn scale(client: &Client, args: &Scale) -> CommandResult {
         ack: ack(&args.durability)?,
         timeout_ms: timeout_ms(&args.durability),
     };
-    let written: WrittenBody = client.post("scale", &body, timeout(&args.durability))?;
+    let written = client.send(ScaleService, &body, timeout(&args.durability))?;
     report(&written, &format!("{service} scaled to {replicas}"), args.json)
 }
 
@@ -87,12 +87,12 @@ pub(super) fn rm(client: &Client, args: &Rm) -> CommandResult {
         let service = args.stack.clone();
         let ack = ack(&args.durability)?;
         let body = DropBody { service, ack, timeout_ms: timeout_ms(&args.durability) };
-        let written: WrittenBody = client.post("services/remove", &body, timeout(&args.durability))?;
+        let written = client.send(RemoveService, &body, timeout(&args.durability))?;
         return report(&written, &format!("{} removed", args.stack), args.json);
     }
     let body =
         RemoveBody { stack: args.stack.clone(), ack: ack(&args.durability)?, timeout_ms: timeout_ms(&args.durability) };
-    let written: WrittenBody = client.post("remove", &body, timeout(&args.durability))?;
+    let written = client.send(RemoveStack, &body, timeout(&args.durability))?;
     let code = report(&written, &format!("stack {} removed", args.stack), args.json)?;
     if args.volumes {
         let volumes = volume::fetch_stack_volumes(client, &args.stack, timeout(&args.durability))?;

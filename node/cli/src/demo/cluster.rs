@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use dunlin_api::{Endpoint as _, GetStatus, ListNodes, NodeRow};
+
 use super::guard::{kill_all, processes_in};
 use crate::client::Client;
 use crate::command::init::InitDocument;
 use crate::failure::{Failure, Kind};
-use crate::rows::NodeRow;
 
 /// The polling interval.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(15);
@@ -59,7 +60,11 @@ impl Cluster {
             if n == 0 {
                 let first = &cluster.nodes[0];
                 wait("the first agent to answer", Duration::from_secs(20), || {
-                    first.client.get::<serde::de::IgnoredAny>("status").map(drop).map_err(|_| cluster.log_tail(0))
+                    first
+                        .client
+                        .get(GetStatus.read_as::<serde::de::IgnoredAny>())
+                        .map(drop)
+                        .map_err(|_| cluster.log_tail(0))
                 })?;
             }
         }
@@ -130,9 +135,9 @@ impl Cluster {
 
     /// Succeeds if this node sees all nodes alive.
     pub(super) fn sees_all_alive(&self, n: usize) -> Result<(), String> {
-        let rows: Vec<NodeRow> = self.nodes[n].client.get("nodes").map_err(|_| self.log_tail(n))?;
+        let rows: Vec<NodeRow> = self.nodes[n].client.get(ListNodes).map_err(|_| self.log_tail(n))?;
         // A known name means that the node's header, and so its capacity, has arrived. Only then can it get replicas.
-        let alive = rows.iter().filter(|r| r.state == "alive" && !r.name.is_empty()).count();
+        let alive = rows.iter().filter(|r| r.state.as_deref() == Some("alive") && !r.name.is_empty()).count();
         if alive == self.nodes.len() {
             return Ok(());
         }
@@ -150,7 +155,7 @@ fn node(dir: &Path, n: u8) -> Result<Node, Failure> {
     Ok(Node {
         name: format!("n{n}"),
         address: IpAddr::V4(Ipv4Addr::new(127, 100 + block, sub, n)),
-        client: Client::new(&dir),
+        client: crate::client::local(&dir),
         dir,
         agent: None,
     })

@@ -15,14 +15,13 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{DeployBody, WrittenBody};
+use dunlin_api::{AllocationRow, DeployBody, DeployStack, ListAllocations};
 use serde::Serialize;
 
 use crate::args::Demo;
 use crate::command::{CommandResult, project};
 use crate::failure::Failure;
 use crate::render;
-use crate::rows::AllocationRow;
 use cluster::{Cluster, POLL_INTERVAL, wait};
 use guard::Guard;
 
@@ -189,7 +188,7 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
         timeout_ms: 10_000,
     };
     let start = Instant::now();
-    let _: WrittenBody = cluster.nodes[0].client.post("deploy", &body, Duration::from_secs(10))?;
+    cluster.nodes[0].client.send(DeployStack, &body, Duration::from_secs(10))?;
     wait("all replicas to be healthy", TIMEOUT, || {
         if healthy_elsewhere(cluster, 0, "")? { Ok(()) } else { Err(describe(cluster, 0)) }
     })?;
@@ -197,7 +196,7 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
 }
 
 fn rows(cluster: &Cluster, via: usize) -> Result<Vec<AllocationRow>, String> {
-    cluster.nodes[via].client.get("allocations").map_err(|_| cluster.log_tail(via))
+    cluster.nodes[via].client.get(ListAllocations::default()).map_err(|_| cluster.log_tail(via))
 }
 
 fn describe(cluster: &Cluster, via: usize) -> String {

@@ -134,6 +134,11 @@ pub(crate) fn cell(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.to_owned()
 }
 
+/// The text of an optional field; empty if there is none.
+pub(crate) fn or_empty(text: &Option<String>) -> &str {
+    text.as_deref().unwrap_or_default()
+}
+
 /// The first eight characters of an id or a revision, as a cell.
 pub(crate) fn short_id(id: &str) -> String {
     cell(id).chars().take(8).collect()

@@ -21,7 +21,7 @@ use dunlin_gossip::time::Instant;
 use dunlin_placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant};
 use dunlin_placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica, order_key};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 pub(crate) use plan::warnings_of;
 pub use plan::{Planned, plan};
@@ -34,13 +34,13 @@ use misses::{Tally, describe_data_home};
 use turns::StopFirstQueue;
 
 /// The predicted change for one replica.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Move {
     /// `stack/service.slot`.
     pub replica: String,
     /// `start`, `replace` (a new revision on the same node), `move`, `stay` (it keeps running because no node has room
     /// for its successor), `stop`, or `wait`.
-    pub action: &'static str,
+    pub action: String,
     /// Its current node; empty if it has none.
     pub from: String,
     /// Its predicted node; empty if it would have none.
@@ -53,12 +53,12 @@ pub struct Move {
 impl Move {
     /// True if no node can take the replica.
     fn lacks_place(&self) -> bool {
-        matches!(self.action, "wait" | "stay")
+        matches!(self.action.as_str(), "wait" | "stay")
     }
 }
 
 /// The free resources of all placement candidates.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Headroom {
     /// The number of candidates.
     pub nodes: usize,
@@ -141,7 +141,7 @@ fn take_leaseless(
     let newly_waiting = leased.map(|(replica, _)| replica).filter(|replica| !has_waited(replica));
     let waits = newly_waiting.map(|replica| Move {
         replica: replica_text(view, &replica),
-        action: "wait",
+        action: "wait".into(),
         from: from(&replica).map(|node| node_name(view, node)).unwrap_or_default(),
         to: String::new(),
         why: Vec::from(["no majority of the voters is left to grant its lease".to_string()]),
@@ -279,7 +279,7 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         }
         let text = |node: Option<NodeId>| node.map(|node| node_name(view, node)).unwrap_or_default();
         let replica = replica_text(view, waiting.replica);
-        moves.insert(waiting.replica, Move { replica, action, from: text(from), to: text(to), why });
+        moves.insert(waiting.replica, Move { replica, action: action.into(), from: text(from), to: text(to), why });
         if head.is_some() {
             let more = rolling.follow(waiting.replica, (ledger, view, nodes), preemption, &mut moves);
             queued.extend(more.into_iter().map(|next| QueuedReplica { round: round + 1, ..next }));

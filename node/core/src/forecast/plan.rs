@@ -15,7 +15,7 @@ use dunlin_gossip::wire::codec;
 use dunlin_placement::orders_misfit;
 use dunlin_placement::preempt::Preemption;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::turns::{StopFirstQueue, queue_kept, replace_in_place};
 use super::{
@@ -30,7 +30,7 @@ use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
 
 /// The predicted effect of a deploy.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Planned {
     /// The number of unchanged replicas.
     pub keep: usize,
@@ -205,7 +205,13 @@ fn classify_claims<'a>(
                     after.set_allocation(node, id, None);
                     let replica = replica_text(view, &replica);
                     let from = node_name(view, node);
-                    held.changes.push(Move { replica, action: "stop", from, to: String::new(), why: Vec::new() });
+                    held.changes.push(Move {
+                        replica,
+                        action: "stop".into(),
+                        from,
+                        to: String::new(),
+                        why: Vec::new(),
+                    });
                 }
             }
         }
@@ -240,7 +246,7 @@ const NEVER: Hlc = Hlc(u64::MAX);
 fn unplaced_warnings(changes: &[Move], stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Vec<String> {
     let mut counts: BTreeMap<(&str, &str), (usize, &Move)> = BTreeMap::new();
     for change in changes.iter().filter(|change| change.lacks_place()) {
-        counts.entry((service_of(change), change.action)).or_insert((0, change)).0 += 1;
+        counts.entry((service_of(change), change.action.as_str())).or_insert((0, change)).0 += 1;
     }
     let line = |((service, action), (count, first)): ((&str, &str), (usize, &Move))| {
         let own = service.split_once('/').filter(|(of, _)| *of == stack.as_str());

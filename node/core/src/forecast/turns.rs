@@ -54,7 +54,7 @@ pub(super) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     preemption.assign(index, &request, ledger);
     let replica = replica_text(view, waiting.replica);
     let at = node_name(view, node);
-    Some(Move { replica, action: "replace", from: at.clone(), to: at, why: Vec::new() })
+    Some(Move { replica, action: "replace".into(), from: at.clone(), to: at, why: Vec::new() })
 }
 
 /// The services whose old replicas stop before the new ones start.
@@ -149,7 +149,7 @@ impl<'a> StopFirstQueue<'a> {
             for QueuedReplica { waiting, from, .. } in behind {
                 let at = from.map(|node| node_name(view, node)).unwrap_or_default();
                 let replica = replica_text(view, waiting.replica);
-                let stays = Move { replica, action: "stay", from: at.clone(), to: at, why: why.clone() };
+                let stays = Move { replica, action: "stay".into(), from: at.clone(), to: at, why: why.clone() };
                 moves.entry(waiting.replica).or_insert(stays);
             }
         }

@@ -59,7 +59,7 @@ pub enum Change {
 }
 
 /// The predicted effect of the changes.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Supposed {
     /// Nodes that would be gone, or drained.
     pub gone: Vec<String>,
@@ -164,7 +164,7 @@ fn predict_moves(
     for (relief, to) in plan_moves(after, &candidates, &mut ledger, added.into_iter()) {
         moves.push(Move {
             replica: replica_text(view, &relief.replica),
-            action: "move",
+            action: "move".into(),
             from: node_name(after, relief.from),
             to: node_name(after, to),
             why: Vec::from(["rebalancing".to_string()]),

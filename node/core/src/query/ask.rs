@@ -15,8 +15,9 @@ use dunlin_placement::preempt::find_victims;
 use dunlin_placement::rank::{rank, replica_hash};
 use dunlin_placement::{Candidate, ConstraintSet, Misfit, PlanLedger, Score, WaitingReplica, attribute, request_text};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use super::ModelObject;
 use crate::allocation::learn::{initial_reservation, is_learnable};
 use crate::contract::{Problem, ServiceProblem};
 use crate::engine::Node;
@@ -28,7 +29,7 @@ use crate::text::{bytes, cpus, node_name, replica_text};
 use crate::view::{InForce, View};
 
 /// The explanation of a replica's placement.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Explained {
     /// `stack/service.slot`.
     pub replica: String,
@@ -51,7 +52,7 @@ pub struct Explained {
 }
 
 /// A move by rebalancing: a node that joined or became available again took the replica from a fuller node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Taken {
     /// The node that took the replica.
     pub by: String,
@@ -64,7 +65,7 @@ pub struct Taken {
 }
 
 /// A node as a candidate for a replica.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct CandidateRow {
     /// Its name.
     pub node: String,
@@ -75,7 +76,8 @@ pub struct CandidateRow {
     /// Its sort key in the replica's rendezvous order, where smaller is earlier; none while it is down.
     pub rank: Option<u64>,
     /// Its score; none unless it is among the first `k` fitting nodes of that order.
-    pub score: Option<Score>,
+    #[schemars(with = "Option<Score>")]
+    pub score: Option<ModelObject>,
     /// The rule that excludes the node.
     pub refused: Option<String>,
     /// Free CPU, in thousandths.
@@ -140,7 +142,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
             node_id: id.to_string(),
             place,
             rank: candidate.map(|c| rank(replica_hash(&replica), c.hash, c.weight).0),
-            score: place.and_then(|place| ladder.get(place)).and_then(|(.., score)| *score),
+            score: place.and_then(|place| ladder.get(place)).and_then(|(.., score)| score_parts((*score)?)),
             refused,
             cpu_left_milli: left.base.cpu_milli,
             memory_left_bytes: left.base.memory_bytes,
@@ -325,4 +327,9 @@ fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), ServiceProble
             Err(ServiceProblem::AmbiguousReplica { text: text.into(), matches: names })
         }
     }
+}
+
+/// The parts of a score by name. A row has them in this form, so that a client can show the parts of a newer agent.
+fn score_parts(score: Score) -> Option<ModelObject> {
+    serde_json::to_value(score).ok()?.as_object().cloned()
 }

@@ -194,7 +194,7 @@ impl Feed {
         let waiting = waiting_replicas(node, [(key, force)]);
         let problems = problems::of_service(node, (key, force), &waiting, &rollout, wall);
         let has_dependent_rows = self.refresh_dependent_allocations(node, key);
-        let is_at_rest = matches!(service.state, "ready" | "complete") && service.waiting.is_empty();
+        let is_at_rest = matches!(service.state.as_str(), "ready" | "complete") && service.waiting.is_empty();
         if is_at_rest && problems.is_empty() && !has_dependent_rows {
             self.unsettled.remove(key);
         } else {

@@ -7,14 +7,14 @@ use core::cmp::Reverse;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Phase, ReplicaKey};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::allocation::past::PastAllocation;
 use crate::engine::Node;
 use crate::text::{node_name, replica_text};
 
 /// An allocation that has run and is gone, or stopping.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PastAllocationRow {
     /// Its id, by which its output is read.
     pub id: String,

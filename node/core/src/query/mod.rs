@@ -84,7 +84,7 @@ fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
     Some(NodeRow {
         id: id.to_string(),
         name: header.map_or_else(String::new, |h| h.name.to_string()),
-        state: known.state,
+        state: known.state.map(|state| state.to_string()),
         address: header.and_then(|h| h.addresses.first()).map_or_else(String::new, ToString::to_string),
         zone: text(header.and_then(|h| h.labels.get("zone"))),
         cordoned: orders.cordoned,
@@ -98,8 +98,8 @@ fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
         memory_reserved_bytes: known.reserved.base.memory_bytes,
         allocations: known.allocations.len(),
         devices: header.map(|h| h.supply.devices.iter().map(device_text).collect()).unwrap_or_default(),
-        drivers: header.map(|h| h.drivers.iter().map(|d| driver_word(*d)).collect()).unwrap_or_default(),
-        faults: view.faults_of(id).map(|(fault, _)| ProblemReason::from(fault).code()).collect(),
+        drivers: header.map(|h| h.drivers.iter().map(|d| driver_word(*d).into()).collect()).unwrap_or_default(),
+        faults: view.faults_of(id).map(|(fault, _)| ProblemReason::from(fault).code().into()).collect(),
         version: text(header.map(|h| &h.version)),
         me: id == view.me(),
         voter: node.voters().voters.contains(&id),
@@ -174,7 +174,7 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
     };
     ServiceRow {
         service: key.to_string(),
-        kind: force.service.mode.kind().as_str(),
+        kind: force.service.mode.kind().as_str().into(),
         revision: force.revision.to_string(),
         replicas_wanted: wanted,
         running: live.len(),
@@ -185,7 +185,7 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
         ports: port_texts(&force.service.spec),
         workload: workload_text(&force.service.spec),
         digest: images::digest(&force.service.spec).map(ToString::to_string),
-        state,
+        state: state.into(),
         waiting: wait.why,
         schedule: cron.map(runs::schedule),
         next_run_ms: view.next_run(key).map(|at| at.saturating_mul(1_000)).filter(|_| state != "suspended"),

@@ -7,14 +7,14 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{Allocation, Reach, ServiceKey};
 use dunlin_names::Instance;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::dns_names;
 use crate::engine::Node;
 use crate::text::{node_name, replica_text};
 
 /// An allocation as DNS sees it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NamedRow {
     /// `stack/service.slot`.
     pub replica: String,

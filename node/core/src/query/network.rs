@@ -8,7 +8,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, NetworkName, Phase, ReplicaKey, ServiceKey, TunnelKind};
 use dunlin_network::{Host, Location, Membership, Readiness, Replica, Service};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::engine::Node;
 use crate::network::{Namespace, map};
@@ -16,7 +16,7 @@ use crate::text::{node_name, replica_text};
 use crate::view::View;
 
 /// The whole service network. Everything is empty while the cluster has no pools.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkReport {
     /// The range from which hosts claim their subnets.
     pub container_pool: Option<String>,
@@ -29,14 +29,14 @@ pub struct NetworkReport {
 }
 
 /// A host's part in the service network.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkHostRow {
     /// Its node's name.
     pub node: String,
     /// Its node's id.
     pub node_id: String,
     /// Its WireGuard device, `kernel` or `user-space`; none if it takes no part.
-    pub device: Option<&'static str>,
+    pub device: Option<String>,
     /// The UDP port of its tunnel.
     pub port: Option<u16>,
     /// The host's own address in the container pool.
@@ -50,7 +50,7 @@ pub struct NetworkHostRow {
 }
 
 /// A Compose network.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkRow {
     /// Its name in the cluster.
     pub name: String,
@@ -63,7 +63,7 @@ pub struct NetworkRow {
 }
 
 /// A service in one network.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkMemberRow {
     /// `stack/service`.
     pub service: String,
@@ -78,18 +78,18 @@ pub struct NetworkMemberRow {
 }
 
 /// An allocation in a network.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkReplicaRow {
     /// `stack/service.slot`.
     pub replica: String,
     /// Its node's name.
     pub node: String,
     /// `container` if it has an address, `host` if it uses its host's network, or `outside`.
-    pub location: &'static str,
+    pub location: String,
     /// Its container's address.
     pub address: Option<String>,
     /// `starting`, `running`, `ready` or `stopping`.
-    pub state: &'static str,
+    pub state: String,
 }
 
 /// The service network as this node sees it.
@@ -123,8 +123,8 @@ fn host_row(node: NodeId, host: &Host) -> NetworkHostRow {
         node: host.name.to_string(),
         node_id: node.to_string(),
         device: host.tunnel.map(|tunnel| match tunnel.kind {
-            TunnelKind::Kernel => "kernel",
-            TunnelKind::UserSpace => "user-space",
+            TunnelKind::Kernel => "kernel".into(),
+            TunnelKind::UserSpace => "user-space".into(),
         }),
         port: host.tunnel.map(|tunnel| tunnel.port),
         address: host.pool_address().map(|address| address.to_string()),
@@ -152,14 +152,16 @@ fn replica_row(view: &View, service: &ServiceKey, replica: &Replica) -> NetworkR
             Location::Container(_) => "container",
             Location::Host => "host",
             Location::Outside => "outside",
-        },
+        }
+        .into(),
         address: replica.address().map(|address| address.to_string()),
         state: match replica.readiness {
             Readiness::Starting => "starting",
             Readiness::Running => "running",
             Readiness::Ready => "ready",
             Readiness::Stopping => "stopping",
-        },
+        }
+        .into(),
     }
 }
 

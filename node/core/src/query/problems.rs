@@ -18,7 +18,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ServiceKey, StackName};
 use dunlin_gossip::time::{Duration, Wall};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::allocations::{Waiting, waiting_replicas};
 use super::waves::wave_row;
@@ -33,18 +33,18 @@ use crate::view::InForce;
 const STUCK_AFTER: Duration = Duration::from_secs(120);
 
 /// Something that is wrong now.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ProblemRow {
     /// Identifies the problem for as long as it lasts.
     pub key: String,
     /// Orders the problems: the lowest is the worst. Equal ranks are ordered by `key`.
     pub rank: usize,
     /// `error` or `warning`.
-    pub severity: &'static str,
+    pub severity: String,
     /// A stable code, such as `crash-loop`.
-    pub reason: &'static str,
+    pub reason: String,
     /// The kind of the subject: `node`, `service`, `stack` or `conflict`.
-    pub kind: &'static str,
+    pub kind: String,
     /// The name of the node, service, stack or conflict.
     pub subject: String,
     /// How many replicas have the problem; 1 if it is not one of replicas.
@@ -74,9 +74,9 @@ impl ProblemRow {
         Self {
             key: format!("{}:{subject}", reason.code()),
             rank: reason.rank(),
-            severity: reason.severity(),
-            reason: reason.code(),
-            kind,
+            severity: reason.severity().into(),
+            reason: reason.code().into(),
+            kind: kind.into(),
             subject,
             count: 1,
             replica: None,
@@ -174,7 +174,7 @@ fn of_rollout(
     let (asked, _) = view.last_written(key)?;
     let failure = view.failures(key, asked).min_by_key(|failure| failure.at);
     let failed_at = failure.map(|failure| failure.at);
-    let (reason, verb, since) = match rollout.state {
+    let (reason, verb, since) = match rollout.state.as_str() {
         "failed" => (ProblemReason::RolloutFailed, "has failed", failed_at),
         "rolling-back" => (ProblemReason::RolledBack, "is rolling back", failed_at),
         "rolled-back" => (ProblemReason::RolledBack, "was rolled back", failed_at),

@@ -10,7 +10,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::behind::blocking_replica;
 use super::miss::reasons;
@@ -22,13 +22,13 @@ use crate::text::{node_name, replica_text};
 use crate::view::InForce;
 
 /// A service's rollout.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutRow {
     /// `stack/service`.
     pub service: String,
     /// `done`, `updating`, `canary` (the first ones wait to be promoted), `paused`, `failed`, `rolling-back` or
     /// `rolled-back`.
-    pub state: &'static str,
+    pub state: String,
     /// The revision in force.
     pub revision: String,
     /// The last deployed revision. It differs from `revision` after an automatic rollback.
@@ -44,9 +44,9 @@ pub struct RolloutRow {
     /// How many slots update at a time; 0 means all.
     pub parallelism: u32,
     /// `stop-first` or `start-first`.
-    pub order: &'static str,
+    pub order: String,
     /// `retry`, `pause`, `continue` or `rollback`.
-    pub on_failure: &'static str,
+    pub on_failure: String,
     /// How long after the last slot became ready a failure still counts (milliseconds); 0 if failures never count.
     pub monitor_ms: u64,
     /// The time by which all slots were ready (milliseconds since 1970, by their nodes' clocks). Null unless `state` is
@@ -63,7 +63,7 @@ pub struct RolloutRow {
 }
 
 /// The last write of a service.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct WriteRow {
     /// Its stamp.
     pub hlc: u64,
@@ -74,7 +74,7 @@ pub struct WriteRow {
 }
 
 /// A replica that failed its new revision.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct FailureRow {
     /// `stack/service.slot`.
     pub replica: String,
@@ -89,12 +89,12 @@ pub struct FailureRow {
 }
 
 /// A revision of a service.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RevisionRow {
     /// Its id, which `dunlin rollback --to` takes.
     pub revision: String,
     /// `in-force`, `failed` or `kept`.
-    pub state: &'static str,
+    pub state: String,
     /// When it was deployed or replaced (milliseconds since 1970).
     pub at_ms: u64,
     /// The command or the image.
@@ -155,7 +155,7 @@ pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow 
     let monitor = if is_way && policy.on_failure != FailureAction::Retry { policy.monitor } else { Duration::ZERO };
     RolloutRow {
         service: key.to_string(),
-        state,
+        state: state.into(),
         revision: force.revision.to_string(),
         asked: asked.to_string(),
         written: last_write(node, key),
@@ -163,8 +163,8 @@ pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow 
         updated,
         replicas: wanted.len(),
         parallelism: policy.parallelism,
-        order: policy.order.as_str(),
-        on_failure: policy.on_failure.as_str(),
+        order: policy.order.as_str().into(),
+        on_failure: policy.on_failure.as_str().into(),
         monitor_ms: u64::try_from(monitor.as_millis()).unwrap_or(u64::MAX),
         ready_since_ms: (state == "done" && !monitor.is_zero()).then(|| ready_since(node, key, force)).flatten(),
         canaries: register.and_then(|rollout| rollout.policy.canary).map_or(0, |canary| canary.count),
@@ -331,7 +331,8 @@ fn revisions(node: &Node, key: &ServiceKey, force: &InForce, asked: RevisionId) 
             () if revision == force.revision => "in-force",
             () if view.failures(key, revision).next().is_some() => "failed",
             () => "kept",
-        },
+        }
+        .into(),
         at_ms,
         workload: workload_text(spec),
         digest: crate::images::digest(spec).map(ToString::to_string),

@@ -4,9 +4,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use dunlin_gossip::contract::MemberState;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::counts::Counts;
 
@@ -14,15 +13,14 @@ use crate::counts::Counts;
 pub type ModelObject = serde_json::Map<String, serde_json::Value>;
 
 /// A node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRow {
     /// Its id.
     pub id: String,
     /// Its name; empty while its header has not arrived.
     pub name: String,
     /// `alive`, `suspect`, `down` or `left`; none if unknown.
-    #[schemars(with = "Option<String>")]
-    pub state: Option<MemberState>,
+    pub state: Option<String>,
     /// The first address of its gossip port.
     pub address: String,
     /// The label `zone`, empty if it has none.
@@ -50,9 +48,9 @@ pub struct NodeRow {
     /// Its devices, as `4 gpu T4`.
     pub devices: Vec<String>,
     /// Its available drivers: `exec`, `docker`.
-    pub drivers: Vec<&'static str>,
+    pub drivers: Vec<String>,
     /// The faults of its host: `engine-down`, `disk-full`, `disk-hung`, `engine-disk-full`.
-    pub faults: Vec<&'static str>,
+    pub faults: Vec<String>,
     /// The agent's version.
     pub version: String,
     /// True for the node that answers.
@@ -62,12 +60,12 @@ pub struct NodeRow {
 }
 
 /// A service.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceRow {
     /// `stack/service`.
     pub service: String,
     /// `service`, `global`, `job`, `global-job` or `cron`.
-    pub kind: &'static str,
+    pub kind: String,
     /// Its revision.
     pub revision: String,
     /// The desired number of replicas. For a global service, the number of suitable nodes. For a cron service, the
@@ -92,7 +90,7 @@ pub struct ServiceRow {
     /// For a service: `ready`, `starting`, `waiting` (replicas without an owner) or `updating`. For a job: `running`,
     /// `waiting`, `complete` or `failed`. For a cron service: `scheduled`, `running`, `waiting` or `suspended` (no
     /// replicas).
-    pub state: &'static str,
+    pub state: String,
     /// Why replicas wait: each reason and on how many nodes.
     pub waiting: Vec<String>,
     /// A cron service's schedule: the expression and the time zone.
@@ -104,12 +102,12 @@ pub struct ServiceRow {
 }
 
 /// A run of a cron service.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RunRow {
     /// When it was due (milliseconds since 1970). Its slots are named by this time in seconds: `SECONDS-1` and so on.
     pub due_ms: u64,
     /// `succeeded`, `failed`, `running`, or `waiting` for a node.
-    pub state: &'static str,
+    pub state: String,
     /// The number of its slots that succeeded.
     pub succeeded: usize,
     /// The number of its slots that failed permanently.
@@ -121,7 +119,7 @@ pub struct RunRow {
 }
 
 /// An allocation, or a replica that waits for one.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct AllocationRow {
     /// Its id; empty while the replica waits.
     pub id: String,
@@ -134,7 +132,7 @@ pub struct AllocationRow {
     /// Its node's id.
     pub node_id: String,
     /// Its phase, or `waiting`; `lost` if its node is down.
-    pub phase: &'static str,
+    pub phase: String,
     /// True if it is ready to receive traffic.
     pub ready: bool,
     /// Its revision.
@@ -162,13 +160,13 @@ pub struct AllocationRow {
     /// The exit code of a finished slot, if it has one.
     pub exit_code: Option<i32>,
     /// Why a waiting replica has no node, as a stable code such as `no-node-fits`. None in every other phase.
-    pub reason: Option<&'static str>,
+    pub reason: Option<String>,
     /// Details for people. For a waiting replica, why no node takes it.
     pub detail: String,
 }
 
 /// The number of members in each state.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MemberCounts {
     /// Members that respond, including this node.
     pub alive: usize,
@@ -181,7 +179,7 @@ pub struct MemberCounts {
 }
 
 /// The status of this node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct StatusRow {
     /// The cluster's id.
     pub cluster: String,
@@ -228,7 +226,7 @@ pub struct StatusRow {
 }
 
 /// A join token; its secret is not kept anywhere.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TokenRow {
     /// Its public id.
     pub id: String,
@@ -247,7 +245,7 @@ pub struct TokenRow {
 }
 
 /// A stack.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct StackRow {
     /// Its name.
     pub stack: String,
@@ -266,7 +264,7 @@ pub struct StackRow {
 }
 
 /// A deploy that is in its first wave.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct WaveRow {
     /// The stamp of the deploy.
     pub deployed: u64,
@@ -281,10 +279,10 @@ pub struct WaveRow {
 }
 
 /// A node of a first wave.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct WaveNodeRow {
     /// Its name.
     pub node: String,
     /// `acting`, `well`, `restarted`, `left-out`, `refused`, or its member state if it is not alive.
-    pub state: &'static str,
+    pub state: String,
 }

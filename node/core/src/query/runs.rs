@@ -63,7 +63,7 @@ pub(super) fn runs(view: &View, service: &ServiceKey, cron: &Cron) -> Vec<RunRow
         let is_over = matches!(state, "failed" | "succeeded");
         RunRow {
             due_ms: due.saturating_mul(1_000),
-            state,
+            state: state.into(),
             succeeded: sum.succeeded,
             failed: sum.failed,
             began_ms: sum.began,

@@ -5,17 +5,16 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{DataOwner, Home, ServiceKey, VolumeName};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::engine::Node;
 use crate::forecast::misses::home_name;
 use crate::text::replica_text;
 
 /// A volume that has a home.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeRow {
     /// The volume's name in the container engine.
     pub volume: String,
@@ -26,8 +25,7 @@ pub struct VolumeRow {
     /// That node's id.
     pub node_id: String,
     /// That node's state; none if it is unknown or was removed.
-    #[schemars(with = "Option<String>")]
-    pub state: Option<MemberState>,
+    pub state: Option<String>,
     /// When the node became its home (milliseconds since 1970).
     pub since_ms: u64,
     /// The services that mount it.
@@ -50,7 +48,7 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
         stack: home.stack.as_ref().map(ToString::to_string),
         node: home_name(view, home.node),
         node_id: home.node.to_string(),
-        state: view.nodes().get(&home.node).and_then(|known| known.state),
+        state: view.nodes().get(&home.node).and_then(|known| known.state).map(|state| state.to_string()),
         since_ms: home.since.wall().0,
         mounted_by: (users.get(volume).into_iter().flatten().copied().chain(view.implicit_users(volume)))
             .map(ToString::to_string)

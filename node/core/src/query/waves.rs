@@ -36,7 +36,7 @@ pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
         stays |= matches!(state, "restarted" | "left-out" | "refused" | "left");
         let name = node_name(node.view(), *first);
         words.push(alloc::format!("{name}: {words_of}"));
-        nodes.push(WaveNodeRow { node: name, state });
+        nodes.push(WaveNodeRow { node: name, state: state.into() });
     }
     let end = if stays { "; the others keep the previous deploy until you deploy again or use --activate" } else { "" };
     let text = alloc::format!("first wave of stack {stack} on {}{end}", words.join(", "));

@@ -73,7 +73,7 @@ impl PortCheck {
         if own.is_loopback() {
             return row;
         }
-        let verdict = row.verdict;
+        let verdict = row.verdict.clone();
         let examine = move || {
             let device = dunlin_host::device_of(own);
             let silence =

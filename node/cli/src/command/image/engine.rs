@@ -4,12 +4,10 @@ use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use dunlin_api::LocalImageBody;
+use dunlin_api::{LocalImageBody, percent_encode};
 use dunlin_core::images::BUILT_LABEL;
 use dunlin_core::images::origin::{Origin, Provenance};
 use serde_json::Value;
-
-use crate::client::percent_encode;
 
 /// The timeout for inspecting an image.
 const INSPECT: Duration = Duration::from_secs(5);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use dunlin_api::{LocalImageBody, MissingParts, PushBody, PushedImage, StoredLayer};
+use dunlin_api::{FinishPush, LocalImageBody, PreparePush, PushBody, UploadLayer};
 use dunlin_core::images::stored::{MAX_STORED_FILES, StoredImage, files_name};
 use dunlin_gossip::model::FileTree;
 use dunlin_images::Digest;
@@ -39,13 +39,12 @@ fn push(client: &Client, name: String, packed: &Packed) -> Result<String, Failur
     let id = Digest::of(packed.config.as_bytes()).to_string();
     let diff_ids = vec![packed.diff_id.to_string()];
     let image = LocalImageBody { name, id, architecture: String::new(), diff_ids, unverified_digests: Vec::new() };
-    let missing: MissingParts = client.post("images/prepare", &image, QUERY_TIMEOUT)?;
+    let missing = client.send(PreparePush, &image, QUERY_TIMEOUT)?;
     if !missing.layers.is_empty() {
-        let _stored: StoredLayer =
-            client.put(&format!("images/layers/{}", packed.diff_id), packed.layer(), QUERY_TIMEOUT)?;
+        client.upload(UploadLayer { id: packed.diff_id.to_string() }, packed.layer(), QUERY_TIMEOUT)?;
     }
-    let pushed: PushedImage = client.post(
-        "images",
+    let pushed = client.send(
+        FinishPush,
         &PushBody { image, config: Some(packed.config.clone()), for_deploy: true },
         COPY_TIMEOUT,
     )?;

@@ -4,17 +4,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dunlin_agent::uninstall::has_peers;
-use dunlin_api::{OrderNodeBody, OrderWord, OrderedNode, WhatIfBody, default_timeout_ms};
+use dunlin_api::{
+    Endpoint as _, Events, GetStatus, LeaveCluster, ListAllocations, ListEvents, ListNodes, NodeRow, OrderNode,
+    OrderNodeBody, OrderWord, WhatIf, WhatIfBody, default_timeout_ms,
+};
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
-use serde_json::{Value, json};
 
 use super::{POLL_INTERVAL, is_agent_running};
 use crate::client::Client;
 use crate::command::node_edit::remaining_replicas;
 use crate::failure::{Failure, Kind};
 use crate::render;
-use crate::rows::{AllocationRow, NodeRow, WhatIfResult};
 
 /// The timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(default_timeout_ms());
@@ -42,20 +43,19 @@ pub(super) fn leave(
         eprintln!("warning: {0} stays drained; `dunlin node undrain {0}` ends that", me.name);
         Failure::failed(why)
     };
-    match client.post::<_, Value>("nodes/leave", &json!({}), REQUEST_TIMEOUT) {
+    match client.call(LeaveCluster.untyped(), REQUEST_TIMEOUT) {
         Err(failure) if failure.kind == Kind::Usage => return Err(stays_drained("its agent is an older version")),
         // A removed agent may exit before it answers.
         Ok(_) | Err(_) => {}
     }
     let has_exited = || is_agent_running(data_dir).map(|is_running| !is_running);
-    let is_removal = |event: &Value| event["reason"] == "self-removed";
-    let is_removed = || match client.get::<Vec<Value>>("events") {
-        Ok(events) => Ok(events.iter().any(is_removal)),
+    let is_removed = || match client.get(ListEvents { follow: false }) {
+        Ok(Events(events)) => Ok(events.iter().any(|event| event.reason.as_deref() == Some("self-removed"))),
         // A removed agent exits. One that does not answer may also be slow, or have crashed.
         Err(_) => Ok(has_exited()? && has_peers(data_dir).is_ok_and(|has_peers| !has_peers)),
     };
     if !wait_until(REMOVAL_TIMEOUT, is_removed)? {
-        let nodes: Vec<NodeRow> = client.get("nodes").unwrap_or_default();
+        let nodes = client.get(ListNodes).unwrap_or_default();
         return Err(stays_drained(explain_missing_removal(&nodes)));
     }
     wait_until(EXIT_TIMEOUT, has_exited)?;
@@ -66,7 +66,7 @@ pub(super) fn leave(
 fn explain_missing_removal(nodes: &[NodeRow]) -> &'static str {
     if nodes.is_empty() {
         "its agent does not answer"
-    } else if nodes.iter().any(|node| !node.me && node.state == "alive") {
+    } else if nodes.iter().any(|node| !node.me && node.state.as_deref() == Some("alive")) {
         "no other node has removed it; they may be out of reach, or run an older version"
     } else {
         "no other node answers; check this host's network"
@@ -75,13 +75,13 @@ fn explain_missing_removal(nodes: &[NodeRow]) -> &'static str {
 
 /// True for another node that is not known to be down. A suspect node is usually only slow.
 fn is_live_peer(node: &NodeRow) -> bool {
-    !node.me && matches!(node.state.as_str(), "alive" | "suspect")
+    !node.me && matches!(node.state.as_deref(), Some("alive" | "suspect"))
 }
 
 /// Drains the node. Waits for the replicas that fit elsewhere, and until the voters can do without this node.
 fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure> {
     let question = WhatIfBody { changes: vec![Change::Drain(format!("node={}", me.name))] };
-    let forecast: WhatIfResult = client.post("whatif", &question, REQUEST_TIMEOUT)?;
+    let forecast = client.send(WhatIf, &question, REQUEST_TIMEOUT)?;
     let will_move = |replica: &String| forecast.changes.iter().any(|c| c.action == "move" && c.replica == *replica);
     let order = OrderNodeBody {
         node: me.id.clone(),
@@ -92,10 +92,10 @@ fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure
         ack: Ack::Default,
         timeout_ms: default_timeout_ms(),
     };
-    client.post::<_, OrderedNode>("nodes/order", &order, REQUEST_TIMEOUT)?;
+    client.send(OrderNode, &order, REQUEST_TIMEOUT)?;
     render::print_line(&format!("draining node {}", me.name))?;
 
-    let remaining = || client.get::<Vec<AllocationRow>>("allocations").map(|rows| remaining_replicas(&rows, &me.id));
+    let remaining = || client.get(ListAllocations::default()).map(|rows| remaining_replicas(&rows, &me.id));
     wait_until(timeout, || Ok(!remaining()?.keys().any(will_move) && !is_needed_as_voter(client)?))?;
     for replica in remaining()?.keys() {
         eprintln!("warning: {replica} has not moved to another node, and stops now");
@@ -108,8 +108,8 @@ fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure
 
 /// True if this node is a voter, and the other live voters are no majority.
 fn is_needed_as_voter(client: &Client) -> Result<bool, Failure> {
-    let voters = client.get::<Value>("status")?["voters"].as_array().map_or(0, Vec::len);
-    let nodes: Vec<NodeRow> = client.get("nodes")?;
+    let voters = client.get(GetStatus.untyped())?["voters"].as_array().map_or(0, Vec::len);
+    let nodes = client.get(ListNodes)?;
     let others = nodes.iter().filter(|node| node.voter && is_live_peer(node)).count();
     Ok(nodes.iter().any(|node| node.me && node.voter) && 2 * others <= voters)
 }
@@ -133,8 +133,8 @@ mod tests {
     #[test]
     fn version_is_suspected_only_if_a_peer_is_alive() {
         let explain = |peer: &str| {
-            let me = NodeRow { me: true, state: "alive".to_owned(), ..NodeRow::default() };
-            explain_missing_removal(&[me, NodeRow { state: peer.to_owned(), ..NodeRow::default() }])
+            let me = NodeRow { me: true, state: Some("alive".to_owned()), ..NodeRow::default() };
+            explain_missing_removal(&[me, NodeRow { state: Some(peer.to_owned()), ..NodeRow::default() }])
         };
         assert!(explain("alive").contains("older version"));
         assert_eq!(explain("suspect"), "no other node answers; check this host's network");

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use dunlin_agent::identity::lock::{DataLock, LockError};
-use serde_json::Value;
+use dunlin_api::{Endpoint as _, GetStatus};
 
 pub(super) use files::write_package_files;
 use layout::Layout;
@@ -78,7 +78,7 @@ fn set_up_service(layout: &Layout, args: &Install, config: &str, membership: &Me
         return Ok(());
     }
     system::start_agent(has_changed)?;
-    wait_for_agent(&Client::new(&layout.data_dir()))?;
+    wait_for_agent(&crate::client::local(&layout.data_dir()))?;
     let user = if layout.is_unprivileged() { system::USER } else { "root" };
     render::print_line(&format!("the agent is running as {user}, configured by {}", layout.config().display()))?;
     render::print_line(&format!("to use dunlin without sudo: usermod -aG {} USER, and log in again", system::GROUP))
@@ -128,7 +128,7 @@ fn is_agent_running(data_dir: &Path) -> Result<bool, Failure> {
 
 fn wait_for_agent(client: &Client) -> Result<(), Failure> {
     let deadline = Instant::now() + START_TIMEOUT;
-    while client.get::<Value>("status").is_err() {
+    while client.get(GetStatus.untyped()).is_err() {
         let failure = |kind, what: &str| {
             let message = format!("the agent {what}. Its log ends with:\n{}", system::last_log_lines());
             Failure::new(kind, message, "fix the cause, then run `dunlin install` again")

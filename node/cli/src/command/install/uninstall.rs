@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_agent::network::RemovalError;
 use dunlin_agent::uninstall::{UninstallError, delete_state, has_peers, remove_workloads_and_network};
+use dunlin_api::{ListNodes, ListVolumes, NodeRow};
 use dunlin_transport::{Credentials, NodeKeys};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
@@ -17,7 +18,6 @@ use crate::client::Client;
 use crate::command::CommandResult;
 use crate::failure::{Failure, Kind};
 use crate::render;
-use crate::rows::{NodeRow, VolumeRow};
 
 /// How often the lock must be free before the agent counts as stopped. A restart frees it for well under a second.
 const FREE_LOCK_POLLS: u32 = 20;
@@ -119,7 +119,7 @@ fn leave_cluster(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
 
 /// Lists the node's volumes, and leaves the cluster unless the node is alone or was removed.
 fn try_to_leave(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
-    let client = Client::new(data_dir);
+    let client = crate::client::local(data_dir);
     let nodes = read_nodes(&client, data_dir)?.unwrap_or_default();
     let Some(me) = nodes.iter().find(|node| node.me) else {
         render::print_line("kept all mounted folders, and all volumes: see `docker volume ls`")?;
@@ -130,13 +130,13 @@ fn try_to_leave(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
         return Ok(());
     };
     // Print them now: once the node has left, a repeated command could not find them.
-    for volume in client.get::<Vec<VolumeRow>>("volumes")?.iter().filter(|volume| volume.node_id == me.id) {
+    for volume in client.get(ListVolumes)?.iter().filter(|volume| volume.node_id == me.id) {
         render::print_line(&match &volume.volume {
             folder if folder.starts_with('/') => format!("kept folder {folder}"),
             name => format!("kept volume {name}: see `docker volume inspect {name}`"),
         })?;
     }
-    if nodes.iter().all(|node| node.me || node.state == "left") {
+    if nodes.iter().all(|node| node.me || node.state.as_deref() == Some("left")) {
         return render::print_line(&format!("{} is the last node, so its cluster ends", me.name));
     }
     leave::leave(&client, data_dir, me, &nodes, timeout)
@@ -148,7 +148,7 @@ fn read_nodes(client: &Client, data_dir: &Path) -> Result<Option<Vec<NodeRow>>, 
     // The polls need not be consecutive: systemd restarts the agent of a removed node again and again.
     let mut free_polls = 0;
     while free_polls < FREE_LOCK_POLLS {
-        let error = match client.get("nodes") {
+        let error = match client.get(ListNodes) {
             Ok(nodes) => return Ok(Some(nodes)),
             Err(error) => error,
         };

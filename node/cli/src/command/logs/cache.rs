@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::changes::Topic;
+use dunlin_api::{AllocationRow, Topic};
+
 use crate::client::Client;
 use crate::command::watch::Watch;
 use crate::failure::Failure;
-use crate::rows::AllocationRow;
 
 /// The allocations, or the error from fetching them.
 type Rows = Result<Arc<Vec<AllocationRow>>, Failure>;

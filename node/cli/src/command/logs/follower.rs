@@ -8,10 +8,11 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dunlin_api::{Closer, ReadLogs};
 use serde::{Deserialize, Serialize};
 
 use super::plain::to_plain_text;
-use crate::client::{Client, Closer, percent_encode};
+use crate::client::Client;
 use crate::failure::{Failure, Kind};
 
 /// The maximum number of logs that one follower reads. Each takes a thread here and one of the agent's log readers.
@@ -176,9 +177,9 @@ impl Reader {
 
     fn read(&mut self) -> Result<(), Failure> {
         let interrupted = |error| Failure::failed(format!("the log was interrupted: {error}"));
-        let tail = self.tail.map_or_else(String::new, |lines| format!("&tail={lines}"));
-        let path = format!("logs?allocation={}&follow={}{tail}", percent_encode(&self.allocation), self.follow);
-        let response = self.client.stream(&path)?;
+        let allocation = Some(self.allocation.to_string());
+        let tail = self.tail.map(|lines| lines as u64);
+        let response = self.client.stream(ReadLogs { replica: None, allocation, follow: self.follow, tail })?;
         if !self.signal.watch(Some(response.closer().map_err(interrupted)?)) {
             return Ok(());
         }
@@ -220,7 +221,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let mut answers = [Some("one\n"), None, None, Some("two\n")].into_iter();
         let requests = agent(dir.path(), move |_| answers.next().flatten().map(str::to_owned));
-        let (mut follower, lines) = LogFollower::new(&Client::new(dir.path()));
+        let (mut follower, lines) = LogFollower::new(&crate::client::local(dir.path()));
         follower.set_sources(vec![source("a1"), source("a1")]);
         let errors: Vec<bool> = lines.iter().take(3).map(|line| line.is_error).collect();
         assert_eq!(errors, [false, true, false]);
@@ -232,7 +233,7 @@ mod tests {
     fn silent_log_is_closed_when_its_source_is_removed() {
         let dir = tempfile::tempdir().expect("a folder");
         let agent = UnixListener::bind(dir.path().join("dunlin.sock")).expect("a socket");
-        let (mut follower, lines) = LogFollower::new(&Client::new(dir.path()));
+        let (mut follower, lines) = LogFollower::new(&crate::client::local(dir.path()));
         follower.set_sources(vec![source("a1")]);
         let (mut connection, _) = agent.accept().expect("a connection");
         connection.write_all(b"HTTP/1.1 200 OK\r\n\r\n\x1b[31mred\n").expect("room");

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_api::ListPastAllocations;
+
 use super::{Output, print_all};
 use crate::args::Logs;
 use crate::client::Client;
 use crate::command::CommandResult;
-use crate::command::listing::{matches, with_at_least};
+use crate::command::listing::matches;
 use crate::failure::{Failure, Kind};
-use crate::rows::PastAllocationRow;
 
 pub(super) fn run(client: &Client, args: &Logs) -> CommandResult {
-    let rows: Vec<PastAllocationRow> = client.get(&with_at_least("allocations/past", args.at_least))?;
+    let rows = client.at_least(args.at_least).get(ListPastAllocations)?;
     let is_selected = |replica: &str| args.what.is_empty() || args.what.iter().any(|what| matches(replica, what));
     // The newest row of a replica comes first, and is inserted last.
     let ids = rows.into_iter().rev().map(|row| (row.replica, row.id));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use dunlin_api::RoundTripsRow;
+use dunlin_api::{ExportCluster, ListRoundTrips, RoundTripsRow};
 use dunlin_core::query::{ClusterExport, ExportedNode, ExportedService};
 use dunlin_gossip::model::{Mode, ServiceName, StackName};
 use dunlin_sim::scenario::{number_zones, parse, quoted, service_text};
@@ -29,8 +29,8 @@ struct Row {
 }
 
 pub(in crate::command) fn run(client: &Client, args: &SimFromCluster) -> CommandResult {
-    let cluster: ClusterExport = client.get("flock")?;
-    let draft = Draft::new(cluster, client.get("round-trips"))?;
+    let cluster = client.get(ExportCluster)?;
+    let draft = Draft::new(cluster, client.get(ListRoundTrips))?;
     let text = draft.text(args)?;
     let file = args.out.clone();
     let name = file.display().to_string();

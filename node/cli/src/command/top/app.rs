@@ -4,7 +4,7 @@ mod actions;
 mod keys;
 mod polls;
 
-use dunlin_api::{RolloutWord, WrittenBody};
+use dunlin_api::{PastAllocationRow, RolloutWord, Topic, WrittenBody};
 use ratatui::crossterm::event::KeyEvent;
 use ratatui::layout::Size;
 
@@ -15,11 +15,10 @@ use super::page::{Content, PageView};
 use super::requests::{Reply, Request};
 use super::text::{Cell, Clock, Filter, Tone};
 use super::whatif;
-use crate::changes::{Message, Topic};
+use crate::changes::Message;
 use crate::command::logs::follower::{LogLine, LogSource};
 use crate::command::write::describe_durability;
 use crate::failure::Failure;
-use crate::rows::PastAllocationRow;
 
 /// The rows around the body of a view: summary, tabs, title and footer.
 const FRAME_ROWS: u16 = 4;

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use dunlin_api::status::PeerSnapshot;
+use dunlin_api::{
+    AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, Topic, UsageRow, read_lenient,
+};
 use serde_json::{Map, Value};
 
-use crate::changes::Topic;
-use crate::rows::{
-    AllocationRow, EventRow, FromJson, NodeRow, PeerRow, ProblemRow, RolloutRow, ServiceRow, StackRow, UsageRow,
-};
+use crate::render::table::or_empty;
 
 /// The key of a row in the stream of changes.
 pub(super) type Key = Rc<str>;
@@ -28,19 +29,19 @@ pub(super) struct Cluster {
     /// By allocation id.
     pub(super) usage: BTreeMap<String, UsageRow>,
     /// By node id.
-    pub(super) peers: BTreeMap<String, PeerRow>,
+    pub(super) peers: BTreeMap<String, PeerSnapshot>,
 }
 
 impl Cluster {
     pub(super) fn apply(&mut self, topic: Topic, put: &Map<String, Value>, delete: &[String]) {
         match topic {
-            Topic::Problems => update(&mut self.problems, put, delete, FromJson::from_json),
-            Topic::Stacks => update(&mut self.stacks, put, delete, FromJson::from_json),
-            Topic::Services => update(&mut self.services, put, delete, FromJson::from_json),
-            Topic::Allocations => update(&mut self.allocations, put, delete, |row| Box::new(FromJson::from_json(row))),
-            Topic::Nodes => update(&mut self.nodes, put, delete, FromJson::from_json),
-            Topic::Rollouts => update(&mut self.rollouts, put, delete, FromJson::from_json),
-            Topic::Events => update(&mut self.events, put, delete, FromJson::from_json),
+            Topic::Problems => update(&mut self.problems, put, delete, read_lenient),
+            Topic::Stacks => update(&mut self.stacks, put, delete, read_lenient),
+            Topic::Services => update(&mut self.services, put, delete, read_lenient),
+            Topic::Allocations => update(&mut self.allocations, put, delete, |row| Box::new(read_lenient(row))),
+            Topic::Nodes => update(&mut self.nodes, put, delete, read_lenient),
+            Topic::Rollouts => update(&mut self.rollouts, put, delete, read_lenient),
+            Topic::Events => update(&mut self.events, put, delete, read_lenient),
         }
     }
 
@@ -53,7 +54,8 @@ impl Cluster {
     /// The problems of a subject, worst first. A replica has the problems of its service.
     pub(super) fn problems_of(&self, subject: &Subject) -> Vec<(&Key, &ProblemRow)> {
         let concerns = |row: &ProblemRow| {
-            subject.covers(&row.subject, &row.replica, &row.node) || subject.service() == Some(row.subject.as_str())
+            subject.covers(&row.subject, or_empty(&row.replica), or_empty(&row.node))
+                || subject.service() == Some(row.subject.as_str())
         };
         let mut rows: Vec<_> = self.problems.iter().filter(|(_, row)| concerns(row)).collect();
         rows.sort_by_key(|(_, row)| row.rank);
@@ -66,7 +68,7 @@ impl Cluster {
 
     /// The nodes of a zone that have not left the cluster.
     pub(super) fn nodes_in<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = &'a NodeRow> {
-        self.nodes.values().filter(move |node| node.zone == zone && node.state != "left")
+        self.nodes.values().filter(move |node| node.zone == zone && node.state.as_deref() != Some("left"))
     }
 
     pub(super) fn zone(&self, name: &str) -> Subject {
@@ -87,13 +89,14 @@ impl Cluster {
     }
 
     /// The numbers of live nodes and of all nodes that have not left.
-    pub(super) fn count_nodes(&self) -> (u64, u64) {
-        let members = self.nodes.values().filter(|node| node.state != "left");
-        members.fold((0, 0), |(alive, all), node| (alive + u64::from(node.state == "alive"), all + 1))
+    pub(super) fn count_nodes(&self) -> (usize, usize) {
+        let members = self.nodes.values().filter(|node| node.state.as_deref() != Some("left"));
+        members
+            .fold((0, 0), |(alive, all), node| (alive + usize::from(node.state.as_deref() == Some("alive")), all + 1))
     }
 
     /// The numbers of ready and of wanted replicas.
-    pub(super) fn count_replicas(&self) -> (u64, u64) {
+    pub(super) fn count_replicas(&self) -> (usize, usize) {
         self.stacks.values().fold((0, 0), |(ready, wanted), row| (ready + row.ready, wanted + row.replicas_wanted))
     }
 }
@@ -156,7 +159,7 @@ impl Subject {
     }
 }
 
-/// What a row stands for.
+/// The part of the cluster that a row stands for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Target {
     pub(super) subject: Subject,

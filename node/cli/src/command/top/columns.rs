@@ -1,15 +1,14 @@
 //! The columns of each list, and the cells of one row.
 
+use dunlin_api::{AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, Topic};
 use dunlin_core::text::cpus;
 
 use super::cluster::{Cluster, Subject};
 use super::list::Item;
 use super::text::{Cell, Clock, Tone, bar, count, fraction, percent, plain, state};
-use crate::changes::Topic;
 use crate::command::listing;
-use crate::render::table::short_id;
+use crate::render::table::{or_empty, short_id};
 use crate::render::{self, bytes};
-use crate::rows::{AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow};
 
 /// The headings of a list. The last column takes the remaining width.
 pub(super) const fn headings(topic: Topic) -> &'static [&'static str] {
@@ -115,7 +114,7 @@ fn node(row: &NodeRow, cluster: &Cluster) -> Vec<Cell> {
     let indent = if row.zone.is_empty() { "" } else { "  " };
     vec![
         plain(format!("{indent}{}", row.name)),
-        Tone::of_state(&row.state).cell(listing::state(row)),
+        Tone::of_state(or_empty(&row.state)).cell(listing::state(row)),
         heard(row, cluster),
         plain(row.allocations.to_string()),
         bar(percent(row.cpu_reserved_milli, row.cpu_milli)),
@@ -142,7 +141,7 @@ fn size(cpu_milli: u64, memory_bytes: u64) -> Cell {
 /// The totals of a zone's live nodes.
 fn zone(name: &str, cluster: &Cluster) -> Vec<Cell> {
     let all = cluster.nodes_in(name).count();
-    let alive: Vec<&NodeRow> = cluster.nodes_in(name).filter(|node| node.state == "alive").collect();
+    let alive: Vec<&NodeRow> = cluster.nodes_in(name).filter(|node| node.state.as_deref() == Some("alive")).collect();
     let sum = |amount: fn(&NodeRow) -> u64| alive.iter().map(|node| amount(node)).sum::<u64>();
     let cpu_milli = sum(|node| node.cpu_milli);
     let memory_bytes = sum(|node| node.memory_bytes);
@@ -155,7 +154,7 @@ fn zone(name: &str, cluster: &Cluster) -> Vec<Cell> {
         Tone::Heading.cell(format!("zone {name}")),
         nodes,
         Tone::Plain.cell(""),
-        Tone::Heading.cell(sum(|node| node.allocations).to_string()),
+        Tone::Heading.cell(alive.iter().map(|node| node.allocations).sum::<usize>().to_string()),
         bar(percent(sum(|node| node.cpu_reserved_milli), cpu_milli)),
         bar(percent(sum(|node| node.memory_reserved_bytes), memory_bytes)),
         Tone::Plain.cell(""),
@@ -164,14 +163,14 @@ fn zone(name: &str, cluster: &Cluster) -> Vec<Cell> {
 }
 
 fn rollout(row: &RolloutRow) -> Vec<Cell> {
-    let done = if row.replicas == 0 { 100 } else { percent(row.updated, row.replicas) };
+    let done = if row.replicas == 0 { 100 } else { percent(row.updated as u64, row.replicas as u64) };
     vec![
         plain(&row.service),
         state(&row.state),
         plain(format!("{}/{}", row.updated, row.replicas)),
         Tone::of_state(&row.state).cell(bar(done).text),
         plain(short_id(&row.revision)),
-        plain(short_id(&row.from)),
+        plain(short_id(or_empty(&row.from))),
         plain(&row.detail),
     ]
 }
@@ -182,8 +181,8 @@ fn event(row: &EventRow, clock: &Clock) -> Vec<Cell> {
 
 /// The subject of an event: `shop/web.2 on n3`, `n3`, or nothing.
 pub(super) fn event_subject(row: &EventRow) -> String {
-    let what = if row.replica.is_empty() { &row.service } else { &row.replica };
-    match (what.as_str(), row.node.as_str()) {
+    let what = row.replica.as_deref().or(row.service.as_deref());
+    match (what.unwrap_or_default(), or_empty(&row.node)) {
         (only, "") | ("", only) => only.to_owned(),
         (what, node) => format!("{what} on {node}"),
     }

@@ -1,5 +1,6 @@
 //! The page that `d` opens: a subject's problems first, then its fields, its rollout or placement, and its events.
 
+use dunlin_api::{AllocationRow, Explained, NodeRow, RolloutRow, ServiceRow, StackRow};
 use dunlin_core::text::cpus;
 
 use super::cluster::{Cluster, Subject, Target};
@@ -8,16 +9,15 @@ use super::list::natural_key;
 use super::page::{PageLine, add_section, align, field};
 use super::text::{Cell, Clock, Tone, bar, fraction, percent, plain, state};
 use crate::command::{listing, placement};
-use crate::render::table::{short_id, yes_no};
+use crate::render::table::{or_empty, short_id, yes_no};
 use crate::render::{self, bytes};
-use crate::rows::{AllocationRow, Explanation, NodeRow, RolloutRow, ServiceRow, StackRow};
 
 /// The most events, nodes or replicas in a section. The lists show all.
 const MAX_SECTION_ROWS: usize = 20;
 
 pub(super) fn describe(
     target: &Target,
-    explanation: Option<&Explanation>,
+    explanation: Option<&Explained>,
     cluster: &Cluster,
     clock: &Clock,
 ) -> Vec<PageLine> {
@@ -138,7 +138,7 @@ fn allocation(row: &AllocationRow, cluster: &Cluster, clock: &Clock) -> Vec<Page
     ])
 }
 
-fn candidates(explanation: &Explanation) -> Vec<PageLine> {
+fn candidates(explanation: &Explained) -> Vec<PageLine> {
     let mut lines = fields([
         ("asks for", plain(explanation.asks.join(", "))),
         ("blocked", plain(explanation.waits.clone().unwrap_or_default())),
@@ -158,9 +158,9 @@ fn node(row: &NodeRow, cluster: &Cluster) -> Vec<PageLine> {
     };
     let cpu = row.cpu_reserved_milli;
     let memory = row.memory_reserved_bytes;
-    let labels = row.labels.iter().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+    let labels = row.labels.iter().map(|(key, value)| format!("{key}={value}"));
     fields([
-        ("state", Tone::of_state(&row.state).cell(listing::state(row))),
+        ("state", Tone::of_state(or_empty(&row.state)).cell(listing::state(row))),
         ("heard", columns::heard(row, cluster)),
         ("address", plain(&row.address)),
         ("replicas", plain(row.allocations.to_string())),
@@ -192,7 +192,11 @@ fn add_remainder(lines: &mut Vec<PageLine>, total: usize) {
 }
 
 fn events(subject: &Subject, cluster: &Cluster, clock: &Clock) -> Vec<PageLine> {
-    let rows = cluster.events.values().rev().filter(|row| subject.covers(&row.service, &row.replica, &row.node));
+    let rows = cluster
+        .events
+        .values()
+        .rev()
+        .filter(|row| subject.covers(or_empty(&row.service), or_empty(&row.replica), or_empty(&row.node)));
     let lines = rows.take(MAX_SECTION_ROWS).map(|row| {
         let tone = if row.level == "info" { Tone::Plain } else { Tone::of_state(&row.level) };
         vec![Tone::Faint.cell(clock.age(row.at)), plain(columns::event_subject(row)), tone.cell(&row.text)]

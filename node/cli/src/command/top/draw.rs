@@ -2,7 +2,7 @@
 //!
 //! The colours are the terminal's own 16, so they suit dark and light themes.
 
-use dunlin_api::RolloutWord;
+use dunlin_api::{RolloutWord, Topic};
 use ratatui::Frame;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -15,7 +15,6 @@ use super::list::{ListView, Order, TABS, tab_of};
 use super::log_view::{LABEL_RULE, LogView, Run};
 use super::page::Content;
 use super::text::{Cell, Clock, Tone, count, fraction, width, wrap};
-use crate::changes::Topic;
 use crate::command::logs::plain::to_plain_text;
 
 /// The row at which the body of a view starts.

@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use dunlin_api::{AllocationRow, NodeRow, Topic};
+
 use super::cluster::{Cluster, Key, Subject, Target};
 use super::columns;
 use super::text::{Clock, Filter, percent};
-use crate::changes::Topic;
-use crate::rows::{AllocationRow, NodeRow};
+use crate::render::table::or_empty;
 
 /// The lists in the order of their tabs, each with its name and with the short names that `:` accepts too.
 pub(super) const TABS: [(Topic, &str, &[&str]); 7] = [
@@ -102,7 +103,9 @@ impl ListView {
             }
             Topic::Events => {
                 let newest_first = cluster.events.iter().rev();
-                let rows = newest_first.filter(|(_, row)| self.scope.covers(&row.service, &row.replica, &row.node));
+                let rows = newest_first.filter(|(_, row)| {
+                    self.scope.covers(or_empty(&row.service), or_empty(&row.replica), or_empty(&row.node))
+                });
                 rows.map(|(key, _)| key).collect()
             }
         };
@@ -124,7 +127,7 @@ impl ListView {
                 Order::Name => None,
                 Order::Cpu => cluster.usage.get(&row.id).map(|usage| usage.cpu_milli),
                 Order::Memory => cluster.usage.get(&row.id).map(|usage| usage.memory_bytes),
-                Order::Restarts => Some(row.restarts),
+                Order::Restarts => Some(row.restarts.into()),
                 Order::Age => Some(row.since_ms),
             };
             (Reverse(amount), natural_key(&row.replica), row.epoch)
@@ -141,7 +144,12 @@ impl ListView {
         let mut rows: Vec<_> = cluster.nodes.iter().filter(|(_, node)| self.scope.covers("", "", &node.name)).collect();
         // Nodes without a zone come first, so that they stand under no zone's line.
         rows.sort_by_cached_key(|&(_, node)| {
-            (node.zone.as_str(), node.state == "alive", Reverse(fullness(node)), natural_key(&node.name))
+            (
+                node.zone.as_str(),
+                node.state.as_deref() == Some("alive"),
+                Reverse(fullness(node)),
+                natural_key(&node.name),
+            )
         });
         let mut items = Vec::new();
         let mut zone = "";
@@ -155,7 +163,7 @@ impl ListView {
         items
     }
 
-    /// What the selected row stands for.
+    /// The subject of the selected row.
     pub(super) fn target(&self, cluster: &Cluster) -> Option<Target> {
         let key = match self.items.get(self.cursor)? {
             Item::Row(key) => key,
@@ -167,10 +175,10 @@ impl ListView {
                 let subject = match row.kind.as_str() {
                     "node" => Subject::Node(row.subject.clone()),
                     "stack" => Subject::Stack(row.subject.clone()),
-                    "service" => Subject::of(&row.subject, &row.replica, ""),
+                    "service" => Subject::of(&row.subject, or_empty(&row.replica), ""),
                     _ => Subject::Cluster,
                 };
-                Target { subject, allocation: row.allocation.clone(), node: row.node.clone() }
+                Target { subject, allocation: row.allocation.clone(), node: row.node.clone().unwrap_or_default() }
             }
             Topic::Stacks => Subject::Stack(key.to_string()).into(),
             Topic::Services | Topic::Rollouts => Subject::Service(key.to_string()).into(),
@@ -182,8 +190,8 @@ impl ListView {
             Topic::Nodes => Subject::Node(cluster.nodes.get(key)?.name.clone()).into(),
             Topic::Events => {
                 let row = cluster.events.get(key)?;
-                let subject = Subject::of(&row.service, &row.replica, &row.node);
-                Target { subject, allocation: None, node: row.node.clone() }
+                let subject = Subject::of(or_empty(&row.service), or_empty(&row.replica), or_empty(&row.node));
+                Target { subject, allocation: None, node: row.node.clone().unwrap_or_default() }
             }
         })
     }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
+use dunlin_api::PastAllocationRow;
+
 use super::cluster::{Cluster, Subject, Target};
 use super::text::{Filter, count, width, wrap};
 use crate::command::logs::follower::{LogLine, LogSource, MAX_SOURCES};
-use crate::rows::PastAllocationRow;
 
 /// The most lines that are kept. Older ones are dropped.
 pub(super) const MAX_LINES: usize = 10_000;
@@ -210,7 +211,7 @@ impl LogView {
         format!("{}, {}", share(logs, self.available, "log"), share(lines, self.lines.len(), "line"))
     }
 
-    /// What to show while no line is visible.
+    /// The text to show while no line is visible.
     pub(super) fn explain_emptiness(&self) -> &'static str {
         match self.run {
             _ if !self.lines.is_empty() => "No line matches. Esc clears the search.",

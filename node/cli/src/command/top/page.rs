@@ -1,9 +1,10 @@
 //! A page of text that scrolls: the help, the details of a subject, or the result of a what-if.
 
+use dunlin_api::Explained;
+
 use super::cluster::{Cluster, Target};
 use super::details;
 use super::text::{Cell, Clock, Filter, Tone, width, wrap};
-use crate::rows::Explanation;
 
 /// A line of a page. Its last cell wraps.
 pub(super) type PageLine = Vec<Cell>;
@@ -47,7 +48,7 @@ pub(super) enum Content {
     /// The details follow the cluster. The placement of a replica is fetched once.
     Details {
         target: Target,
-        placement: Option<Box<Explanation>>,
+        placement: Option<Box<Explained>>,
     },
     /// The lines are fixed, since they describe the cluster at the time of the request.
     WhatIf {

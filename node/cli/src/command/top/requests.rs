@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use dunlin_api::{RolloutBody, RolloutWord, WhatIfBody, WrittenBody};
+use dunlin_api::status::PeerSnapshot;
+use dunlin_api::{
+    Endpoint as _, ExplainReplica, Explained, GetStatus, ListPastAllocations, ListUsage, OrderRollout,
+    PastAllocationRow, RolloutBody, RolloutWord, Supposed, UsageRow, WhatIf, WhatIfBody, WrittenBody, read_lenient,
+};
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
-use serde_json::Value;
 
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::failure::Failure;
-use crate::rows::{Explanation, FromJson, PastAllocationRow, PeerRow, UsageRow, WhatIfResult};
 
 /// How long the agent may take for a forecast or a write, in milliseconds.
 const TIMEOUT_MS: u64 = 30_000;
@@ -33,10 +35,10 @@ pub(super) enum Request {
 /// Measurements and placements are extras: after a failure, their reply is empty.
 pub(super) enum Reply {
     Usage(Vec<UsageRow>),
-    Peers(Vec<PeerRow>),
+    Peers(Vec<PeerSnapshot>),
     PastAllocations(Result<Vec<PastAllocationRow>, Failure>),
-    Explain(Explanation),
-    WhatIf { selector: String, result: Result<WhatIfResult, Failure> },
+    Explain(Explained),
+    WhatIf { selector: String, result: Result<Supposed, Failure> },
     Rollout { service: String, order: RolloutWord, result: Result<WrittenBody, Failure> },
 }
 
@@ -45,18 +47,14 @@ pub(super) fn send(client: &Client, request: Request) -> Reply {
     let timeout = Duration::from_millis(TIMEOUT_MS);
     match request {
         Request::Usage(nodes) => {
-            Reply::Usage(client.get(&format!("usage?nodes={}", nodes.join(","))).unwrap_or_default())
+            Reply::Usage(client.get(ListUsage { nodes: Some(nodes.join(",")) }).unwrap_or_default())
         }
-        Request::Peers => {
-            Reply::Peers(FromJson::from_json(&client.get::<Value>("status").unwrap_or_default()["peers"]))
-        }
-        Request::PastAllocations => Reply::PastAllocations(client.get("allocations/past")),
-        Request::Explain(replica) => {
-            Reply::Explain(client.get(&format!("explain?replica={}", percent_encode(&replica))).unwrap_or_default())
-        }
+        Request::Peers => Reply::Peers(read_lenient(&client.get(GetStatus.untyped()).unwrap_or_default()["peers"])),
+        Request::PastAllocations => Reply::PastAllocations(client.get(ListPastAllocations)),
+        Request::Explain(replica) => Reply::Explain(client.get(ExplainReplica { replica }).unwrap_or_default()),
         Request::WhatIf(selector) => {
             let body = WhatIfBody { changes: vec![Change::Lose(selector.clone())] };
-            Reply::WhatIf { selector, result: client.post("whatif", &body, timeout) }
+            Reply::WhatIf { selector, result: client.send(WhatIf, &body, timeout) }
         }
         Request::Rollout { service, order } => {
             let body = RolloutBody {
@@ -65,7 +63,7 @@ pub(super) fn send(client: &Client, request: Request) -> Reply {
                 ack: Ack::Default,
                 timeout_ms: TIMEOUT_MS,
             };
-            Reply::Rollout { service, order, result: client.post("rollouts", &body, timeout) }
+            Reply::Rollout { service, order, result: client.send(OrderRollout, &body, timeout) }
         }
     }
 }

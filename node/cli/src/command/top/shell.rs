@@ -8,10 +8,11 @@ use std::io::stdin;
 use std::os::fd::AsFd as _;
 
 use dunlin_api::session::{ExecBody, Frame, Size};
+use dunlin_api::{ExecCommand, RequestBody};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, poll};
 
-use crate::client::{Client, RequestBody};
+use crate::client::Client;
 use crate::command::exec::relay_output;
 use crate::command::logs::plain::to_plain_text;
 use crate::failure::Failure;
@@ -36,7 +37,7 @@ pub(super) fn run(client: &Client, allocation: &str, replica: &str) -> Result<()
         working_dir: None,
         terminal: Some(size),
     };
-    let (mut output, mut input) = client.open_session("exec", &body)?;
+    let (mut output, mut input) = client.open_session(ExecCommand, &body)?;
     let greeting = format!("Shell in {}. Type exit to return to dunlin top.\r\n", to_plain_text(replica.as_bytes()));
     render::print(greeting.as_bytes())?;
     let relay = std::thread::spawn(move || relay_output(&mut output));

@@ -1,6 +1,6 @@
 //! Drives the state with keys and messages, and reads the frames from ratatui's `TestBackend`.
 
-use dunlin_api::RolloutWord;
+use dunlin_api::{RolloutWord, Topic, read_lenient};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::KeyCode;
@@ -11,10 +11,9 @@ use super::app::{App, Effect, Input};
 use super::draw::Painter;
 use super::log_view::{MAX_BYTES, MAX_LINES};
 use super::requests::{Reply, Request};
-use crate::changes::{Message, Topic};
+use crate::changes::Message;
 use crate::command::logs::follower::LogLine;
 use crate::failure::Failure;
-use crate::rows::FromJson;
 
 const START_MS: u64 = 1_800_000_000_000;
 
@@ -218,7 +217,7 @@ fn usage_is_polled_for_visible_replicas_and_sorts_them() {
     assert_eq!(viewer.requests(""), []);
     assert_eq!(viewer.requests(":web\nC"), [Request::Usage(vec!["id-n2".to_owned(), "id-n3".to_owned()])]);
     let usage = json!([{"allocation": "id-web.10", "cpu_milli": 255, "memory_bytes": 64 << 20}]);
-    viewer.input(Input::Reply(Reply::Usage(FromJson::from_json(&usage))));
+    viewer.input(Input::Reply(Reply::Usage(read_lenient(&usage))));
     viewer.assert_shows(&["shop/web.10 healthy n3 2h 0 25.5% 64MiB", "shop/web.2"]);
     viewer.wall_ms += 14_000;
     assert_eq!(viewer.requests(""), []);
@@ -230,7 +229,7 @@ fn usage_is_polled_for_visible_replicas_and_sorts_them() {
 fn nodes_stand_under_their_zone_with_age_of_news() {
     let mut viewer = Viewer::new(80, 24);
     assert_eq!(viewer.requests("5"), [Request::Peers]);
-    viewer.input(Input::Reply(Reply::Peers(FromJson::from_json(&json!([{"id": "id-n2", "view_age_ms": 4_200}])))));
+    viewer.input(Input::Reply(Reply::Peers(read_lenient(&json!([{"id": "id-n2", "view_age_ms": 4_200}])))));
     viewer.assert_shows(&["zone a 2 nodes 2 ███······· 25%", "n1", "n3", "zone b", "n2 alive 4s"]);
 }
 
@@ -247,7 +246,7 @@ fn whatif_shows_nodes_before_and_after() {
     let changes = json!([{"replica": "shop/web.10", "action": "move", "from": "n3", "to": "n2"},
         {"replica": "shop/db.1", "action": "wait", "from": "n1", "why": ["its data is on n1"]}]);
     let result = json!({"gone": ["n1", "n3"], "moves": 1, "unplaceable": 1, "changes": changes});
-    let reply = Reply::WhatIf { selector: "zone=a".to_owned(), result: Ok(FromJson::from_json(&result)) };
+    let reply = Reply::WhatIf { selector: "zone=a".to_owned(), result: Ok(read_lenient(&result)) };
     viewer.input(Input::Reply(reply));
     viewer.assert_shows(&[
         "1 replica would fit on no node",
@@ -290,7 +289,7 @@ fn previous_logs_read_newest_past_allocation_or_fall_back() {
     assert_eq!(viewer.requests("p"), [Request::PastAllocations]);
     let past = json!([{"id": "new", "replica": "shop/db.1"}, {"id": "old", "replica": "shop/db.1"},
         {"id": "other", "replica": "shop/web.2"}]);
-    viewer.input(Input::Reply(Reply::PastAllocations(Ok(FromJson::from_json(&past)))));
+    viewer.input(Input::Reply(Reply::PastAllocations(Ok(read_lenient(&past)))));
     assert_eq!(viewer.sources(""), ["new"]);
     viewer.press("\x1bp");
     viewer.input(Input::Reply(Reply::PastAllocations(Ok(Vec::new()))));

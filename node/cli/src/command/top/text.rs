@@ -7,7 +7,7 @@ use crate::render;
 /// The number of columns in a bar.
 const BAR_WIDTH: u64 = 10;
 
-/// What a piece of text means. Drawing picks the colour.
+/// The meaning of a piece of text. Drawing picks the colour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Tone {
     Plain,
@@ -53,7 +53,7 @@ pub(super) fn state(state: &str) -> Cell {
 }
 
 /// A cell such as `2/3`, whose tone says whether any are missing.
-pub(super) fn fraction(have: u64, wanted: u64) -> Cell {
+pub(super) fn fraction(have: usize, wanted: usize) -> Cell {
     let tone = match have {
         _ if have >= wanted => Tone::Plain,
         0 => Tone::Bad,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_api::{AllocationRow, Move, NodeRow, Supposed};
 use dunlin_core::text::cpus;
 
 use super::cluster::Cluster;
@@ -9,12 +10,11 @@ use super::list::natural_key;
 use super::page::{PageLine, add_section, align};
 use super::text::{Cell, Tone, bar, count, percent, plain};
 use crate::render::bytes;
-use crate::rows::{AllocationRow, Move, NodeRow, WhatIfResult};
 
 /// A change of a node's load.
 #[derive(Clone, Copy, Default)]
 struct Load {
-    replicas: u64,
+    replicas: usize,
     cpu_milli: u64,
     memory_bytes: u64,
 }
@@ -27,7 +27,7 @@ impl Load {
     }
 }
 
-pub(super) fn describe(result: &WhatIfResult, cluster: &Cluster) -> Vec<PageLine> {
+pub(super) fn describe(result: &Supposed, cluster: &Cluster) -> Vec<PageLine> {
     let mut page = Vec::new();
     add_section(&mut page, "Outcome (a forecast; nothing has changed)", align(outcome(result)));
     add_section(&mut page, "Nodes, before and after", nodes(result, cluster));
@@ -37,8 +37,8 @@ pub(super) fn describe(result: &WhatIfResult, cluster: &Cluster) -> Vec<PageLine
     page
 }
 
-fn outcome(result: &WhatIfResult) -> Vec<PageLine> {
-    let replicas = |number: u64| count(usize::try_from(number).unwrap_or(usize::MAX), "replica");
+fn outcome(result: &Supposed) -> Vec<PageLine> {
+    let replicas = |number| count(number, "replica");
     let mut lines = vec![match (result.unplaceable, result.moves) {
         (0, 0) => Tone::Good.cell("No replica would have to move."),
         (0, moves) => Tone::Good.cell(format!("Everything fits: {} would move or start.", replicas(moves))),
@@ -57,7 +57,7 @@ fn outcome(result: &WhatIfResult) -> Vec<PageLine> {
 }
 
 /// The nodes that would be lost or whose load would change. A moved replica is assumed to keep its reservation.
-fn nodes(result: &WhatIfResult, cluster: &Cluster) -> Vec<PageLine> {
+fn nodes(result: &Supposed, cluster: &Cluster) -> Vec<PageLine> {
     let holding = cluster.allocations.values().filter(|row| row.cpu_reserved_milli + row.memory_reserved_bytes > 0);
     let rows: BTreeMap<&str, &AllocationRow> = holding.map(|row| (row.replica.as_str(), &**row)).collect();
     let mut changed: BTreeMap<&str, (Load, Load)> = BTreeMap::new();

@@ -10,10 +10,11 @@ use std::sync::mpsc::Receiver;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dunlin_api::ReadLogs;
 use serde::Deserialize;
 
 use super::http;
-use crate::client::{Client, percent_encode};
+use crate::client::Client;
 use crate::command::logs::follower::{LogFollower, LogLine, LogSource};
 use crate::command::logs::plain::to_plain_text;
 use crate::failure::Failure;
@@ -22,8 +23,10 @@ use crate::failure::Failure;
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The maximum number of lines per write.
 const BATCH: usize = 256;
-/// The lines and the bytes of the excerpt beside a problem.
-const EXCERPT: (usize, u64) = (3, 4 * 1024);
+/// The lines of the excerpt beside a problem.
+const EXCERPT_LINES: u64 = 3;
+/// The maximum size of that excerpt.
+const EXCERPT_BYTES: u64 = 4 * 1024;
 
 /// The body of `POST /logs`.
 #[derive(Deserialize)]
@@ -75,9 +78,12 @@ fn send_lines(id: u64, lines: &Receiver<LogLine>, to: &mut impl Write) -> io::Re
 
 /// Reads the end of an allocation's log as plain lines.
 pub(super) fn read_last_lines(client: &Client, allocation: &str) -> Result<Vec<String>, Failure> {
-    let (lines, bytes) = EXCERPT;
-    let response = client.stream(&format!("logs?allocation={}&tail={lines}", percent_encode(allocation)))?;
+    let response = client.stream(ReadLogs {
+        allocation: Some(allocation.to_owned()),
+        tail: Some(EXCERPT_LINES),
+        ..ReadLogs::default()
+    })?;
     let mut output = Vec::new();
-    response.take(bytes).read_to_end(&mut output).map_err(|error| Failure::failed(error.to_string()))?;
+    response.take(EXCERPT_BYTES).read_to_end(&mut output).map_err(|error| Failure::failed(error.to_string()))?;
     Ok(output.split_inclusive(|byte| *byte == b'\n').map(to_plain_text).collect())
 }

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dunlin_api::default_timeout_ms;
+use dunlin_api::{Endpoint as _, FollowChanges, default_timeout_ms};
 use serde_json::{Value, json};
 
 use super::access::{Access, generate_secret, is_same_origin};
@@ -24,12 +24,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after a failed `accept`, which would fail again at once while descriptors are short.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a browser that has logged in may ask. The page cannot deploy, run commands, or read tokens and environments.
+/// A request that a browser may send once it has logged in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Route {
-    Changes,
-    Get,
-    Post,
+    /// A route of the agent whose declaration opens it to the page.
+    Agent(&'static dunlin_api::Route),
     OpenLogs,
     SelectLogs,
     LastLines,
@@ -38,13 +37,12 @@ enum Route {
 impl Route {
     fn of(method: &str, path: &str) -> Option<Self> {
         match (method, path) {
-            ("GET", "/v1/changes") => Some(Self::Changes),
-            ("GET", "/v1/allocations/past" | "/v1/explain" | "/v1/status" | "/v1/usage") => Some(Self::Get),
-            ("POST", "/v1/rollouts" | "/v1/whatif") => Some(Self::Post),
             ("GET", "/logs") => Some(Self::OpenLogs),
             ("POST", "/logs") => Some(Self::SelectLogs),
             ("GET", "/logs/last") => Some(Self::LastLines),
-            _ => None,
+            _ => dunlin_api::all_routes()
+                .find(|route| route.is_open_to_ui && route.method == method && route.path == path)
+                .map(Self::Agent),
         }
     }
 }
@@ -125,22 +123,23 @@ impl Server {
     }
 
     fn answer_route(&self, route: Route, request: &Request, browser: &mut TcpStream) -> io::Result<()> {
-        let api_path = request.target.strip_prefix("/v1/").unwrap_or_default();
+        let target = &request.target;
         let invalid = |error| Failure::usage(format!("the request's body is invalid: {error}"), "");
         let answer = match route {
             Route::OpenLogs => return self.log_views.stream(&self.client, browser),
-            Route::Changes => match self.client.stream(api_path) {
+            Route::Agent(route) if *route == FollowChanges::ROUTE => match self.client.forward_stream(route, target) {
                 Ok(changes) => return copy_changes(changes, browser),
                 Err(failure) => Err(failure),
             },
             Route::LastLines => {
-                let allocation = request.target.strip_prefix("/logs/last?allocation=").unwrap_or_default();
+                let allocation = target.strip_prefix("/logs/last?allocation=").unwrap_or_default();
                 read_last_lines(&self.client, allocation).map(Value::from)
             }
-            Route::Get => self.client.get(api_path),
-            Route::Post => serde_json::from_slice::<Value>(&request.body)
-                .map_err(invalid)
-                .and_then(|body| self.client.post(api_path, &body, Duration::from_millis(default_timeout_ms()))),
+            Route::Agent(route) if route.method == "GET" => self.client.forward(route, target, &[], Duration::ZERO),
+            Route::Agent(route) => serde_json::from_slice::<Value>(&request.body).map_err(invalid).and_then(|body| {
+                let timeout = Duration::from_millis(default_timeout_ms());
+                self.client.forward(route, target, body.to_string().as_bytes(), timeout)
+            }),
             Route::SelectLogs => serde_json::from_slice(&request.body)
                 .map_err(invalid)
                 .map(|selection| json!({ "is_open": self.log_views.select(selection) })),
@@ -180,8 +179,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_these_routes_of_the_agent_are_forwarded() {
+        let open = dunlin_api::all_routes().filter(|route| Route::of(route.method, route.path).is_some());
+        let mut open: Vec<String> = open.map(|route| format!("{} {}", route.method, route.path)).collect();
+        open.sort();
+        let gets =
+            ["GET /v1/allocations/past", "GET /v1/changes", "GET /v1/explain", "GET /v1/status", "GET /v1/usage"];
+        assert_eq!(open, [&gets[..], &["POST /v1/rollouts", "POST /v1/whatif"]].concat());
+    }
+
+    #[test]
     fn routes_outside_the_list_are_not_forwarded() {
-        assert_eq!(Route::of("POST", "/v1/rollouts"), Some(Route::Post));
         for (method, path) in [
             ("POST", "/v1/exec"),
             ("POST", "/v1/deploy"),

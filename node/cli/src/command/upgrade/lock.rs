@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use dunlin_api::{NodeBinary, RunHolder};
+use dunlin_api::{FinishUpgrade, ListBinaries, LockUpgrade, NodeBinary, RunHolder};
 
 use super::report::Report;
 use crate::client::Client;
@@ -26,7 +26,6 @@ pub(super) fn hold(
     work: impl FnOnce(&str, Vec<NodeBinary>, &mut Report) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let run = format!("{:016x}", RandomState::new().hash_one(std::process::id()));
-    let path = format!("upgrade/runs/{run}");
     let (working, done) = mpsc::channel::<()>();
     let result = acquire(client, &run, report).and_then(|nodes| {
         thread::scope(|scope| {
@@ -40,12 +39,12 @@ pub(super) fn hold(
             work(run, nodes, report)
         })
     });
-    let _expires_anyway = client.delete::<()>(&path, Duration::ZERO);
+    let _expires_anyway = client.get(FinishUpgrade { id: run.to_owned() });
     result
 }
 
 fn take(client: &Client, run: &str) -> Result<RunHolder, Failure> {
-    client.post(&format!("upgrade/runs/{run}"), &(), Duration::ZERO)
+    client.get(LockUpgrade { id: run.to_owned() })
 }
 
 /// Takes the lease, and returns all nodes once none has a lease of another run.
@@ -53,7 +52,7 @@ fn acquire(client: &Client, run: &str, report: &Report) -> Result<Vec<NodeBinary
     let mut first_seen: Option<RunHolder> = None;
     loop {
         let is_ours = take(client, run)?.id == run;
-        let nodes: Vec<NodeBinary> = client.get("upgrade")?;
+        let nodes = client.get(ListBinaries::default())?;
         let mut holders = nodes.iter().filter_map(|node| Some((&node.node, node.binary.as_ref()?.run.as_ref()?)));
         let other = holders.find(|(_, holder)| holder.id != run);
         match (other, &first_seen) {
@@ -70,7 +69,7 @@ fn acquire(client: &Client, run: &str, report: &Report) -> Result<Vec<NodeBinary
         }
         if is_ours {
             // A waiting run must not look like a live one to a third run.
-            client.delete::<()>(&format!("upgrade/runs/{run}"), Duration::ZERO)?;
+            client.get(FinishUpgrade { id: run.to_owned() })?;
         }
         thread::sleep(POLL);
     }

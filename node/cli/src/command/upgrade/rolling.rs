@@ -5,7 +5,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dunlin_agent::upgrade::health::{Adoption, Baseline, POLL};
-use dunlin_api::{BinaryStatus, NodeBinary, Step, StepBody};
+use dunlin_api::{
+    BinaryStatus, Endpoint, ListAllocations, ListBinaries, NoBody, NodeBinary, RunUpgradeStep, Step, StepBody,
+    UploadBinary,
+};
 
 use super::Job;
 use super::report::{Outcome, Report, describe, short};
@@ -106,7 +109,7 @@ impl Run<'_> {
     fn upload(&self) -> Result<(), Failure> {
         let path = &self.job.args.file;
         let file = File::open(path).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
-        let stored: String = self.job.client.put(&format!("upgrade/runs/{}", self.id), file, STEP_TIMEOUT)?;
+        let stored = self.job.client.upload(UploadBinary { id: self.id.to_string() }, file, STEP_TIMEOUT)?;
         if stored != self.digest {
             return Err(Failure::failed(format!("{} changed during its upload; repeat the command", path.display())));
         }
@@ -118,7 +121,7 @@ impl Run<'_> {
         let node = target.id.clone();
         let digest = digest.to_owned();
         let body = StepBody { run, node, step, digest, timeout_ms: u64::from(self.job.args.timeout) * 1_000 };
-        let done = self.job.client.post("upgrade/steps", &body, STEP_TIMEOUT);
+        let done = self.job.client.send(RunUpgradeStep, &body, STEP_TIMEOUT);
         done.map_err(|failure| failure.message().replace(&target.id, &target.name))
     }
 
@@ -139,13 +142,16 @@ impl Run<'_> {
         }
     }
 
-    fn get<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T, String> {
-        self.job.client.get(path).map_err(|failure| failure.message().to_owned())
+    fn get<E: Endpoint<Body = NoBody, Response: serde::de::DeserializeOwned>>(
+        &self,
+        endpoint: E,
+    ) -> Result<E::Response, String> {
+        self.job.client.get(endpoint).map_err(|failure| failure.message().to_owned())
     }
 
     /// Reads the status of a node that is alive for the coordinator, and is neither in a step nor on trial.
     fn read_idle(&self, id: &str) -> Result<BinaryStatus, String> {
-        let rows: Vec<NodeBinary> = self.get(&format!("upgrade?node={id}"))?;
+        let rows: Vec<NodeBinary> = self.get(ListBinaries { node: Some(id.to_owned()) })?;
         let row = rows.into_iter().next().ok_or("it is no longer a member")?;
         match row.binary {
             None => Err(row.error.unwrap_or_default()),
@@ -157,7 +163,7 @@ impl Run<'_> {
 
     /// Has a node switch to the binary with this digest, and waits until it is back and well.
     fn switch(&self, target: &Target, step: Step, digest: &str) -> Result<Adoption, Setback> {
-        let before = self.poll(|| Ok((self.read_idle(&target.id)?, self.get("allocations")?)));
+        let before = self.poll(|| Ok((self.read_idle(&target.id)?, self.get(ListAllocations::default().read_as())?)));
         let (status, allocations) = before.map_err(Setback::Unchanged)?;
         let baseline = Baseline::new(&target.id, status.has_peers, allocations);
         // A node that restarts may not get its answer out, so only its next status says what happened.
@@ -167,7 +173,7 @@ impl Run<'_> {
             if status.digest != digest {
                 return Ok(Err(status.last_failure));
             }
-            let allocations: Vec<_> = self.get("allocations")?;
+            let allocations: Vec<_> = self.get(ListAllocations::default().read_as())?;
             baseline.compare(status.up, status.has_peers, &allocations).map(Ok).map_err(|symptom| symptom.to_string())
         });
         verdict.map_err(|why| Setback::Unwell(format!("it has not come back well: {why}")))?.map_err(|failure| {

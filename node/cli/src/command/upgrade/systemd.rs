@@ -11,6 +11,7 @@ use std::{io, thread};
 use dunlin_agent::upgrade::UpgradeError;
 use dunlin_agent::upgrade::files::{self, UpgradeFiles};
 use dunlin_agent::upgrade::health::{Adoption, Baseline, POLL, Probation, Status};
+use dunlin_api::{Endpoint as _, GetStatus, ListAllocations};
 use dunlin_images::Digest;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
@@ -89,7 +90,7 @@ fn to_failure(error: UpgradeError) -> Failure {
 }
 
 pub(super) fn run(job: &Job<'_>, data_dir: &Path, report: &mut Report) -> Result<(), Failure> {
-    if job.client.remote_address().is_some() {
+    if job.client.transport().remote_address().is_some() {
         let remedy = "copy the file to that host, and run `sudo ./FILE upgrade ./FILE` there";
         return Err(Failure::new(Kind::Failed, "the agent is too old for upgrades from another host", remedy));
     }
@@ -97,7 +98,7 @@ pub(super) fn run(job: &Job<'_>, data_dir: &Path, report: &mut Report) -> Result
         let remedy = "on its host, run `dunlin upgrade FILE` without --all and --node first";
         return Err(Failure::new(Kind::Failed, "this agent is too old to upgrade other nodes", remedy));
     }
-    let status: Status = job.client.get("status")?;
+    let status: Status = job.client.get(GetStatus.read_as())?;
     let found = agent_process(data_dir).and_then(|agent| Ok((agent, installed_path(&binary_of(agent))?)));
     let (agent, installed) = found.map_err(UpgradeError::during("find the agent's binary")).map_err(to_failure)?;
     let files = UpgradeFiles::new(data_dir, installed, &status.node);
@@ -112,7 +113,8 @@ pub(super) fn run(job: &Job<'_>, data_dir: &Path, report: &mut Report) -> Result
     let unit = Unit::find(&job.args.unit, agent)?;
     report.progress(&status.name, &format!("checking {}", short(job.digest.as_str())));
     stage(job, &files, &running).map_err(to_failure)?;
-    let baseline = Baseline::new(&status.node, status.has_peers(), job.client.get("allocations")?);
+    let baseline =
+        Baseline::new(&status.node, status.has_peers(), job.client.get(ListAllocations::default().read_as())?);
 
     // Only this command can go back, so neither Ctrl-C nor a lost terminal may end it from here on.
     let _best_effort = SigSet::from_iter([Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM]).thread_block();

@@ -447,7 +447,6 @@ fn admission_returns_roster_and_refuses_duplicate_name() {
 #[test]
 fn renamed_node_frees_old_name_and_holds_new_one() {
     use crate::query;
-    use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::model::NodeName;
 
     let mut cluster = Cluster::new(2);
@@ -456,7 +455,7 @@ fn renamed_node_frees_old_name_and_holds_new_one() {
     cluster.boot(1);
     let knows = |f: &Cluster| {
         let node = f.hosts[0].node.as_ref().expect("it is up");
-        query::nodes(node).iter().any(|row| row.name == "oslo" && row.state == Some(MemberState::Alive))
+        query::nodes(node).iter().any(|row| row.name == "oslo" && row.state.as_deref() == Some("alive"))
     };
     cluster.until("the other knows", 20, knows);
     let mut admit = |who: usize, name: &str| {

@@ -72,7 +72,7 @@ fn each_run_starts_once_and_history_is_bounded() {
     written(&cluster.deploy(0, &[("tidy", cron(short_history))]));
     cluster.run(Duration::from_secs(5));
     let before = row(&cluster, 1);
-    assert_eq!((before.kind, before.state, before.replicas_wanted), ("cron", "scheduled", 0));
+    assert_eq!((before.kind.as_str(), before.state.as_str(), before.replicas_wanted), ("cron", "scheduled", 0));
     assert_eq!(before.schedule.as_deref(), Some("* * * * * UTC"));
     assert_eq!(before.next_run_ms, Some(first * 1_000));
     for run in 0..6 {
@@ -176,7 +176,7 @@ fn multi_slot_run_respects_parallelism_and_fails_as_a_whole() {
     let begun: Vec<String> = cluster.hosts.iter().flat_map(|h| &h.starts).map(|s| format!("{:?}", s.replica)).collect();
     assert_eq!(begun.len(), 2, "no third slot of a run that has failed: {begun:?} {}", cluster.describe());
     let run = row(&cluster, 1).runs.remove(0);
-    assert_eq!((run.state, run.succeeded, run.failed), ("failed", 1, 1));
+    assert_eq!((run.state.as_str(), run.succeeded, run.failed), ("failed", 1, 1));
     cluster.until("the next run still starts", 61, |f| starts(f).len() == 3);
 }
 
@@ -235,7 +235,7 @@ fn schedule_can_be_changed_suspended_and_removed() {
     let request = cluster.request(1, scale(0));
     assert!(matches!(cluster.reply(request), Reply::Written(_)));
     cluster.run(Duration::from_secs(150));
-    assert_eq!((starts(&cluster).len(), row(&cluster, 0).state), (1, "suspended"));
+    assert_eq!((starts(&cluster).len(), row(&cluster, 0).state.as_str()), (1, "suspended"));
     let request = cluster.request(0, scale(1));
     assert!(matches!(cluster.reply(request), Reply::Written(_)));
     cluster.run(Duration::from_secs(2));

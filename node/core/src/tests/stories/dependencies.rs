@@ -126,7 +126,7 @@ fn old_version_serves_until_migration_completes() {
     assert_eq!(web_detail(&cluster, 2), "the new revision waits for migrate to finish");
     let rows = query::rollouts(cluster.hosts[0].node.as_ref().expect("it is up"));
     let row = rows.iter().find(|row| row.service == "shop/web").expect("it is there");
-    assert_eq!((row.state, row.detail.as_str()), ("updating", "waits for migrate to finish"));
+    assert_eq!((row.state.as_str(), row.detail.as_str()), ("updating", "waits for migrate to finish"));
     end_migration(&mut cluster, Exit::Code(0));
     cluster.until("all are new", 30, |f| web(f, "2") == 2 && f.is_up("web", 2));
 }

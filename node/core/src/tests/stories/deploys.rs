@@ -1,7 +1,6 @@
 //! The life of a deploy: it is stored, claimed, started, published in DNS, scaled, updated and removed.
 
 use crate::query;
-use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::wire::{Class, Record, RecordId};
 
 use super::*;
@@ -209,7 +208,7 @@ fn global_service_runs_once_on_each_node() {
     cluster.cut.extend([(0, 2), (1, 2)]);
     let suspects = |f: &Cluster| {
         let rows = query::nodes(f.hosts[0].node.as_ref().expect("it runs"));
-        rows.iter().any(|row| row.state == Some(MemberState::Suspect))
+        rows.iter().any(|row| row.state.as_deref() == Some("suspect"))
     };
     cluster.until("one node is suspect", 20, suspects);
     let rows = query::services(cluster.hosts[0].node.as_ref().expect("it runs"));

@@ -80,7 +80,7 @@ fn missing_image_is_reported_and_old_version_keeps_running() {
     assert_eq!(started(&cluster, "web:slip"), 0);
     let why = "waits for its new revision: did not start: no such image";
     assert_eq!(cluster.ps(0)[0].detail, why);
-    assert_eq!((row(&cluster).state, row(&cluster).detail), ("updating", format!("shop/web.1 on n0 {why}")));
+    assert_eq!((row(&cluster).state.as_str(), row(&cluster).detail), ("updating", format!("shop/web.1 on n0 {why}")));
     let node = cluster.hosts[0].node.as_ref().expect("it is up");
     let explained = ask::explain(node.view(), "web.1").expect("it runs");
     let refused = explained.nodes[0].refused.as_ref();
@@ -104,7 +104,7 @@ fn missing_image_fails_rollout() {
         cluster.until("the rollout has ended", 10, |f| row(f).state == state);
         cluster.run(Duration::from_secs(60));
         let rollout = row(&cluster);
-        assert_eq!((rollout.state, rollout.failures.len()), (state, 1), "{rollout:?}");
+        assert_eq!((rollout.state.as_str(), rollout.failures.len()), (state, 1), "{rollout:?}");
         assert!(rollout.detail.contains("no such image"), "{rollout:?}");
         assert_eq!((started(&cluster, "web:1"), running(&cluster, "web:1")), (before, 3), "{}", cluster.describe());
     }

@@ -77,7 +77,7 @@ fn plan_matches_deploy_on_every_node() {
     let changed = [("web", newer)];
     let view = cluster.hosts[0].node.as_ref().expect("it runs").view();
     let planned = ask::plan(view, &[], &stack(), &file(&changed), &BTreeMap::new()).expect("a plan");
-    let actions: Vec<&str> = planned.changes.iter().map(|change| change.action).collect();
+    let actions: Vec<&str> = planned.changes.iter().map(|change| change.action.as_str()).collect();
     assert_eq!(actions, ["stop", "stop", "replace", "replace", "replace"], "{planned:?}");
     let mut huge = service(1);
     huge.spec.reservation.cpu_milli = 99_000;
@@ -385,8 +385,11 @@ fn every_node_reports_preemption_before_and_after() {
     let plan = |view: &crate::view::View| ask::plan(view, &[], &stack(), &file(&wanted), &BTreeMap::new());
     unanimous(everywhere(&cluster, |view| text(&plan(view).expect("a plan"))));
     let planned = plan(cluster.hosts[1].node.as_ref().expect("it runs").view()).expect("a plan");
-    let made: Vec<(&str, bool)> =
-        planned.changes.iter().map(|c| (c.action, c.why.iter().any(|why| why.starts_with("pre-empted by")))).collect();
+    let made: Vec<(&str, bool)> = planned
+        .changes
+        .iter()
+        .map(|c| (c.action.as_str(), c.why.iter().any(|why| why.starts_with("pre-empted by"))))
+        .collect();
     assert_eq!(made, [("wait", true), ("start", false)], "{planned:#?}");
     let waits = planned.changes[0].replica.clone();
     let starts = planned.changes[1].to.clone();
@@ -496,7 +499,8 @@ fn plan_lists_replica_preempted_before_its_update_once() {
     let wanted = [("low", low), ("mid", mid), ("high", bound(9, "z0"))];
     let view = cluster.hosts[0].node.as_ref().expect("it runs").view();
     let planned = ask::plan(view, &[], &stack(), &file(&wanted), &policies).expect("it can be deployed");
-    let changes: Vec<_> = planned.changes.iter().map(|change| (change.replica.as_str(), change.action)).collect();
+    let changes: Vec<_> =
+        planned.changes.iter().map(|change| (change.replica.as_str(), change.action.as_str())).collect();
     assert_eq!(changes, [("shop/high.1", "start"), ("shop/low.1", "wait"), ("shop/mid.1", "move")], "{planned:#?}");
     assert_eq!((planned.keep, planned.waiting), (0, 1), "{planned:#?}");
     assert_eq!(planned.warnings.join("\n").matches("nearest miss").count(), 1, "{planned:#?}");
@@ -631,7 +635,7 @@ fn drain_without_room_moves_and_preempts_nothing() {
     assert!(supposed.names_empty.is_empty() && supposed.names_change.is_empty(), "{supposed:#?}");
     let here = format!("n{on}");
     for change in &supposed.changes {
-        assert_eq!((change.action, &change.from, &change.to), ("stay", &here, &here), "{supposed:#?}");
+        assert_eq!((change.action.as_str(), &change.from, &change.to), ("stay", &here, &here), "{supposed:#?}");
         assert_eq!(change.why[0], "1 node: not enough cpu: asks 0.5, 0 left");
     }
     order(&mut cluster, on, OrderEdit::Drain { deadline: None });
@@ -654,7 +658,8 @@ fn start_first_update_without_room_warns_and_preempts_nothing() {
     };
     unanimous(everywhere(&cluster, |view| text(&plan(view))));
     let planned = plan(cluster.hosts[0].node.as_ref().expect("it runs").view());
-    let changes: Vec<_> = planned.changes.iter().map(|change| (change.replica.as_str(), change.action)).collect();
+    let changes: Vec<_> =
+        planned.changes.iter().map(|change| (change.replica.as_str(), change.action.as_str())).collect();
     assert_eq!((planned.keep, planned.waiting, changes), (3, 1, vec![("shop/web.1", "stay")]), "{planned:#?}");
     let expected = "shop/web: 1 of 1 replicas stay as they are, since there is no room yet for the new ones; \
                 nearest miss: 2 nodes: not enough cpu: asks 0.5, 0 left";
@@ -685,15 +690,15 @@ fn capacity_freed_by_deploy_goes_to_higher_priority_in_other_stack() {
     };
     unanimous(everywhere(&cluster, |view| text(&plan(view, 0))));
     let view = cluster.hosts[1].node.as_ref().expect("it runs").view();
-    let words = |planned: &ask::Planned| -> Vec<(String, &str)> {
+    fn words(planned: &ask::Planned) -> Vec<(String, &str)> {
         let service = |replica: &str| replica.split('.').next().unwrap_or_default().to_string();
-        planned.changes.iter().map(|change| (service(&change.replica), change.action)).collect()
-    };
+        planned.changes.iter().map(|change| (service(&change.replica), change.action.as_str())).collect()
+    }
     let own = |new| [("shop/new".to_string(), new), ("shop/old".to_string(), "stop")];
     assert_eq!(words(&plan(view, 9)), own("start"), "it outranks the waiting replicas");
     let planned = plan(view, 0);
     let (first, rest) = planned.changes.split_first().expect("something changes");
-    assert_eq!((first.action, &first.to), ("start", &rest[1].from), "{planned:#?}");
+    assert_eq!((first.action.as_str(), &first.to), ("start", &rest[1].from), "{planned:#?}");
     assert_eq!(words(&planned)[1..], own("wait"), "one of the two keeps waiting: {planned:#?}");
     assert!(planned.warnings.iter().all(|warning| warning.starts_with("shop/new: ")), "{planned:#?}");
     cluster.deploy(1, &wanted(0));
@@ -866,7 +871,7 @@ fn update_that_needs_more_room_stops_one_replica_and_warns() {
     for host in &cluster.hosts {
         let rollout = query::rollouts(host.node.as_ref().expect("it runs")).remove(0);
         let why = "shop/web.1 waits: 2 nodes: not enough cpu: asks 0.75, 0.55 left";
-        assert_eq!((rollout.state, rollout.updated, rollout.detail.as_str()), ("updating", 0, why));
+        assert_eq!((rollout.state.as_str(), rollout.updated, rollout.detail.as_str()), ("updating", 0, why));
     }
 }
 
@@ -884,7 +889,8 @@ fn replica_without_room_blocks_update_of_higher_slots() {
     let survivor = (second + 1) % 3;
     let view = cluster.hosts[survivor].node.as_ref().expect("it runs").view();
     let planned = ask::plan(view, &[], &stack(), &file(&wanted), &BTreeMap::new()).expect("it can be deployed");
-    let changes: Vec<_> = planned.changes.iter().map(|change| (change.replica.as_str(), change.action)).collect();
+    let changes: Vec<_> =
+        planned.changes.iter().map(|change| (change.replica.as_str(), change.action.as_str())).collect();
     assert_eq!(changes, [("shop/web.1", "replace"), ("shop/web.2", "wait"), ("shop/web.3", "stay")], "{planned:#?}");
     cluster.deploy(survivor, &wanted);
     cluster.run(Duration::from_secs(30));

@@ -28,8 +28,8 @@ fn row(cluster: &Cluster, n: usize) -> ServiceRow {
     query::services(cluster.hosts[n].node.as_ref().expect("it is up")).remove(0)
 }
 
-fn phases(rows: &[AllocationRow]) -> Vec<(&str, &'static str)> {
-    rows.iter().map(|row| (row.replica.split_once('.').expect("a slot").1, row.phase)).collect()
+fn phases(rows: &[AllocationRow]) -> Vec<(&str, &str)> {
+    rows.iter().map(|row| (row.replica.split_once('.').expect("a slot").1, row.phase.as_str())).collect()
 }
 
 /// Makes the process of a slot of `sum` exit. Returns its host.
@@ -69,7 +69,7 @@ fn job_respects_parallelism_and_reruns_only_on_new_revision() {
     cluster.until("two are running", 5, |f| slots(f) == ["1", "2"]);
     cluster.run(Duration::from_secs(10));
     assert_eq!(slots(&cluster), ["1", "2"], "no third");
-    assert_eq!((row(&cluster, 2).state, row(&cluster, 2).kind), ("running", "job"));
+    assert_eq!((row(&cluster, 2).state.as_str(), row(&cluster, 2).kind.as_str()), ("running", "job"));
     exit_slot(&mut cluster, "2", Exit::Code(0));
     cluster.until("the third follows", 5, |f| slots(f) == ["1", "3"]);
     for slot in ["3", "4", "1", "5"] {
@@ -79,7 +79,7 @@ fn job_respects_parallelism_and_reruns_only_on_new_revision() {
     cluster.until("all nodes report it", 5, all_report("complete"));
     let done = row(&cluster, 1);
     assert_eq!((done.succeeded, done.failed, done.replicas_wanted, done.running), (5, 0, 5, 0));
-    let exited = |row: &AllocationRow| (row.phase, row.exit_code) == ("exited", Some(0));
+    let exited = |row: &AllocationRow| (row.phase.as_str(), row.exit_code) == ("exited", Some(0));
     cluster.until("all allocations have exited", 5, |f| f.ps(1).len() == 5 && f.ps(1).iter().all(exited));
     // An identical deploy or a changed parallelism reruns nothing. A new revision reruns the job.
     written(&cluster.deploy(2, &[("sum", five.clone())]));
@@ -108,7 +108,9 @@ fn scaled_down_job_ignores_completions_of_removed_slots() {
     let fewer = cluster.request(1, Request::Scale { service: key("sum"), replicas: 1, ack, timeout });
     written(&cluster.reply(fewer));
     cluster.until("the first is still to be done", 5, |f| {
-        (0..3).map(|n| row(f, n)).all(|row| (row.state, row.succeeded, row.replicas_wanted) == ("running", 0, 1))
+        (0..3)
+            .map(|n| row(f, n))
+            .all(|row| (row.state.as_str(), row.succeeded, row.replicas_wanted) == ("running", 0, 1))
     });
     let counted = |cluster: &Cluster| query::replicas(cluster.hosts[2].node.as_ref().expect("it is up"));
     cluster.until("one is wanted, and ready", 5, |f| counted(f) == (1, 1));
@@ -165,7 +167,7 @@ fn job_rollout_ends_when_job_ends() {
     let mut cluster = Cluster::new(2);
     let is = |cluster: &Cluster, state: &str, updated: usize| {
         let row = query::rollouts(cluster.hosts[1].node.as_ref().expect("it is up")).remove(0);
-        (row.state, row.updated, row.replicas) == (state, updated, 2)
+        (row.state.as_str(), row.updated, row.replicas) == (state, updated, 2)
     };
     let mut two = job(Job { completions: 2, backoff_limit: 0, ..Job::default() });
     written(&cluster.deploy(0, &[("sum", two.clone())]));
@@ -212,7 +214,7 @@ fn job_fails_after_slot_exceeds_backoff_limit() {
     cluster.run(Duration::from_secs(30));
     assert_eq!(starts(&cluster), 3, "no further retry, and no next slot");
     let failed = cluster.ps(1).remove(0);
-    assert_eq!((failed.phase, failed.exit_code, failed.restarts), ("failed", Some(3), 2));
+    assert_eq!((failed.phase.as_str(), failed.exit_code, failed.restarts), ("failed", Some(3), 2));
     // An identical deploy retries the failed slot.
     written(&cluster.deploy(1, &[("sum", two)]));
     cluster.until("it is tried again", 5, |f| slots(f) == ["1"]);
@@ -286,7 +288,7 @@ fn global_job_runs_once_on_each_node() {
     cluster.kill_agent(1);
     cluster.boot(1);
     cluster.run(Duration::from_secs(15));
-    assert_eq!((starts(&cluster), row(&cluster, 1).kind), (3, "global-job"));
+    assert_eq!((starts(&cluster), row(&cluster, 1).kind.as_str()), (3, "global-job"));
 }
 
 #[test]
@@ -434,7 +436,7 @@ fn new_job_revision_is_placed_as_new_work_as_planned() {
     let file = BTreeMap::from([(key("sum").service, sum.clone())]);
     let view = cluster.hosts[0].node.as_ref().expect("it is up").view();
     let planned = ask::plan(view, &[], &stack(), &file, &BTreeMap::new()).expect("a plan").changes.remove(0);
-    assert_eq!((planned.action, planned.to), ("move", format!("n{}", 1 - on)));
+    assert_eq!((planned.action.as_str(), planned.to), ("move", format!("n{}", 1 - on)));
     written(&cluster.deploy(0, &[("sum", sum)]));
     cluster.until("it runs on the uncordoned node", 10, |f| f.placed("sum") == [("1".to_string(), 1 - on)]);
 }

@@ -127,7 +127,7 @@ fn restart_after_rollback_uses_running_version_not_failed_one() {
     written(&cluster.deploy_with(2, &[("web", version(3, "1"))], policy));
     cluster.run(Duration::from_secs(20));
     assert_eq!(
-        (running(&cluster, "1"), starts(&cluster), row(&cluster, 0).state),
+        (running(&cluster, "1"), starts(&cluster), row(&cluster, 0).state.as_str()),
         (3, 3, "done"),
         "{}",
         cluster.describe()
@@ -244,7 +244,7 @@ fn finish(cluster: &mut Cluster) {
 fn restart_reruns_job_and_is_refused_for_cron() {
     let mut cluster = Cluster::new(2);
     let job = || work(Mode::Job(Job { completions: 2, ..Job::default() }));
-    let state = |f: &Cluster| query::services(f.hosts[0].node.as_ref().expect("it is up"))[0].state;
+    let state = |f: &Cluster| query::services(f.hosts[0].node.as_ref().expect("it is up"))[0].state.clone();
     cluster.deploy(0, &[("sum", job())]);
     cluster.until("both slots are running", 5, |f| starts(f) == 2);
     finish(&mut cluster);
@@ -255,7 +255,7 @@ fn restart_reruns_job_and_is_refused_for_cron() {
     cluster.until("it is complete again", 5, |f| state(f) == "complete");
     written(&cluster.deploy(1, &[("sum", job())]));
     cluster.run(Duration::from_secs(10));
-    assert_eq!((starts(&cluster), state(&cluster)), (4, "complete"), "{}", cluster.describe());
+    assert_eq!((starts(&cluster), state(&cluster).as_str()), (4, "complete"), "{}", cluster.describe());
     let calendar = parse("0 0 1 1 *").expect("a calendar");
     cluster.deploy(0, &[("sum", work(Mode::Cron(Cron::of(calendar, Job::default()))))]);
     let (kind, text) = refused(&restart(&mut cluster, 0, "sum"));

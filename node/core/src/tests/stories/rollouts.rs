@@ -128,7 +128,7 @@ fn logs_select_old_replica_until_new_one_starts() {
         cluster.ps(1).into_iter().find(|row| row.id == alloc.to_string()).map(|row| row.phase)
     };
     cluster.until("logs select the old one, following selects the new one", 20, |f| {
-        (selected(f, false), selected(f, true)) == (Some("stopping"), Some("pending"))
+        (selected(f, false).as_deref(), selected(f, true).as_deref()) == (Some("stopping"), Some("pending"))
     });
     cluster.hosts.iter_mut().for_each(|host| host.ignores_stops = false);
     cluster.until("the new one runs", 60, |f| running(f, "2") == 1 && selected(f, false) == selected(f, true));
@@ -521,7 +521,7 @@ fn pause_holds_until_resume() {
     assert!(written(&reply).warnings[0].contains("rollout resume"), "{reply:?}");
     assert_eq!(planned.warnings, written(&reply).warnings);
     cluster.run(Duration::from_secs(20));
-    assert_eq!((running(&cluster, "1"), running(&cluster, "2"), row(&cluster, 0).state), (3, 0, "paused"));
+    assert_eq!((running(&cluster, "1"), running(&cluster, "2"), row(&cluster, 0).state.as_str()), (3, 0, "paused"));
     written(&order_rollout(&mut cluster, 0, RolloutOrder::Resume));
     cluster.until("all are new", 20, |f| running(f, "2") == 3 && f.is_up("web", 3));
     assert!(refused(&order_rollout(&mut cluster, 0, RolloutOrder::Resume)).1.contains("neither paused nor failed"));
@@ -655,7 +655,7 @@ fn undo_reaches_any_kept_revision() {
         cluster.until("it is there", 20, |f| running(f, number) == 2 && f.is_up("web", 2));
     }
     let revisions = row(&cluster, 2).revisions;
-    assert_eq!(revisions.iter().map(|r| r.state).collect::<Vec<_>>(), ["in-force", "kept", "kept"]);
+    assert_eq!(revisions.iter().map(|r| r.state.as_str()).collect::<Vec<_>>(), ["in-force", "kept", "kept"]);
     let first = dunlin_gossip::model::RevisionId::parse(&revisions[2].revision);
     written(&order_rollout(&mut cluster, 1, RolloutOrder::Undo { to: first }));
     cluster.until("the first is back", 20, |f| running(f, "1") == 2 && f.is_up("web", 2));
@@ -722,12 +722,12 @@ fn failure_pauses_rollout_and_resume_can_succeed() {
     fail(&mut cluster, Slot::Number(1));
     cluster.run(Duration::from_secs(20));
     let failed = row(&cluster, 2);
-    assert_eq!((failed.state, failed.failures.len()), ("failed", 1), "{failed:?}");
+    assert_eq!((failed.state.as_str(), failed.failures.len()), ("failed", 1), "{failed:?}");
     assert!(failed.detail.contains("exited with code 3"), "{}", failed.detail);
     assert!(running(&cluster, "1") >= 1, "those whose turn had not come stay: {}", cluster.describe());
     written(&order_rollout(&mut cluster, 1, RolloutOrder::Resume));
     cluster.until("all are new", 30, |f| running(f, "2") == 3 && f.is_up("web", 3));
-    cluster.until("it is done", 20, |f| (row(f, 0).state, row(f, 0).failures.len()) == ("done", 0));
+    cluster.until("it is done", 20, |f| (row(f, 0).state.as_str(), row(f, 0).failures.len()) == ("done", 0));
     assert_eq!(row(&cluster, 0).monitor_ms, 5_000);
 }
 
@@ -785,7 +785,7 @@ fn failure_long_after_rollout_causes_no_rollback() {
     }
     cluster.run(Duration::from_secs(20));
     assert_eq!(
-        (running(&cluster, "1"), running(&cluster, "2"), row(&cluster, 0).state),
+        (running(&cluster, "1"), running(&cluster, "2"), row(&cluster, 0).state.as_str()),
         (0, 3, "done"),
         "{}",
         cluster.describe()
@@ -962,7 +962,7 @@ fn version_that_crashes_early_replaces_few_replicas() {
         assert!(running(&cluster, "1") >= 2, "{mode:?}, {max_attempts:?}: {}", cluster.describe());
         if mode != Mode::Global && max_attempts.is_none() {
             let why = "shop/web.1 is no longer ready: exited with code 1";
-            assert_eq!((row(&cluster, 1).state, row(&cluster, 1).detail.as_str()), ("updating", why));
+            assert_eq!((row(&cluster, 1).state.as_str(), row(&cluster, 1).detail.as_str()), ("updating", why));
         }
         cluster.deploy(0, &of("3"));
         cluster.until("a better one takes the place of all", 60, |f| running(f, "3") == 5 && f.is_up("web", 5));
@@ -985,7 +985,7 @@ fn replica_without_restart_blocks_update_only_if_it_failed() {
         run_with_early_exits(&mut cluster, code, Duration::from_secs(60));
         if code == 0 {
             assert_eq!(
-                (running(&cluster, "1"), row(&cluster, 1).state),
+                (running(&cluster, "1"), row(&cluster, 1).state.as_str()),
                 (0, "done"),
                 "{mode:?}: {}",
                 cluster.describe()

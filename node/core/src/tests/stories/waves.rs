@@ -74,7 +74,7 @@ fn other_nodes_follow_after_healthy_first_wave() {
     cluster.run(Duration::from_secs(4));
     assert_eq!(new_on(&cluster), acting, "what the first node runs has changed, and nothing else");
     let row = wave(&cluster, 3).expect("it is on");
-    assert_eq!((row.nodes[0].state, row.stays), ("acting", false));
+    assert_eq!((row.nodes[0].state.as_str(), row.stays), ("acting", false));
     let held_back = cluster.ps(3).into_iter().filter(|row| row.detail.contains("first wave")).count();
     assert!(held_back >= 4, "ps says why the others keep their revision");
     cluster.until("the others have followed", 30, |f| {
@@ -122,7 +122,7 @@ fn agent_restart_holds_wave_and_all_nodes_agree() {
     assert_eq!(new_on(&cluster), acting, "nobody else has followed");
     for n in 0..4 {
         let row = wave(&cluster, n).expect("it is still on");
-        let states: BTreeSet<&str> = row.nodes.iter().map(|node| node.state).collect();
+        let states: BTreeSet<&str> = row.nodes.iter().map(|node| node.state.as_str()).collect();
         assert_eq!((row.stays, states.contains("restarted")), (true, true), "{}", row.text);
     }
     assert!(refused(&scale(&mut cluster, 0)).1.contains("--activate"));
@@ -370,7 +370,7 @@ fn replica_that_cannot_start_holds_wave() {
     let kept = cluster.hosts.iter().map(|host| host.running.len()).sum::<usize>();
     assert!(kept >= 2, "the other nodes keep their replicas");
     let row = wave(&cluster, 0).expect("it is on");
-    assert_eq!((row.stays, row.nodes[0].state), (true, "refused"));
+    assert_eq!((row.stays, row.nodes[0].state.as_str()), (true, "refused"));
     cluster.hosts.iter_mut().for_each(|host| host.fails_starts = false);
     cluster.run(Duration::from_secs(1_800));
     assert!(wave(&cluster, 0).is_some(), "an expired refusal does not release the wave");

@@ -115,7 +115,7 @@ fn late_health_check_does_not_make_stopping_replica_ready() {
     cluster.enqueue(0, Duration::ZERO, Input::Driver(passed));
     cluster.run(Duration::from_secs(1));
     let row = cluster.ps(0).remove(0);
-    assert_eq!((row.phase, row.ready), ("running", false));
+    assert_eq!((row.phase.as_str(), row.ready), ("running", false));
     cluster.hosts[0].ignores_stops = false;
     cluster.until("the repeated stop ends it", 40, |f| f.ps(0)[0].phase == "failed");
 }

@@ -1,9 +1,8 @@
 //! Moves between views, runs the commands after `:`, and starts actions on a row.
 
-use dunlin_api::RolloutWord;
+use dunlin_api::{RolloutWord, Topic};
 
 use super::{App, Effect, Link, Mode, View};
-use crate::changes::Topic;
 use crate::command::top::cluster::{Subject, Target};
 use crate::command::top::list::{ListView, TABS, natural_key};
 use crate::command::top::log_view::{LogView, Run};

@@ -1,10 +1,9 @@
 //! What each key does. The keys follow k9s where it has the same function.
 
-use dunlin_api::RolloutWord;
+use dunlin_api::{RolloutWord, Topic};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{App, Effect, Mode, View};
-use crate::changes::Topic;
 use crate::command::top::cluster::Subject;
 use crate::command::top::list::{Order, TABS, tab_of};
 use crate::command::top::log_view::Run;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_api::Topic;
+
 use super::{App, Link, MAX_OPEN_REQUESTS, View};
-use crate::changes::Topic;
 use crate::command::top::cluster::Subject;
 use crate::command::top::list::{Item, Order};
 use crate::command::top::page::{Content, PageView};

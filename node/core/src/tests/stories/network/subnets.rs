@@ -215,9 +215,9 @@ fn node_that_turns_the_network_off_gives_up_subnet_and_addresses() {
     restart(&mut cluster, 1);
     cluster.run(Duration::from_secs(5));
     let report = query::network(cluster.hosts[0].node.as_ref().expect("an agent"));
-    let hosts: Vec<_> = report.hosts.iter().map(|host| (host.device, host.subnets.len())).collect();
+    let hosts: Vec<_> = report.hosts.iter().map(|host| (host.device.as_deref(), host.subnets.len())).collect();
     assert_eq!(hosts, [(Some("kernel"), 1), (None, 0)]);
     let replicas = report.networks[0].members[0].replicas.iter();
-    let locations: BTreeSet<_> = replicas.map(|row| (row.node.as_str(), row.location)).collect();
+    let locations: BTreeSet<_> = replicas.map(|row| (row.node.as_str(), row.location.as_str())).collect();
     assert_eq!(locations, BTreeSet::from([("n0", "container"), ("n1", "outside")]));
 }

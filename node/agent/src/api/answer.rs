@@ -1,11 +1,56 @@
-//! Builds error responses: an HTTP status and the document `{error, kind, reason, remedy}`.
+//! Builds responses: documents, streams, and the error document `{error, kind, reason, remedy}`.
 
+use std::io;
+
+use bytes::Bytes;
 use dunlin_api::{ErrorBody, status_of};
-use dunlin_core::contract::{Message, Problem, ProblemKind, RequestProblem};
-use hyper::{Method, StatusCode, header};
+use dunlin_core::contract::{AgentProblem, Message, Problem, ProblemKind, RequestProblem};
+use futures_util::{Stream, StreamExt as _};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::{Body, Frame};
+use hyper::{Method, Response, StatusCode, header};
+use serde::Serialize;
+use tokio::sync::OwnedSemaphorePermit;
 
-use super::routes::{Answer, document};
-use super::table::Route;
+pub(super) type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
+
+pub(super) fn json<T: Serialize>(status: u16, value: &T) -> Result<Answer, Problem> {
+    let text = serde_json::to_vec(value).map_err(|e| AgentProblem::Internal { error: e.to_string() })?;
+    Ok(document(status, text.into()))
+}
+
+pub(super) fn document(status: u16, body: Bytes) -> Answer {
+    let mut answer = full_answer("application/json", body);
+    *answer.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    answer
+}
+
+pub(super) fn full_answer(kind: &'static str, body: Bytes) -> Answer {
+    with_type(kind, Full::new(body).map_err(|never| match never {}))
+}
+
+fn with_type(kind: &'static str, body: impl Body<Data = Bytes, Error = io::Error> + Send + 'static) -> Answer {
+    let mut answer = Response::new(UnsyncBoxBody::new(body));
+    answer.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
+    answer
+}
+
+/// Builds a response that streams until either side closes it. The connection then closes, because it has given up its
+/// client permit.
+pub(super) fn stream_answer(
+    kind: &'static str,
+    permit: OwnedSemaphorePermit,
+    pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+) -> Answer {
+    let frames = pieces.map(move |piece| {
+        let _held = &permit;
+        piece.map(Frame::data)
+    });
+    let mut answer = with_type(kind, StreamBody::new(frames));
+    answer.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
+    answer
+}
 
 /// Answers with the status and the error document of a problem.
 pub(super) fn refuse(problem: &Problem) -> Answer {
@@ -13,8 +58,7 @@ pub(super) fn refuse(problem: &Problem) -> Answer {
     let kind = problem.kind();
     let body = ErrorBody { error, kind: kind.as_str().into(), reason: Some(problem.code().into()), remedy };
     let body = serde_json::to_vec(&body).unwrap_or_default();
-    let status = StatusCode::from_u16(status_of(kind)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut answer = document(status, body.into());
+    let mut answer = document(status_of(kind), body.into());
     if kind == ProblemKind::TooMany {
         answer.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
     }
@@ -23,7 +67,8 @@ pub(super) fn refuse(problem: &Problem) -> Answer {
 
 /// Answers a request that matches no route: 405 if other methods work at its path, else 404.
 pub(super) fn refuse_unknown(method: &Method, path: &str) -> Answer {
-    let allowed = Route::methods_at(path);
+    let at_path = dunlin_api::all_routes().filter(|route| route.match_path(path).is_some());
+    let allowed: Vec<&str> = at_path.map(|route| route.method).collect();
     let method = method.to_string();
     let path = path.to_owned();
     if allowed.is_empty() {
@@ -39,8 +84,7 @@ pub(super) fn refuse_unknown(method: &Method, path: &str) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_core::contract::{AgentProblem, ServiceProblem};
-    use http_body_util::BodyExt as _;
+    use dunlin_core::contract::ServiceProblem;
 
     use super::*;
 

@@ -1,25 +1,44 @@
-//! Translates the body of `POST /v1/nodes/order` into an edit of the node's orders: cordon, drain, label or taint.
+//! Lists nodes, predicts the effect of changes to them, and passes on orders: cordon, drain, label or taint.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::{OrderNodeBody, OrderWord, OrderedNode};
+use dunlin_api::{
+    AppointVoters, ExportCluster, ListNodes, OrderNode, OrderNodeBody, OrderWord, OrderedNode, Supposed, WhatIf,
+    WhatIfBody, WrittenBody,
+};
 use dunlin_core::contract::{NodeProblem, OrderEdit, Problem, Request};
-use dunlin_gossip::model::{Requester, Taint, TaintEffect};
-use hyper::StatusCode;
+use dunlin_core::query::{self, ask};
+use dunlin_gossip::model::{Taint, TaintEffect};
 
-use super::Context;
-use super::routes::{Answer, json, submit, write_timeout};
+use super::context::write_timeout;
+use super::router::{ApiCall, Router};
 
-/// Applies an order to a node.
-pub(super) async fn order(context: &Arc<Context>, by: &Requester, body: OrderNodeBody) -> Result<Answer, Problem> {
+pub(super) fn add_routes(router: &mut Router) {
+    router.add_listing::<ListNodes>(query::nodes);
+    router.add_listing::<ExportCluster>(query::cluster);
+    router.add(what_if);
+    router.add(appoint_voters);
+    router.add(order);
+}
+
+async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Problem> {
+    let WhatIfBody { changes } = call.read_body().await?;
+    call.context.handle.read(move |node| ask::suppose(node.view(), &node.voters().voters, &changes)).await?
+}
+
+async fn appoint_voters(call: ApiCall<AppointVoters>) -> Result<WrittenBody, Problem> {
+    call.submit(Request::NewVoters { lost_are_off: call.params.lost_are_off }).await
+}
+
+async fn order(mut call: ApiCall<OrderNode>) -> Result<OrderedNode, Problem> {
+    let body = call.read_body().await?;
     let edit = edit(&body)?;
     let OrderNodeBody { node, ack, timeout_ms, .. } = body;
-    let target = context.handle.node(node).await?.known;
-    let request = Request::Order { node: target.node, edit, ack, timeout: write_timeout(timeout_ms) };
-    let written = submit(context, by, request).await?;
-    json(StatusCode::OK, &OrderedNode { id: target.node.to_string(), name: target.name, written })
+    let target = call.context.find_node(node).await?;
+    let written =
+        call.submit(Request::Order { node: target.node, edit, ack, timeout: write_timeout(timeout_ms) }).await?;
+    Ok(OrderedNode { id: target.node.to_string(), name: target.name, written })
 }
 
 fn edit(body: &OrderNodeBody) -> Result<OrderEdit, NodeProblem> {

@@ -22,7 +22,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::exec::Session;
-use crate::run::call::OutputLocation;
 
 /// How long the other agent has to accept if it first calls its engine, which has a timeout of 30 s.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(35);
@@ -70,6 +69,13 @@ pub(crate) struct VolumeRemoval {
 
 /// Round-trip times from one agent to its linked peers, in microseconds.
 pub(crate) type Trips = BTreeMap<NodeId, u64>;
+
+/// The node and the allocation that have a replica's output.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct OutputLocation {
+    pub(crate) node: NodeId,
+    pub(crate) alloc: AllocId,
+}
 
 /// The part of an output that a client wants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

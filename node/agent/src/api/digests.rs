@@ -1,0 +1,67 @@
+//! Asks engines for the digests that a deploy needs. [`dunlin_core::images`] decides what to ask and what answers mean.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dunlin_core::contract::Problem;
+use dunlin_core::images::uploads::name_to_choose_from;
+use dunlin_core::images::{self, LocalImage, Lookup, Pinning, PullPolicy, Resolved};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Service, ServiceName, StackName};
+use dunlin_host::clock;
+use futures_util::{StreamExt as _, stream};
+use tokio::time::sleep;
+
+use super::context::Context;
+use crate::images::peers::RESOLVE_IMAGE;
+
+/// Maximum number of concurrent lookups. Almost no Compose file has more images.
+const MAX_LOOKUPS: usize = 32;
+/// Timeout for all lookups of a deploy. The CLI waits 15 s longer than its own timeout.
+const ALL_LOOKUPS: Duration = Duration::from_secs(10);
+/// How many nodes are tried for one lookup. A node may be down, or too old to know the request.
+const MAX_ENGINES: usize = 3;
+
+/// Pins the images of a deploy to digests, and returns the warnings.
+pub(super) async fn pin(
+    context: &Context,
+    stack: &StackName,
+    services: &mut BTreeMap<ServiceName, Service>,
+    policies: &BTreeMap<ServiceName, PullPolicy>,
+    reused: &BTreeSet<ServiceName>,
+) -> Result<Vec<String>, Problem> {
+    let mut uploads = BTreeMap::new();
+    if services.iter().any(|(name, service)| name_to_choose_from(name, service, policies, reused).is_some()) {
+        uploads = context.images.list_uploads().await?;
+    }
+    let stack = stack.clone();
+    let pinning = context.handle.read(move |node| Pinning::new(node.view(), &stack, clock::wall())).await?;
+    let mut warnings = pinning.choose_uploads(services, policies, reused, &uploads);
+    let engines = pinning.engines.as_slice();
+    let answer = |lookup: Lookup| async move { resolve(context, engines, &lookup).await.map(|found| (lookup, found)) };
+    let answers = stream::iter(pinning.lookups(services, policies)).map(answer).buffer_unordered(MAX_LOOKUPS);
+    let answers: Vec<_> = answers.take_until(sleep(ALL_LOOKUPS)).collect().await;
+    warnings.extend(pinning.apply(services, policies, &answers.into_iter().flatten().collect()));
+    Ok(warnings)
+}
+
+/// Has an engine look an image up in its registry. None if no engine answers.
+pub(super) async fn ask_registry(context: &Context, image: &str) -> Result<Option<Resolved>, Problem> {
+    let engines = context.handle.read(|node| images::engines(node.view())).await?;
+    let lookup = Lookup { image: image.to_owned(), local: LocalImage::Ignored };
+    Ok(tokio::time::timeout(ALL_LOOKUPS, resolve(context, &engines, &lookup)).await.ok().flatten())
+}
+
+/// Returns the answer of the first reachable engine.
+async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Option<Resolved> {
+    for node in engines.iter().copied().take(MAX_ENGINES) {
+        if node == context.me {
+            return Some(context.drivers.resolve_image(lookup).await);
+        }
+        match RESOLVE_IMAGE.ask(&context.net, node, lookup).await {
+            Ok(answer) => return answer,
+            Err(problem) => tracing::debug!(%node, why = %problem, "cannot ask a node for a digest"),
+        }
+    }
+    None
+}

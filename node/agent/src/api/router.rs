@@ -1,0 +1,130 @@
+//! Dispatches each request to the handler of its route.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_api::{Endpoint, Param, Params, Route, WrittenBody};
+use dunlin_core::Node;
+use dunlin_core::contract::{Problem, Request, RequestProblem};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::Requester;
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::answer::{self, Answer};
+use super::context::Context;
+use crate::run::call::Listing;
+
+/// Maximum size of a request body.
+const MAX_BODY: usize = 8 << 20;
+/// Timeout for receiving a request body.
+pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request with `at_least` waits for this node to catch up.
+const CATCH_UP: Duration = Duration::from_secs(10);
+
+/// A request to the route `E`.
+pub(super) struct ApiCall<E> {
+    pub(super) context: Arc<Context>,
+    /// The local user who connected.
+    pub(super) by: Requester,
+    pub(super) params: E,
+    /// The request's headers, and its unread body.
+    pub(super) http: hyper::Request<Incoming>,
+}
+
+impl<E: Endpoint> ApiCall<E> {
+    /// Receives and parses the JSON body.
+    pub(super) async fn read_body(&mut self) -> Result<E::Body, Problem>
+    where
+        E::Body: DeserializeOwned,
+    {
+        parse(&collect(self.http.body_mut()).await?)
+    }
+
+    /// Submits a write to the core in the caller's name.
+    pub(super) async fn submit(&self, request: Request) -> Result<WrittenBody, Problem> {
+        self.context.submit(&self.by, request).await
+    }
+}
+
+type Handler = Box<dyn Fn(ApiCall<Params>) -> BoxFuture<'static, Result<Answer, Problem>> + Send + Sync>;
+
+/// The routes with their handlers.
+#[derive(Default)]
+pub(super) struct Router {
+    handlers: Vec<(Route, Handler)>,
+}
+
+impl Router {
+    /// Adds a handler that returns its route's JSON response.
+    pub(super) fn add<E, F>(&mut self, handler: fn(ApiCall<E>) -> F)
+    where
+        E: Endpoint<Response: Serialize> + Send + 'static,
+        F: Future<Output = Result<E::Response, Problem>> + Send + 'static,
+    {
+        self.add_raw(move |call| async move { answer::json(E::ROUTE.status, &handler(call).await?) });
+    }
+
+    /// Adds a listing of the core. Clients that wait for it share one result, which another thread serializes.
+    pub(super) fn add_listing<E>(&mut self, query: fn(&Node) -> E::Response)
+    where
+        E: Endpoint<Response: Serialize + Send + 'static> + Send + 'static,
+    {
+        self.add_raw(move |call: ApiCall<E>| list(call.context, Listing::of::<E>(query)));
+    }
+
+    /// Adds a handler that builds the HTTP response itself, such as a stream.
+    pub(super) fn add_raw<E, F>(&mut self, handler: impl Fn(ApiCall<E>) -> F + Send + Sync + 'static)
+    where
+        E: Endpoint,
+        F: Future<Output = Result<Answer, Problem>> + Send + 'static,
+    {
+        let typed: Handler = Box::new(move |ApiCall { context, by, params, http }| match E::from_params(&params) {
+            Ok(params) => Box::pin(handler(ApiCall { context, by, params, http })),
+            Err(problem) => Box::pin(std::future::ready(Err(problem))),
+        });
+        self.handlers.push((E::ROUTE, typed));
+    }
+
+    /// Returns the handler of a request, and the value of `{id}` in its path.
+    pub(super) fn find<'a>(&self, method: &str, path: &'a str) -> Option<(&Handler, &'a str)> {
+        let mut of_method = self.handlers.iter().filter(|(route, _)| route.method == method);
+        of_method.find_map(|(route, handler)| Some((handler, route.match_path(path)?)))
+    }
+
+    /// Answers one request. Every problem becomes an error document.
+    pub(super) async fn answer(&self, context: Arc<Context>, by: Requester, http: hyper::Request<Incoming>) -> Answer {
+        let uri = http.uri().clone();
+        let Some((handler, id)) = self.find(http.method().as_str(), uri.path()) else {
+            return answer::refuse_unknown(http.method(), uri.path());
+        };
+        let result = async {
+            let params = Params::parse(uri.query().unwrap_or_default(), id)?;
+            if let Some(hlc) = params.get::<Option<u64>>(Param::AT_LEAST.name)? {
+                let request = Request::AtLeast { hlc: Hlc(hlc), timeout: CATCH_UP };
+                context.handle.request(Requester::default(), request).await?;
+            }
+            handler(ApiCall { context, by, params, http }).await
+        };
+        result.await.unwrap_or_else(|problem| answer::refuse(&problem))
+    }
+}
+
+/// Answers with a listing as JSON.
+pub(super) async fn list(context: Arc<Context>, listing: Listing) -> Result<Answer, Problem> {
+    Ok(answer::document(200, context.handle.list(listing).await?))
+}
+
+async fn collect(body: &mut Incoming) -> Result<bytes::Bytes, Problem> {
+    let read = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await;
+    let read = read.map_err(|_| RequestProblem::BodyTimedOut)?;
+    let collected = read.map_err(|e| RequestProblem::UnreadableBody { error: e.to_string(), limit: MAX_BODY })?;
+    Ok(collected.to_bytes())
+}
+
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    serde_json::from_slice(body).map_err(|e| RequestProblem::InvalidJson { error: e.to_string() }.into())
+}

@@ -1,0 +1,108 @@
+//! Lists stacks, services and replicas, and changes them without a deploy.
+
+use dunlin_api::{
+    AddBody, AddService, DropBody, ExplainReplica, Explained, ListAllocations, ListConflicts, ListPastAllocations,
+    ListRollouts, ListServices, ListStacks, OrderRollout, RemoveBody, RemoveService, RemoveStack, ResolveBody,
+    ResolveConflict, RestartBody, RestartServices, Restarted, RolloutBody, RolloutWord, ScaleBody, ScaleService,
+    WrittenBody,
+};
+use dunlin_core::contract::{Problem, Request, RequestProblem, RolloutOrder};
+use dunlin_core::query::{self, ask};
+use dunlin_gossip::model::{ServiceKey, ServiceName};
+
+use super::answer::{self, Answer};
+use super::context::write_timeout;
+use super::lookup;
+use super::router::{self, ApiCall, Router};
+use crate::run::call::Listing;
+use crate::run::read;
+
+pub(super) fn add_routes(router: &mut Router) {
+    router.add_listing::<ListStacks>(query::stacks);
+    router.add_listing::<ListServices>(query::services);
+    router.add_listing::<ListRollouts>(query::rollouts);
+    router.add_listing::<ListConflicts>(query::conflicts);
+    router.add_listing::<ListPastAllocations>(query::past_allocations);
+    router.add_raw(list_allocations);
+    router.add(explain);
+    router.add(add_service);
+    router.add(remove_service);
+    router.add(remove_stack);
+    router.add(scale);
+    router.add(restart);
+    router.add(order_rollout);
+    router.add(resolve_conflict);
+}
+
+async fn list_allocations(call: ApiCall<ListAllocations>) -> Result<Answer, Problem> {
+    let Some(service) = call.params.service else {
+        return router::list(call.context, Listing::of::<ListAllocations>(query::allocations)).await;
+    };
+    let service = read::service_key(&service)?;
+    call.context.handle.read(move |node| answer::json(200, &query::allocations_of(node, &service))).await?
+}
+
+async fn explain(call: ApiCall<ExplainReplica>) -> Result<Explained, Problem> {
+    let replica = call.params.replica;
+    call.context.handle.read(move |node| ask::explain_at(node, &replica)).await?
+}
+
+/// Adds a service and leaves the stack's other services alone.
+async fn add_service(mut call: ApiCall<AddService>) -> Result<WrittenBody, Problem> {
+    let AddBody { stack, name, specification, ack, timeout_ms } = call.read_body().await?;
+    let stack = lookup::deployable_stack(&stack)?;
+    let service =
+        ServiceName::new(&name).map_err(|e| RequestProblem::InvalidServiceName { name, error: e.to_string() })?;
+    let service = ServiceKey { stack, service };
+    let specification = Box::new(specification);
+    call.submit(Request::Add { service, specification, ack, timeout: write_timeout(timeout_ms) }).await
+}
+
+async fn remove_service(mut call: ApiCall<RemoveService>) -> Result<WrittenBody, Problem> {
+    let DropBody { service, ack, timeout_ms } = call.read_body().await?;
+    let service = call.context.find_service(service).await?;
+    call.submit(Request::Drop { service, ack, timeout: write_timeout(timeout_ms) }).await
+}
+
+async fn remove_stack(mut call: ApiCall<RemoveStack>) -> Result<WrittenBody, Problem> {
+    let RemoveBody { stack, ack, timeout_ms } = call.read_body().await?;
+    call.submit(Request::Remove { stack: lookup::stack_name(&stack)?, ack, timeout: write_timeout(timeout_ms) }).await
+}
+
+async fn scale(mut call: ApiCall<ScaleService>) -> Result<WrittenBody, Problem> {
+    let ScaleBody { service, replicas, ack, timeout_ms } = call.read_body().await?;
+    let service = call.context.find_service(service).await?;
+    call.submit(Request::Scale { service, replicas, ack, timeout: write_timeout(timeout_ms) }).await
+}
+
+async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Problem> {
+    let RestartBody { services, ack, timeout_ms } = call.read_body().await?;
+    let services = call.context.handle.read(move |node| lookup::services_to_restart(node, &services)).await??;
+    let names = services.iter().map(ToString::to_string).collect();
+    let written = call.submit(Request::Restart { services, ack, timeout: write_timeout(timeout_ms) }).await?;
+    Ok(Restarted { services: names, written })
+}
+
+async fn order_rollout(mut call: ApiCall<OrderRollout>) -> Result<WrittenBody, Problem> {
+    let RolloutBody { service, order, ack, timeout_ms } = call.read_body().await?;
+    let service = call.context.find_service(service).await?;
+    let order = match order {
+        RolloutWord::Pause => RolloutOrder::Pause,
+        RolloutWord::Resume => RolloutOrder::Resume,
+        RolloutWord::Promote => RolloutOrder::Promote,
+        RolloutWord::Undo { to: None } => RolloutOrder::Undo { to: None },
+        RolloutWord::Undo { to: Some(text) } => {
+            let service = service.clone();
+            let revision = call.context.handle.read(move |node| lookup::revision(node, &service, &text)).await??;
+            RolloutOrder::Undo { to: Some(revision) }
+        }
+    };
+    call.submit(Request::Rollout { service, order, ack, timeout: write_timeout(timeout_ms) }).await
+}
+
+async fn resolve_conflict(mut call: ApiCall<ResolveConflict>) -> Result<WrittenBody, Problem> {
+    let ResolveBody { what, keep, ack, timeout_ms } = call.read_body().await?;
+    let register = call.context.handle.read(move |node| lookup::conflict(node, &what)).await??;
+    let keep = u64::from_str_radix(&keep, 16).map_err(|_| RequestProblem::NotAVersion { text: keep.clone() })?;
+    call.submit(Request::Resolve { register, keep, ack, timeout: write_timeout(timeout_ms) }).await
+}

@@ -1,0 +1,72 @@
+//! Replicas and their allocations: where they run, what they use, their output, and commands inside them.
+
+use dunlin_core::contract::RequestProblem;
+pub use dunlin_core::query::ask::{CandidateRow, Explained, Taken};
+pub use dunlin_core::query::{AllocationRow, PastAllocationRow};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::content::{describe_bytes, raw_content};
+use crate::route::routes;
+use crate::session::ExecBody;
+
+routes! {
+    /// Allocations, and replicas that wait for one
+    GET "/v1/allocations" ListAllocations {
+        /// Only those of this `stack/service`.
+        service: Option<String>,
+    } -> Vec<AllocationRow>, Read;
+
+    /// Ended allocations that this node has seen, newest first
+    GET "/v1/allocations/past" ListPastAllocations -> Vec<PastAllocationRow>, Read, open_to_ui();
+
+    /// Why a replica is where it is, and why not elsewhere
+    GET "/v1/explain" ExplainReplica {
+        /// `stack/service.slot`.
+        replica: String = RequestProblem::MissingReplica { route: "explain" },
+    } -> Explained, Read, open_to_ui();
+
+    /// The measured CPU and memory usage of the allocations on some nodes
+    GET "/v1/usage" ListUsage {
+        /// The ids of the nodes, separated by commas.
+        nodes: Option<String>,
+    } -> Vec<UsageRow>, Read, open_to_ui();
+
+    /// Output of a replica wherever it runs, or of a current or past allocation
+    GET "/v1/logs" ReadLogs {
+        /// `stack/service.slot`.
+        replica: Option<String>,
+        /// The id of an allocation. It takes precedence over `replica`.
+        allocation: Option<String>,
+        /// Keep sending new output.
+        follow: bool,
+        /// Start this many lines before the end.
+        tail: Option<u64>,
+    } -> LogOutput, Read;
+
+    /// Run a command inside an allocation; after the body's first line, both sides send frames
+    POST "/v1/exec" ExecCommand(ExecBody) -> ExecFrames, Transient;
+}
+
+raw_content! {
+    /// The output of a replica.
+    LogOutput = describe_bytes("The replica's output and errors, unchanged")
+}
+
+raw_content! {
+    /// The frames of a [`session`](crate::session).
+    ExecFrames = describe_bytes("Frames: one byte for the kind, four for the length (big endian), then the content")
+}
+
+/// One row of `GET /v1/usage`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct UsageRow {
+    /// The allocation's id.
+    pub allocation: String,
+    /// Its mean CPU usage since the previous sample, in thousandths of a CPU.
+    pub cpu_milli: u64,
+    /// Its memory that the kernel cannot reclaim at once, in bytes.
+    pub memory_bytes: u64,
+    /// When it was measured, by its node's clock (milliseconds since 1970).
+    pub at_ms: u64,
+}

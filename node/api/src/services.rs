@@ -1,0 +1,228 @@
+//! Stacks and services: deploys, scaling, rollouts and conflicts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use dunlin_core::contract::{Ack, DeployOptions};
+pub use dunlin_core::images::PullPolicy;
+use dunlin_core::query::ModelObject;
+pub use dunlin_core::query::ask::{Headroom, Move, Planned};
+pub use dunlin_core::query::{
+    ConflictRow, FailureRow, FieldRow, RevisionRow, RolloutRow, RunRow, ServiceRow, StackRow, VersionRow, WaveNodeRow,
+    WaveRow, WriteRow,
+};
+use dunlin_core::storage::LocalPath;
+use dunlin_gossip::model::{RolloutPolicy, Service, ServiceName, Waves};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::route::routes;
+use crate::{WrittenBody, default_timeout_ms};
+
+routes! {
+    /// Stacks
+    GET "/v1/stacks" ListStacks -> Vec<StackRow>, Read;
+
+    /// Deploy a stack, and remove its services that the body does not name
+    POST "/v1/deploy" DeployStack(DeployBody) -> WrittenBody, Write("dunlin services");
+
+    /// What a deploy would do; nothing changes
+    POST "/v1/plan" PlanDeploy(DeployBody) -> Planned, Read;
+
+    /// Stop and remove a stack
+    POST "/v1/remove" RemoveStack(RemoveBody) -> WrittenBody, Write("dunlin services");
+
+    /// Services and their current revisions
+    GET "/v1/services" ListServices -> Vec<ServiceRow>, Read;
+
+    /// Add one service to a stack
+    POST "/v1/services" AddService(AddBody) -> WrittenBody, Write("dunlin services");
+
+    /// Stop and remove one service of a stack
+    POST "/v1/services/remove" RemoveService(DropBody) -> WrittenBody, Write("dunlin services");
+
+    /// Change how many replicas a service has
+    POST "/v1/scale" ScaleService(ScaleBody) -> WrittenBody, Write("dunlin services");
+
+    /// Restart all replicas of services, following their rollout policies
+    POST "/v1/restart" RestartServices(RestartBody) -> Restarted, Write("dunlin rollout status");
+
+    /// The rollout progress and the stored revisions of each service
+    GET "/v1/rollouts" ListRollouts -> Vec<RolloutRow>, Read;
+
+    /// Pause, resume, promote or undo a rollout
+    POST "/v1/rollouts" OrderRollout(RolloutBody) -> WrittenBody, Write("dunlin rollout status"), open_to_ui();
+
+    /// Concurrent writes that differ
+    GET "/v1/conflicts" ListConflicts -> Vec<ConflictRow>, Read;
+
+    /// Resolve a conflict by keeping one version
+    POST "/v1/conflicts" ResolveConflict(ResolveBody) -> WrittenBody, Write("dunlin conflicts");
+}
+
+/// `POST /v1/deploy` and `POST /v1/plan`. A plan writes nothing, so `waves`, `ack` and `timeout_ms` do not affect it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DeployBody {
+    /// The stack's name.
+    pub stack: String,
+    /// All services of the stack.
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
+    pub services: BTreeMap<ServiceName, Service>,
+    /// The state of each mounted path on the deploying host. A path without an entry is mounted unchanged.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
+    pub paths: BTreeMap<String, LocalPath>,
+    /// The waves in which nodes act on the deploy. Without it, all nodes act at once.
+    #[serde(default)]
+    #[schemars(with = "Option<ModelObject>")]
+    pub waves: Option<Waves>,
+    /// The rollout policy of each service that has one.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
+    pub policies: BTreeMap<ServiceName, RolloutPolicy>,
+    /// The pull policy of each service that has one. By default, every deploy queries the registry.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, PullPolicy>")]
+    pub pulls: BTreeMap<ServiceName, PullPolicy>,
+    /// The services whose stored image was not built for this deploy. They keep the build that they run, if any.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub reused_builds: BTreeSet<ServiceName>,
+    /// How the deploy treats the existing stack.
+    #[serde(default)]
+    pub options: DeployOptions,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// `POST /v1/remove`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RemoveBody {
+    /// The stack's name.
+    pub stack: String,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// `POST /v1/services`: adds one service to a stack.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AddBody {
+    /// The stack's name.
+    pub stack: String,
+    /// The service's name.
+    pub name: String,
+    /// The service's specification.
+    #[schemars(with = "ModelObject")]
+    pub specification: Service,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// `POST /v1/services/remove`: removes one service from a stack.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DropBody {
+    /// `stack/service`, or `service` where that is unambiguous.
+    pub service: String,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// `POST /v1/scale`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ScaleBody {
+    /// `stack/service`, or `service` where that is unambiguous.
+    pub service: String,
+    /// The new number of replicas.
+    pub replicas: u32,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// `POST /v1/restart`: restarts all replicas of services.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RestartBody {
+    /// Each entry is a `stack/service`, a `service` where that is unambiguous, or a `stack`.
+    pub services: Vec<String>,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// The answer to `POST /v1/restart`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Restarted {
+    /// The services that restart, as `stack/service`.
+    pub services: Vec<String>,
+    /// The result of the write.
+    #[serde(flatten)]
+    pub written: WrittenBody,
+}
+
+/// `POST /v1/rollouts`: pauses, resumes, promotes or undoes a rollout.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RolloutBody {
+    /// `stack/service`, or `service` where that is unambiguous.
+    pub service: String,
+    /// `"pause"`, `"resume"`, `"promote"` or `{"undo": {"to": REVISION or null}}`.
+    pub order: RolloutWord,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// An operator's order for a rollout.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RolloutWord {
+    /// Update no further slots.
+    Pause,
+    /// Continue the rollout. After a failure, this starts a new attempt.
+    Resume,
+    /// Accept the canaries.
+    Promote,
+    /// Roll back to a stored revision.
+    Undo {
+        /// The revision id or a prefix of it. Defaults to the previous revision.
+        to: Option<String>,
+    },
+}
+
+/// `POST /v1/conflicts`: resolves a conflict.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ResolveBody {
+    /// The conflict's name from `GET /v1/conflicts`. The stack may be omitted where that is unambiguous.
+    pub what: String,
+    /// The version to keep, from `GET /v1/conflicts`.
+    pub keep: String,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
