@@ -6,6 +6,7 @@ pub(crate) mod terminal;
 
 use std::io::Write as _;
 
+use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -63,24 +64,10 @@ pub(crate) fn span(seconds: u64) -> String {
     }
 }
 
-/// Formats a Unix timestamp in milliseconds as `2026-01-31T12:00:00.000Z`, using Hinnant's `civil_from_days`.
+/// Formats a Unix timestamp in milliseconds as `2026-01-31T12:00:00.000Z`.
 pub(crate) fn clock(ms: u64) -> String {
-    let days = ms / 86_400_000;
-    let rest = ms % 86_400_000;
-    let z = days + 719_468;
-    let era = z / 146_097;
-    let doe = z % 146_097;
-    let yoe = (doe - doe / 1_460 + doe / 36_524 - doe / 146_096) / 365;
-    let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-    let mp = (5 * doy + 2) / 153;
-    let day = doy - (153 * mp + 2) / 5 + 1;
-    let month = if mp < 10 { mp + 3 } else { mp - 9 };
-    let year = yoe + era * 400 + u64::from(month <= 2);
-    let h = rest / 3_600_000;
-    let m = rest / 60_000 % 60;
-    let s = rest / 1_000 % 60;
-    let milli = rest % 1_000;
-    format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{milli:03}Z")
+    let at = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    format!("{:.3}", at.unwrap_or(Timestamp::MAX))
 }
 
 /// Formats a size in the largest unit that gives at least 1: `512MiB`, `1.5GiB`.
