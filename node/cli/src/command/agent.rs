@@ -188,11 +188,15 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
         labels: labels(&first_filled(&args.label, file.label), args.zone.as_ref().or(file.zone.as_ref()))?,
         allocatable: Resources {
             cpu_milli: offered_amount(
-                ("cpus", parse_cpus, found.cpu_milli),
+                "cpus",
+                parse_cpus,
+                found.cpu_milli,
                 choose_pair([&args.cpus, &args.reserve_cpus], [&file.cpus, &file.reserve_cpus]),
             )?,
             memory_bytes: offered_amount(
-                ("memory", parse_size, found.memory_bytes),
+                "memory",
+                parse_size,
+                found.memory_bytes,
                 choose_pair([&args.memory, &args.reserve_memory], [&file.memory, &file.reserve_memory]),
             )?,
         },
@@ -308,7 +312,9 @@ fn choose_pair<'a>(arguments: [&'a Option<String>; 2], file: [&'a Option<String>
 
 /// Computes how much of a resource to offer: the configured amount, else the detected amount minus the reserve.
 fn offered_amount(
-    (what, read, found): (&str, ParseAmount, u64),
+    what: &str,
+    read: ParseAmount,
+    found: u64,
     [configured, reserved]: [Option<&String>; 2],
 ) -> Result<u64, Failure> {
     let amount = |option: &str, text: &String| {
@@ -397,11 +403,10 @@ mod tests {
 
     #[test]
     fn reserve_is_subtracted_and_command_line_overrides_file() {
-        let cpus = ("cpus", parse_cpus as ParseAmount, 4_000);
         let offered = |arguments: [&str; 2], file: [&str; 2]| {
             let [arguments, file] =
                 [arguments, file].map(|pair| pair.map(|text| Some(text.to_owned()).filter(|t| !t.is_empty())));
-            offered_amount(cpus, choose_pair(arguments.each_ref(), file.each_ref())).ok()
+            offered_amount("cpus", parse_cpus, 4_000, choose_pair(arguments.each_ref(), file.each_ref())).ok()
         };
         assert_eq!(offered(["", ""], ["", ""]), Some(4_000));
         assert_eq!(offered(["8", ""], ["", ""]), Some(8_000));

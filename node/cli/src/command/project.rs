@@ -143,7 +143,9 @@ impl Input {
     pub(super) fn stack_name(&self, argument: Option<&String>, project: &Project) -> Result<String, Failure> {
         let of_variable = || self.variable("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
         let explicit = argument.cloned().or_else(of_variable);
-        if let (None, Some(name)) = (&explicit, &project.name) {
+        if explicit.is_none()
+            && let Some(name) = &project.name
+        {
             return Ok(name.to_string());
         }
         let remedy = "give --stack NAME, or set COMPOSE_PROJECT_NAME, or `name:` in the file";

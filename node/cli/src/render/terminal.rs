@@ -45,7 +45,9 @@ impl RawMode {
                     restore(&before);
                     exit(128 + signal as i32);
                 }
-                size().into_iter().for_each(&resized);
+                if let Some(size) = size() {
+                    resized(size);
+                }
             }
         });
         Ok(own)

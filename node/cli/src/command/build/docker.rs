@@ -88,7 +88,9 @@ impl Builder {
         command.envs(self.asks_for_buildkit.then_some(("DOCKER_BUILDKIT", "1")));
         let cannot_run = |error| Failure::failed(format!("cannot run docker build: {error}"));
         let mut child = command.spawn().map_err(cannot_run)?;
-        if let (Some(mut input), Dockerfile::Inline(text)) = (child.stdin.take(), &build.dockerfile) {
+        if let Some(mut input) = child.stdin.take()
+            && let Dockerfile::Inline(text) = &build.dockerfile
+        {
             // If the builder exits before reading this, it fails with its own message.
             let _unread = input.write_all(text.as_bytes());
         }
@@ -196,7 +198,7 @@ fn plain_options(build: &Build) -> Vec<BuildOption> {
     let table: [(&'static str, &'static str, Vec<String>); 16] = [
         ("image", "--tag", vec![build.image.clone()]),
         ("tags", "--tag", build.tags.clone()),
-        ("args", "--build-arg", build.args.iter().map(build_argument).collect()),
+        ("args", "--build-arg", build.args.iter().map(|(name, value)| build_argument(name, value)).collect()),
         ("labels", "--label", assigned(&build.labels)),
         ("labels", "--label", vec![format!("{BUILT_LABEL}={}", build.image)]),
         ("target", "--target", one(&build.target)),
@@ -238,8 +240,8 @@ fn csv_field(text: &str) -> String {
 }
 
 /// `NAME=VALUE`, or only the name if `docker` inherits that value. Every user of the host can read a command line.
-fn build_argument((name, value): (&String, &String)) -> String {
-    if std::env::var(name).is_ok_and(|set| set == *value) { name.clone() } else { format!("{name}={value}") }
+fn build_argument(name: &str, value: &str) -> String {
+    if std::env::var(name).is_ok_and(|set| set == value) { name.to_owned() } else { format!("{name}={value}") }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::failure::{Failure, Kind};
 use crate::render;
 
-/// What became of a node.
+/// The outcome for a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Outcome {
