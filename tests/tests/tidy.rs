@@ -307,7 +307,7 @@ fn systemd_units_stop_processes_before_the_network_and_keep_their_hard_limit() {
 /// The rows of the limits page, each with the constant that it documents: (file, definition, row).
 const LIMITS: [(&str, &str, &str); 39] = [
     (
-        "gossip/transport/src/join.rs",
+        "gossip/transport/src/message.rs",
         "MAX_ANSWER: usize = 64 * 1024 * 1024;",
         "| admissions and removals sent to a joining node | 64 MiB |",
     ),

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dunlin_gossip::id::{ClusterId, hex};
+use dunlin_gossip::id::{ClusterId, NodeId, hex};
 use dunlin_gossip::model::CertificateInfo;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::codec;
@@ -18,13 +18,13 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData as _, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 use crate::keys::{
     FOLDER, KeyError, NodeKeys, certificate_key, damaged, key_pair, malformed, node_id, random, read, write,
 };
-use crate::vouch::Voucher;
 
 /// Validity of a CA in years. Only an operator rotates the CA; it is never rotated on a schedule.
 const AUTHORITY_YEARS: u64 = 10;
@@ -159,6 +159,15 @@ fn serial_of(certificate: &[u8]) -> Result<u64, KeyError> {
 pub fn certificate_expiry(certificate: &[u8]) -> Result<Wall, KeyError> {
     let seconds = u64::try_from(parse_certificate(certificate)?.validity().not_after.timestamp()).unwrap_or(0);
     Ok(Wall(seconds.saturating_mul(1_000)))
+}
+
+/// A node's admission record, signed by the admitting member.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Voucher {
+    pub(crate) by: NodeId,
+    /// The encoded admission record.
+    pub(crate) admission: Vec<u8>,
+    pub(crate) signature: Vec<u8>,
 }
 
 /// This node's cluster credentials: the cluster id, the CA and the node's certificate.
@@ -320,7 +329,7 @@ impl Credentials {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::Anchor;
+    use crate::anchor::Anchor;
 
     const DAY: Duration = Duration::from_secs(24 * 3_600);
 

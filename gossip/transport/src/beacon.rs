@@ -9,7 +9,6 @@
 use dunlin_gossip::id::ClusterId;
 use sha2::{Digest as _, Sha256};
 
-use crate::endpoint::Net;
 use crate::seal::SEALED;
 
 const PORT_OFFSET: usize = 23;
@@ -28,7 +27,7 @@ impl Beacons {
     }
 
     /// The beacon of a node that listens at this port.
-    fn encode(&self, port: u16) -> Vec<u8> {
+    pub(crate) fn encode(&self, port: u16) -> Vec<u8> {
         [&[SEALED][..], &[0; PORT_OFFSET - 1], &port.to_be_bytes(), &self.digest].concat()
     }
 
@@ -36,14 +35,6 @@ impl Beacons {
     pub(crate) fn decode(&self, datagram: &[u8]) -> Option<u16> {
         let (port, digest) = datagram.get(PORT_OFFSET..)?.split_first_chunk()?;
         (digest == self.digest).then_some(u16::from_be_bytes(*port))
-    }
-}
-
-impl Net {
-    /// The datagram to broadcast on a LAN. The members there emit [`NetEvent::Beacon`](crate::NetEvent::Beacon).
-    #[must_use]
-    pub fn beacon(&self) -> Vec<u8> {
-        self.inner.packets.beacons.encode(self.local_addr().port())
     }
 }
 

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::RosterEntry;
 
+use crate::anchor::Anchor;
 use crate::keys::{KeyError, certificate_key, node_id};
-use crate::tls::Anchor;
 
 /// Unanswered packets before the next address is tried. Applies only while `is_settled` is false.
 const MAX_UNANSWERED: u32 = 4;

@@ -172,8 +172,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::anchor::Anchor;
     use crate::book::Book;
-    use crate::tls::{self, Anchor, CertResolver};
+    use crate::tls::{self, CertResolver};
     use crate::{Credentials, NodeKeys};
 
     #[tokio::test]

@@ -14,12 +14,9 @@ use dunlin_gossip::id::Generation;
 use quinn::{Connection, ConnectionError};
 
 use crate::conn::{CloseReason, Conn};
-use crate::endpoint::Inner;
 use crate::event::NetEvent;
-use crate::serve::greeting;
-
-/// First byte of a stream: the sender has seen a newer generation of itself and reports its uptime.
-pub(crate) const OVERTAKEN: u8 = 3;
+use crate::head;
+use crate::packets::Reporter;
 
 /// The phase of the agent that checks for a duplicate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,19 +38,18 @@ pub enum DuplicateCheck {
     OtherExits,
 }
 
+/// One of the two agents that have the same keys.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Boot {
+    pub(crate) generation: Generation,
+    pub(crate) uptime: Duration,
+}
+
 /// Sends the check. The other side replies with the code that closes the connection.
-pub(crate) async fn check(
-    connection: &Connection,
-    phase: AgentPhase,
-    mine: Generation,
-    age: Duration,
-) -> DuplicateCheck {
+pub(crate) async fn check(connection: &Connection, phase: AgentPhase, own: Boot) -> DuplicateCheck {
     let message = match phase {
-        AgentPhase::Starting => greeting(mine).to_vec(),
-        AgentPhase::Running => {
-            let millis = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            [&[OVERTAKEN], mine.0.to_be_bytes().as_slice(), &millis.to_be_bytes()].concat()
-        }
+        AgentPhase::Starting => head::greeting(own.generation),
+        AgentPhase::Running => head::overtaken(own.generation, own.uptime),
     };
     if let Ok((mut send, _recv)) = connection.open_bi().await
         && send.write_all(&message).await.is_ok()
@@ -70,24 +66,22 @@ pub(crate) async fn check(
 }
 
 /// Rejects a dialler that has this node's keys: either this agent itself, or a duplicate that must exit.
-pub(crate) fn reject_duplicate(inner: &Inner, conn: &Conn, generation: Generation) {
-    if generation == inner.generation {
+pub(crate) fn reject_duplicate(conn: &Conn, own: Generation, other: Generation, reporter: &Reporter) {
+    if other == own {
         return CloseReason::Refused.close(&conn.quinn, "you have dialled yourself");
     }
     CloseReason::Duplicate.close(&conn.quinn, "an agent with these keys runs here");
     let why = "duplicate node: an agent there runs on a copy of this data directory; stop it";
-    inner.packets.reporter.report_rejected(conn.quinn.remote_address(), why);
+    reporter.report_rejected(conn.quinn.remote_address(), why);
 }
 
-/// Handles a check from a running duplicate with the uptime `age`. The agent with the longer uptime wins.
-pub(crate) async fn compare_uptime(inner: &Inner, conn: &Conn, generation: Generation, age: Duration) {
-    if conn.peer != inner.me {
-        return CloseReason::Protocol.close(&conn.quinn, "that is for agents with the keys of this node");
-    }
-    if generation == inner.generation || age <= inner.uptime() {
-        return reject_duplicate(inner, conn, generation);
+/// Handles a check from a running duplicate. The agent with the longer uptime wins. Returns an event if this one lost.
+pub(crate) fn compare_uptime(conn: &Conn, own: Boot, other: Boot, reporter: &Reporter) -> Option<NetEvent> {
+    if other.generation == own.generation || other.uptime <= own.uptime {
+        reject_duplicate(conn, own.generation, other.generation, reporter);
+        return None;
     }
     CloseReason::DiallerWins.close(&conn.quinn, "the agent here came later, and ends");
     let at = conn.quinn.remote_address();
-    inner.emit(NetEvent::DuplicateNode { by: SocketAddr::new(at.ip().to_canonical(), at.port()) }).await;
+    Some(NetEvent::DuplicateNode { by: SocketAddr::new(at.ip().to_canonical(), at.port()) })
 }

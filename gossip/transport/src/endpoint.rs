@@ -14,13 +14,16 @@ use quinn_proto::HashedConnectionIdGenerator;
 use tokio::sync::{Semaphore, broadcast, mpsc};
 use tokio::task::AbortHandle;
 
+use crate::anchor::Anchor;
 use crate::authority::Credentials;
 use crate::beacon::Beacons;
 use crate::book::Book;
-use crate::conn::{CloseReason, Conn, explain, is_unknown_error};
-use crate::duplicate::{self, AgentPhase, DuplicateCheck};
+use crate::conn::{CloseReason, Conn, explain, is_unknown_error, proves_removal};
+use crate::duplicate::{self, AgentPhase, Boot, DuplicateCheck};
 use crate::error::NetError;
 use crate::event::NetEvent;
+use crate::handover::{self, HandoverError, HandoverReply};
+use crate::head::{self, HeadError};
 use crate::keys::NodeKeys;
 use crate::limits::{ConcurrencyLimit, HostRateLimiter, Rate};
 use crate::link::Link;
@@ -29,9 +32,9 @@ use crate::packets::Packets;
 use crate::paths::PathStats;
 use crate::request::{Pool, Window};
 use crate::seal::Sealer;
-use crate::serve;
 use crate::socket::Socket;
-use crate::tls::{self, Anchor, CertResolver};
+use crate::tls::{self, CertResolver};
+use crate::{serve, vouch};
 
 /// Timeout of a dial, across all addresses.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,8 +50,27 @@ const MAX_JOINS: (usize, usize) = (8, 2);
 const MAX_HANDOVERS: usize = 8;
 /// Rate limit for join attempts per host.
 const JOIN_RATE: Rate = Rate { burst: 30, every: Duration::from_secs(1) };
-/// Maximum size of a request header in bytes.
-pub(crate) const MAX_HEADER: usize = 64 * 1024;
+
+/// Why a dial failed.
+#[derive(Debug, thiserror::Error)]
+enum DialError {
+    #[error(transparent)]
+    Net(#[from] NetError),
+    #[error(transparent)]
+    Connect(#[from] quinn::ConnectError),
+    #[error("{}", explain(.0))]
+    Handshake(#[from] quinn::ConnectionError),
+    #[error(transparent)]
+    Greeting(#[from] HeadError),
+    #[error(transparent)]
+    Handover(#[from] HandoverError),
+    #[error("nobody listens there")]
+    Refused,
+    #[error("no answer")]
+    AddressTimedOut,
+    #[error("no answer within {} s", DIAL_TIMEOUT.as_secs())]
+    TimedOut,
+}
 
 /// The configuration for [`Net::start`].
 #[derive(Clone, Debug)]
@@ -118,8 +140,8 @@ pub(crate) struct Inner {
     local: SocketAddr,
     pub(crate) client: quinn::ClientConfig,
     pub(crate) request_client: quinn::ClientConfig,
-    pub(crate) handover_client: quinn::ClientConfig,
-    pub(crate) voucher_client: quinn::ClientConfig,
+    handover_client: quinn::ClientConfig,
+    voucher_client: quinn::ClientConfig,
     tables: Mutex<Tables>,
     next_id: AtomicU64,
     tasks: Mutex<Vec<AbortHandle>>,
@@ -273,13 +295,10 @@ impl Net {
     pub async fn check_duplicate_at(&self, address: SocketAddr, phase: AgentPhase) -> DuplicateCheck {
         let inner = &self.inner;
         let attempt = async {
-            let connection = inner.connect_to(&inner.client, inner.me, address, ADDRESS_TIMEOUT).await?;
-            Ok::<_, String>(duplicate::check(&connection, phase, inner.generation, inner.uptime()).await)
+            let connection = inner.connect_to(&inner.client, inner.me, address, ADDRESS_TIMEOUT).await.ok()?;
+            Some(duplicate::check(&connection, phase, inner.boot()).await)
         };
-        tokio::time::timeout(ADDRESS_TIMEOUT, attempt)
-            .await
-            .unwrap_or(Ok(DuplicateCheck::NotFound))
-            .unwrap_or(DuplicateCheck::NotFound)
+        tokio::time::timeout(ADDRESS_TIMEOUT, attempt).await.ok().flatten().unwrap_or(DuplicateCheck::NotFound)
     }
 
     /// Records which member replies at `address` and emits [`NetEvent::Located`]. This reconnects a cluster whose hosts
@@ -297,6 +316,28 @@ impl Net {
             inner.book.record_source(peer, address);
             inner.emit(NetEvent::Located { peer }).await;
         }
+    }
+
+    /// The datagram to broadcast on a LAN. The members there emit [`NetEvent::Beacon`].
+    #[must_use]
+    pub fn beacon(&self) -> Vec<u8> {
+        self.inner.packets.beacons.encode(self.local_addr().port())
+    }
+
+    /// Requests the current CA from a member.
+    ///
+    /// # Errors
+    /// [`NetError`] if the member is unknown or does not reply.
+    pub async fn request_authority(&self, peer: NodeId) -> Result<HandoverReply, NetError> {
+        let addresses = self.inner.book.dial_addresses(peer).ok_or(NetError::UnknownPeer(peer))?;
+        let mut reasons = Vec::new();
+        for address in addresses {
+            match self.inner.fetch_authority(peer, address).await {
+                Ok(handed) => return Ok(handed),
+                Err(why) => reasons.push(format!("{address}: {why}")),
+            }
+        }
+        Err(NetError::Unreachable { node: peer, why: reasons.join(", ") })
     }
 
     /// Queues a frame. Ignores an unknown link, because its `LinkDown` event is already queued.
@@ -354,9 +395,8 @@ fn endpoint_config(keys: &NodeKeys) -> EndpointConfig {
 }
 
 impl Inner {
-    /// How long this agent has been running.
-    pub(crate) fn uptime(&self) -> Duration {
-        self.since.elapsed()
+    pub(crate) fn boot(&self) -> Boot {
+        Boot { generation: self.generation, uptime: self.since.elapsed() }
     }
 
     pub(crate) fn credentials(&self) -> Credentials {
@@ -419,15 +459,15 @@ impl Inner {
 
     async fn dial(self: Arc<Self>, peer: NodeId) {
         let attempt = async {
-            let conn = self.connect(peer, &self.client).await.map_err(|e| e.to_string())?;
-            let (send, recv) = serve::greet(&conn, self.generation).await?;
-            Ok::<_, String>((conn, send, recv))
+            let conn = self.connect(peer, &self.client).await?;
+            let (send, recv) = head::greet(&conn, self.generation).await?;
+            Ok((conn, send, recv))
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, attempt).await;
         self.tables().dialling.remove(&peer);
-        match result.unwrap_or_else(|_| Err("no answer within 3 s".into())) {
+        match result.unwrap_or(Err(DialError::TimedOut)) {
             Ok((conn, send, recv)) => self.run_link(conn, send, recv, false).await,
-            Err(reason) => self.emit(NetEvent::LinkDown { link: None, peer, reason }).await,
+            Err(why) => self.emit(NetEvent::LinkDown { link: None, peer, reason: why.to_string() }).await,
         }
     }
 
@@ -456,7 +496,7 @@ impl Inner {
         peer: NodeId,
         address: SocketAddr,
         timeout: Duration,
-    ) -> Result<quinn::Connection, String> {
+    ) -> Result<quinn::Connection, DialError> {
         let result = self.connect_as(client, peer, address, timeout).await;
         if self.book.take_stale(peer) {
             self.emit(NetEvent::Stale { peer }).await;
@@ -464,25 +504,52 @@ impl Inner {
         result
     }
 
-    pub(crate) async fn connect_as(
+    async fn connect_as(
         &self,
         client: &quinn::ClientConfig,
         peer: NodeId,
         address: SocketAddr,
         timeout: Duration,
-    ) -> Result<quinn::Connection, String> {
+    ) -> Result<quinn::Connection, DialError> {
         let refusals = self.packets.refusals();
         let name = tls::expected_name(peer);
-        let connecting = self.endpoint.connect_with(client.clone(), address, &name).map_err(|e| e.to_string())?;
+        let connecting = self.endpoint.connect_with(client.clone(), address, &name)?;
         let done = tokio::select! {
             done = tokio::time::timeout(timeout, connecting) => done,
-            () = wait_for_refusal(address, refusals) => return Err("nobody listens there".into()),
+            () = wait_for_refusal(address, refusals) => return Err(DialError::Refused),
         };
-        let Ok(done) = done else { return Err("no answer".into()) };
+        let Ok(done) = done else { return Err(DialError::AddressTimedOut) };
         if done.as_ref().is_err_and(is_unknown_error) {
             self.send_vouchers(peer, address);
         }
-        done.map_err(|e| explain(&e))
+        Ok(done?)
+    }
+
+    /// Asks a member at one address for the current CA.
+    async fn fetch_authority(&self, peer: NodeId, address: SocketAddr) -> Result<HandoverReply, DialError> {
+        let connection = self.connect_as(&self.handover_client, peer, address, DIAL_TIMEOUT).await?;
+        let handed = handover::fetch(&connection, peer).await;
+        let end = connection.close_reason();
+        if end.as_ref().is_some_and(is_unknown_error) {
+            self.send_vouchers(peer, address);
+        }
+        // After a CA rotation, only this connection can report that this node was removed. The report is trusted
+        // because the peer has proved that it holds its admitted key.
+        if end.is_some_and(|end| proves_removal(&connection, &end)) {
+            self.emit(NetEvent::Expelled { by: peer }).await;
+        }
+        CloseReason::Idle.close(&connection, "done");
+        Ok(handed?)
+    }
+
+    /// Presents this node's vouchers, if it has any, to a member whose roster does not list it.
+    pub(crate) fn send_vouchers(&self, to: NodeId, at: SocketAddr) {
+        let vouchers = self.credentials().vouchers;
+        if !vouchers.is_empty()
+            && let Ok(connecting) = self.endpoint.connect_with(self.voucher_client.clone(), at, &tls::expected_name(to))
+        {
+            tokio::spawn(vouch::present(connecting, to, vouchers));
+        }
     }
 }
 

@@ -6,9 +6,9 @@ use dunlin_gossip::contract::LinkId;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::Record;
 
+use crate::halves::{RecvHalf, SendHalf};
 use crate::handover::HandoverRequest;
 use crate::join::JoinAttempt;
-use crate::request::{RecvHalf, SendHalf};
 
 /// A network event.
 #[derive(Debug)]

@@ -16,11 +16,11 @@ use tokio::sync::oneshot;
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::authority::{Authority, Credentials};
-use crate::conn::{CloseReason, explain, is_unknown_error, proves_removal};
-use crate::endpoint::{DIAL_TIMEOUT, Net};
-use crate::error::NetError;
-use crate::event::NetEvent;
-use crate::join::{read_message, read_records, write_message, write_records};
+use crate::keys::KeyError;
+use crate::message::{
+    StreamError, accept_stream, finish, open_stream, prefer_close_reason, read_message, read_records, write_message,
+    write_records,
+};
 
 /// Timeout of the whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,25 +64,46 @@ pub struct HandoverReply {
     pub facts: Vec<Vec<u8>>,
 }
 
+/// Why a handover failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HandoverError {
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error("a malformed request")]
+    MalformedRequest,
+    #[error("its answer is malformed; it may be of a newer version")]
+    MalformedAnswer,
+    #[error("unsupported handover format {0}; expected {VERSION}")]
+    Version(u16),
+    #[error("the agent is busy")]
+    Busy,
+    #[error("the node was removed during the handover")]
+    Removed,
+    #[error("a handover took too long")]
+    TimedOut,
+}
+
 /// The server side of a handover.
 pub(crate) async fn serve(
     connection: &Connection,
     peer: NodeId,
     credentials: impl FnOnce() -> Option<Credentials>,
     decide: impl AsyncFnOnce(HandoverRequest),
-) -> Result<(), String> {
+) -> Result<(), HandoverError> {
     let exchange = async {
-        let (mut send, mut recv) = connection.accept_bi().await.map_err(|e| explain(&e))?;
+        let (mut send, mut recv) = accept_stream(connection).await?;
         let request = read_message(&mut recv).await?;
         // A newer version may append fields to the request and to the reply.
-        let (version, _): (u16, _) = codec::decode_known(&request).map_err(|_| "a malformed request")?;
+        let (version, _): (u16, _) = codec::decode_known(&request).map_err(|_| HandoverError::MalformedRequest)?;
         if version < VERSION {
-            return Err(format!("unsupported handover format {version}; expected {VERSION}"));
+            return Err(HandoverError::Version(version));
         }
         let (reply, decision) = oneshot::channel();
         decide(HandoverRequest { peer, reply }).await;
-        let facts = decision.await.map_err(|_| "the agent is busy")?;
-        let credentials = credentials().ok_or("the node was removed during the handover")?;
+        let facts = decision.await.map_err(|_| HandoverError::Busy)?;
+        let credentials = credentials().ok_or(HandoverError::Removed)?;
         let mut head = Head {
             version: VERSION,
             authority: credentials.authority.certificate().to_vec(),
@@ -94,66 +115,26 @@ pub(crate) async fn serve(
         head.authority_key.zeroize();
         write_message(&mut send, &bytes).await?;
         write_records(&mut send, &facts).await?;
-        send.finish().map_err(|e| e.to_string())?;
-        // The other side closes once it has read everything.
-        connection.closed().await;
+        finish(&mut send, connection).await?;
         Ok(())
     };
-    tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("a handover took too long".into()))
+    tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or(Err(HandoverError::TimedOut))
 }
 
 /// The client side of a handover.
-async fn fetch(connection: &Connection, by: NodeId) -> Result<HandoverReply, String> {
+pub(crate) async fn fetch(connection: &Connection, by: NodeId) -> Result<HandoverReply, HandoverError> {
     let exchange = async {
-        let (mut send, mut recv) = connection.open_bi().await.map_err(|e| explain(&e))?;
+        let (mut send, mut recv) = open_stream(connection).await?;
         write_message(&mut send, &codec::encode(&VERSION)).await?;
-        let malformed = |_| "its answer is malformed; it may be of a newer version".to_owned();
         let answer = read_message(&mut recv).await?;
-        let (head, _): (Head, _) = codec::decode_known(&answer).map_err(malformed)?;
+        let (head, _): (Head, _) = codec::decode_known(&answer).map_err(|_| HandoverError::MalformedAnswer)?;
         let key = Zeroizing::new(head.authority_key);
         let facts = read_records(&mut recv, head.facts).await?;
-        let authority = Authority::from_parts(&head.authority, &key).map_err(|e| e.to_string())?;
+        let authority = Authority::from_parts(&head.authority, &key)?;
         Ok(HandoverReply { by, authority, previous: head.previous, facts })
     };
-    let result = tokio::time::timeout(TIMEOUT, exchange).await;
-    let result = result.unwrap_or_else(|_| Err("a handover took too long".into()));
-    result.map_err(|why| connection.close_reason().as_ref().map_or(why, explain))
-}
-
-impl Net {
-    /// Requests the current CA from a member.
-    ///
-    /// # Errors
-    /// [`NetError`] if the member is unknown or does not reply.
-    pub async fn request_authority(&self, peer: NodeId) -> Result<HandoverReply, NetError> {
-        let inner = &self.inner;
-        let addresses = inner.book.dial_addresses(peer).ok_or(NetError::UnknownPeer(peer))?;
-        let mut reasons = Vec::new();
-        for address in addresses {
-            let handed = match inner.connect_as(&inner.handover_client, peer, address, DIAL_TIMEOUT).await {
-                Ok(connection) => {
-                    let handed = fetch(&connection, peer).await;
-                    let end = connection.close_reason();
-                    if end.as_ref().is_some_and(is_unknown_error) {
-                        inner.send_vouchers(peer, address);
-                    }
-                    // After a CA rotation, only this connection can report that this node was removed. The report is
-                    // trusted because the peer has proved that it holds its admitted key.
-                    if end.is_some_and(|end| proves_removal(&connection, &end)) {
-                        inner.emit(NetEvent::Expelled { by: peer }).await;
-                    }
-                    CloseReason::Idle.close(&connection, "done");
-                    handed
-                }
-                Err(why) => Err(why),
-            };
-            match handed {
-                Ok(handed) => return Ok(handed),
-                Err(why) => reasons.push(format!("{address}: {why}")),
-            }
-        }
-        Err(NetError::Unreachable { node: peer, why: reasons.join(", ") })
-    }
+    let result = tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or(Err(HandoverError::TimedOut));
+    result.map_err(|why| prefer_close_reason(connection, why))
 }
 
 #[cfg(test)]

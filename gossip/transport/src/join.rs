@@ -13,26 +13,26 @@ use std::time::Duration;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::TokenId;
 use dunlin_gossip::wire::codec;
-use quinn::{Connection, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, oneshot};
 use zeroize::{Zeroize as _, Zeroizing};
 
-use crate::authority::{Authority, Credentials};
+use crate::anchor::Anchor;
+use crate::authority::{Authority, Credentials, Voucher};
 use crate::conn::{CloseReason, explain, printable};
 use crate::error::NetError;
-use crate::keys::{NodeKeys, node_id, verify_signature};
+use crate::keys::{KeyError, NodeKeys, node_id, verify_signature};
+use crate::message::{
+    MAX_ANSWER, StreamError, open_stream, prefer_close_reason, read_message, read_records, write_message, write_records,
+};
 use crate::socket::{PacketHandler, Socket};
-use crate::tls::{Anchor, JOIN_NAME, join_client};
+use crate::tls::{JOIN_NAME, join_client};
 use crate::token::{JoinToken, secret_hash};
-use crate::vouch::{Voucher, vouch};
+use crate::vouch::vouch;
 
-/// Maximum size of one message.
-const MAX_MESSAGE: usize = 64 * 1024;
 /// Maximum size of a join request, which stays in memory while it is queued. A typical one has 300 bytes.
 const MAX_REQUEST: usize = 4 * 1024;
-/// Maximum bytes of records in a reply. 10,000 admissions take less than a tenth of it; a removal takes 100 bytes.
-const MAX_ANSWER: usize = 64 * 1024 * 1024;
 /// Timeout for the host to decide and reply. The new node waits this long for the decision, then again for the records.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for connecting to one address.
@@ -133,6 +133,35 @@ pub enum JoinError {
     },
 }
 
+/// Why the exchange of a join failed. On the host, the text goes into the events.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExchangeError {
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error("no session secret")]
+    NoSessionSecret,
+    #[error("too many attempts to join")]
+    TooManyAttempts,
+    #[error("no join request was sent in time")]
+    NoRequest,
+    #[error("join request of {0} bytes; the limit is {MAX_REQUEST}")]
+    RequestTooLarge(usize),
+    #[error("malformed join request")]
+    Malformed,
+    #[error("unsupported join format {0}; expected {VERSION}")]
+    Version(u16),
+    #[error("join request with an invalid signature")]
+    Signature,
+    #[error("a joining node disconnected while queued: {}", explain(.0))]
+    LeftQueue(ConnectionError),
+    #[error("node {node:?} ('{name}') was not admitted: {why}")]
+    NotAdmitted { node: NodeId, name: String, why: JoinRefusal },
+    #[error("a join took too long")]
+    TimedOut,
+}
+
 fn list(reasons: &[(String, String)]) -> String {
     reasons.iter().map(|(seed, why)| format!("{seed} ({why})")).collect::<Vec<_>>().join(", ")
 }
@@ -187,45 +216,6 @@ impl JoinAttempt {
     }
 }
 
-pub(crate) async fn write_message(send: &mut SendStream, bytes: &[u8]) -> Result<(), String> {
-    let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_MESSAGE);
-    let length = length.ok_or("a message is too large")?;
-    send.write_all(&length.to_be_bytes()).await.map_err(|e| e.to_string())?;
-    send.write_all(bytes).await.map_err(|e| e.to_string())
-}
-
-pub(crate) async fn read_message(recv: &mut RecvStream) -> Result<Zeroizing<Vec<u8>>, String> {
-    let mut length = [0; 4];
-    recv.read_exact(&mut length).await.map_err(|e| e.to_string())?;
-    let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-    if length > MAX_MESSAGE {
-        return Err(format!("a message has {length} bytes; the limit is {MAX_MESSAGE}"));
-    }
-    let mut bytes = Zeroizing::new(vec![0; length]);
-    recv.read_exact(&mut bytes).await.map_err(|e| e.to_string())?;
-    Ok(bytes)
-}
-
-/// Writes the records that follow a reply's header. The header holds their count.
-pub(crate) async fn write_records(send: &mut SendStream, records: &[Vec<u8>]) -> Result<(), String> {
-    for record in records {
-        write_message(send, record).await?;
-    }
-    Ok(())
-}
-
-/// Reads `count` records. The limit is on their total size, because the number of past nodes is unbounded.
-pub(crate) async fn read_records(recv: &mut RecvStream, count: u32) -> Result<Vec<Vec<u8>>, String> {
-    let mut records = Vec::new();
-    let mut room = MAX_ANSWER;
-    for _ in 0..count {
-        let record = read_message(recv).await?.to_vec();
-        room = room.checked_sub(record.len()).ok_or("its answer is too large")?;
-        records.push(record);
-    }
-    Ok(records)
-}
-
 /// The prefix of `records` that fits into a reply. The new node gets the rest when it syncs the state.
 fn records_that_fit(records: &[Vec<u8>]) -> &[Vec<u8>] {
     let mut size = 0;
@@ -237,31 +227,31 @@ fn records_that_fit(records: &[Vec<u8>]) -> &[Vec<u8>] {
 }
 
 /// The bytes to sign. They bind the request to this TLS session, so that the signature cannot be replayed.
-fn proof(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, String> {
+fn proof(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, ExchangeError> {
     let mut session = [0; 32];
-    connection.export_keying_material(&mut session, LABEL, &[]).map_err(|_| "no session secret")?;
+    connection.export_keying_material(&mut session, LABEL, &[]).map_err(|_| ExchangeError::NoSessionSecret)?;
     Ok([LABEL, &session, request].concat())
 }
 
-/// Reads and verifies a join request. The error text goes into the host's events.
+/// Reads and verifies a join request.
 pub(crate) async fn read_request(
     connection: &Connection,
     from: SocketAddr,
     recv: &mut RecvStream,
     reply: oneshot::Sender<Result<Admission, JoinRefusal>>,
-) -> Result<JoinAttempt, String> {
+) -> Result<JoinAttempt, ExchangeError> {
     let request_bytes = read_message(recv).await?;
     if request_bytes.len() > MAX_REQUEST {
-        return Err(format!("join request of {} bytes; the limit is {MAX_REQUEST}", request_bytes.len()));
+        return Err(ExchangeError::RequestTooLarge(request_bytes.len()));
     }
     let signature = read_message(recv).await?;
     // A newer version may append fields.
-    let (request, _): (Request, _) = codec::decode_known(&request_bytes).map_err(|_| "malformed join request")?;
+    let (request, _): (Request, _) = codec::decode_known(&request_bytes).map_err(|_| ExchangeError::Malformed)?;
     if request.version < VERSION {
-        return Err(format!("unsupported join format {}; expected {VERSION}", request.version));
+        return Err(ExchangeError::Version(request.version));
     }
     if !verify_signature(&request.public_key, &proof(connection, &request_bytes)?, &signature) {
-        return Err("join request with an invalid signature".into());
+        return Err(ExchangeError::Signature);
     }
     Ok(JoinAttempt {
         from,
@@ -282,7 +272,7 @@ pub(crate) async fn write_reply(
     credentials: &Credentials,
     newcomer: NodeId,
     decision: &Result<Admission, JoinRefusal>,
-) -> Result<(), String> {
+) -> Result<(), StreamError> {
     let admission = match decision {
         Ok(admission) => admission,
         Err(why) => return write_message(send, &codec::encode(&JoinReply::Refused(why.clone()))).await,
@@ -380,7 +370,10 @@ pub async fn join(
                 Ok(joined) => return Ok(joined),
                 Err(Failure::Unreachable(why)) => unreachable.push((seed.clone(), why)),
                 Err(Failure::OtherCluster) => other_cluster = Some(JoinError::OtherCluster { seed: seed.clone() }),
-                Err(Failure::Refused(why)) => (refusal, refused_by) = (Some(refused(seed, why)), Some(address)),
+                Err(Failure::Refused(why)) => {
+                    refusal = Some(refused(seed, why));
+                    refused_by = Some(address);
+                }
             }
         }
     }
@@ -458,20 +451,16 @@ async fn exchange(
     me: &NodeKeys,
     request: &Request,
 ) -> Result<Joined, Failure> {
-    let lost = |why: String| match connection.close_reason() {
-        Some(reason) => Failure::Unreachable(explain(&reason)),
-        None => Failure::Unreachable(why),
-    };
+    let lost = |why: ExchangeError| Failure::Unreachable(prefer_close_reason(connection, why).to_string());
     let bytes = Zeroizing::new(codec::encode(request));
-    let signature = me.sign(&proof(connection, &bytes).map_err(lost)?).map_err(|e| lost(e.to_string()))?;
+    let signature = me.sign(&proof(connection, &bytes).map_err(lost)?).map_err(|error| lost(error.into()))?;
     let asking = async {
-        let (mut send, mut recv) = connection.open_bi().await.map_err(|e| Failure::Unreachable(explain(&e)))?;
-        write_message(&mut send, &bytes).await.map_err(lost)?;
-        write_message(&mut send, &signature).await.map_err(lost)?;
-        let head = read_message(&mut recv).await.map_err(lost)?;
-        Ok((head, recv))
+        let (mut send, mut recv) = open_stream(connection).await?;
+        write_message(&mut send, &bytes).await?;
+        write_message(&mut send, &signature).await?;
+        Ok((read_message(&mut recv).await?, recv))
     };
-    let (head, mut recv) = with_timeout("decision", asking).await?;
+    let (head, mut recv) = with_timeout("decision", async { asking.await.map_err(lost) }).await?;
     let malformed = |what: &str| Failure::Refused(JoinRefusal::Other(format!("its answer is malformed: {what}")));
     let (cluster, authority, authority_key, previous, certificate, records, vouchers) =
         match codec::decode_known(&head).map(|(answer, _)| answer) {
@@ -481,7 +470,7 @@ async fn exchange(
             Ok(JoinReply::Refused(why)) => return Err(Failure::Refused(why)),
             Err(_) => return Err(malformed("it may be of a newer version")),
         };
-    let reading = async { read_records(&mut recv, records).await.map_err(lost) };
+    let reading = async { read_records(&mut recv, records).await.map_err(|error| lost(error.into())) };
     let roster_records = with_timeout("complete answer", reading).await?;
     let authority = Authority::from_parts(&authority, &authority_key).map_err(|e| malformed(&e.to_string()))?;
     if cluster != token.cluster || authority.fingerprint() != token.fingerprint {

@@ -64,7 +64,7 @@ pub enum KeyError {
     Malformed {
         /// The malformed item.
         what: &'static str,
-        /// What is wrong with it.
+        /// The reason.
         detail: String,
     },
     /// The operating system's random number generator failed.

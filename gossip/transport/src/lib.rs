@@ -15,6 +15,7 @@
 //!
 //! This crate does not interpret payloads, decide membership, or log secrets.
 
+mod anchor;
 mod authority;
 mod beacon;
 mod book;
@@ -24,11 +25,14 @@ mod endpoint;
 mod error;
 mod errqueue;
 mod event;
+mod halves;
 mod handover;
+mod head;
 mod join;
 mod keys;
 mod limits;
 mod link;
+mod message;
 mod meter;
 mod packets;
 mod paths;
@@ -43,18 +47,17 @@ mod token;
 mod vault;
 mod vouch;
 
-pub use authority::{Authority, CERTIFICATE_LIFETIME, Credentials, certificate_expiry};
+pub use authority::{Authority, CERTIFICATE_LIFETIME, Credentials, Voucher, certificate_expiry};
 pub use duplicate::{AgentPhase, DuplicateCheck};
 pub use endpoint::{Net, NetConfig, NetStats};
 pub use error::NetError;
 pub use event::NetEvent;
+pub use halves::{RecvHalf, SendHalf};
 pub use handover::{HandoverReply, HandoverRequest};
 pub use join::{JoinAttempt, JoinError, JoinRefusal, Joined, is_join_message, join};
 pub use keys::{KeyError, NodeKeys, certificate_key, node_id};
 pub use meter::Traffic;
 pub use paths::{PathStats, QuicStats};
-pub use request::{RecvHalf, SendHalf};
 pub use seal::{Opened, SealError, Sealer};
 pub use token::{JoinToken, TokenError};
 pub use vault::VaultKey;
-pub use vouch::Voucher;

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::conn::{Conn, explain};
 use crate::event::NetEvent;
+use crate::message::read_length;
 
 /// Bytes passed to QUIC per write. This bounds how long a later urgent frame waits.
 const BATCH: usize = 64 * 1024;
@@ -169,9 +170,7 @@ impl Link {
 
     async fn read(&self, mut recv: RecvStream, events: &mpsc::Sender<NetEvent>) -> Option<String> {
         loop {
-            let mut length = [0; 4];
-            recv.read_exact(&mut length).await.ok()?;
-            let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+            let length = read_length(&mut recv).await.ok()?;
             if length > MAX_FRAME {
                 return Some(format!("the peer sent a frame of {length} bytes; {MAX_FRAME} are allowed"));
             }

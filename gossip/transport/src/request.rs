@@ -3,19 +3,17 @@
 //! Requests never share a connection with a link. Unread data fills a connection's window, and a response can stay
 //! unread indefinitely, for example in a pager.
 
-use std::io;
-use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
 
 use dunlin_gossip::id::NodeId;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::conn::{Conn, explain};
-use crate::endpoint::{DIAL_TIMEOUT, Inner, MAX_HEADER, Net};
+use crate::conn::Conn;
+use crate::endpoint::{DIAL_TIMEOUT, Inner, Net};
 use crate::error::NetError;
-use crate::serve::REQUEST;
+use crate::halves::{Guard, RecvHalf, SendHalf, halves};
+use crate::head::{self, MAX_HEADER};
+use crate::message::{StreamError, open_stream};
 use crate::tls::{MAX_STREAMS, MAX_TRANSFERS};
 
 /// The flow-control window: how much of a response may be in flight or unread. Each size has its own connections.
@@ -27,43 +25,6 @@ pub(crate) enum Window {
 
 /// The connections to one peer that have one window size.
 pub(crate) type Pool = Arc<tokio::sync::Mutex<Vec<Weak<Conn>>>>;
-
-/// Keeps the connection open while either half of a request exists.
-#[derive(Debug)]
-pub(crate) struct Guard(Arc<Conn>);
-
-impl Guard {
-    pub(crate) fn new(conn: &Arc<Conn>) -> Arc<Self> {
-        conn.requests.fetch_add(1, Ordering::Relaxed);
-        conn.change.notify_one();
-        Arc::new(Self(Arc::clone(conn)))
-    }
-}
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        self.0.requests.fetch_sub(1, Ordering::Relaxed);
-        self.0.change.notify_one();
-    }
-}
-
-/// The sending half. Dropping or shutting it down finishes the stream, and written data still arrives.
-#[derive(Debug)]
-pub struct SendHalf {
-    stream: quinn::SendStream,
-    _guard: Arc<Guard>,
-}
-
-/// The receiving half. Dropping it signals the peer to stop sending.
-#[derive(Debug)]
-pub struct RecvHalf {
-    stream: quinn::RecvStream,
-    _guard: Arc<Guard>,
-}
-
-pub(crate) fn halves(send: quinn::SendStream, recv: quinn::RecvStream, guard: Arc<Guard>) -> (SendHalf, RecvHalf) {
-    (SendHalf { stream: send, _guard: Arc::clone(&guard) }, RecvHalf { stream: recv, _guard: guard })
-}
 
 impl Net {
     /// Opens a stream for a request.
@@ -98,7 +59,9 @@ impl Net {
             if let Ok(halves) = open(self.inner.reserve_stream(peer, window).await?, &header).await {
                 return Ok(halves);
             }
-            open(self.inner.reserve_stream(peer, window).await?, &header).await.map_err(unreachable)
+            open(self.inner.reserve_stream(peer, window).await?, &header)
+                .await
+                .map_err(|why| unreachable(why.to_string()))
         };
         tokio::time::timeout(DIAL_TIMEOUT, attempt)
             .await
@@ -129,30 +92,8 @@ impl Inner {
     }
 }
 
-async fn open(guard: Arc<Guard>, header: &[u8]) -> Result<(SendHalf, RecvHalf), String> {
-    let (mut send, recv) = guard.0.quinn.open_bi().await.map_err(|e| explain(&e))?;
-    let length = u32::try_from(header.len()).unwrap_or(u32::MAX);
-    let head = [&[REQUEST][..], &length.to_be_bytes(), header].concat();
-    send.write_all(&head).await.map_err(|e| e.to_string())?;
+async fn open(guard: Arc<Guard>, header: &[u8]) -> Result<(SendHalf, RecvHalf), StreamError> {
+    let (mut send, recv) = open_stream(&guard.0.quinn).await?;
+    send.write_all(&head::request(header)).await?;
     Ok(halves(send, recv, guard))
-}
-
-impl AsyncWrite for SendHalf {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        AsyncWrite::poll_write(Pin::new(&mut self.stream), cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        AsyncWrite::poll_flush(Pin::new(&mut self.stream), cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        AsyncWrite::poll_shutdown(Pin::new(&mut self.stream), cx)
-    }
-}
-
-impl AsyncRead for RecvHalf {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        AsyncRead::poll_read(Pin::new(&mut self.stream), cx, buf)
-    }
 }

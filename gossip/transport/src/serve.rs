@@ -1,36 +1,32 @@
 //! The server side: inbound handshakes, joins, and the streams that peers open.
 //!
-//! A stream's first byte gives its kind. A link stream continues with a greeting (version and generation), and the
-//! server replies with its own. In TLS 1.3 the client's handshake ends before the server verifies its certificate, so
-//! only this reply confirms acceptance. A forgotten node may open a link to learn its status, but no request stream.
+//! A forgotten node may open a link to learn its status, but no request stream.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use dunlin_gossip::id::{Generation, NodeId};
+use dunlin_gossip::id::NodeId;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
 use crate::conn::{CloseReason, Conn, explain, is_stale_error, is_unknown_error, proves_removal};
-use crate::endpoint::{CLOSE_TIMEOUT, Inner, MAX_HEADER};
+use crate::duplicate::{self, Boot};
+use crate::endpoint::{CLOSE_TIMEOUT, Inner};
 use crate::event::NetEvent;
+use crate::halves::{Guard, halves};
 use crate::handover;
-use crate::join::{self, JoinRefusal};
+use crate::head::{self, Head};
+use crate::join::{self, ExchangeError, JoinRefusal};
 use crate::keys::certificate_key;
 use crate::limits::{Host, Permit, Reservation};
-use crate::request::{Guard, halves};
-use crate::{duplicate, tls, vouch};
+use crate::message::{accept_stream, finish};
+use crate::tls;
+use crate::vouch::{self, VouchError};
 
-/// First byte of a stream: it carries a link.
-const LINK: u8 = 1;
-/// First byte of a stream: it carries a request.
-pub(crate) const REQUEST: u8 = 2;
-/// Version of the link stream format.
-const VERSION: u8 = 1;
 /// Timeout for an inbound handshake, for a join request and for a stream's header.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time in the join queue. The new node gives up 10 s after its handshake if there is no decision.
@@ -43,10 +39,14 @@ pub(crate) async fn accept(inner: Arc<Inner>) {
         // Source addresses can be spoofed, so all unvalidated addresses share the permits of one host.
         let from = if is_validated { incoming.remote_address().ip() } else { Ipv4Addr::UNSPECIFIED.into() };
         match inner.handshakes.take(Host::new(from, incoming.local_ip())) {
-            Some(permit) => drop(tokio::spawn(receive(Arc::clone(&inner), incoming, permit))),
+            Some(permit) => {
+                tokio::spawn(receive(Arc::clone(&inner), incoming, permit));
+            }
             None if is_validated => incoming.refuse(),
             // A real peer validates its address in one round trip (RFC 9000 section 8.1.2), then has its own permits.
-            None => drop(incoming.retry()),
+            None => {
+                let _already_validated = incoming.retry();
+            }
         }
     }
 }
@@ -80,7 +80,7 @@ async fn receive(inner: Arc<Inner>, incoming: Incoming, permit: Permit) {
         return receive_handover(&inner, &connection, from).await;
     }
     if protocol.as_deref() == Some(tls::VOUCHERS) {
-        return vouch::receive(&inner, &connection, from).await;
+        return receive_vouchers(&inner, &connection, from).await;
     }
     match peer_of(&inner, &connection) {
         Some((peer, Err(why))) => {
@@ -90,7 +90,9 @@ async fn receive(inner: Arc<Inner>, incoming: Incoming, permit: Permit) {
             inner.emit(NetEvent::Stale { peer }).await;
         }
         // The connection table keeps the connection alive.
-        Some((peer, Ok(()))) => drop(inner.register(connection, peer)),
+        Some((peer, Ok(()))) => {
+            inner.register(connection, peer);
+        }
         None => {
             CloseReason::Refused.close(&connection, "members show a certificate that the roster admits");
             inner.packets.reporter.report_rejected(from, "a connection without a certificate that the roster admits");
@@ -117,14 +119,32 @@ async fn receive_handover(inner: &Inner, connection: &Connection, from: SocketAd
     // Checked after the agent has replied, so that a node removed in the meantime gets nothing.
     let credentials = || peer_of(inner, connection).map(|_| inner.credentials());
     if let Err(why) = handover::serve(connection, peer, credentials, decide).await {
-        inner.packets.reporter.report_rejected(from, &why);
+        inner.packets.reporter.report_rejected(from, &why.to_string());
     }
     CloseReason::Idle.close(connection, "done");
 }
 
+/// Receives vouchers, and passes the valid admission records to the agent.
+async fn receive_vouchers(inner: &Inner, connection: &Connection, from: SocketAddr) {
+    let receiving = async {
+        let _reservation = inner.reserve_join(Host::of(connection)).ok_or(VouchError::TooManyAttempts)?;
+        let cluster = inner.credentials().cluster;
+        inner.emit(NetEvent::Vouched(vouch::receive(connection, cluster, &inner.book).await?)).await;
+        Ok(())
+    };
+    match tokio::time::timeout(vouch::TIMEOUT, receiving).await.unwrap_or(Err(VouchError::TimedOut)) {
+        Ok(()) => CloseReason::Idle.close(connection, "done"),
+        Err(why) => {
+            let why = why.to_string();
+            CloseReason::Refused.close(connection, &why);
+            inner.packets.reporter.report_unknown(from, &why);
+        }
+    }
+}
+
 async fn receive_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr) {
     if let Err(why) = serve_newcomer(inner, connection, from).await {
-        inner.packets.reporter.report_rejected(from, &why);
+        inner.packets.reporter.report_rejected(from, &why.to_string());
     }
     CloseReason::Idle.close(connection, "done");
 }
@@ -137,25 +157,25 @@ impl Inner {
     }
 }
 
-/// Reads a join request, queues it, gets the agent's decision and replies. The error goes into the host's events.
-async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr) -> Result<(), String> {
-    let crowded = || {
+/// Reads a join request, queues it, gets the agent's decision and replies.
+async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr) -> Result<(), ExchangeError> {
+    let refuse = || {
         CloseReason::Refused.close(connection, "too many attempts to join at once; try again in a moment");
-        "too many attempts to join".to_owned()
+        ExchangeError::TooManyAttempts
     };
-    let reservation = inner.reserve_join(Host::of(connection)).ok_or_else(crowded)?;
+    let reservation = inner.reserve_join(Host::of(connection)).ok_or_else(refuse)?;
     let (reply, decision) = oneshot::channel();
     let asking = async {
-        let (send, mut recv) = connection.accept_bi().await.map_err(|e| explain(&e))?;
+        let (send, mut recv) = accept_stream(connection).await?;
         let attempt = join::read_request(connection, from, &mut recv, reply).await?;
-        Ok::<_, String>((send, recv, attempt))
+        Ok((send, recv, attempt))
     };
     // Read the request before taking a permit, so that a silent client blocks no other join.
     let asked = tokio::time::timeout(HEAD_TIMEOUT, asking).await;
-    let (mut send, _recv, attempt) = asked.unwrap_or_else(|_| Err("no join request was sent in time".into()))?;
-    let _permit = reservation.acquire(QUEUE_TIMEOUT).await.ok_or_else(crowded)?;
+    let (mut send, _recv, attempt) = asked.unwrap_or(Err(ExchangeError::NoRequest))?;
+    let _permit = reservation.acquire(QUEUE_TIMEOUT).await.ok_or_else(refuse)?;
     if let Some(end) = connection.close_reason() {
-        return Err(format!("a joining node disconnected while queued: {}", explain(&end)));
+        return Err(ExchangeError::LeftQueue(end));
     }
     let node = attempt.node;
     let name = attempt.name.clone();
@@ -166,17 +186,15 @@ async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr
         let decision = decision.await.unwrap_or_else(busy);
         let answering = async {
             join::write_reply(&mut send, &inner.keys, &credentials, node, &decision).await?;
-            send.finish().map_err(|e| e.to_string())?;
-            // The new node closes the connection once it has read everything.
-            connection.closed().await;
+            finish(&mut send, connection).await?;
             Ok(())
         };
         let Err(why) = &decision else { return answering.await };
         // Use a short timeout: a refused client may never read the reply, and others are waiting.
         let _unread = tokio::time::timeout(CLOSE_TIMEOUT, answering).await;
-        Err(format!("node {node:?} ('{name}') was not admitted: {why}"))
+        Err(ExchangeError::NotAdmitted { node, name, why: why.clone() })
     };
-    tokio::time::timeout(join::TIMEOUT, exchange).await.unwrap_or_else(|_| Err("a join took too long".into()))
+    tokio::time::timeout(join::TIMEOUT, exchange).await.unwrap_or(Err(ExchangeError::TimedOut))
 }
 
 /// Accepts the streams that a peer opens, until the connection closes or becomes unused.
@@ -184,7 +202,9 @@ pub(crate) async fn serve_streams(inner: Arc<Inner>, conn: Arc<Conn>) {
     let end = loop {
         tokio::select! {
             stream = conn.quinn.accept_bi() => match stream {
-                Ok((send, recv)) => drop(tokio::spawn(serve_stream(Arc::clone(&inner), Arc::clone(&conn), send, recv))),
+                Ok((send, recv)) => {
+                    tokio::spawn(serve_stream(Arc::clone(&inner), Arc::clone(&conn), send, recv));
+                }
                 Err(end) => break end,
             },
             () = conn.wait_unused() => CloseReason::Idle.close(&conn.quinn, "nothing left to carry"),
@@ -202,17 +222,10 @@ pub(crate) async fn serve_streams(inner: Arc<Inner>, conn: Arc<Conn>) {
     }
 }
 
-enum Head {
-    Link(Generation),
-    Request(Vec<u8>),
-    /// A duplicate node check from a running agent, with its generation and uptime.
-    Overtaken(Generation, Duration),
-}
-
 async fn serve_stream(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, mut recv: RecvStream) {
-    let head = match tokio::time::timeout(HEAD_TIMEOUT, read_head(&mut recv)).await {
+    let head = match tokio::time::timeout(HEAD_TIMEOUT, head::read(&mut recv)).await {
         Ok(Ok(head)) => head,
-        Ok(Err(why)) => return CloseReason::Protocol.close(&conn.quinn, &why),
+        Ok(Err(why)) => return CloseReason::Protocol.close(&conn.quinn, &why.to_string()),
         Err(_) => return CloseReason::Protocol.close(&conn.quinn, "a stream without a head"),
     };
     match head {
@@ -223,16 +236,24 @@ async fn serve_stream(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, 
             let (send, recv) = halves(send, recv, Guard::new(&conn));
             inner.emit(NetEvent::Request { peer: conn.peer, header, send, recv }).await;
         }
-        Head::Overtaken(generation, age) => duplicate::compare_uptime(&inner, &conn, generation, age).await,
+        Head::Overtaken(..) if conn.peer != inner.me => {
+            CloseReason::Protocol.close(&conn.quinn, "that is for agents with the keys of this node");
+        }
+        Head::Overtaken(generation, uptime) => {
+            let other = Boot { generation, uptime };
+            if let Some(event) = duplicate::compare_uptime(&conn, inner.boot(), other, &inner.packets.reporter) {
+                inner.emit(event).await;
+            }
+        }
         Head::Link(generation) => {
             if conn.peer == inner.me {
-                return duplicate::reject_duplicate(&inner, &conn, generation);
+                return duplicate::reject_duplicate(&conn, inner.generation, generation, &inner.packets.reporter);
             }
             if conn.linked.swap(true, Ordering::Relaxed) {
                 return CloseReason::Protocol.close(&conn.quinn, "a second link on one connection");
             }
             conn.change.notify_one();
-            match send.write_all(&greeting(inner.generation)).await {
+            match send.write_all(&head::greeting(inner.generation)).await {
                 Ok(()) => inner.run_link(conn, send, recv, true).await,
                 Err(_) => conn.unlink("the dialler waits for the link no more"),
             }
@@ -240,76 +261,12 @@ async fn serve_stream(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, 
     }
 }
 
-pub(crate) fn greeting(generation: Generation) -> [u8; 10] {
-    let mut out = [0; 10];
-    out[0] = LINK;
-    out[1] = VERSION;
-    out[2..].copy_from_slice(&generation.0.to_be_bytes());
-    out
-}
-
-async fn read_head(recv: &mut RecvStream) -> Result<Head, String> {
-    let mut kind = [0];
-    recv.read_exact(&mut kind).await.map_err(|e| e.to_string())?;
-    match kind {
-        [LINK] => read_greeting(recv).await.map(Head::Link),
-        [REQUEST] => {
-            let mut length = [0; 4];
-            recv.read_exact(&mut length).await.map_err(|e| e.to_string())?;
-            let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-            if length > MAX_HEADER {
-                return Err(format!("a request's header of {length} bytes; {MAX_HEADER} are allowed"));
-            }
-            let mut header = vec![0; length];
-            recv.read_exact(&mut header).await.map_err(|e| e.to_string())?;
-            Ok(Head::Request(header))
-        }
-        [duplicate::OVERTAKEN] => {
-            let mut generation = [0; 8];
-            let mut millis = [0; 8];
-            recv.read_exact(&mut generation).await.map_err(|e| e.to_string())?;
-            recv.read_exact(&mut millis).await.map_err(|e| e.to_string())?;
-            let age = Duration::from_millis(u64::from_be_bytes(millis));
-            Ok(Head::Overtaken(Generation(u64::from_be_bytes(generation)), age))
-        }
-        [other] => Err(format!("a stream of the unknown kind {other}; the peer may be newer")),
-    }
-}
-
-async fn read_greeting(recv: &mut RecvStream) -> Result<Generation, String> {
-    let mut rest = [0; 9];
-    recv.read_exact(&mut rest).await.map_err(|e| e.to_string())?;
-    let [version, generation @ ..] = rest;
-    if version != VERSION {
-        return Err(format!("links of version {version}; {VERSION} is understood here"));
-    }
-    Ok(Generation(u64::from_be_bytes(generation)))
-}
-
-/// The dialler's side of opening a link: sends the greeting and waits for the reply.
-pub(crate) async fn greet(conn: &Conn, mine: Generation) -> Result<(SendStream, RecvStream), String> {
-    let ended = |why: String| conn.quinn.close_reason().as_ref().map_or(why, explain);
-    conn.linked.store(true, Ordering::Relaxed);
-    conn.change.notify_one();
-    let begin = async {
-        let (mut send, mut recv) = conn.quinn.open_bi().await.map_err(|e| explain(&e))?;
-        send.write_all(&greeting(mine)).await.map_err(|e| ended(e.to_string()))?;
-        let mut kind = [0];
-        recv.read_exact(&mut kind).await.map_err(|e| ended(e.to_string()))?;
-        if kind != [LINK] {
-            return Err("the peer answered with something else than a welcome".into());
-        }
-        read_greeting(&mut recv).await.map_err(ended)?;
-        Ok((send, recv))
-    };
-    begin.await.inspect_err(|why: &String| conn.unlink(why))
-}
-
 #[cfg(test)]
 mod tests {
     use std::task::Poll;
 
     use dunlin_gossip::contract::PeerChange;
+    use dunlin_gossip::id::Generation;
     use dunlin_gossip::model::{NodeName, RosterEntry};
     use dunlin_gossip::time::Wall;
     use tokio::sync::mpsc;
@@ -349,11 +306,12 @@ mod tests {
                 at: Wall(0),
             };
             let admitted = PeerChange::Admitted { entry, addresses: Vec::new() };
-            [&a, &b].into_iter().for_each(|at| at.update_peer(&admitted));
+            a.update_peer(&admitted);
+            b.update_peer(&admitted);
         }
         let conn = b.inner.connect(host.id(), &b.inner.request_client).await.unwrap();
         // The dial times out after writing the greeting but before sending it, so greeting and abort arrive together.
-        let mut greeting = Box::pin(greet(&conn, Generation(1)));
+        let mut greeting = Box::pin(head::greet(&conn, Generation(1)));
         assert!(std::future::poll_fn(|cx| Poll::Ready(greeting.as_mut().poll(cx).is_pending())).await);
         drop(greeting);
         tokio::time::timeout(Duration::from_secs(20), conn.quinn.closed()).await.expect("the connection closes");

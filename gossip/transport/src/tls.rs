@@ -19,15 +19,15 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{ResolvesClientCert, Resumption, WantsClientCert};
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{
-    AlertDescription, CertificateError, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    SignatureScheme,
+    AlertDescription, CertificateError, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
 
+use crate::anchor::{Anchor, provider};
 use crate::authority::Credentials;
 use crate::book::{Book, PeerStatus};
 use crate::error::NetError;
@@ -64,50 +64,6 @@ pub(crate) const MAX_TRANSFERS: u32 = CONNECTION_WINDOW / STREAM_WINDOW;
 pub(crate) const UNAUTHENTICATED_WINDOW: u32 = 64 * 1024;
 /// The window of one response. It is small enough that unread responses never block others on the connection.
 const RESPONSE_WINDOW: u32 = CONNECTION_WINDOW / MAX_STREAMS;
-
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
-
-/// The cluster's CAs as trust anchors.
-#[derive(Clone)]
-pub(crate) struct Anchor {
-    roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl fmt::Debug for Anchor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Anchor").finish_non_exhaustive()
-    }
-}
-
-impl Anchor {
-    /// Trusts the current CA and the previous ones in `credentials`.
-    pub(crate) fn new(credentials: &Credentials) -> Result<Self, Error> {
-        let previous = credentials.previous.iter().map(|certificate| &certificate[..]);
-        Self::of(std::iter::once(credentials.authority.certificate()).chain(previous))
-    }
-
-    fn of<'a>(certificates: impl Iterator<Item = &'a [u8]>) -> Result<Self, Error> {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates {
-            roots.add(CertificateDer::from(certificate.to_vec()))?;
-        }
-        Ok(Self { roots: Arc::new(roots), provider: provider() })
-    }
-
-    /// Checks that a trusted CA signed the certificate and that it is valid now.
-    pub(crate) fn verify(&self, certificate: &[u8]) -> Result<(), Error> {
-        self.verify_at(&CertificateDer::from(certificate), UnixTime::now())
-    }
-
-    pub(crate) fn verify_at(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, &[], now, algorithms)
-    }
-}
 
 /// How much of a certificate the handshake verifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -8,38 +8,38 @@
 //! A voucher is valid while its signer is in the receiver's roster. Its record merges like any other fact: a removal
 //! overrides it, and it does not bring back a forgotten node.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::wire::{Record, RecordId, codec};
-use quinn::Connection;
-use serde::{Deserialize, Serialize};
+use quinn::{Connecting, Connection};
 
-use crate::authority::Credentials;
+use crate::authority::{Credentials, Voucher};
 use crate::book::Book;
-use crate::conn::{CloseReason, explain};
-use crate::endpoint::Inner;
-use crate::event::NetEvent;
-use crate::join::{read_message, write_message};
+use crate::conn::explain;
 use crate::keys::{NodeKeys, verify_signature};
-use crate::limits::Host;
-use crate::tls::expected_name;
+use crate::message::{StreamError, accept_stream, finish, open_stream, read_message, write_message};
 
 /// The domain separator at the start of the signed bytes.
 const LABEL: &[u8] = b"dunlin admission";
 /// Maximum vouchers that a node keeps and presents: its own, and the most recent ones in its chain of admitters.
 const MAX_VOUCHERS: usize = 8;
 /// Timeout of the whole exchange.
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A node's admission record, signed by the admitting member.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Voucher {
-    by: NodeId,
-    /// The encoded admission record.
-    admission: Vec<u8>,
-    signature: Vec<u8>,
+/// Why a node's vouchers were rejected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VouchError {
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    #[error("too many whom the roster does not know")]
+    TooManyAttempts,
+    #[error("malformed vouchers")]
+    Malformed,
+    #[error("a node for which no member here vouches")]
+    NoneValid,
+    #[error("vouchers that took too long")]
+    TimedOut,
 }
 
 fn signed_bytes(cluster: ClusterId, admission: &[u8]) -> Vec<u8> {
@@ -65,55 +65,30 @@ pub(crate) fn vouch(keys: &NodeKeys, own: &Credentials, newcomer: NodeId, record
     Some(own.vouchers.iter().skip(too_many).cloned().chain([voucher]).collect())
 }
 
-/// Receives vouchers and passes the valid admission records to the agent.
-pub(crate) async fn receive(inner: &Inner, connection: &Connection, from: SocketAddr) {
-    let listening = async {
-        let _reservation = inner.reserve_join(Host::of(connection)).ok_or("too many whom the roster does not know")?;
-        let (_send, mut recv) = connection.accept_bi().await.map_err(|e| explain(&e))?;
-        let shown = read_message(&mut recv).await?;
-        let (vouchers, _): (Vec<Voucher>, _) = codec::decode_known(&shown).map_err(|_| "malformed vouchers")?;
-        let cluster = inner.credentials().cluster;
-        let vouchers = vouchers.iter().take(MAX_VOUCHERS);
-        let admissions: Vec<Record> = vouchers.filter_map(|v| v.admission(cluster, &inner.book)).collect();
-        if admissions.is_empty() {
-            return Err("a node for which no member here vouches".to_owned());
-        }
-        inner.emit(NetEvent::Vouched(admissions)).await;
-        Ok(())
-    };
-    let heard = tokio::time::timeout(TIMEOUT, listening).await;
-    match heard.unwrap_or_else(|_| Err("vouchers that took too long".into())) {
-        Ok(()) => CloseReason::Idle.close(connection, "done"),
-        Err(why) => {
-            CloseReason::Refused.close(connection, &why);
-            inner.packets.reporter.report_unknown(from, &why);
-        }
-    }
+/// Receives vouchers, and returns the admission records of the valid ones.
+pub(crate) async fn receive(
+    connection: &Connection,
+    cluster: ClusterId,
+    book: &Book,
+) -> Result<Vec<Record>, VouchError> {
+    let (_send, mut recv) = accept_stream(connection).await?;
+    let shown = read_message(&mut recv).await?;
+    let (vouchers, _): (Vec<Voucher>, _) = codec::decode_known(&shown).map_err(|_| VouchError::Malformed)?;
+    let admissions: Vec<Record> =
+        vouchers.iter().take(MAX_VOUCHERS).filter_map(|v| v.admission(cluster, book)).collect();
+    if admissions.is_empty() { Err(VouchError::NoneValid) } else { Ok(admissions) }
 }
 
-impl Inner {
-    /// Presents this node's vouchers, if it has any, to a member whose roster does not list it.
-    pub(crate) fn send_vouchers(&self, to: NodeId, at: SocketAddr) {
-        let vouchers = self.credentials().vouchers;
-        if vouchers.is_empty() {
-            return;
-        }
-        let Ok(connecting) = self.endpoint.connect_with(self.voucher_client.clone(), at, &expected_name(to)) else {
-            return;
-        };
-        let showing = async move {
-            let connection = connecting.await.map_err(|e| explain(&e))?;
-            let (mut send, _recv) = connection.open_bi().await.map_err(|e| explain(&e))?;
-            write_message(&mut send, &codec::encode(&vouchers)).await?;
-            send.finish().map_err(|e| e.to_string())?;
-            // The other side closes once it has read them.
-            Ok::<_, String>(explain(&connection.closed().await))
-        };
-        tokio::spawn(async move {
-            let result = tokio::time::timeout(TIMEOUT, showing).await;
-            tracing::debug!(%to, ?result, "sent vouchers to a member whose roster does not list this node");
-        });
-    }
+/// Presents vouchers to a member whose roster does not list this node.
+pub(crate) async fn present(connecting: Connecting, to: NodeId, vouchers: Vec<Voucher>) {
+    let showing = async {
+        let connection = connecting.await?;
+        let (mut send, _recv) = open_stream(&connection).await?;
+        write_message(&mut send, &codec::encode(&vouchers)).await?;
+        Ok::<_, StreamError>(explain(&finish(&mut send, &connection).await?))
+    };
+    let result = tokio::time::timeout(TIMEOUT, showing).await;
+    tracing::debug!(%to, ?result, "sent vouchers to a member whose roster does not list this node");
 }
 
 #[cfg(test)]
@@ -125,8 +100,8 @@ mod tests {
     use dunlin_gossip::wire::Stamp;
 
     use super::*;
+    use crate::anchor::Anchor;
     use crate::authority::CERTIFICATE_LIFETIME;
-    use crate::tls::Anchor;
 
     #[test]
     fn voucher_wire_format_is_stable() {

@@ -100,7 +100,9 @@ async fn vouchers_admit_a_node_whose_admitters_were_lost() {
     let [a, b, c, lost] = &mut nodes[..] else { panic!("four nodes") };
     let mut second = admit(lost, 5).await;
     let mut third = admit(&mut second, 6).await;
-    [&*a, &*b, &*c].into_iter().for_each(|peer| third.net.update_peer(&peer.admitted()));
+    for peer in [&*a, &*b, &*c] {
+        third.net.update_peer(&peer.admitted());
+    }
     for known in [1, 2] {
         third.net.dial(a.id());
         assert!(third.link_down().await.1.contains("does not admit"));
