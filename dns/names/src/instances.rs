@@ -172,17 +172,20 @@ impl Zone {
             ];
             return vec![selection.service.record(name, Data::Txt(texts))];
         }
-        let text = |instance: &&Instance| {
-            let host = self.nodes.get(&instance.node);
-            let node = host.map(|host| alloc::format!("node={}", host.name));
-            let port =
-                |port: &PublishedPort| alloc::format!("port.{}={}/{}", port.name, port.outer, port.protocol.as_str());
-            let labels = selection.service.about().labels.get(&instance.revision).into_iter().flatten();
-            let labels = labels.map(|(key, value)| alloc::format!("label.{key}={value}"));
-            let texts = node.into_iter().chain(instance.ports.iter().map(port)).chain(labels).collect();
-            selection.service.record(name, Data::Txt(texts))
+        let record = |instance: &&Instance| {
+            selection.service.record(name, Data::Txt(self.describe_instance(selection, instance)))
         };
-        selection.instances.iter().map(text).collect()
+        selection.instances.iter().map(record).collect()
+    }
+
+    /// The strings of an instance's TXT record: its node, its ports and its labels.
+    fn describe_instance(&self, selection: &Selection<'_>, instance: &Instance) -> Vec<String> {
+        let node = self.nodes.get(&instance.node).map(|host| alloc::format!("node={}", host.name));
+        let port =
+            |port: &PublishedPort| alloc::format!("port.{}={}/{}", port.name, port.outer, port.protocol.as_str());
+        let labels = selection.service.about().labels.get(&instance.revision).into_iter().flatten();
+        let labels = labels.map(|(key, value)| alloc::format!("label.{key}={value}"));
+        node.into_iter().chain(instance.ports.iter().map(port)).chain(labels).collect()
     }
 
     /// The instances that match `fits`. For a `nearest` name, only the nearest of them.

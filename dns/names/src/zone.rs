@@ -323,7 +323,9 @@ impl Zone {
             let key = InstanceCount::key_of(node, stack);
             let held = self.counts.get(&key).map_or(0, |counts| counts.count);
             match held.saturating_add_signed(by) {
-                0 => drop(self.counts.remove(&key)),
+                0 => {
+                    self.counts.remove(&key);
+                }
                 count => self.counts.insert(InstanceCount { key, count }),
             }
         }

@@ -134,7 +134,9 @@ impl Drop for Permit {
         let mut held = self.0.held.lock().unwrap_or_else(PoisonError::into_inner);
         match held.get_mut(&self.1) {
             Some(count) if *count > 1 => *count -= 1,
-            Some(_) | None => drop(held.remove(&self.1)),
+            Some(_) | None => {
+                held.remove(&self.1);
+            }
         }
     }
 }

@@ -224,22 +224,11 @@ impl DnsServer {
         self.shared.forwarder.get().is_some_and(|forwarder| forwarder.handles(name))
     }
 
-    fn serve(&mut self, (bound, udp, listener): Sockets) -> Result<(), DnsError> {
+    fn serve(&mut self, sockets: Sockets) -> Result<(), DnsError> {
+        let Sockets { bound, udp, listener } = sockets;
         let serial = self.addresses.len() as u64 + 1;
         let seed = self.config.seed.split("dns-threads").nth(serial);
-        let work = |seed: Seed| {
-            let tally = Arc::<Tally>::default();
-            self.tallies.push(Arc::clone(&tally));
-            let buckets = Buckets::new(self.config.rate, self.config.own.clone(), seed.split("buckets").0);
-            Worker {
-                listener: bound.ip(),
-                shared: Arc::clone(&self.shared),
-                tally,
-                buckets,
-                rng: seed.split("shuffle").rng(),
-            }
-        };
-        let udp = Udp::start(udp, work, seed);
+        let udp = Udp::start(udp, |seed| self.new_worker(bound.ip(), seed), seed);
         self.udp.push(udp.map_err(|source| DnsError::Listen { address: bound, protocol: "udp", source })?);
         let tally = Arc::<Tally>::default();
         self.tallies.push(Arc::clone(&tally));
@@ -249,6 +238,14 @@ impl DnsServer {
         self.tcp.push(tokio::spawn(tcp::listen(listener, Arc::new(tcp))));
         self.addresses.push(bound);
         Ok(())
+    }
+
+    /// Creates the state of one UDP thread.
+    fn new_worker(&mut self, listener: IpAddr, seed: Seed) -> Worker {
+        let tally = Arc::<Tally>::default();
+        self.tallies.push(Arc::clone(&tally));
+        let buckets = Buckets::new(self.config.rate, self.config.own.clone(), seed.split("buckets").0);
+        Worker { listener, shared: Arc::clone(&self.shared), tally, buckets, rng: seed.split("shuffle").rng() }
     }
 
     /// The addresses that the server listens on.
@@ -350,7 +347,11 @@ fn forwarder(upstreams: &[Upstream], seed: Seed, tally: Option<&Arc<Tally>>) -> 
 }
 
 /// The sockets of one address.
-type Sockets = (SocketAddr, Vec<UdpSocket>, TcpListener);
+struct Sockets {
+    bound: SocketAddr,
+    udp: Vec<UdpSocket>,
+    listener: TcpListener,
+}
 
 /// Opens the sockets of one address. TCP goes first: it is never shared, so it detects another program on the port.
 fn open(address: SocketAddr, is_early: bool) -> Result<Sockets, DnsError> {
@@ -362,7 +363,7 @@ fn open(address: SocketAddr, is_early: bool) -> Result<Sockets, DnsError> {
         let bound = tcp.local_addr().map_err(|source| failed("tcp", source))?;
         let udp: io::Result<Vec<UdpSocket>> = (0..count).map(|_| udp::open(bound, count > 1, is_early)).collect();
         match udp {
-            Ok(udp) => return Ok((bound, udp, tcp)),
+            Ok(udp) => return Ok(Sockets { bound, udp, listener: tcp }),
             Err(error) if address.port() == 0 && error.kind() == io::ErrorKind::AddrInUse && attempt < 8 => {}
             Err(source) => return Err(failed("udp", source)),
         }

@@ -194,7 +194,10 @@ impl Batch {
                 Ok(done) if done > 0 => sent += done,
                 _ if io::Error::last_os_error().kind() == io::ErrorKind::Interrupted => {}
                 // Skip the datagram that failed (no route, no permission, full buffer). The others may succeed.
-                _ => (sent, lost) = (sent + 1, lost + 1),
+                _ => {
+                    sent += 1;
+                    lost += 1;
+                }
             }
         }
         lost

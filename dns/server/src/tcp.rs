@@ -152,7 +152,9 @@ pub(crate) async fn listen(listener: TcpListener, tcp: Arc<Tcp>) {
                 // Disallowed clients only get REFUSED, so they all share the limit of one client.
                 let counted = if tcp.shared.allows(client) { client } else { Ipv4Addr::UNSPECIFIED.into() };
                 match Permit::take(&permits, counted) {
-                    Some(permit) => drop(connections.spawn(connection(stream, client, Arc::clone(&tcp), rng, permit))),
+                    Some(permit) => {
+                        connections.spawn(connection(stream, client, Arc::clone(&tcp), rng, permit));
+                    }
                     None => add(&tcp.tally.turned_away),
                 }
             }

@@ -17,7 +17,7 @@ const SETTINGS: [&str; 3] = ["bridge-nf-call-iptables", "bridge-nf-call-ip6table
 const CONFIGURATION_FOLDERS: [&str; 5] = ["etc", "run", "usr/local/lib", "usr/lib", "lib"];
 const MODULE: &str = "br_netfilter";
 
-/// What the container engine does about the settings for all bridges.
+/// The container engine's use of the settings for all bridges.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EngineNeed {
     /// It depends on them, for example to isolate the containers of one network.

@@ -71,7 +71,7 @@ impl Target {
     }
 }
 
-/// What one host knows about its paths to the others.
+/// One host's knowledge of its paths to the others.
 #[derive(Debug, Default)]
 pub struct Reachability {
     targets: BTreeMap<NodeId, Target>,

@@ -157,19 +157,20 @@ pub(crate) fn encode_peers(peers: impl Iterator<Item = (PublicKey, PeerState)>) 
 }
 
 pub(crate) fn parse_peers(reply: &str) -> io::Result<BTreeMap<PublicKey, PeerState>> {
-    let parse = |line| {
-        let handshake = optional_field(line, "handshake-us")?.map(Duration::from_micros);
-        let peer = PeerState {
-            endpoint: optional_field(line, "endpoint")?,
-            subnets: parse_subnets(line)?.unwrap_or_default(),
-            has_keepalive: field(line, "keepalive")?,
-            last_handshake: handshake.and_then(|since_epoch| SystemTime::UNIX_EPOCH.checked_add(since_epoch)),
-            received_bytes: field(line, "received")?,
-            sent_bytes: field(line, "sent")?,
-        };
-        Ok((field(line, "key")?, peer))
+    lines(reply, "peer").map(parse_peer).collect()
+}
+
+fn parse_peer(line: &str) -> io::Result<(PublicKey, PeerState)> {
+    let handshake = optional_field(line, "handshake-us")?.map(Duration::from_micros);
+    let peer = PeerState {
+        endpoint: optional_field(line, "endpoint")?,
+        subnets: parse_subnets(line)?.unwrap_or_default(),
+        has_keepalive: field(line, "keepalive")?,
+        last_handshake: handshake.and_then(|since_epoch| SystemTime::UNIX_EPOCH.checked_add(since_epoch)),
+        received_bytes: field(line, "received")?,
+        sent_bytes: field(line, "sent")?,
     };
-    lines(reply, "peer").map(parse).collect()
+    Ok((field(line, "key")?, peer))
 }
 
 fn encode_update(mut text: String, update: &PeerUpdate) -> String {

@@ -233,36 +233,48 @@ fn packets_from(peers: impl Iterator<Item = IpAddr>, port: u16, routes: &mut Soc
     packets.collect()
 }
 
+/// One side of a simulated connection.
+#[derive(Clone, Copy)]
+struct Side<'a> {
+    /// Empty for the host itself.
+    device: &'a str,
+    address: Ipv4Addr,
+}
+
+/// Builds a DNS query if the packet is for the host, and otherwise the start of a TCP connection.
+fn first_packet(from: Side<'_>, to: Side<'_>, bridge: &str) -> Packet {
+    let (hook, protocol, port) =
+        if to.device.is_empty() { (Hook::Input, "udp", 53) } else { (Hook::Forward, "tcp", 5432) };
+    Packet {
+        hook,
+        input: from.device.to_owned(),
+        output: to.device.to_owned(),
+        source: Some(from.address),
+        destination: Some(to.address),
+        protocol,
+        port,
+        mark: if hook == Hook::Input && from.device == bridge { PERMITTED_MARK } else { 0 },
+    }
+}
+
 /// Builds the simulated first packets of connections from and to a container on `bridge`.
 fn container_probes(config: &Config, plan: &HostPlan, bridge: &str) -> Vec<(Traffic, Packet)> {
     let Some(host) = plan.address else { return Vec::new() };
     let next = |address: Ipv4Addr| Ipv4Addr::from_bits(address.to_bits().saturating_add(1));
     // Docker 28 has a rule for each container's address, so prefer the address of a real container.
     let local = plan.live.iter().copied().find(|address| is_local(plan, *address)).unwrap_or_else(|| next(host));
-    let packet = |(input, source): (&str, Ipv4Addr), (output, destination): (&str, Ipv4Addr)| {
-        let (hook, protocol, port) =
-            if output.is_empty() { (Hook::Input, "udp", 53) } else { (Hook::Forward, "tcp", 5432) };
-        let mark = if hook == Hook::Input && input == bridge { PERMITTED_MARK } else { 0 };
-        Packet {
-            hook,
-            input: input.to_owned(),
-            output: output.to_owned(),
-            source: Some(source),
-            destination: Some(destination),
-            protocol,
-            port,
-            mark,
-        }
-    };
+    let on_bridge = |address| Side { device: bridge, address };
+    let host = Side { device: "", address: host };
+    let packet = |from, to| first_packet(from, to, bridge);
     let mut probes = vec![
-        (Traffic::DnsFromContainers, packet((bridge, local), ("", host))),
-        (Traffic::BetweenContainers, packet((bridge, next(local)), (bridge, local))),
+        (Traffic::DnsFromContainers, packet(on_bridge(local), host)),
+        (Traffic::BetweenContainers, packet(on_bridge(next(local)), on_bridge(local))),
     ];
     if let Some(subnet) = plan.peers.iter().find_map(|peer| peer.subnets.first()) {
-        let remote = (config.tunnel_device.as_str(), next(gateway(*subnet)));
-        probes.push((Traffic::DnsFromTunnel, packet(remote, ("", host))));
-        probes.push((Traffic::FromTunnel, packet(remote, (bridge, local))));
-        probes.push((Traffic::ToTunnel, packet((bridge, local), remote)));
+        let remote = Side { device: &config.tunnel_device, address: next(gateway(*subnet)) };
+        probes.push((Traffic::DnsFromTunnel, packet(remote, host)));
+        probes.push((Traffic::FromTunnel, packet(remote, on_bridge(local))));
+        probes.push((Traffic::ToTunnel, packet(on_bridge(local), remote)));
     }
     probes
 }

@@ -136,7 +136,7 @@ mod tests {
         (offload, packet)
     }
 
-    fn split_all((offload, mut packet): (Offload, Vec<u8>)) -> Vec<Vec<u8>> {
+    fn split_all(offload: Offload, mut packet: Vec<u8>) -> Vec<Vec<u8>> {
         let mut segments = Vec::new();
         split(offload, &mut packet, |segment| segments.push(segment.to_vec()));
         segments
@@ -154,7 +154,8 @@ mod tests {
     #[test]
     fn joining_undoes_splitting() {
         for tcp in [IPV4_HEADER, IPV6_HEADER] {
-            let segments = split_all(large_packet(tcp, 4_321));
+            let (offload, packet) = large_packet(tcp, 4_321);
+            let segments = split_all(offload, packet);
             assert_eq!(segments.len(), 5);
             assert_eq!(join_all(&segments), [large_packet(tcp, 4_321)]);
         }
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn segments_with_a_gap_or_from_different_streams_are_not_joined() {
-        let segments = split_all(large_packet(IPV4_HEADER, 3_000));
+        let (offload, packet) = large_packet(IPV4_HEADER, 3_000);
+        let segments = split_all(offload, packet);
         assert_eq!(join_all(&[segments[0].clone(), segments[2].clone()]).len(), 2);
         for address_or_port in [12, 16, 20, 22] {
             let mut other = segments[1].clone();
@@ -174,13 +176,13 @@ mod tests {
     #[test]
     fn damaged_packets_lose_no_byte_and_cause_no_panic() {
         for tcp in [IPV4_HEADER, IPV6_HEADER] {
-            let (offload, _) = large_packet(tcp, 0);
-            let segments = split_all(large_packet(tcp, 3_000));
+            let (offload, packet) = large_packet(tcp, 3_000);
+            let segments = split_all(offload, packet);
             for (position, value, length) in (0..64 * 256).map(|case| (case / 256, case as u8, case % 83)) {
                 let mut damaged = segments[1].clone();
                 damaged[position] = value;
                 damaged.truncate(if length % 2 == 0 { length } else { usize::MAX });
-                split_all((offload, damaged.clone()));
+                split_all(offload, damaged.clone());
                 let written = join_all(&[segments[0].clone(), damaged.clone()]);
                 let total: usize = written.iter().map(|(_, packet)| packet.len()).sum();
                 let saved = if written.len() == 1 { tcp + 20 } else { 0 };

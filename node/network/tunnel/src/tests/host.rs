@@ -212,7 +212,8 @@ pub(crate) fn wait_until_connected(hosts: &[&Host]) {
 }
 
 /// Sends a megabyte each way and compares it.
-pub(crate) fn assert_carries_data((client, server): &(TcpStream, TcpStream)) {
+pub(crate) fn assert_carries_data(connection: &(TcpStream, TcpStream)) {
+    let (client, server) = connection;
     let data: Vec<u8> = (0..1_000_003_u32).map(|position| (position % 251) as u8).collect();
     for (mut from, mut to) in [(client, server), (server, client)] {
         let mut received = vec![0; data.len()];
