@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use dunlin_dns::{Network, Upstream};
@@ -12,13 +13,36 @@ use dunlin_gossip::model::{ExtraCapacity, NodeName, Resources};
 use dunlin_host::gpus::Gpu;
 
 use crate::network::NetworkSettings;
-use crate::upgrade::UpgradePolicy;
 
 /// The agent's default port, UDP.
 pub const PORT: u16 = 7400;
 
 /// The default listen address of the DNS server.
 pub const DNS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7453);
+
+/// Who may replace this agent's binary.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UpgradePolicy {
+    /// Clients of any member's API.
+    Cluster,
+    /// Clients of this agent's API.
+    Local,
+    /// Nobody.
+    Off,
+}
+
+impl FromStr for UpgradePolicy {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "cluster" => Ok(Self::Cluster),
+            "local" => Ok(Self::Local),
+            "off" => Ok(Self::Off),
+            _ => Err(format!("upgrades {text}: expected cluster, local or off")),
+        }
+    }
+}
 
 /// Where containers reach this node's DNS server. Processes reach it on loopback, if at all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -11,7 +11,6 @@ pub(crate) mod peers;
 pub(crate) mod trial;
 
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
@@ -26,7 +25,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit, watch};
 
 use crate::run::call::{Listing, LoopHandle};
-use crate::settings::Settings;
+use crate::settings::{Settings, UpgradePolicy};
 use files::{RUNNING, UpgradeFiles};
 use health::{Baseline, Status};
 use lock::RunLock;
@@ -37,30 +36,6 @@ use trial::Trial;
 const ANSWER_TIME: Duration = Duration::from_millis(100);
 /// The longest trial that an order can ask for.
 const MAX_TRIAL: Duration = Duration::from_secs(3_600);
-
-/// Who may replace this agent's binary.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum UpgradePolicy {
-    /// Clients of any member's API.
-    Cluster,
-    /// Clients of this agent's API.
-    Local,
-    /// Nobody.
-    Off,
-}
-
-impl FromStr for UpgradePolicy {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "cluster" => Ok(Self::Cluster),
-            "local" => Ok(Self::Local),
-            "off" => Ok(Self::Off),
-            _ => Err(format!("upgrades {text}: expected cluster, local or off")),
-        }
-    }
-}
 
 /// Why a node did not carry out a step. Its agent and its installed binary are unchanged.
 #[derive(Debug, thiserror::Error)]

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use dunlin_agent::identity::setup::SetupError;
 use dunlin_agent::network::{NetworkMode, NetworkSettings, TUNNEL_PORT};
-use dunlin_agent::settings::{PORT, Settings, WorkloadDns};
-use dunlin_agent::upgrade::UpgradePolicy;
+use dunlin_agent::settings::{PORT, Settings, UpgradePolicy, WorkloadDns};
 use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
 use dunlin_drivers::PublishOn;
 use dunlin_gossip::model::{DeviceGroup, ExtraCapacity, ExtraResources, MAX_DEVICES, Resources, device_kind};
