@@ -73,13 +73,14 @@ pub(crate) fn check_address(settings: &Settings, at: IpAddr, now: IpAddr) -> Che
 pub(crate) fn check_publishing(settings: &Settings, at: IpAddr) -> CheckRow {
     let closed = publisher(settings, at, &dunlin_host::addresses()).host_addresses().closed;
     let closed = closed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let (verdict, seen, remedy) = match closed.is_empty() {
-        true => (Verdict::Ok, format!("ports are published according to --publish-on {}", settings.publish_on), ""),
-        false => (
+    let (verdict, seen, remedy) = if closed.is_empty() {
+        (Verdict::Ok, format!("ports are published according to --publish-on {}", settings.publish_on), "")
+    } else {
+        (
             Verdict::Warn,
             format!("published ports stay closed on the public addresses {closed}"),
             "start the agent with --publish-on all to open them, or --publish-on private to keep them closed",
-        ),
+        )
     };
     CheckRow { check: "publishing".to_owned(), verdict, seen, remedy: remedy.to_owned() }
 }

@@ -109,7 +109,7 @@ pub enum DiskError {
         path: PathBuf,
         /// The system's error message.
         detail: String,
-        /// What the operator should do.
+        /// Advice for the operator.
         remedy: &'static str,
     },
 }

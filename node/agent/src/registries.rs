@@ -112,7 +112,9 @@ impl Agent {
         let events = keyring.rows.as_ref().map(|before| changes(before, &rows)).unwrap_or_default();
         keyring.rows = Some(rows);
         self.drivers.set_logins(opened);
-        events.into_iter().for_each(|event| self.log_event(event));
+        for event in events {
+            self.log_event(event);
+        }
     }
 
     /// Reseals with the current key all logins that an earlier CA's key has sealed.
@@ -124,7 +126,9 @@ impl Agent {
         };
         let requests: Vec<Request> = logins(self.node.gossip().state()).filter_map(reseal).collect();
         // A write that is refused now is tried again by `reseal_overdue_logins`.
-        requests.into_iter().for_each(|request| self.request_unattended(request));
+        for request in requests {
+            self.request_unattended(request);
+        }
     }
 
     /// Reseals the logins that the CA's creator has missed, because that node had not seen them or has failed.

@@ -75,12 +75,6 @@ enum Ended {
     },
 }
 
-impl Ended {
-    fn poisoned((record, why): (u64, String)) -> Self {
-        Self::Poisoned { record, why }
-    }
-}
-
 /// Maximum number of records that one process skips. A panic that no record causes would otherwise loop forever.
 const MAX_LEFT_OUT: usize = 64;
 
@@ -149,7 +143,7 @@ fn run_boots(settings: &Settings, lock: &mut Option<DataLock>) -> Result<(), Age
     }
 }
 
-/// What a boot needs to know about earlier boots of the same process.
+/// The facts that a boot needs about earlier boots of the same process.
 struct EarlierBoots<'a> {
     /// When the process started.
     since: Instant,
@@ -197,7 +191,9 @@ async fn agent(
         Err(ended) => return Ok(ended),
     };
     // Restore the peers' last known addresses. The dials so far may have gone to stale addresses.
-    peer_addresses.missing_in(agent.node.gossip().state()).iter().for_each(|peer| agent.net.update_peer(peer));
+    for peer in peer_addresses.missing_in(agent.node.gossip().state()) {
+        agent.net.update_peer(&peer);
+    }
     log_startup_events(&mut agent, stuck, skipped);
     // The core needs the host's routes before it hears what the drivers have adopted.
     if let Ok(routes) = sources.network.try_recv() {
@@ -223,7 +219,9 @@ async fn agent(
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }
-    [seeds, beacons, engine_watch, prober, sweeper, releases].iter().for_each(|task| task.abort());
+    for task in [seeds, beacons, engine_watch, prober, sweeper, releases] {
+        task.abort();
+    }
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere).await?;
     // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.
@@ -286,8 +284,8 @@ async fn begin(
     };
     let skipped = loaded.skipped.clone();
     let guard = PanicGuard { skip: past.left_out.clone(), at_hand: CurrentRecord::default() };
-    let shell = (&drivers, &network);
-    let made = catch_unwind(AssertUnwindSafe(|| core(settings, &membership, shell, loaded, at, seed, &guard)));
+    let header = first_header(settings, &membership, &drivers, &network, &loaded.records, at);
+    let made = catch_unwind(AssertUnwindSafe(|| core(settings, &membership, header, loaded, seed, &guard)));
     let (node, first) = match made {
         Ok(made) => made,
         // A record on the disk caused the panic. Nothing has been sent or claimed yet.
@@ -295,7 +293,8 @@ async fn begin(
             net.close().await;
             names.stop().await;
             network.stop().await;
-            return Ok(Err(Ended::poisoned(offending_record(&guard.at_hand, panic))));
+            let (record, why) = offending_record(&guard.at_hand, panic);
+            return Ok(Err(Ended::Poisoned { record, why }));
         }
     };
     let pulse = Arc::clone(pulse);
@@ -403,18 +402,18 @@ fn log_startup_events(agent: &mut Agent, stuck: Option<String>, skipped: Vec<Str
     }
 }
 
-fn core(
+/// The header with which this node starts. `records` are those on its disk.
+fn first_header(
     settings: &Settings,
     membership: &Membership,
-    (drivers, network): (&Drivers, &Network),
-    loaded: Loaded,
+    drivers: &Drivers,
+    network: &Network,
+    records: &[Record],
     at: SocketAddr,
-    seed: Seed,
-    guard: &PanicGuard,
-) -> (Node, Outputs) {
+) -> NodeHeader {
     let me = membership.keys.id();
-    let name = settings.name.clone().or_else(|| own_name(&loaded.records, me)).unwrap_or_else(dunlin_host::name);
-    let header = NodeHeader {
+    let name = settings.name.clone().or_else(|| own_name(records, me)).unwrap_or_else(dunlin_host::name);
+    NodeHeader {
         addresses: vec![at],
         service_address: at.ip(),
         labels: settings.labels.clone().into(),
@@ -428,9 +427,19 @@ fn core(
         host_addresses: addresses::for_header(settings, at.ip()),
         network: network.header(),
         ..NodeHeader::named(name)
-    };
+    }
+}
+
+fn core(
+    settings: &Settings,
+    membership: &Membership,
+    header: NodeHeader,
+    loaded: Loaded,
+    seed: Seed,
+    guard: &PanicGuard,
+) -> (Node, Outputs) {
     let config = NodeConfig {
-        me,
+        me: membership.keys.id(),
         cluster: membership.credentials.cluster,
         header,
         wire: WireVersion::CURRENT,

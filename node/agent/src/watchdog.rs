@@ -32,7 +32,7 @@ const EXEC_FAILED: i32 = 70;
 #[derive(Clone, Copy, Debug, Default)]
 struct Turn {
     number: u64,
-    /// What woke the loop; none between turns.
+    /// The source that woke the loop; none between turns.
     at_work: Option<&'static str>,
     /// The number of network events and of API calls that were waiting when the turn started.
     waiting: [usize; 2],
@@ -128,7 +128,9 @@ fn restart(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
          and {calls} API calls waiting; the agent restarted itself"
     );
     tracing::error!("{why}");
-    threads(Path::new("/proc/self/task")).iter().for_each(|thread| tracing::error!("{thread}"));
+    for thread in threads(Path::new("/proc/self/task")) {
+        tracing::error!("{thread}");
+    }
     let mut command = Command::new(program);
     command.args(std::env::args_os().skip(1)).env(REASON_VARIABLE, &why);
     #[cfg(debug_assertions)]

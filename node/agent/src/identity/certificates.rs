@@ -137,8 +137,9 @@ impl CertManager {
         let handed = self.handed.clone();
         tokio::spawn(async move {
             match net.request_authority(peer).await {
-                // If the loop has ended, the reply is not needed.
-                Ok(answer) => drop(handed.send(answer).await),
+                Ok(answer) => {
+                    let _loop_has_ended = handed.send(answer).await;
+                }
                 Err(why) => tracing::debug!(%peer, %why, "the peer did not hand over the CA"),
             }
         });

@@ -50,20 +50,19 @@ struct Registry {
 impl ImageStore {
     /// The API's endpoint. The first call opens it.
     pub(crate) async fn endpoint(self: &Arc<Self>) -> Result<&RegistryEndpoint, Problem> {
-        let open = || async {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-            let endpoint =
-                RegistryEndpoint { address: listener.local_addr()?, password: Arc::new(Password::generate()?) };
-            let store = Arc::clone(self);
-            let password = Arc::clone(&endpoint.password);
-            let registry = Registry { store, password, uploads: Mutex::default(), next_upload: AtomicU64::new(0) };
-            tokio::spawn(accept(listener, Arc::new(registry)));
-            Ok(endpoint)
-        };
-        let failed =
-            |error: io::Error| ImageProblem::StoreFailed { error: format!("no loopback port: {error}") }.into();
-        self.endpoint.get_or_try_init(open).await.map_err(failed)
+        let opened = self.endpoint.get_or_try_init(|| open(Arc::clone(self))).await;
+        opened.map_err(|error| ImageProblem::StoreFailed { error: format!("no loopback port: {error}") }.into())
     }
+}
+
+/// Serves the API on a free loopback port, with a new password.
+async fn open(store: Arc<ImageStore>) -> io::Result<RegistryEndpoint> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let endpoint = RegistryEndpoint { address: listener.local_addr()?, password: Arc::new(Password::generate()?) };
+    let password = Arc::clone(&endpoint.password);
+    let registry = Registry { store, password, uploads: Mutex::default(), next_upload: AtomicU64::new(0) };
+    tokio::spawn(accept(listener, Arc::new(registry)));
+    Ok(endpoint)
 }
 
 async fn accept(listener: TcpListener, registry: Arc<Registry>) {
@@ -130,15 +129,15 @@ impl Registry {
             (Method::POST, "uploads") => {
                 let writer = self.store.create_blob().await?;
                 let id = self.next_upload.fetch_add(1, Ordering::Relaxed);
-                self.upload(repository, (id, writer), digest, body).await
+                self.upload(repository, id, writer, digest, body).await
             }
             (method @ (Method::PATCH | Method::PUT | Method::DELETE), "uploads") => {
-                let Some(upload) = last.parse().ok().and_then(|id| lock(&self.uploads).remove_entry(&id)) else {
+                let Some((id, writer)) = last.parse().ok().and_then(|id| lock(&self.uploads).remove_entry(&id)) else {
                     return Ok(refuse(head(StatusCode::NOT_FOUND), "BLOB_UPLOAD_UNKNOWN", "there is no such upload"));
                 };
                 match method {
                     Method::DELETE => Ok(whole(head(StatusCode::NO_CONTENT), "")),
-                    _ => self.upload(repository, upload, digest, body).await,
+                    _ => self.upload(repository, id, writer, digest, body).await,
                 }
             }
             _ => Ok(refuse(head(StatusCode::NOT_FOUND), "UNSUPPORTED", "the store does not have this operation")),
@@ -203,7 +202,8 @@ impl Registry {
     async fn upload(
         &self,
         blobs: &str,
-        (id, writer): (u64, BlobWriter),
+        id: u64,
+        writer: BlobWriter,
         digest: Option<Digest>,
         body: Incoming,
     ) -> Result<Answer, Problem> {

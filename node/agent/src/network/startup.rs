@@ -124,7 +124,9 @@ impl Network {
                     (NetworkMode::Auto, Some(_)) => return Err(NetworkError::Lost(obstacle)),
                     // Remove the network in the background. Moving containers takes seconds, and peers would declare a
                     // silent node down.
-                    (NetworkMode::Off, Some(saved)) => drop(tokio::spawn(turn_off(saved, data.clone(), reports))),
+                    (NetworkMode::Off, Some(saved)) => {
+                        tokio::spawn(turn_off(saved, data.clone(), reports));
+                    }
                     (NetworkMode::Auto | NetworkMode::Off, None) => {}
                 }
                 tracing::info!("no service network: {obstacle}");
@@ -138,7 +140,7 @@ impl Network {
             tunnel.kind()
         );
         drivers.join_network(NetworkLink { tag: footprint.tag, mtu: MTU, node: me, applied: applied.clone() });
-        let worker = Worker::new(me, footprint, (tunnel, firewall), load_pool(data), reports.clone());
+        let worker = Worker::new(me, footprint, tunnel, firewall, load_pool(data), reports.clone());
         let (wanted, maps) = watch::channel(None);
         let active = Active {
             header: NodeNetwork { tunnel: info, subnets: Vec::new() },

@@ -117,7 +117,8 @@ impl Worker {
     pub(super) fn new(
         me: NodeId,
         footprint: Footprint,
-        (tunnel, firewall): (Tunnel, Firewall),
+        tunnel: Tunnel,
+        firewall: Firewall,
         wished_pool: Option<Ipv4Net>,
         reports: mpsc::Sender<Report>,
     ) -> Self {

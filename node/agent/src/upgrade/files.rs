@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
@@ -142,22 +142,27 @@ impl UpgradeFiles {
     /// # Errors
     /// The first check that fails.
     pub fn check_staged(&self, expected: &Digest, running: &Path) -> Result<(), UpgradeError> {
-        let check = || {
-            let found = digest(&self.staged)?;
-            if found != *expected {
-                return Err(UpgradeError::WrongDigest { found, expected: expected.clone() });
-            }
-            let found = Processor::of(&self.staged)?;
-            let needed = Processor::of(running)?;
-            if found != needed {
-                return Err(UpgradeError::WrongProcessor { found, needed });
-            }
-            copy_owner(running, &self.staged);
-            let mode = fs::metadata(running).and_then(|old| fs::set_permissions(&self.staged, old.permissions()));
-            mode.map_err(UpgradeError::during(format!("make {} executable", self.staged.display())))?;
-            check_program(&self.staged)
-        };
-        check().inspect_err(|_| drop(fs::remove_file(&self.staged)))
+        let checked = self.run_checks(expected, running);
+        if checked.is_err() {
+            let _may_be_absent = fs::remove_file(&self.staged);
+        }
+        checked
+    }
+
+    fn run_checks(&self, expected: &Digest, running: &Path) -> Result<(), UpgradeError> {
+        let found = digest(&self.staged)?;
+        if found != *expected {
+            return Err(UpgradeError::WrongDigest { found, expected: expected.clone() });
+        }
+        let found = Processor::of(&self.staged)?;
+        let needed = Processor::of(running)?;
+        if found != needed {
+            return Err(UpgradeError::WrongProcessor { found, needed });
+        }
+        copy_owner(running, &self.staged);
+        let mode = fs::metadata(running).and_then(|old| fs::set_permissions(&self.staged, old.permissions()));
+        mode.map_err(UpgradeError::during(format!("make {} executable", self.staged.display())))?;
+        check_program(&self.staged)
     }
 
     /// Keeps the binary `running` as the previous one, then installs the staged one. The staged path stays valid,
@@ -224,29 +229,30 @@ fn check_program(path: &Path) -> Result<(), UpgradeError> {
 
 /// Runs a program that prints little. Returns the first line of its output, or why it failed.
 fn run(program: &Path, arguments: &[&str]) -> Result<String, String> {
-    let attempt = || {
-        let (mut output, writer) = std::os::unix::net::UnixStream::pair()?;
-        let writer = std::os::fd::OwnedFd::from(writer);
-        let mut command = Command::new(program);
-        let mut child =
-            command.args(arguments).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
-        let deadline = Instant::now() + CHECK_TIMEOUT;
-        while child.try_wait()?.is_none() && Instant::now() < deadline {
-            thread::sleep(CHECK_POLL);
-        }
-        child.kill()?;
-        let status = child.wait()?;
-        // A descendant may still hold the other end, so take only what has arrived.
-        output.set_nonblocking(true)?;
-        let mut text = Vec::new();
-        let _all_that_arrived = output.by_ref().take(MAX_OUTPUT as u64).read_to_end(&mut text);
-        io::Result::Ok((status, String::from_utf8_lossy(&text).lines().next().unwrap_or_default().to_owned()))
-    };
-    match attempt() {
+    match run_with_timeout(program, arguments) {
         Ok((status, line)) if status.success() => Ok(line),
         Ok((status, line)) => Err(format!("{} ends with {status} and prints {line:?}", arguments.join(" "))),
         Err(error) => Err(error.to_string()),
     }
+}
+
+/// Runs a program for at most [`CHECK_TIMEOUT`]. Returns how it ended, and the first line of its output.
+fn run_with_timeout(program: &Path, arguments: &[&str]) -> io::Result<(ExitStatus, String)> {
+    let (mut output, writer) = std::os::unix::net::UnixStream::pair()?;
+    let writer = std::os::fd::OwnedFd::from(writer);
+    let mut command = Command::new(program);
+    let mut child = command.args(arguments).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
+    let deadline = Instant::now() + CHECK_TIMEOUT;
+    while child.try_wait()?.is_none() && Instant::now() < deadline {
+        thread::sleep(CHECK_POLL);
+    }
+    child.kill()?;
+    let status = child.wait()?;
+    // A descendant may still hold the other end, so take only what has arrived.
+    output.set_nonblocking(true)?;
+    let mut text = Vec::new();
+    let _all_that_arrived = output.by_ref().take(MAX_OUTPUT as u64).read_to_end(&mut text);
+    Ok((status, String::from_utf8_lossy(&text).lines().next().unwrap_or_default().to_owned()))
 }
 
 /// Writes a stream to a new file that only its owner can read. Deletes the file if that fails.

@@ -85,7 +85,7 @@ pub enum Symptom {
     Restarted(String),
 }
 
-/// What happened during an agent restart to the replicas that were ready before it.
+/// Counts the replicas that were ready before an agent restart, by their state after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Adoption {
     /// Replicas that run on undisturbed.

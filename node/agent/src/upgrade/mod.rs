@@ -77,7 +77,7 @@ pub enum UpgradeError {
     /// A file or a stream failed.
     #[error("cannot {action}: {source}")]
     Io {
-        /// What failed, as the rest of a sentence that starts with "cannot".
+        /// The action that failed, as the rest of a sentence that starts with "cannot".
         action: String,
         /// The system's error.
         source: io::Error,

@@ -16,7 +16,7 @@ const HOST_PATIENCE: Duration = Duration::from_secs(60);
 /// The unit of CPU time in `/proc`. `USER_HZ` is 100 on all supported architectures.
 const TICK: Duration = Duration::from_millis(10);
 
-/// What the loop's thread is doing.
+/// The activity of the loop's thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Activity {
     /// It runs, or waits for a CPU.
