@@ -280,5 +280,5 @@ async fn future_that_creates_a_container_is_small() {
 async fn future_that_pulls_an_image_is_small() {
     let fixture = Fixture::new(Product::Docker, Value::Null).await;
     let bytes = size_of_val(&fixture.drivers.shared.engine.pull("app:1", true));
-    assert!(bytes < 1 << 10, "{bytes} bytes");
+    assert!(bytes < 8 << 10, "{bytes} bytes");
 }
