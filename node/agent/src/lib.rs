@@ -4,8 +4,8 @@
 //! the loop through one bounded channel. The agent makes no decisions about placement, membership or DNS names: it
 //! passes inputs to the core and carries out the core's outputs.
 //!
-//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`dns`],
-//! [`network`], `status`.
+//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`dns`], [`network`], `status`.
+//! The drivers are in [`dunlin_drivers`].
 
 mod addresses;
 pub mod api;

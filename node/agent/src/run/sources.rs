@@ -18,7 +18,7 @@ use crate::network::Report;
 /// The error for a disk thread that exits without reporting why. Otherwise writes would be lost unnoticed.
 const DISK_GONE: &str = "the disk thread has exited; restart the agent, and report this with the log";
 
-/// What woke the loop.
+/// The input that woke the loop.
 pub(super) enum Wake {
     Net(NetEvent),
     Driver(DriverEvent),

@@ -77,8 +77,12 @@ impl Counters {
                     self.peers.entry(*peer).or_default().heard = Some(now);
                 }
             }
-            NetEvent::LinkUp { link, peer, .. } => drop(self.links.insert(*link, *peer)),
-            NetEvent::LinkDown { link: Some(link), .. } => drop(self.links.remove(link)),
+            NetEvent::LinkUp { link, peer, .. } => {
+                self.links.insert(*link, *peer);
+            }
+            NetEvent::LinkDown { link: Some(link), .. } => {
+                self.links.remove(link);
+            }
             NetEvent::LinkDown { link: None, .. }
             | NetEvent::Refused { .. }
             | NetEvent::Credit { .. }

@@ -224,21 +224,23 @@ fn names(family: &str, dns: &DnsAnswers) -> Option<Vec<Sample>> {
     })
 }
 
+/// One figure of the frames, by kind and direction.
+fn frames(s: &StatusSnapshot, what: fn(&FrameCount) -> u64) -> Vec<Sample> {
+    let sent = &s.frames_sent;
+    let received = &s.frames_received;
+    let kinds = [
+        ("control", &sent.control, &received.control),
+        ("push", &sent.push, &received.push),
+        ("sync", &sent.sync, &received.sync),
+    ];
+    kinds.into_iter().flat_map(|(kind, out, back)| both_ways(kind, [what(out), what(back)])).collect()
+}
+
 /// Samples about traffic and queues.
 fn traffic(family: &str, s: &StatusSnapshot) -> Option<Vec<Sample>> {
     let udp = |what: fn(&Counted) -> [u64; 2]| {
         let both = [("packets", &s.network_packets), ("quic", &s.network_quic)];
         both.into_iter().flat_map(|(kind, counted)| both_ways(kind, what(counted))).collect()
-    };
-    let frames = |what: fn(&FrameCount) -> u64| {
-        let sent = &s.frames_sent;
-        let received = &s.frames_received;
-        let kinds = [
-            ("control", &sent.control, &received.control),
-            ("push", &sent.push, &received.push),
-            ("sync", &sent.sync, &received.sync),
-        ];
-        kinds.into_iter().flat_map(|(kind, out, back)| both_ways(kind, [what(out), what(back)])).collect()
     };
     let q = &s.queues;
     Some(match family {
@@ -266,8 +268,8 @@ fn traffic(family: &str, s: &StatusSnapshot) -> Option<Vec<Sample>> {
         "udp_turned_away_total" => one(s.network.turned_away),
         "udp_refusals_total" => one(s.network.refusals),
         "udp_lost_total" => one(s.network.lost),
-        "frames_total" => frames(|flow| flow.frames),
-        "frame_bytes_total" => frames(|flow| flow.bytes),
+        "frames_total" => frames(s, |flow| flow.frames),
+        "frame_bytes_total" => frames(s, |flow| flow.bytes),
         "quic_packets_sent_total" => one(s.quic.packets_sent),
         "quic_packets_lost_total" => one(s.quic.packets_lost),
         "quic_bytes_lost_total" => one(s.quic.bytes_lost),

@@ -7,7 +7,6 @@ use dunlin_api::status::{
     Counted, DiskStats, Dns, DroppedFrames, Flow, Network, PeerSnapshot, Queues, Quic, StatusSnapshot, Trust,
 };
 use dunlin_core::query;
-use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::Phase;
 use dunlin_host::clock;
 use dunlin_transport::{NetStats, Traffic};
@@ -145,11 +144,11 @@ impl Agent {
     fn peers(&self, rtt: &BTreeMap<dunlin_gossip::id::NodeId, std::time::Duration>) -> Vec<PeerSnapshot> {
         let gossip = self.node.gossip();
         let now = clock::now();
-        let others = gossip.members().filter(|(id, _)| *id != self.me);
-        let peer = |(id, state): (_, MemberState)| {
+        let mut peers = Vec::new();
+        for (id, state) in gossip.members().filter(|(id, _)| *id != self.me) {
             let seen = self.counters.peers.get(&id).copied().unwrap_or_default();
             let header = self.node.view().nodes().get(&id).and_then(|known| known.header.as_deref());
-            PeerSnapshot {
+            peers.push(PeerSnapshot {
                 node: crate::run::read::name(&self.node, id),
                 id: id.to_string(),
                 state: state.to_string(),
@@ -160,8 +159,8 @@ impl Agent {
                 suspicions: seen.suspicions,
                 flaps: seen.flaps,
                 version: header.map(|header| header.version.clone()).unwrap_or_default(),
-            }
-        };
-        others.map(peer).collect()
+            });
+        }
+        peers
     }
 }

@@ -57,7 +57,9 @@ fn drop_all_but_code() -> Option<Range> {
     let here = release_memory as fn() as usize;
     let (code, others): (Vec<Range>, Vec<Range>) =
         files.into_iter().partition(|(start, length)| (*start..start.saturating_add(*length)).contains(&here));
-    others.into_iter().for_each(drop_pages);
+    for range in others {
+        drop_pages(range);
+    }
     code.first().copied()
 }
 
