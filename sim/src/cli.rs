@@ -13,6 +13,7 @@ use dunlin_gossip::time::Wall;
 pub use crate::check::state::Violation;
 pub use crate::report::Report;
 pub use crate::report::json::{DurationSamples, Outcome};
+pub use crate::report::terminal::view;
 pub use crate::search::shrink::{Progress, Shrunk};
 pub use crate::search::story::tell;
 pub use crate::trace::progress::ProgressCounters;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::check::p6_epochs::Epochs;
 use crate::scenario::{Scenario, Start};
@@ -13,7 +13,7 @@ use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
 /// A broken invariant.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Violation {
     /// The name of the invariant.
     pub invariant: String,

@@ -1,93 +1,97 @@
-//! Serializes `report.json`: the output of `--json` plus the data behind the page. These field names are stable.
+//! The content of `report.json`: the output of `--json` plus the data behind the page. These field names are stable.
+//! The terminal view reads these types back.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::ReportInput;
 use super::json::Outcome;
 use super::marks::Mark;
 use crate::trace::failover::Failover;
-use crate::trace::measure::{Quantiles, seconds};
+use crate::trace::measure::seconds;
 use crate::trace::recording::{HeatMap, Recording, Series};
 use crate::trace::run_log::{Causes, FalsePositive, Message, Note};
 use crate::trace::stays::Stay;
 use crate::world::host_names::HostNames;
 use crate::world::queue::Nanos;
 
-#[derive(Serialize)]
-struct Document<'a> {
-    runs: &'a [Outcome],
-    distributions: BTreeMap<&'static str, Times>,
-    shown_seed: u64,
-    command: String,
-    quiet_from_s: f64,
-    settle_by_s: f64,
-    timeline: &'a [Mark],
+#[derive(Serialize, Deserialize)]
+pub(super) struct Document<'a> {
+    pub(super) runs: Cow<'a, [Outcome]>,
+    pub(super) distributions: BTreeMap<String, Times>,
+    pub(super) shown_seed: u64,
+    pub(super) command: String,
+    pub(super) quiet_from_s: f64,
+    pub(super) settle_by_s: f64,
+    pub(super) timeline: Vec<Mark>,
     /// The names of the hosts. All other fields refer to hosts by number.
-    hosts: &'a HostNames,
-    series: &'a Series,
-    states: &'a HeatMap,
-    failovers: Vec<FailoverJson<'a>>,
-    failovers_left_out: u64,
-    doubts_left_out: u64,
-    slowest: Option<Slowest<'a>>,
-    accusations: Vec<FalsePositiveJson>,
+    pub(super) hosts: HostNames,
+    pub(super) series: Series,
+    pub(super) states: HeatMap,
+    pub(super) failovers: Vec<FailoverJson>,
+    pub(super) failovers_left_out: u64,
+    pub(super) doubts_left_out: u64,
+    pub(super) slowest: Option<Slowest>,
+    pub(super) accusations: Vec<FalsePositiveJson>,
     #[serde(rename = "pasts")]
-    causes: Vec<CausesJson<'a>>,
-    placements: Vec<Placement<'a>>,
-    placements_left_out: usize,
+    pub(super) causes: Vec<CausesJson>,
+    pub(super) placements: Vec<Placement>,
+    pub(super) placements_left_out: usize,
 }
 
-#[derive(Serialize)]
-struct Times {
-    samples: usize,
-    #[serde(flatten)]
-    quantiles: Quantiles,
+#[derive(Serialize, Deserialize)]
+pub(super) struct Times {
+    pub(super) samples: usize,
+    pub(super) p50: Option<f64>,
+    pub(super) p90: Option<f64>,
+    pub(super) p99: Option<f64>,
+    pub(super) max: Option<f64>,
 }
 
-#[derive(Serialize)]
-struct Placement<'a> {
-    replica: &'a str,
-    stays: Vec<StayJson>,
+#[derive(Serialize, Deserialize)]
+pub(super) struct Placement {
+    pub(super) replica: String,
+    pub(super) stays: Vec<StayJson>,
 }
 
-#[derive(Serialize)]
-struct StayJson {
-    host: u32,
-    from_s: f64,
-    ready_s: Option<f64>,
-    to_s: Option<f64>,
+#[derive(Serialize, Deserialize)]
+pub(super) struct StayJson {
+    pub(super) host: u32,
+    pub(super) from_s: f64,
+    pub(super) ready_s: Option<f64>,
+    pub(super) to_s: Option<f64>,
 }
 
 /// One failover. `died_s` is the time at which the host was lost, and the steps count from there.
-#[derive(Serialize)]
-struct FailoverJson<'a> {
-    replica: String,
-    from: u32,
-    lost: &'static str,
-    to: Option<u32>,
-    died_s: f64,
-    suspected_s: Option<f64>,
-    known_s: Option<f64>,
-    failed_s: Option<f64>,
-    claimed_s: Option<f64>,
-    back_s: Option<f64>,
-    started_s: Option<f64>,
-    ready_s: Option<f64>,
-    named_s: Option<f64>,
-    named_by_all_s: Option<f64>,
-    notes: Vec<NoteJson<'a>>,
+#[derive(Serialize, Deserialize)]
+pub(super) struct FailoverJson {
+    pub(super) replica: String,
+    pub(super) from: u32,
+    pub(super) lost: String,
+    pub(super) to: Option<u32>,
+    pub(super) died_s: f64,
+    pub(super) suspected_s: Option<f64>,
+    pub(super) known_s: Option<f64>,
+    pub(super) failed_s: Option<f64>,
+    pub(super) claimed_s: Option<f64>,
+    pub(super) back_s: Option<f64>,
+    pub(super) started_s: Option<f64>,
+    pub(super) ready_s: Option<f64>,
+    pub(super) named_s: Option<f64>,
+    pub(super) named_by_all_s: Option<f64>,
+    pub(super) notes: Vec<NoteJson>,
 }
 
-impl<'a> FailoverJson<'a> {
-    fn of(of: &'a Failover) -> Self {
+impl FailoverJson {
+    fn of(of: &Failover) -> Self {
         let after = |at: Option<Nanos>| at.map(|at| seconds(at.saturating_sub(of.lost)));
         let attempt = of.attempt();
         Self {
             replica: of.replica.to_string(),
             from: of.from,
-            lost: of.loss.word(),
+            lost: of.loss.word().to_owned(),
             to: of.to,
             died_s: seconds(of.lost),
             suspected_s: after(attempt.suspected),
@@ -102,25 +106,31 @@ impl<'a> FailoverJson<'a> {
             notes: of.notes.iter().map(NoteJson::of).collect(),
         }
     }
+
+    /// The end of each step of [`STEPS`](super::failovers::STEPS).
+    pub(super) const fn step_ends(&self) -> [Option<f64>; 9] {
+        let Self { suspected_s, known_s, failed_s, claimed_s, back_s, started_s, ready_s, named_s, .. } = *self;
+        [suspected_s, known_s, failed_s, claimed_s, back_s, started_s, ready_s, named_s, self.named_by_all_s]
+    }
 }
 
-fn failovers(recording: &Recording) -> Vec<FailoverJson<'_>> {
+fn failovers(recording: &Recording) -> Vec<FailoverJson> {
     recording.run_log.failovers.all.iter().map(FailoverJson::of).collect()
 }
 
 /// The failovers of the run with the slowest failover, if that is not the shown run.
-#[derive(Serialize)]
-struct Slowest<'a> {
-    seed: u64,
-    command: String,
-    failovers: Vec<FailoverJson<'a>>,
+#[derive(Serialize, Deserialize)]
+pub(super) struct Slowest {
+    pub(super) seed: u64,
+    pub(super) command: String,
+    pub(super) failovers: Vec<FailoverJson>,
 }
 
-#[derive(Serialize)]
-struct FalsePositiveJson {
-    at_s: f64,
-    by: u32,
-    about: u32,
+#[derive(Serialize, Deserialize)]
+pub(super) struct FalsePositiveJson {
+    pub(super) at_s: f64,
+    pub(super) by: u32,
+    pub(super) about: u32,
 }
 
 impl FalsePositiveJson {
@@ -130,50 +140,50 @@ impl FalsePositiveJson {
 }
 
 /// The causes of one broken promise of the shown run.
-#[derive(Serialize)]
-struct CausesJson<'a> {
-    violation: usize,
-    at_s: f64,
-    hosts: &'a [u32],
-    messages: Vec<MessageJson>,
-    notes: Vec<NoteJson<'a>>,
+#[derive(Serialize, Deserialize)]
+pub(super) struct CausesJson {
+    pub(super) violation: usize,
+    pub(super) at_s: f64,
+    pub(super) hosts: Vec<u32>,
+    pub(super) messages: Vec<MessageJson>,
+    pub(super) notes: Vec<NoteJson>,
 }
 
-#[derive(Serialize)]
-struct MessageJson {
-    from: u32,
-    to: u32,
-    kind: &'static str,
-    sent_s: f64,
-    arrives_s: Option<f64>,
+#[derive(Serialize, Deserialize)]
+pub(super) struct MessageJson {
+    pub(super) from: u32,
+    pub(super) to: u32,
+    pub(super) kind: String,
+    pub(super) sent_s: f64,
+    pub(super) arrives_s: Option<f64>,
 }
 
-#[derive(Serialize)]
-struct NoteJson<'a> {
-    at_s: f64,
-    host: u32,
-    text: &'a str,
+#[derive(Serialize, Deserialize)]
+pub(super) struct NoteJson {
+    pub(super) at_s: f64,
+    pub(super) host: u32,
+    pub(super) text: String,
 }
 
-impl<'a> NoteJson<'a> {
-    fn of(note: &'a Note) -> Self {
-        Self { at_s: seconds(note.at), host: note.host, text: &note.text }
+impl NoteJson {
+    fn of(note: &Note) -> Self {
+        Self { at_s: seconds(note.at), host: note.host, text: note.text.clone() }
     }
 }
 
-impl<'a> CausesJson<'a> {
-    fn of(causes: &'a Causes) -> Self {
+impl CausesJson {
+    fn of(causes: &Causes) -> Self {
         let message = |m: &Message| MessageJson {
             from: m.from,
             to: m.to,
-            kind: m.kind.word(),
+            kind: m.kind.word().to_owned(),
             sent_s: seconds(m.sent),
             arrives_s: m.arrives.map(seconds),
         };
         Self {
             violation: causes.violation,
             at_s: seconds(causes.at),
-            hosts: &causes.hosts,
+            hosts: causes.hosts.clone(),
             messages: causes.messages.iter().map(message).collect(),
             notes: causes.notes.iter().map(NoteJson::of).collect(),
         }
@@ -184,7 +194,7 @@ pub(super) fn text(input: &ReportInput<'_>) -> serde_json::Result<String> {
     let recording = input.recording;
     let times = |of: &super::Distribution| {
         let [p50, p90, p99, max] = [50, 90, 99, 100].map(|percent| of.quantile(percent));
-        (of.field, Times { samples: of.sorted.len(), quantiles: Quantiles { p50, p90, p99, max } })
+        (of.field.to_owned(), Times { samples: of.sorted.len(), p50, p90, p99, max })
     };
     let to_json = |stay: &Stay| StayJson {
         host: stay.host,
@@ -193,16 +203,16 @@ pub(super) fn text(input: &ReportInput<'_>) -> serde_json::Result<String> {
         to_s: stay.to.map(seconds),
     };
     let document = Document {
-        runs: input.outcomes,
+        runs: Cow::Borrowed(input.outcomes),
         distributions: input.distributions.iter().map(times).collect(),
         shown_seed: input.shown.seed,
         command: input.command(input.shown.seed),
         quiet_from_s: seconds(recording.quiet_from),
         settle_by_s: seconds(recording.settle_by),
-        timeline: &input.marks,
-        hosts: &recording.names,
-        series: &recording.series,
-        states: &recording.heat,
+        timeline: input.marks.clone(),
+        hosts: recording.names.clone(),
+        series: recording.series.clone(),
+        states: recording.heat.clone(),
         failovers: failovers(recording),
         failovers_left_out: recording.run_log.failovers.left_out,
         doubts_left_out: recording.run_log.failovers.suspicions.left_out,
@@ -216,7 +226,7 @@ pub(super) fn text(input: &ReportInput<'_>) -> serde_json::Result<String> {
         placements: input
             .rows
             .iter()
-            .map(|(replica, stays)| Placement { replica, stays: stays.iter().map(to_json).collect() })
+            .map(|(replica, stays)| Placement { replica: replica.clone(), stays: stays.iter().map(to_json).collect() })
             .collect(),
         placements_left_out: recording.stays.of.len() - input.rows.len(),
     };

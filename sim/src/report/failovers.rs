@@ -30,14 +30,14 @@ const WIDTH: f64 = 960.0;
 const TOP: f64 = 30.0;
 
 /// A step of a failover: its name, CSS class, description and end time.
-struct Step {
-    name: &'static str,
+pub(super) struct Step {
+    pub(super) name: &'static str,
     class: &'static str,
     about: &'static str,
     end: fn(&Failover) -> Option<Nanos>,
 }
 
-const STEPS: [Step; 9] = [
+pub(super) const STEPS: [Step; 9] = [
     Step {
         name: "suspected",
         class: "s1",
@@ -98,11 +98,16 @@ const WAITING: (&str, &str) = ("not back", "s0");
 
 /// Returns the steps that a failover went through, as (index in `STEPS`, start, end).
 fn steps(of: &Failover) -> Vec<(usize, Nanos, Nanos)> {
-    let mut before = of.lost;
+    spans(of.lost, STEPS.map(|step| (step.end)(of)))
+}
+
+/// Turns the end of each step of `STEPS` into (index, start, end). The first step starts at `start`.
+pub(super) fn spans<T: Copy + PartialOrd>(start: T, ends: [Option<T>; 9]) -> Vec<(usize, T, T)> {
+    let mut before = start;
     let mut steps = Vec::new();
-    for (index, step) in STEPS.iter().enumerate() {
+    for (index, end) in ends.into_iter().enumerate() {
         // Skip a step that ended before the previous one: it added no time.
-        let Some(end) = (step.end)(of).filter(|end| *end >= before) else { continue };
+        let Some(end) = end.filter(|end| *end >= before) else { continue };
         steps.push((index, before, end));
         before = end;
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_core::Counts;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::check::p3_progress;
 use crate::check::state::Violation;
@@ -11,8 +11,8 @@ use crate::check::truth::Figures;
 use crate::trace::measure::{Quantiles, Sample, Samples, Spread};
 use crate::world::World;
 
-/// The outcome of one run.
-#[derive(Clone, PartialEq, Debug, Serialize)]
+/// The outcome of one run. Reading it from JSON leaves `faults`, `counts` and `samples` empty.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     /// The scenario's name.
     pub scenario: String,
@@ -60,6 +60,7 @@ pub struct Outcome {
     /// Times that a node renewed its identity after others marked it down. Only agents that run at the end count.
     pub renewals: u64,
     /// How often each fault had an effect, by its keyword in scenario files.
+    #[serde(skip_deserializing)]
     pub faults: BTreeMap<&'static str, u64>,
     /// Replicas that moved to another node.
     pub moves: u64,
@@ -72,7 +73,7 @@ pub struct Outcome {
     /// Packets and frames sent per node and second.
     pub messages_per_node_s: f64,
     /// Output totals over all nodes and boots: `packets`, `frames`, `syncs` and `driver_commands`.
-    #[serde(flatten)]
+    #[serde(flatten, skip_deserializing)]
     pub counts: Counts,
     /// The raw samples of the durations above, for callers that merge several runs. They are not serialized.
     #[serde(skip)]

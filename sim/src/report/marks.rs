@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Action, Crash, HostFault, Step, Target};
 use crate::trace::measure::seconds;
@@ -11,9 +11,10 @@ use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::Nanos;
 
 /// The category of an action, which determines its colour.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Kind {
     /// An operator's request.
+    #[default]
     Write,
     /// A crash, pause or suspension.
     Crash,
@@ -38,14 +39,14 @@ impl Kind {
 }
 
 /// A timeline step as it ran.
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Mark {
     /// The start, in virtual seconds.
     pub(super) at_s: f64,
     /// The end, if the action has a duration or a later step undid it.
     pub(super) until_s: Option<f64>,
     /// The action's keyword in scenario files.
-    pub(super) action: &'static str,
+    pub(super) action: String,
     /// The action's value in a scenario file, with all random choices of hosts and pairs resolved.
     pub(super) argument: String,
     /// `argument` with host names instead of numbers, for display.
@@ -59,7 +60,7 @@ impl Mark {
     /// Formats the mark for display, in at most `most` characters.
     pub(super) fn text(&self, most: usize) -> String {
         let text = if self.label.is_empty() {
-            self.action.to_owned()
+            self.action.clone()
         } else {
             format!("{} {}", self.action, self.label.replace(['{', '}', '"'], ""))
         };
@@ -83,7 +84,7 @@ pub(super) fn marks(script: &[Step], network: &Conditions, names: &HostNames) ->
         Mark {
             at_s: seconds(step.at),
             until_s: until(step, script.get(index + 1..).unwrap_or_default()).map(seconds),
-            action: step.action.word(),
+            action: step.action.word().to_owned(),
             label: names.listed(&argument),
             argument,
             kind: kind(&step.action),

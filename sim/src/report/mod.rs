@@ -1,4 +1,5 @@
-//! Renders the results of runs as JSON and as one self-contained HTML page. This module writes no files.
+//! Renders the results of runs as JSON, as one self-contained HTML page, and for the terminal.
+//! This module writes no files.
 
 mod chart;
 mod charts;
@@ -9,12 +10,14 @@ mod heat;
 mod html;
 pub(crate) mod json;
 mod lamport;
+mod lenient;
 mod marks;
 mod markup;
 mod placements;
 mod scale;
 pub(crate) mod sweep;
 mod tables;
+pub(crate) mod terminal;
 mod time_axis;
 mod timeline;
 

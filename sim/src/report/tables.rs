@@ -175,7 +175,7 @@ pub(super) fn events(page: &mut Markup, input: &ReportInput<'_>) {
     begin(page, &["at", "until", "what", "to whom"]);
     for mark in input.marks.iter().take(MAX_EVENTS) {
         let until = mark.until_s.map(|until| format!("{until:.3} s")).unwrap_or_default();
-        let cells = [until, mark.action.to_owned(), ellipsize(&mark.label, MAX_ARGUMENT)];
+        let cells = [until, mark.action.clone(), ellipsize(&mark.label, MAX_ARGUMENT)];
         row(page, "left", &format!("{:.3} s", mark.at_s), &cells);
     }
     end(page);

@@ -1,6 +1,6 @@
 //! Quantiles and counters. Durations are integer nanoseconds until they are printed.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::world::queue::{Nanos, SECOND};
 
@@ -54,7 +54,7 @@ pub struct Sample {
 }
 
 /// Quantiles in seconds. All are `None` if nothing was measured.
-#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Quantiles {
     /// The median.
     pub p50: Option<f64>,
@@ -67,7 +67,7 @@ pub struct Quantiles {
 }
 
 /// Quantiles of an integer figure over all nodes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Spread {
     /// The median.
     pub p50: u64,

@@ -11,7 +11,7 @@ use dunlin_core::contract::{Event as CoreEvent, EventReason};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ReplicaKey, ServiceKey, Slot};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::check::answers::{Answers, Place};
 use crate::check::node_view;
@@ -38,7 +38,7 @@ const MAX_HEAT: usize = 40;
 
 /// Evenly spaced samples, with one column per figure. A column that ends in `_per_s` is a rate since the previous
 /// sample. All others are instantaneous values.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Series {
     /// The time of the sample, in virtual seconds.
     pub(crate) at_s: Vec<f64>,
@@ -82,7 +82,7 @@ pub(crate) struct Series {
 
 /// A heat map of state convergence, with one character per host and sample: `.` for the most common state, `x` for
 /// another state, and a space if the agent is down.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HeatMap {
     /// All hosts during the run. At the end, only the `MAX_HEAT` hosts that diverged longest.
     pub(crate) hosts: Vec<HostNo>,

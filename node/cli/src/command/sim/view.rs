@@ -1,8 +1,4 @@
-//! `dunlin sim view`: shows a report in an 80-column terminal. The view depends only on the report's JSON, so a saved
-//! report looks the same as a fresh run.
-
-mod hosts;
-mod parts;
+//! `dunlin sim view`: loads a report or runs a scenario, and shows the result in the terminal.
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -14,50 +10,6 @@ use serde_json::{Value, json};
 use crate::command::{CommandResult, sim};
 use crate::failure::Failure;
 use crate::render;
-
-/// The width of the view in columns.
-const WIDTH: usize = 80;
-/// The width of a plot, which follows a label.
-const PLOT: usize = 56;
-
-/// The text of the view while it is built, with or without colours.
-struct Page {
-    text: String,
-    has_colour: bool,
-    /// Host names by host number.
-    hosts: Vec<String>,
-}
-
-/// A text style: red for bad, green for good, faint for secondary text, bold for headings.
-#[derive(Clone, Copy)]
-enum Style {
-    Red,
-    Green,
-    Faint,
-    Bold,
-}
-
-impl Page {
-    fn styled(&self, style: Style, text: &str) -> String {
-        let code = match style {
-            Style::Red => 31,
-            Style::Green => 32,
-            Style::Faint => 2,
-            Style::Bold => 1,
-        };
-        if self.has_colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
-    }
-
-    fn line(&mut self, text: &str) {
-        self.text.push_str(text);
-        self.text.push('\n');
-    }
-
-    fn head(&mut self, title: &str, about: &str) {
-        let line = format!("\n{}{}", self.styled(Style::Bold, title), self.styled(Style::Faint, &format!("  {about}")));
-        self.line(&line);
-    }
-}
 
 pub(in crate::command) fn run(what: &str, nodes: Option<u32>, seed: Option<u64>, json: bool) -> CommandResult {
     let document = document(what, nodes, seed)?;
@@ -119,24 +71,15 @@ pub(in crate::command) fn load_report(what: &str) -> Result<Option<Value>, Failu
     Ok(Some(json!({"runs": runs, "shown_seed": seed})))
 }
 
-/// Renders the whole view.
 fn view(document: &Value, has_colour: bool) -> String {
-    let mut page = Page { text: String::new(), has_colour, hosts: parts::names(document) };
-    parts::summary(&mut page, document);
-    parts::timeline(&mut page, document);
-    hosts::causes(&mut page, document);
-    parts::convergence(&mut page, document);
-    hosts::divergence(&mut page, document);
-    hosts::accusations(&mut page, document);
-    parts::failovers(&mut page, document);
-    parts::traffic(&mut page, document);
-    parts::placements(&mut page, document);
-    page.text
+    dunlin_sim::cli::view(document, has_colour, render::bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const WIDTH: usize = 80;
 
     fn of(what: &str, nodes: u32) -> Value {
         document(what, Some(nodes), Some(1)).expect("it runs")

@@ -1,0 +1,197 @@
+//! Draws a report for an 80-column terminal. It reads only the [`Document`], so a saved report looks the same as a
+//! fresh run. Each section prints nothing if the report lacks its data.
+
+mod events;
+mod plots;
+
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::document::Document;
+use super::json::Outcome;
+use super::lenient::Lenient;
+use crate::world::net::HostNo;
+
+/// The width of the view in columns.
+const WIDTH: usize = 80;
+/// The maximum number of lines per list.
+const MAX_LINES: usize = 12;
+/// The maximum number of broken promises shown.
+const MAX_VIOLATIONS: usize = 3;
+
+/// Draws the content of a `report.json` as text. `format_bytes` formats a size.
+#[must_use]
+pub fn view(report: &Value, has_colour: bool, format_bytes: fn(u64) -> String) -> String {
+    let report =
+        Document::deserialize(Lenient(report)).unwrap_or_else(|e| unreachable!("every value is accepted: {e}"));
+    let shown = report.runs.iter().find(|run| run.seed == report.shown_seed).or_else(|| report.runs.first());
+    let end = shown.map_or(1.0, |run| run.simulated_s.max(1e-3));
+    let mut page = Page { report: &report, shown, end, text: String::new(), has_colour };
+    summary(&mut page);
+    plots::timeline(&mut page);
+    events::causes(&mut page);
+    plots::convergence(&mut page);
+    plots::divergence(&mut page);
+    events::accusations(&mut page);
+    events::failovers(&mut page);
+    plots::traffic(&mut page, format_bytes);
+    plots::placements(&mut page);
+    page.text
+}
+
+/// A report, and the text of its view while it is built.
+struct Page<'a> {
+    report: &'a Document<'a>,
+    /// The run that the view shows in detail.
+    shown: Option<&'a Outcome>,
+    /// The duration of that run, in seconds.
+    end: f64,
+    text: String,
+    has_colour: bool,
+}
+
+/// A text style with its ANSI code: red for bad, green for good, faint for secondary text, bold for headings.
+#[derive(Clone, Copy)]
+enum Style {
+    Bold = 1,
+    Faint = 2,
+    Red = 31,
+    Green = 32,
+}
+
+impl Page<'_> {
+    fn styled(&self, style: Style, text: &str) -> String {
+        if self.has_colour { format!("\x1b[{}m{text}\x1b[0m", style as u8) } else { text.to_owned() }
+    }
+
+    fn line(&mut self, text: &str) {
+        self.text.push_str(text);
+        self.text.push('\n');
+    }
+
+    fn styled_line(&mut self, style: Style, text: &str) {
+        self.line(&self.styled(style, text));
+    }
+
+    fn head(&mut self, title: &str, about: &str) {
+        self.line(&format!(
+            "\n{}{}",
+            self.styled(Style::Bold, title),
+            self.styled(Style::Faint, &format!("  {about}"))
+        ));
+    }
+
+    /// Ends a list of `all` items by saying how many it omits.
+    fn more(&mut self, all: usize, what: &str) {
+        if all > MAX_LINES {
+            self.styled_line(Style::Faint, &format!("  ... and {} more {what}", all - MAX_LINES));
+        }
+    }
+
+    fn host(&self, no: HostNo) -> String {
+        cut(&self.report.hosts.of(no), 30)
+    }
+}
+
+fn summary(page: &mut Page<'_>) {
+    let report = page.report;
+    let Some(run) = page.shown else { return page.line("no run") };
+    let runs = report.runs.len();
+    let seeds = if runs == 1 { format!("seed {}", run.seed) } else { format!("{runs} seeds") };
+    let size = format!("{} nodes, {} replicas", run.nodes, run.replicas);
+    let head = format!("{}: {size}, {seeds}, {:.0} s", cut(&run.scenario, 30), run.simulated_s.min(1e9));
+    page.styled_line(Style::Bold, &cut(&head, WIDTH));
+    match report.runs.iter().filter(|run| !run.violations.is_empty()).count() {
+        0 => page.styled_line(Style::Green, "every promise was kept"),
+        broken => page.styled_line(Style::Red, &format!("{broken} of {runs} runs broke a promise")),
+    }
+    violations(page);
+    for (name, field, of_run) in [
+        ("detected", "detect_s", run.detect_s),
+        ("members agree", "membership_converge_s", run.membership_converge_s),
+        ("failover", "failover_s", run.failover_s),
+        ("dark", "dark_s", run.outage_s),
+        ("deploy", "deploy_s", run.deploy_s),
+        ("names stale", "dns_stale_s", run.dns_stale_s),
+        ("states agree", "state_converge_s", run.state_converge_s),
+        ("ran twice", "duplicate_s", run.duplicate_s),
+    ] {
+        // The output of `sim run --json` has no quantiles over all runs.
+        let of_all = report.distributions.get(field).map(|all| [all.p50, all.p90, all.p99, all.max]);
+        let times = of_all.unwrap_or([of_run.p50, of_run.p90, of_run.p99, of_run.max]);
+        let named = ["p50", "p90", "p99", "max"].into_iter().zip(times);
+        let cells: Vec<String> = named.filter_map(|(name, s)| Some(format!("{name} {:<9}", seconds(s?)))).collect();
+        if !cells.is_empty() {
+            page.line(format!("  {name:<14}{}", cells.join(" ")).trim_end());
+        }
+    }
+    let moves = format!("{} of {} needed", run.moves, run.moves_minimum);
+    page.line(&cut(&format!("  {:<14}{moves}; {} nodes wrongly declared down", "moves", run.false_positives), WIDTH));
+    if run.unready > 0 {
+        page.styled_line(Style::Red, &format!("  {} replicas were not ready at the end", run.unready));
+    }
+}
+
+/// Prints the first broken promises in full.
+fn violations(page: &mut Page<'_>) {
+    let all = page.report.runs.iter().flat_map(|run| run.violations.iter().map(|violation| (run.seed, violation)));
+    for (seed, violation) in all.clone().take(MAX_VIOLATIONS) {
+        let at = violation.at_s.min(1e9);
+        page.styled_line(Style::Red, &format!("  {} at {at:.2} s, seed {seed}", cut(&violation.invariant, 30)));
+        // A report of the first version has only `detail`, which includes seed, time and command.
+        let what = if violation.what.is_empty() { &violation.detail } else { &violation.what };
+        let again = violation.again.as_deref().unwrap_or_default();
+        for line in wrap(what, WIDTH - 4).iter().chain(&wrap(again, WIDTH - 4)) {
+            page.line(&format!("    {line}"));
+        }
+    }
+    let left_out = all.count().saturating_sub(MAX_VIOLATIONS);
+    if left_out > 0 {
+        page.styled_line(Style::Faint, &format!("  ... and {left_out} more, listed in the report"));
+    }
+}
+
+/// Truncates text to `most` characters and replaces control characters.
+fn cut(text: &str, most: usize) -> String {
+    let text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    if text.chars().count() <= most {
+        return text;
+    }
+    text.chars().take(most.saturating_sub(1)).chain(['…']).collect()
+}
+
+fn seconds(s: f64) -> String {
+    match s {
+        s if s < 1.0 => format!("{:.0} ms", s * 1e3),
+        s if s < 100.0 => format!("{s:.2} s"),
+        s if s < 1e6 => format!("{s:.0} s"),
+        _ => "very long".to_owned(),
+    }
+}
+
+/// Draws a bar of at most `columns` columns, with a resolution of an eighth of a column.
+fn bar(share: f64, columns: usize) -> String {
+    #[allow(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        clippy::cast_precision_loss,
+        reason = "between 0 and 8 times the columns"
+    )]
+    let eighths = (share.clamp(0.0, 1.0) * (columns * 8) as f64).round() as usize;
+    let rest = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"].get(eighths % 8).copied().unwrap_or_default();
+    format!("{}{rest}", "█".repeat(eighths / 8))
+}
+
+/// Wraps text between words at `most` characters, and splits longer words.
+fn wrap(text: &str, most: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    let letters = text.split_whitespace().map(|word| word.chars().filter(|c| !c.is_control()).collect::<Vec<_>>());
+    let words = letters.flat_map(|word| word.chunks(most.max(1)).map(String::from_iter).collect::<Vec<_>>());
+    for word in words {
+        match lines.last_mut().filter(|line| line.chars().count() + 1 + word.chars().count() <= most) {
+            Some(line) => *line = format!("{line} {word}"),
+            None => lines.push(word),
+        }
+    }
+    lines
+}
