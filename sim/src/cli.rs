@@ -21,7 +21,7 @@ pub use crate::trace::progress::ProgressCounters;
 use crate::report;
 use crate::scenario::{MAX_HOSTS, Recorded, Scenario, ServiceLine, names, parse, parse_with, text};
 use crate::search::swarm;
-use crate::trace::causes;
+use crate::trace::causes::rerun::find_causes;
 use crate::trace::recording::Recording;
 use crate::world::World;
 use crate::world::queue::SECOND;
@@ -158,7 +158,7 @@ pub fn run_reported(options: &RunOptions, watch: &ProgressCounters) -> Result<(V
     let mut recording = recordings.pop().flatten().map_or_else(|| again(shown), Ok)?;
     let scopes = std::mem::take(&mut recording.run_log.scopes);
     let scenario = source.scenario(shown.seed, options.nodes);
-    recording.run_log.causes = causes::find_causes(scenario, Seed(shown.seed), scopes, watch);
+    recording.run_log.causes = find_causes(scenario, Seed(shown.seed), scopes, watch);
     let slowest = slower.map(|outcome| Ok::<_, String>((outcome, again(outcome)?))).transpose()?;
     let slowest = slowest.as_ref().map(|(outcome, recording)| (*outcome, recording));
     let report = Report::new(options, &outcomes, (shown, &recording), slowest)?;

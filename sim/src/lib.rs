@@ -8,7 +8,7 @@
 //! The seed determines a run. All randomness is split from it by purpose, all numbers are integers, every map is
 //! ordered, and no real clock is read. Two processes that run the same seed get the same `trace_hash`.
 //!
-//! Reading order: `world` (start with `queue`, `event` and `deliver`), [`scenario`], `operators`, `fault`, `check`,
+//! Reading order: `world` (start with `queue` and `event`), `shell`, [`scenario`], `operators`, `fault`, `check`,
 //! [`search`], `trace`, `report`, [`mod@bench`], [`cli`].
 #![forbid(unsafe_code)]
 
@@ -20,6 +20,7 @@ mod operators;
 mod report;
 pub mod scenario;
 pub mod search;
+mod shell;
 #[cfg(test)]
 mod tests;
 mod trace;

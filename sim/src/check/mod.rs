@@ -7,6 +7,7 @@
 
 pub(crate) mod answers;
 pub(crate) mod draining_answers;
+pub(crate) mod expected;
 mod limits;
 pub(crate) mod node_view;
 mod p11_removed;

@@ -11,7 +11,7 @@ use dunlin_gossip::wire::RecordId;
 use super::Broken;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
-use crate::operators::acked_writes::AckedWrite;
+use crate::operators::state::AckedWrite;
 use crate::scenario::{Action, Step};
 use crate::world::World;
 use crate::world::net::HostNo;

@@ -4,9 +4,10 @@
 //! The guarantee is at least once. Reruns, overlaps and abandoned runs are counted, and fail a run only if the scenario
 //! limits them.
 
-use dunlin_gossip::model::{Cron, Mode, Overlap, ReplicaKey, Service, ServiceKey, Slot};
+use dunlin_gossip::model::{Cron, Overlap, ReplicaKey, Service, ServiceKey, Slot};
 
-use super::{Broken, p3_progress};
+use super::Broken;
+use crate::check::expected;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
@@ -62,7 +63,7 @@ pub(super) fn note(world: &mut World, replica: &ReplicaKey) {
 
 /// The cron services that are wanted.
 fn wanted(world: &World) -> Vec<(ServiceKey, Cron, std::sync::Arc<Service>)> {
-    let all = p3_progress::wanted(world).into_iter();
+    let all = expected::wanted(world).into_iter();
     all.filter_map(|(key, service)| Some((key, *service.mode.cron()?, service))).collect()
 }
 
@@ -101,7 +102,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             // The run was skipped because of an earlier one, or replaced by a later one.
             || (cron.overlap != Overlap::Allow && is_displaced_by_overlap(world, &key, due))
             || (fail_one_in > 0 && world.checked_hosts().all(refuses))
-            || p3_progress::with_capacity(world, &reserve, service.spec.priority, Some((&replica, &service))).is_none();
+            || expected::with_capacity(world, &reserve, service.spec.priority, Some((&replica, &service))).is_none();
         if !is_excused {
             let detail = format!("{key}: the run due at {due} is neither done nor under way; {}", events(due));
             return Err(Broken { invariant: "p3-cron", about: Subjects::of_service(&key, []), detail });
@@ -163,9 +164,4 @@ pub(super) fn lost(world: &World) -> Vec<ReplicaKey> {
         }
     }
     lost
-}
-
-/// True for a cron service.
-pub(crate) const fn is_cron(mode: Mode) -> bool {
-    mode.cron().is_some()
 }

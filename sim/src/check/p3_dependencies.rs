@@ -3,7 +3,7 @@
 
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, Slot, StartCondition};
 
-use super::p3_progress;
+use crate::check::expected;
 use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::workload::Behaviour;
@@ -15,7 +15,7 @@ pub(super) fn waits(world: &World, key: &ServiceKey, service: &Service) -> bool 
     if after.is_empty() || has_begun(world, key, version) {
         return false;
     }
-    let wanted = p3_progress::wanted(world);
+    let wanted = expected::wanted(world);
     after.iter().any(|first| {
         let of_name = wanted.iter().find(|(key, _)| key.service == first.service);
         of_name.is_some_and(|(key, service)| !meets_condition(world, key, service, first.until))
@@ -83,7 +83,7 @@ end: 60s
         let mut world = World::new(Arc::new(parse("x", SLOW)?), Seed(1));
         let at = [10, 40].map(|second| {
             world.advance(second * SECOND - world.now);
-            let wanted = p3_progress::wanted(&world);
+            let wanted = expected::wanted(&world);
             let web = wanted.iter().find(|(key, _)| key.service.as_str() == "web");
             web.map(|(key, service)| (waits(&world, key, service), runs(&world, key).count()))
         });

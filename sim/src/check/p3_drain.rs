@@ -4,7 +4,8 @@
 
 use dunlin_gossip::model::ReplicaKey;
 
-use super::{Broken, p3_host_faults, p3_progress, p5_rollouts, p6_at_most_one};
+use super::{Broken, p5_rollouts};
+use crate::check::expected;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
@@ -13,19 +14,6 @@ use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::workload::Behaviour;
 
-/// True if a host is not half dead, cordoned or drained. Any node's view will do, since P1 makes them equal.
-pub(crate) fn is_schedulable(world: &World, host: &Host) -> bool {
-    let node = world.checked_hosts().find_map(|host| host.node.as_ref());
-    !host.is_half_dead()
-        && node.is_none_or(|node| !node_view::is_cordoned(node, host.id) && !node_view::is_drained(node, host.id))
-}
-
-/// True if a host is drained, in the view of any node.
-pub(super) fn is_drained(world: &World, no: HostNo) -> bool {
-    let node = world.checked_hosts().find_map(|host| host.node.as_ref());
-    node.is_some_and(|node| node_view::is_drained(node, world.hosts[no as usize].id))
-}
-
 /// Checks that drained hosts are empty, and that half-dead hosts have only replicas that are bound to them, as far as
 /// there is room elsewhere.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
@@ -33,11 +21,11 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     if !node_view::has_drained(node) && !world.hosts.iter().any(Host::is_half_dead) {
         return Ok(());
     }
-    let wanted = p3_progress::wanted(world);
+    let wanted = expected::wanted(world);
     let blocked_rollouts = p5_rollouts::blocked_rollouts(world);
     for (replica, runs) in &world.truth.runs {
         let service = wanted.iter().find(|(key, _)| *key == replica.service);
-        let is_bound = || service.is_some_and(|(_, it)| it.mode.is_global() || p3_host_faults::has_data(it));
+        let is_bound = || service.is_some_and(|(_, it)| it.mode.is_global() || expected::has_data(it));
         let on_drained = |run: &&Run| {
             let host = &world.hosts[run.host as usize];
             world.is_managed(run.host) && (node_view::is_drained(node, host.id) || (host.is_half_dead() && !is_bound()))
@@ -61,14 +49,14 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         }) {
             continue;
         }
-        if run.is_exclusive && !p6_at_most_one::has_voters(world) {
+        if run.is_exclusive && !expected::has_voters(world) {
             continue;
         }
-        let suits = service.and_then(|(_, service)| p3_progress::suitable(world, replica, service));
+        let suits = service.and_then(|(_, service)| expected::suitable(world, replica, service));
         let has_room = |host: &&Host| {
             host.is_up()
-                && p3_progress::takes(world, host, suits.as_ref())
-                && p3_progress::room(world, host).holds(&run.reserve)
+                && expected::takes(world, host, suits.as_ref())
+                && expected::room(world, host).holds(&run.reserve)
         };
         if let Some(other) = world.checked_hosts().find(has_room) {
             let events = world.truth.last_events(replica);

@@ -4,19 +4,14 @@
 use std::collections::BTreeSet;
 
 use dunlin_core::query;
-use dunlin_gossip::model::{ReplicaKey, Service};
+use dunlin_gossip::model::ReplicaKey;
 
-use super::{Broken, p3_progress};
+use super::Broken;
+use crate::check::expected;
 use crate::check::subjects::Subjects;
-use crate::operators::stack;
 use crate::world::World;
 use crate::world::net::HostNo;
 use crate::world::queue::SECOND;
-
-/// True if a service has a volume, so that its replicas stay with their data.
-pub(super) fn has_data(service: &Service) -> bool {
-    service.spec.data(&stack()).next().is_some()
-}
 
 /// Checks that each node's problems name the true faults, and no others.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
@@ -46,7 +41,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
 pub(crate) fn check_start(world: &mut World, no: HostNo, replica: &ReplicaKey) {
     let mut hosts = world.truth.runs.get(replica).into_iter().flatten().map(|run| run.host);
     let Some(other) = hosts.find(|other| *other != no && world.hosts[*other as usize].is_half_dead()) else { return };
-    if p3_progress::wanted(world).iter().any(|(key, service)| *key == replica.service && has_data(service)) {
+    if expected::wanted(world).iter().any(|(key, service)| *key == replica.service && expected::has_data(service)) {
         let detail = format!("{replica} starts on host {no}, while it still writes its data on host {other}");
         world.violation("p3-second-writer", Subjects::of_replica(replica, [no, other]), detail);
     }

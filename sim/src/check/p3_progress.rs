@@ -1,34 +1,24 @@
 //! P3: within a bounded time after the last fault, every replica runs if some live node has room for it. No operator
 //! has to help.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Mode, ReplicaKey, Resources, RestartCondition, Service, ServiceKey, ServiceName, Slot};
+use dunlin_gossip::model::{Mode, ReplicaKey, RestartCondition, Service, ServiceKey, Slot};
 
-use super::{Broken, p3_crons, p3_dependencies, p3_drain, p5_jobs, p5_rollouts, p6_at_most_one};
+use super::{Broken, p3_dependencies, p5_jobs, p5_rollouts};
+use crate::check::expected;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::check::truth::{Run, Wanted};
-use crate::operators::stack;
-use crate::scenario::ServiceLine;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::workload::Behaviour;
 
-/// The services that the cluster wants to run. Any node's view will do, since P1 makes them equal.
-pub(crate) fn wanted(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
-    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Vec::new() };
-    let names = world.scenario.services.iter().filter_map(|line| ServiceName::new(&line.name).ok());
-    let keys = names.map(|service| ServiceKey { stack: stack(), service });
-    keys.filter_map(|key| node_view::service(node, &key).map(|(_, service)| (key, service))).collect()
-}
-
 /// The wanted services at the end of a run. If no agent runs, these are the services that the last agent wanted.
 fn wanted_at_end(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
-    if world.checked_hosts().any(Host::is_up) { wanted(world) } else { world.checks.last_wanted.clone() }
+    if world.checked_hosts().any(Host::is_up) { expected::wanted(world) } else { world.checks.last_wanted.clone() }
 }
 
 /// The services and lost replicas that are still wanted at the end of a run. Cron runs have their own limit.
@@ -36,8 +26,8 @@ pub(super) fn still_wanted(world: &World) -> Wanted {
     let services: BTreeMap<_, _> = wanted_at_end(world).into_iter().collect();
     let is_wanted = |replica: &&ReplicaKey| {
         services.get(&replica.service).is_some_and(|service| {
-            let is_run = p3_crons::is_cron(service.mode);
-            !is_run && is_wanted(service.mode, replica.slot) && !p5_jobs::is_done(world, replica, service)
+            let is_run = expected::is_cron(service.mode);
+            !is_run && expected::is_wanted(service.mode, replica.slot) && !p5_jobs::is_done(world, replica, service)
         })
     };
     let replicas = world.truth.lost().filter(is_wanted).cloned().collect();
@@ -46,21 +36,16 @@ pub(super) fn still_wanted(world: &World) -> Wanted {
     Wanted { replicas, services: services.into_iter().filter(has_any).map(at_version).collect() }
 }
 
-/// True if a service of this mode has this slot.
-pub(crate) const fn is_wanted(mode: Mode, slot: Slot) -> bool {
-    mode.has(slot)
-}
-
 /// Checks that every wanted replica is ready at its version, unless no host has room for it.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     let blocked_rollouts = p5_rollouts::blocked_rollouts(world);
-    for (service, specification) in wanted(world) {
+    for (service, specification) in expected::wanted(world) {
         let behaviour = Behaviour::of(&specification.spec.workload);
-        if p3_crons::is_cron(specification.mode)
+        if expected::is_cron(specification.mode)
             || p5_jobs::is_in_progress(world, &service, &specification)
             || p3_dependencies::waits(world, &service, &specification)
             || (blocked_rollouts.contains(&service) && !ends_everywhere(specification.mode, &behaviour))
-            || (behaviour.is_exclusive && !p6_at_most_one::has_voters(world))
+            || (behaviour.is_exclusive && !expected::has_voters(world))
         {
             continue;
         }
@@ -86,7 +71,9 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             }
             // A replica that already runs somewhere, at any version, preempts nothing.
             let priority = if world.truth.runs.get(&replica).is_none_or(Vec::is_empty) { priority } else { i32::MIN };
-            if let Some(host) = with_capacity(world, &behaviour.reserve, priority, Some((&replica, &specification))) {
+            if let Some(host) =
+                expected::with_capacity(world, &behaviour.reserve, priority, Some((&replica, &specification)))
+            {
                 let events = world.truth.last_events(&replica);
                 let version = behaviour.version;
                 let no = host.no;
@@ -118,11 +105,11 @@ fn check_global(world: &World, service: &ServiceKey, specification: &Service) ->
         let is_there = runs.any(|run| run.version == behaviour.version && (run.ready || is_job))
             || p5_jobs::is_done(world, &replica, specification)
             || may_stay_ended(world, &replica, specification);
-        let takes_it = || takes(world, host, suitable(world, &replica, specification).as_ref());
+        let takes_it = || expected::takes(world, host, expected::suitable(world, &replica, specification).as_ref());
         // If starts fail at random, a failed one is retried later.
         let refuses = |node| node_view::refuses(node, host.id, &replica, host.clock.local(world.now));
         let rests = || behaviour.fail_one_in > 0 && host.node.as_deref().is_some_and(refuses);
-        if !is_there && room(world, host).holds(&behaviour.reserve) && takes_it() && !rests() {
+        if !is_there && expected::room(world, host).holds(&behaviour.reserve) && takes_it() && !rests() {
             let view = host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
             let events = world.truth.last_events(&replica);
             let what = if is_job { "is neither done nor under way" } else { "does not run" };
@@ -146,66 +133,6 @@ fn may_stay_ended(world: &World, replica: &ReplicaKey, service: &Service) -> boo
     service.mode.job().is_none() && end.is_some_and(|(_, succeeded)| is_final(*succeeded))
 }
 
-/// A host that could take one more replica of this size, by preempting lower priorities if necessary.
-pub(super) fn with_capacity<'a>(
-    world: &'a World,
-    reserve: &Resources,
-    priority: i32,
-    of: Option<(&ReplicaKey, &Service)>,
-) -> Option<&'a Host> {
-    let suits = of.and_then(|(replica, service)| suitable(world, replica, service));
-    let room = |host: &Host| room(world, host).plus(&preemptible_on(world, host, priority));
-    world.checked_hosts().find(|host| host.is_up() && room(host).holds(reserve) && takes(world, host, suits.as_ref()))
-}
-
-/// True if a host is among the [suitable](suitable) nodes, a set that accounts for orders and tolerations. If there is
-/// no such set, the replica has no tolerations, and any host that accepts work qualifies.
-pub(super) fn takes(world: &World, host: &Host, suits: Option<&BTreeSet<NodeId>>) -> bool {
-    suits.map_or_else(|| p3_drain::is_schedulable(world, host), |suits| suits.contains(&host.id))
-}
-
-/// The nodes that suit a replica with placement rules, or `None` if any node does. The real placement code evaluates
-/// labels, ports and affinities. Room is still checked against the ground truth.
-pub(super) fn suitable(world: &World, replica: &ReplicaKey, service: &Service) -> Option<BTreeSet<NodeId>> {
-    let lines = &world.scenario.services;
-    let own = lines.iter().find(|line| line.name == replica.service.service.as_str())?;
-    // Anti-affinity is symmetric, so it also restricts services that have no rules of their own.
-    let keeps_off = |line: &ServiceLine| {
-        let mut rules = line.model.iter().flat_map(|model| &model.spec.placing.affinities);
-        rules.any(|rule| rule.anti && rule.weight.is_none())
-    };
-    if own.model.is_none() && !lines.iter().any(keeps_off) {
-        return None;
-    }
-    let node = world.checked_hosts().find_map(|host| host.node.as_ref())?;
-    Some(node_view::suits(node, replica, &service.spec))
-}
-
-/// The free resources of a host. A version that always crashes keeps its reservation between restarts.
-pub(super) fn room(world: &World, host: &Host) -> Resources {
-    let used = world.truth.used(host.no);
-    let holds_more = world.scenario.services.iter().any(|line| line.behaviour.bad_version > 0);
-    let claimed =
-        host.node.as_ref().filter(|_| holds_more).map(|node| node_view::stated(node, host.id)).unwrap_or_default();
-    host.capacity.minus(&used.max_each(&claimed))
-}
-
-/// The resources that preemptible replicas of lower priority hold on a host.
-fn preemptible_on(world: &World, host: &Host, priority: i32) -> Resources {
-    let gives_way = |line: &&ServiceLine| {
-        let bound = line.model.as_ref().map(|service| service.spec.placing.preemptible);
-        line.priority < priority && bound.is_none_or(|bound| bound.by(priority))
-    };
-    let lines = world.scenario.services.iter().filter(gives_way);
-    let lesser: BTreeSet<ServiceName> = lines.filter_map(|line| ServiceName::new(&line.name).ok()).collect();
-    if lesser.is_empty() {
-        return Resources::default();
-    }
-    let runs = world.truth.runs.iter().filter(|(replica, _)| lesser.contains(&replica.service.service));
-    let here = runs.flat_map(|(_, runs)| runs).filter(|run| run.host == host.no);
-    here.fold(Resources::default(), |sum, run| sum.plus(&run.reserve))
-}
-
 /// Counts the wanted replicas of replicated services that are not ready anywhere, because there is no room, no host
 /// suits, or they crash.
 pub(crate) fn unready(world: &World) -> u32 {
@@ -214,7 +141,7 @@ pub(crate) fn unready(world: &World) -> u32 {
         let Some(count) = specification.mode.count().filter(|_| specification.mode.job().is_none()) else { continue };
         let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
         let of_service = world.truth.runs.range(first..).take_while(|(replica, _)| replica.service == service);
-        let is_wanted = |slot: Slot| is_wanted(specification.mode, slot);
+        let is_wanted = |slot: Slot| expected::is_wanted(specification.mode, slot);
         let ready = of_service.filter(|(replica, runs)| is_wanted(replica.slot) && runs.iter().any(|run| run.ready));
         unready += count.saturating_sub(u32::try_from(ready.count()).unwrap_or(u32::MAX));
     }
@@ -232,7 +159,7 @@ impl World {
     /// Saves the wanted services if the agent that is about to exit is the last one running.
     pub(crate) fn save_last_wanted(&mut self, no: HostNo) {
         if self.checked_hosts().filter(|host| host.is_up()).map(|host| host.no).eq([no]) {
-            self.checks.last_wanted = wanted(self);
+            self.checks.last_wanted = expected::wanted(self);
         }
     }
 }
@@ -317,7 +244,7 @@ mod tests {
         world.advance(399 * SECOND);
         let is_full = |host: &Host| {
             let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
-            reserved.cpu_milli == host.capacity.cpu_milli && room(&world, host).cpu_milli > 0
+            reserved.cpu_milli == host.capacity.cpu_milli && expected::room(&world, host).cpu_milli > 0
         };
         assert!(world.hosts.iter().all(is_full));
         world.run();
@@ -358,7 +285,7 @@ mod tests {
             let service = world.scenario.services.first().map(|line| operators::service(line, 1, 1));
             let service = service.ok_or("there is one")?;
             let replica = ReplicaKey { service: operators::service_key("web").ok_or("a name")?, slot: Slot::Number(1) };
-            let found = with_capacity(&world, &service.spec.reservation, 0, Some((&replica, &service)));
+            let found = expected::with_capacity(&world, &service.spec.reservation, 0, Some((&replica, &service)));
             assert_eq!(found.is_some(), has_room, "{tolerated}");
         }
         Ok(())

@@ -12,7 +12,8 @@ use std::time::Duration;
 use dunlin_core::Node;
 use dunlin_gossip::model::{Mode, ReplicaKey, Service, ServiceKey, Slot};
 
-use super::{Broken, p3_crons, p3_progress};
+use super::{Broken, p3_crons};
+use crate::check::expected;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::world::World;
@@ -58,10 +59,10 @@ pub(crate) fn note(world: &mut World, replica: &ReplicaKey, behaviour: &Behaviou
 /// Checks that jobs have failed permanently if and only if they should have.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Ok(()) };
-    for (key, service) in p3_progress::wanted(world) {
+    for (key, service) in expected::wanted(world) {
         let (Mode::Job(job) | Mode::GlobalJob(job)) = service.mode else { continue };
         let behaviour = Behaviour::of(&service.spec.workload);
-        let has_room = || p3_progress::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some();
+        let has_room = || expected::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some();
         // `p3_progress` checks whether the slots of a global job had to finish.
         let is_bounded = service.mode.count().is_some_and(|count| count > 0) && job.backoff_limit < u32::MAX;
         let what = if node_view::has_failed(node, &key) {

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, Slot};
 
-use super::{Broken, p3_crons, p3_drain, p3_progress, p5_jobs, p5_rollouts, p7_share};
+use super::{Broken, p5_jobs, p5_rollouts, p7_share};
+use crate::check::expected;
 use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
 use crate::world::World;
@@ -24,7 +25,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let version = Behaviour::of(&service.spec.workload).version;
         (key, (service, version))
     };
-    let wanted: BTreeMap<_, _> = p3_progress::wanted(world).into_iter().map(versioned).collect();
+    let wanted: BTreeMap<_, _> = expected::wanted(world).into_iter().map(versioned).collect();
     let blocked_rollouts = p5_rollouts::blocked_rollouts(world);
     for (replica, all) in &world.truth.runs {
         let runs: Vec<_> = all.iter().filter(|run| world.is_managed(run.host)).collect();
@@ -32,14 +33,14 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             continue;
         }
         let service = wanted.get(&replica.service);
-        let is_wanted = service.is_some_and(|(service, _)| p3_progress::is_wanted(service.mode, replica.slot));
+        let is_wanted = service.is_some_and(|(service, _)| expected::is_wanted(service.mode, replica.slot));
         let version = service.map(|(_, version)| *version);
         let is_job = service.is_some_and(|(service, _)| service.mode.job().is_some());
         let waits = || !is_job && version.is_some_and(|version| waits_for_lower(world, replica, version));
-        let leaves = |run: &Run| p3_drain::is_drained(world, run.host) || world.hosts[run.host as usize].is_half_dead();
+        let leaves = |run: &Run| expected::is_drained(world, run.host) || world.hosts[run.host as usize].is_half_dead();
         let starts_first = || p5_rollouts::starts_first(world, &replica.service);
         // A cron run that an earlier deploy started may finish.
-        let is_run = service.is_some_and(|(service, _)| p3_crons::is_cron(service.mode));
+        let is_run = service.is_some_and(|(service, _)| expected::is_cron(service.mode));
         let may_run = |run: &&Run| is_run || Some(run.version) == version || waits() || starts_first() || leaves(run);
         let is_blocked = is_wanted && blocked_rollouts.contains(&replica.service);
         let is_alone = |runs: &[&Run]| runs.len() == 1 || p7_share::is_moving(world, replica, runs, version);

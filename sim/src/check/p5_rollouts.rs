@@ -11,7 +11,8 @@ use dunlin_core::Node;
 use dunlin_core::query::{self, RolloutRow};
 use dunlin_gossip::model::{FailureAction, Mode, Promotion, ReplicaKey, Service, ServiceKey, Slot, UpdateOrder};
 
-use super::{Broken, p3_dependencies, p3_progress, p6_at_most_one};
+use super::{Broken, p3_dependencies};
+use crate::check::expected;
 use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
 use crate::world::World;
@@ -42,7 +43,7 @@ fn targets_current_revision(world: &World, service: &ServiceKey) -> bool {
 /// The services whose rollouts wait for an operator or a dependency, or are stuck on a version that always crashes.
 /// They are computed together, because finding one means reading the processes of every service.
 pub(super) fn blocked_rollouts(world: &World) -> BTreeSet<ServiceKey> {
-    let wanted = p3_progress::wanted(world);
+    let wanted = expected::wanted(world);
     let node = judged_node(world);
     let has_rollout = |service: &ServiceKey| node.is_some_and(|node| node.view().rollout(service).is_some());
     let rows = node.filter(|_| wanted.iter().any(|(service, _)| has_rollout(service))).map(query::rollouts);
@@ -72,7 +73,7 @@ pub(super) fn starts_first(world: &World, service: &ServiceKey) -> bool {
 
 /// Checks that failed versions roll back if the policy requests it, and that only canaries run an unpromoted version.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    for (service, specification) in p3_progress::wanted(world) {
+    for (service, specification) in expected::wanted(world) {
         let Some(line) = world.scenario.services.iter().find(|line| line.name == service.service.as_str()) else {
             continue;
         };
@@ -87,8 +88,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let was_tried = || {
             is_wanted
                 && !p3_dependencies::waits(world, &service, &specification)
-                && (!behaviour.is_exclusive || p6_at_most_one::has_voters(world))
-                && p3_progress::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some()
+                && (!behaviour.is_exclusive || expected::has_voters(world))
+                && expected::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some()
         };
         let asks_for_it = line.rollout.update.on_failure == FailureAction::Rollback;
         if asks_for_it && behaviour.is_bad() && has_way_back() && was_tried() {

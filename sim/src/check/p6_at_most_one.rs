@@ -6,7 +6,7 @@
 //! process.
 
 use dunlin_core::lease::terms::{HELD, KILL};
-use dunlin_gossip::model::{AllocId, ReplicaKey, VoterList};
+use dunlin_gossip::model::{AllocId, ReplicaKey};
 
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
@@ -55,15 +55,6 @@ fn is_excepted(host: &Host, alloc: AllocId, now: Nanos) -> bool {
     by_lease && process.lost_at.is_none_or(|lost_at| now <= lost_at + KILL)
 }
 
-/// True if a majority of the voters is up, by the newest list that any checked node knows. Without one, replicas with
-/// `partition: majority` need not run.
-pub(super) fn has_voters(world: &World) -> bool {
-    let nodes = world.checked_hosts().filter_map(|host| host.node.as_ref());
-    let Some(list) = nodes.map(|node| node_view::voters(node)).max_by_key(|list| list.version) else { return false };
-    let is_there = |host: &&Host| host.is_up() && list.voters.contains(&host.id);
-    world.checked_hosts().filter(is_there).count() >= VoterList::majority(list.voters.len())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -72,6 +63,7 @@ mod tests {
 
     use super::*;
     use crate::scenario::parse;
+    use dunlin_gossip::model::VoterList;
 
     #[test]
     fn suspended_host_is_exempt_until_it_learns_of_lost_lease() -> Result<(), String> {

@@ -1,42 +1,14 @@
 //! P6, fencing: `DUNLIN_EPOCH` of a replica with `partition: majority` never decreases from one process to the next.
 //! Only a restart of the same allocation may keep it. The promise begins anew when a disk is lost or rolled back.
 
-use std::collections::BTreeMap;
+pub(crate) mod state;
 
-use dunlin_core::contract::StartSpec;
 use dunlin_gossip::model::{AllocId, ReplicaKey};
 
 use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::net::HostNo;
-use crate::world::queue::Nanos;
-
-/// The epochs that leased processes have got.
-#[derive(Debug, Default)]
-pub(crate) struct Epochs {
-    /// The epoch in each start command whose process does not run yet, by allocation and attempt.
-    starting: BTreeMap<(AllocId, u32), u64>,
-    /// The start with the highest epoch of each replica.
-    highest: BTreeMap<ReplicaKey, Start>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Start {
-    epoch: u64,
-    alloc: AllocId,
-    host: HostNo,
-    at: Nanos,
-}
-
-impl Epochs {
-    /// Records the epoch in the environment of a leased process.
-    pub(crate) fn record_command(&mut self, spec: &StartSpec) {
-        let epoch = spec.environment.get("DUNLIN_EPOCH").and_then(|epoch| epoch.parse().ok());
-        if let Some(epoch) = epoch.filter(|_| spec.lease.is_some()) {
-            self.starting.insert((spec.alloc, spec.attempt), epoch);
-        }
-    }
-}
+use state::Start;
 
 /// Checks the epoch of a process that has just started.
 pub(crate) fn check(world: &mut World, host: HostNo, replica: &ReplicaKey, alloc: AllocId, attempt: u32) {

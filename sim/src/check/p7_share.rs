@@ -7,7 +7,7 @@
 
 use dunlin_gossip::model::{ReplicaKey, Resources};
 
-use super::p3_drain;
+use crate::check::expected;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
@@ -29,7 +29,7 @@ const fn weight(resources: &Resources) -> u64 {
 
 /// The load that a host would have if all hosts were equally full. `None` if it accepts no work.
 fn share(world: &World, no: HostNo) -> Option<u64> {
-    let takes = |host: &&Host| world.is_managed(host.no) && p3_drain::is_schedulable(world, host);
+    let takes = |host: &&Host| world.is_managed(host.no) && expected::is_schedulable(world, host);
     let mut used = 0;
     let mut all = 0;
     for host in world.checked_hosts().filter(takes) {
@@ -51,7 +51,7 @@ pub(crate) fn note_start(world: &mut World, replica: &ReplicaKey, run: &Run) -> 
         .get(replica)
         .into_iter()
         .flatten()
-        .any(|other| elsewhere(&other) && !p3_drain::is_drained(world, other.host));
+        .any(|other| elsewhere(&other) && !expected::is_drained(world, other.host));
     if world.scenario.rebalance == 0 || !is_taken || !world.truth.arrivals.contains_key(&run.host) {
         return false;
     }

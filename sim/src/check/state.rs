@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey};
 use serde::{Deserialize, Serialize};
 
-use crate::check::p6_epochs::Epochs;
+use crate::check::p6_epochs::state::Epochs;
 use crate::scenario::{Scenario, Start};
 use crate::trace::causes::CauseTracker;
 use crate::trace::scope::ViolationScope;

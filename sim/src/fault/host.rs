@@ -1,9 +1,9 @@
 //! Faults of a single host's disk, clock, CPU, engine and drivers.
 
 use crate::scenario::HostFault;
+use crate::shell::join_queue::JOIN_TIMEOUT;
 use crate::trace::failover::Loss;
 use crate::world::World;
-use crate::world::join_queue::JOIN_TIMEOUT;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
 

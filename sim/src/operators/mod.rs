@@ -1,12 +1,13 @@
 //! Simulated operators: people and programs that send writes to nodes and remember which ones were acknowledged.
 
-pub(crate) mod acked_writes;
+mod acked_writes;
 mod file;
+pub(crate) mod state;
 pub(crate) mod temporary_services;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::{Ack, Input, OrderEdit, Problem, ProblemKind, Reply, Request, RequestId};
+use dunlin_core::contract::{Ack, Input, OrderEdit, ProblemKind, Reply, Request, RequestId};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Mode, ReplicaKey, Requester, Service, ServiceKey, ServiceName, Slot, StackName, Taint, TaintEffect,
@@ -19,12 +20,11 @@ pub(crate) use self::file::{file, policies, service, service_key, stack};
 use crate::check::node_view::{rollout_order, taints};
 use crate::check::subjects::Subjects;
 use crate::check::{p2_unknown_kinds, p2_versions};
-use crate::operators::acked_writes::{AckedWrite, WriteScope};
+use crate::operators::state::{Pending, WriteScope};
 use crate::scenario::{Count, Files, Order, PoisonStage, RolloutCommand, ServiceLine, WaveLine};
 use crate::world::World;
 use crate::world::event::{Event, Loop};
 use crate::world::host::Host;
-use crate::world::join_queue::state::JoinQueue;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
@@ -36,75 +36,6 @@ const MIN_ACK_WAIT: Nanos = 9 * SECOND;
 pub(crate) const RETRY_DELAY: Nanos = 11 * SECOND;
 /// The key of the taints that operators give nodes.
 const TAINT: &str = "simulated";
-
-#[derive(Debug)]
-enum Pending {
-    Write {
-        host: HostNo,
-        word: &'static str,
-        about: WriteScope,
-        asked: Nanos,
-    },
-    Admit {
-        seed: HostNo,
-        newcomer: HostNo,
-    },
-    Removal {
-        host: HostNo,
-        about: HostNo,
-    },
-    /// A write whose reply does not matter: a write loop or a poison record.
-    Loop {
-        host: HostNo,
-    },
-}
-
-/// The shared state of all operators.
-#[derive(Debug, Default)]
-pub(crate) struct Operator {
-    requests: u64,
-    pub(crate) versions: u64,
-    pending: BTreeMap<u64, Pending>,
-    /// The join queue of each seed.
-    pub(crate) join_queues: BTreeMap<HostNo, JoinQueue>,
-    /// The hosts that have ever had a node order.
-    pub(crate) ordered: BTreeSet<HostNo>,
-    /// The allocations that have to move because of an operator's order.
-    displaced: BTreeSet<AllocId>,
-    /// Acknowledged writes, in order of acknowledgement.
-    pub(crate) acked_writes: Vec<AckedWrite>,
-    /// Writes that were refused or timed out.
-    pub(crate) refused: Vec<Problem>,
-}
-
-impl Operator {
-    /// Drops the pending requests of a host whose agent has exited.
-    pub(crate) fn forget(&mut self, host: HostNo) {
-        self.pending.retain(|_, pending| match pending {
-            Pending::Write { host: asked, .. }
-            | Pending::Admit { seed: asked, .. }
-            | Pending::Removal { host: asked, .. }
-            | Pending::Loop { host: asked } => *asked != host,
-        });
-    }
-
-    /// Allocates the next version of the stack.
-    pub(crate) const fn next_version(&mut self) -> u64 {
-        self.versions += 1;
-        self.versions
-    }
-
-    /// True once the stack has been deployed.
-    pub(crate) const fn has_deployed(&self) -> bool {
-        self.versions > 0
-    }
-
-    fn ask(&mut self, pending: Pending) -> RequestId {
-        self.requests += 1;
-        self.pending.insert(self.requests, pending);
-        RequestId(self.requests)
-    }
-}
 
 impl World {
     pub(crate) fn host_count(&self) -> u32 {

@@ -7,17 +7,18 @@ use dunlin_gossip::limits::SEAL_OVERHEAD;
 use dunlin_gossip::model::{AllocId, ReplicaKey, ServiceKey};
 use dunlin_names::NameChange;
 
+use super::RESTART_DELAY;
 use crate::check::answers::{Place, Reported};
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::check::{p2_disk_first, p2_unknown_kinds, p8_honest_names};
 use crate::trace::run_log::{Kind, Message};
+use crate::world::World;
 use crate::world::event::{Event, Seal};
 use crate::world::host::RECOVERY;
 use crate::world::net::{CREDIT_PORTION, HostNo, IDLE_TIMEOUT};
 use crate::world::queue::{MS, Nanos};
 use crate::world::workload::Effect;
-use crate::world::{RESTART_DELAY, World};
 
 /// IP and UDP headers.
 const DATAGRAM_HEADERS: u64 = 28;

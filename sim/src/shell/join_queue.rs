@@ -4,8 +4,6 @@
 //! The core decides who is admitted. Real agents reject a newcomer after the join timeout. This module does not,
 //! because the newcomer would retry at once. A newcomer changes seeds only if its seed exits or pauses that long.
 
-pub(crate) mod state;
-
 use std::sync::Arc;
 
 use dunlin_gossip::engine::copy_marker;
@@ -14,9 +12,9 @@ use dunlin_gossip::wire::{Kind, Record};
 use crate::world::World;
 use crate::world::disk::Image;
 use crate::world::event::Event;
+use crate::world::join_queue::{JoinQueue, MAX_CONCURRENT_JOINS};
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
-use state::{JoinQueue, MAX_CONCURRENT_JOINS};
 
 /// Bytes per member in a join reply, including the certificate and keys that simulated records lack.
 const ADMISSION: u64 = 480;

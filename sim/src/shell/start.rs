@@ -6,7 +6,7 @@
 //! hosts share one copy of the result.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use dunlin_core::claims::{ports, rules};
 use dunlin_core::contract::{
@@ -17,24 +17,22 @@ use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
-use dunlin_gossip::model::{DeviceHold, Mode, Prefer, Protocol, ReplicaKey, Requester, ServiceKey, Slot};
-use dunlin_gossip::rng::Seed;
+use dunlin_gossip::model::{DeviceHold, Mode, Prefer, Protocol, ReplicaKey, Requester, Slot};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
-use dunlin_names::NameChange;
 use dunlin_placement::{self as placement, PlanInput, PlanLedger, WaitingReplica};
 
-use crate::check::answers::{Answers, Reported};
+use super::initial_orders;
 use crate::check::truth::Run;
 use crate::check::{p4_overcommit, subjects::Subjects};
-use crate::operators::acked_writes::{AckedWrite, WriteScope};
+use crate::operators::state::{AckedWrite, WriteScope};
 use crate::operators::{file, policies, stack};
 use crate::scenario::Start;
 use crate::world::World;
 use crate::world::host::Host;
-use crate::world::initial_orders;
 use crate::world::net::HostNo;
+use crate::world::past::Past;
 use crate::world::past_records::{
     DEPLOYED, anonymous_actor, before, close_hours, generation, header, home, roster, voters,
 };
@@ -43,90 +41,27 @@ use crate::world::workload::{Effect, ProcessStep};
 /// An agent that is isolated for longer than this starts to suspect the others.
 const MAX_ISOLATION: Duration = Duration::from_secs(1);
 
-/// The records on a disk, by slot.
-pub(crate) type Slots = BTreeMap<Vec<u8>, Record>;
-
-/// The initial state of a cluster whose agents have been running for a long time.
-#[derive(Debug)]
-pub(crate) struct Past {
-    records: Arc<Slots>,
-    base: Base,
-    /// The state that a boot reads from an unchanged disk.
-    common: OnceLock<Base>,
-    /// The initial deploy of the stack.
-    deployed: Option<AckedWrite>,
-    /// The initial DNS answers of all hosts, by service.
-    reported: BTreeMap<ServiceKey, Reported>,
-}
-
-impl Past {
-    /// Builds the initial state that the scenario requests.
-    pub(crate) fn of(world: &mut World) -> Self {
-        let hosts = &world.hosts;
-        let mut held = State::new(anonymous_actor());
-        let headers = hosts.iter().map(|host| header(host, world.cluster));
-        roster(hosts).into_iter().chain(headers).chain(voters(hosts)).for_each(|record| held.restore(record));
-        let mut deployed = None;
-        let orders = initial_orders::records(hosts, &world.scenario);
-        if world.scenario.start == Start::Running {
-            let mut prelude = PastBuilder { world, held };
-            deployed = prelude.deploy();
-            prelude.place_volumes();
-            prelude.claim(&orders);
-            prelude.start();
-            held = prelude.held;
-        }
-        orders.into_iter().for_each(|record| held.restore(record));
-        close_hours(&world.hosts, &mut held);
-        let records = held.snapshot().records().map(|record| (record.slot(), record.clone())).collect();
-        let base = base(&world.hosts, held);
-        let reported = base.name_changes().iter().filter_map(|change| match change {
-            NameChange::Service { service, instances, .. } => Some((service.clone(), Reported::of(instances))),
-            _ => None,
-        });
-        let reported = reported.collect();
-        Self { records: Arc::new(records), base, common: OnceLock::new(), deployed, reported }
+/// Builds the initial state that the scenario requests.
+pub(super) fn build_past(world: &mut World) -> Past {
+    let hosts = &world.hosts;
+    let mut held = State::new(anonymous_actor());
+    let headers = hosts.iter().map(|host| header(host, world.cluster));
+    roster(hosts).into_iter().chain(headers).chain(voters(hosts)).for_each(|record| held.restore(record));
+    let mut deployed = None;
+    let orders = initial_orders::records(hosts, &world.scenario);
+    if world.scenario.start == Start::Running {
+        let mut prelude = PastBuilder { world, held };
+        deployed = prelude.deploy();
+        prelude.place_volumes();
+        prelude.claim(&orders);
+        prelude.start();
+        held = prelude.held;
     }
-
-    /// The initial records of every disk.
-    pub(crate) const fn records(&self) -> &Arc<Slots> {
-        &self.records
-    }
-
-    /// The state on a host's disk, if the disk is unchanged. It is read once for all such hosts.
-    pub(crate) fn common(&self, host: &Host) -> Option<&Base> {
-        let is_as_it_was = host.skip.is_empty() && host.disk.image.is_unchanged(&self.records);
-        is_as_it_was.then(|| {
-            self.common.get_or_init(|| {
-                let mut held = State::new(anonymous_actor());
-                self.records.values().for_each(|record| held.restore(record.clone()));
-                Base::new(held, &[], host.clock.wall(0))
-            })
-        })
-    }
-
-    /// Gives a host the initial DNS answers.
-    pub(crate) fn answer(&self, host: HostNo, answers: &mut Answers) {
-        for (service, reported) in &self.reported {
-            answers.set(host, service, reported);
-        }
-    }
-
-    /// Creates the node of a host's first boot, which continues the generation that ran before time 0.
-    pub(crate) fn take_over(
-        &self,
-        host: &mut Host,
-        config: NodeConfig,
-        seed: Seed,
-        now: Instant,
-        wall: Wall,
-        out: &mut Outputs,
-    ) -> Node {
-        let generation = generation(host);
-        host.disk.image.raise_generation(generation);
-        let boot = Boot { base: None, records: Vec::new(), first: false, generation, alive: Vec::new() };
-        Node::from_base(&self.base, config, boot, seed, now, wall, out)
-    }
+    orders.into_iter().for_each(|record| held.restore(record));
+    close_hours(&world.hosts, &mut held);
+    let records = held.snapshot().records().map(|record| (record.slot(), record.clone())).collect();
+    let base = base(&world.hosts, held);
+    Past::new(records, base, deployed)
 }
 
 impl World {
@@ -438,6 +373,7 @@ mod tests {
     use super::*;
     use crate::check::node_view;
     use crate::scenario::parse;
+    use dunlin_gossip::rng::Seed;
 
     const STILL: &str = "name: still\nabout: nothing happens\nhosts: 30\nstart: running\nskew: 300ms\ndrift-ppm: 100\n\
                          services:\n  - {name: web, replicas: 2/host, cpu-milli: 200, memory: 64MiB, ready: 100ms}\n  \

@@ -5,25 +5,17 @@
 //! deterministic, so a run that broke promises is repeated, this time tracking only the affected replicas and hosts.
 //! The amount of data depends only on what is tracked, not on the cluster size or on how late a violation was detected.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+pub(crate) mod rerun;
 
-use dunlin_core::contract::{Event as CoreEvent, EventReason, Output};
+use std::collections::{BTreeMap, VecDeque};
+
+use dunlin_core::contract::{Event as CoreEvent, EventReason};
 use dunlin_gossip::contract::MemberReason;
-use dunlin_gossip::hash::hash64;
-use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ReplicaKey, Slot};
-use dunlin_gossip::rng::Seed;
-use dunlin_names::NameChange;
+use dunlin_gossip::model::ReplicaKey;
 
-use crate::check::answers::Answers;
 use crate::check::truth::Truth;
-use crate::scenario::{Scenario, Target};
-use crate::trace::progress::ProgressCounters;
 use crate::trace::run_log::{Causes, Kind, Message, Note};
 use crate::trace::scope::ViolationScope;
-use crate::world::World;
-use crate::world::event::Event;
 use crate::world::host_names::HostNames;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
@@ -32,15 +24,11 @@ use crate::world::queue::{Nanos, SECOND};
 const MAX_OBSERVATIONS: usize = 100_000;
 /// The maximum number of tracked hosts.
 const MAX_HOSTS: usize = 64;
-/// The number of sent messages that are remembered, which covers a few seconds.
-const MAX_SENT: usize = 1 << 18;
 /// Limits for one diagram: hosts, affected hosts among them, messages, and notes on what hosts did or learned.
 const LANES: usize = 8;
 const AFFECTED: usize = 5;
 const MESSAGES: usize = 30;
 const NOTES: usize = 30;
-/// The maximum number of faults in one diagram.
-const FAULTS: usize = 10;
 /// When a host finds a peer unresponsive, the diagram shows this many of its last messages to the peer, up to this age.
 const UNANSWERED: usize = 2;
 const UNANSWERED_AGE: Nanos = 3 * SECOND;
@@ -93,156 +81,6 @@ pub(crate) struct CauseTracker {
     sent: VecDeque<(u64, Message)>,
     /// The message being delivered: its sender (unless the link is gone), its receiver and its hash.
     arriving: Option<(Option<HostNo>, HostNo, u64)>,
-}
-
-/// Repeats a run up to its last broken promise and returns the causes of each one.
-pub(crate) fn find_causes(
-    scenario: Arc<Scenario>,
-    seed: Seed,
-    mut scopes: Vec<ViolationScope>,
-    watch: &ProgressCounters,
-) -> Vec<Causes> {
-    let Some(last) = scopes.iter().map(|scope| scope.at).max() else { return Vec::new() };
-    scopes.sort_by_key(|scope| scope.at);
-    watch.start_seed(last);
-    let mut world = World::new(scenario, seed);
-    world.start_tracking(&scopes);
-    let mut causes = Vec::new();
-    for scope in &scopes {
-        while world.now < scope.at {
-            let before = world.now;
-            world.advance((scope.at - before).min(SECOND));
-            watch.advance(before, world.now);
-        }
-        causes.extend(world.causes_of(scope));
-    }
-    causes.sort_by_key(|causes| causes.violation);
-    causes
-}
-
-impl World {
-    /// Starts tracking the replicas and hosts of these violations.
-    fn start_tracking(&mut self, scopes: &[ViolationScope]) {
-        let mut tracker = CauseTracker {
-            since: scopes.iter().map(|scope| scope.since).min().unwrap_or(0),
-            names: HostNames::new(&self.hosts),
-            replicas: scopes.iter().flat_map(|of| &of.replicas).map(|of| (of.clone(), History::default())).collect(),
-            hosts: scopes.iter().flat_map(|of| &of.hosts).map(|of| (*of, History::default())).collect(),
-            ..CauseTracker::default()
-        };
-        tracker.record_locations(self.now, &self.truth);
-        self.checks.tracker = Some(Box::new(tracker));
-    }
-
-    /// Tracks a simulator event. If it delivers a message, the receiver's next outputs are attributed to that message.
-    pub(crate) fn track_event(&mut self, event: &Event) {
-        let Self { checks, net, truth, now, .. } = self;
-        let Some(tracker) = &mut checks.tracker else { return };
-        tracker.arriving = match event {
-            Event::Packet { from, to, bytes, .. } => Some((Some(*from), *to, hash64(bytes))),
-            Event::Frame { link, to, frame } => {
-                let from = net.links.get(*link).map(|link| link.ends[1 - link.end_of(*to)]);
-                Some((from, *to, hash64(frame.bytes())))
-            }
-            _ => None,
-        };
-        // A timeline step may kill replicas, so record where they are first.
-        if matches!(event, Event::Step(_)) {
-            tracker.record_locations(*now, truth);
-        }
-    }
-
-    /// Tracks an output of the node on host `by`.
-    pub(crate) fn track_output(&mut self, by: HostNo, output: &Output) {
-        let Self { checks, by_id, answers, now, .. } = self;
-        let Some(tracker) = &mut checks.tracker else { return };
-        match output {
-            Output::Event(event) => {
-                let about = event.node.and_then(|node| by_id.get(&node).copied());
-                tracker.event(*now, by, about, event);
-            }
-            Output::Names(change) => {
-                let replicas: Vec<ReplicaKey> = tracker.replicas.keys().cloned().collect();
-                for replica in replicas {
-                    for (node, is_answered) in changed_answers(answers, by, &replica, change) {
-                        let on =
-                            by_id.get(&node).map_or_else(String::new, |on| format!(" on {}", tracker.names.of(*on)));
-                        let word = if is_answered { "answers" } else { "no longer answers" };
-                        let text = format!("{word} with {replica}{on}");
-                        let messages = tracker.incoming_message(by);
-                        tracker.observe_replica(&replica, Observation { at: *now, host: by, text, messages });
-                    }
-                }
-            }
-            Output::Gossip(_) | Output::Reply(..) | Output::Driver(_) | Output::NetworkChanged => {}
-        }
-    }
-
-    /// Records that a message was sent.
-    pub(crate) fn track_send(&mut self, bytes: &[u8], message: Message) {
-        let Some(tracker) = &mut self.checks.tracker else { return };
-        if tracker.sent.len() == MAX_SENT {
-            tracker.sent.pop_front();
-        }
-        tracker.sent.push_back((hash64(bytes), message));
-    }
-
-    /// Records when the message being delivered is actually received, or `None` if it never is. This replaces the
-    /// estimate made when it was sent.
-    pub(crate) fn track_arrival(&mut self, at: Option<Nanos>) {
-        let now = self.now;
-        self.checks.tracker.iter_mut().for_each(|tracker| tracker.track_arrival(now, at));
-    }
-
-    /// Returns the causes of a violation. Call it once the run has reached the time of the violation.
-    fn causes_of(&self, scope: &ViolationScope) -> Option<Causes> {
-        let mut causes = self.checks.tracker.as_ref()?.collect_causes(scope);
-        let mut fault_notes: Vec<Note> = Vec::new();
-        for step in self.faults.script.iter().filter(|step| (scope.since..=scope.at).contains(&step.at)) {
-            let mut action = step.action.clone();
-            let text = action.word().to_owned();
-            let Some(Target::Hosts(hosts)) = action.target() else { continue };
-            let drawn = hosts.iter().filter(|host| causes.hosts.contains(host));
-            fault_notes.extend(drawn.map(|host| Note { at: step.at, host: *host, text: text.clone() }));
-        }
-        let first = fault_notes.len().saturating_sub(FAULTS);
-        causes.notes.extend(fault_notes.drain(first..));
-        causes.notes.sort_by_key(|note| note.at);
-        causes.messages.sort_by_key(|message| message.sent);
-        let Causes { hosts, messages, notes, .. } = &mut causes;
-        let ends = |host: &HostNo| messages.iter().any(|message| message.from == *host || message.to == *host);
-        hosts.retain(|host| ends(host) || notes.iter().any(|note| note.host == *host));
-        hosts.sort_unstable();
-        (!causes.hosts.is_empty()).then_some(causes)
-    }
-}
-
-/// Returns the nodes whose instance of `replica` a change adds to (true) or removes from (false) the DNS answers of
-/// `by`.
-fn changed_answers(answers: &Answers, by: HostNo, replica: &ReplicaKey, change: &NameChange) -> Vec<(NodeId, bool)> {
-    let (service, instances, places) = match change {
-        NameChange::Service { service, instances, .. } => (service, instances.as_slice(), None),
-        NameChange::Partial { service, places, instances } => (service, instances.as_slice(), Some(places)),
-        NameChange::ServiceGone(service) => (service, &[][..], None),
-        NameChange::Node { .. } | NameChange::NodeGone(_) => return Vec::new(),
-    };
-    if *service != replica.service {
-        return Vec::new();
-    }
-    // A node answers with an instance on a suspect node only if it knows no other instance.
-    let has_others = instances.iter().any(|of| !of.is_suspect)
-        || answers.by(by, service, ..).any(|place| places.is_some_and(|told| !told.contains(place)));
-    let answered = instances.iter().filter(|of| of.slot == replica.slot && !(of.is_suspect && has_others));
-    let now: BTreeSet<NodeId> = answered.map(|of| of.node).collect();
-    let of_slot = |(slot, node): &(Slot, NodeId)| (*slot == replica.slot).then_some(*node);
-    let mut nodes: BTreeSet<NodeId> = match places {
-        Some(places) => places.iter().filter_map(of_slot).collect(),
-        None => answers.by(by, service, ..).filter_map(of_slot).collect(),
-    };
-    nodes.extend(&now);
-    let told = nodes.into_iter().map(|node| (node, now.contains(&node)));
-    let has = |node| answers.has(by, service, &(replica.slot, node));
-    told.filter(|(node, is_answered)| has(*node) != *is_answered).collect()
 }
 
 impl CauseTracker {
@@ -431,12 +269,15 @@ fn add_message(causes: &mut Causes, message: Message) -> bool {
 #[cfg(test)]
 mod tests {
     use std::ops::Range;
+    use std::sync::Arc;
 
     use super::*;
     use crate::operators::stack;
     use crate::scenario::parse;
+    use crate::world::World;
     use crate::world::queue::MS;
-    use dunlin_gossip::model::{ServiceKey, ServiceName};
+    use dunlin_gossip::model::{ServiceKey, ServiceName, Slot};
+    use dunlin_gossip::rng::Seed;
 
     #[test]
     fn causes_of_a_claim_follow_the_messages_that_reported_the_crash() {

@@ -8,7 +8,7 @@ use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
 
 use crate::world::host::Host;
-use crate::world::start::Past;
+use crate::world::past::Past;
 
 /// Creates the node for the agent that starts now.
 pub(crate) fn agent(

@@ -1,64 +1,42 @@
-//! The simulated world: hosts, network and time. It changes only through events, in order of (time, sequence).
+//! The state of a simulated run: hosts, network, time and the ground truth. `shell` changes it, and `check` reads it.
 
-mod agent;
-pub(crate) mod backlog;
 pub(crate) mod boot;
 pub(crate) mod by_id;
 pub(crate) mod clock;
-pub(crate) mod deliver;
 pub(crate) mod disk;
 pub(crate) mod event;
 pub(crate) mod host;
 pub(crate) mod host_names;
 pub(crate) mod host_network;
 pub(crate) mod host_set;
-pub(crate) mod initial_orders;
 pub(crate) mod join_queue;
 pub(crate) mod net;
-mod past_records;
+pub(crate) mod past;
+pub(crate) mod past_records;
 pub(crate) mod queue;
-pub(crate) mod start;
 pub(crate) mod workload;
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use dunlin_core::contract::{Exit, Input, NodeConfig, Outputs};
-use dunlin_gossip::contract::GossipInput;
-use dunlin_gossip::hash::mix;
+use dunlin_core::contract::Outputs;
 use dunlin_gossip::id::ClusterId;
-use dunlin_gossip::model::{AllocId, ReplicaKey};
 use dunlin_gossip::rng::{Rng, Seed};
 
 use crate::check::answers::Answers;
 use crate::check::draining_answers::state::Withdrawals;
-use crate::check::node_view;
 use crate::check::state::Checks;
-use crate::check::subjects::Subjects;
-use crate::check::truth::{Run, Truth};
-use crate::check::{
-    p3_drain, p3_host_faults, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p6_epochs, p7_share, p8_answers,
-};
+use crate::check::truth::Truth;
 use crate::fault::state::Faults;
-use crate::operators::Operator;
-use crate::scenario::{Scenario, Start, Step};
+use crate::operators::state::Operator;
+use crate::scenario::{Scenario, Step};
 use crate::trace::recording::Recorder;
 use crate::trace::run_log::RunLog;
 use crate::world::by_id::ById;
-use crate::world::clock::Clock;
-use crate::world::disk::Image;
 use crate::world::event::Event;
 use crate::world::host::Host;
-use crate::world::net::{HostNo, Net};
-use crate::world::past_records::{by_slot, roster};
-use crate::world::queue::{MS, Nanos, Queue, SECOND};
-use crate::world::start::Past;
-use crate::world::workload::{Behaviour, Effect, ProcessStep};
-
-/// One unit of the cost that the core counts: about a microsecond on a fast CPU.
-const COST: Nanos = 1_000;
-/// The delay before the supervisor (such as systemd) restarts an agent that has exited.
-pub(crate) const RESTART_DELAY: Nanos = SECOND;
+use crate::world::net::Net;
+use crate::world::past::Past;
+use crate::world::queue::{Nanos, Queue};
 
 /// The whole state of one simulated run.
 #[derive(Debug)]
@@ -91,413 +69,6 @@ pub(crate) struct World {
     /// Set only if a report was requested.
     pub(crate) recorder: Option<Recorder>,
     pub(crate) run_log: Option<Box<RunLog>>,
-    outputs: Outputs,
-}
-
-impl World {
-    /// Creates a world at time 0.
-    pub(crate) fn new(scenario: Arc<Scenario>, seed: Seed) -> Self {
-        let scenario = if scenario.churn.is_some() { Arc::new(scenario.expand_churn(seed)) } else { scenario };
-        let mut clocks = seed.split("clocks").rng();
-        let mut clock = || {
-            let mut off = |by: u64| clocks.below(2 * by + 1).cast_signed() - by.cast_signed();
-            Clock::new(off(scenario.skew_ms), off(scenario.drift_ppm))
-        };
-        let hosts: Vec<Host> = (0..scenario.hosts).map(|no| Host::new(no, seed, &scenario, clock())).collect();
-        let zone_of = (0..scenario.hosts).map(|no| scenario.zone_of(no)).collect();
-        let mut world = Self {
-            seed,
-            cluster: ClusterId([7; 16]),
-            now: 0,
-            queue: Queue::new(),
-            by_id: hosts.iter().map(|host| (host.id, host.no)).collect(),
-            net: Net::new(scenario.network.clone(), scenario.zones.clone(), zone_of, seed.split("net").rng()),
-            truth: Truth::default(),
-            answers: Answers::new(hosts.len()),
-            withdrawals: Withdrawals::default(),
-            operator: Operator::default(),
-            faults: Faults::default(),
-            checks: Checks::new(&scenario),
-            timeline: scenario.timeline.clone(),
-            lag: 0,
-            chance: seed.split("chance").rng(),
-            trace: mix(seed.0, hosts.len() as u64),
-            events: 0,
-            past: None,
-            recorder: None,
-            run_log: None,
-            outputs: Outputs::default(),
-            hosts,
-            scenario,
-        };
-        world.begin();
-        world
-    }
-
-    fn begin(&mut self) {
-        let scenario = Arc::clone(&self.scenario);
-        for (index, step) in scenario.timeline.iter().enumerate() {
-            self.queue.push(step.at, Event::Step(index));
-        }
-        self.schedule_temporaries();
-        self.queue.push(0, Event::Check);
-        let count = self.hosts.len() as u64;
-        match scenario.start {
-            Start::Warm => {
-                let records = [roster(&self.hosts), initial_orders::records(&self.hosts, &scenario)].concat();
-                let base = Arc::new(by_slot(records));
-                for host in &mut self.hosts {
-                    host.disk.image = Image::with(Arc::clone(&base));
-                    host.is_admitted = true;
-                    let at = host.rng.below(500 * MS);
-                    self.queue.push(at, Event::AgentStarts { host: host.no, power: 0 });
-                }
-            }
-            Start::Joined | Start::Running => {
-                let past = Past::of(self);
-                for host in &mut self.hosts {
-                    host.disk.image = Image::with(Arc::clone(past.records()));
-                    host.is_admitted = true;
-                    // Agents start before the first probe of any node, spread over a whole probe period. Probes are
-                    // then evenly spread in time, as in a cluster that started long ago.
-                    let at = host.rng.below(500 * MS);
-                    self.queue.push(at, Event::AgentStarts { host: host.no, power: 0 });
-                }
-                self.register_initial_deploy(&past);
-                self.past = Some(past);
-            }
-            Start::Cold { within } => {
-                let base = Arc::new(by_slot(roster(&self.hosts[..1])));
-                for host in &mut self.hosts {
-                    let at = within * u64::from(host.no) / count.saturating_sub(1).max(1);
-                    self.queue.push(at, Event::AgentStarts { host: host.no, power: 0 });
-                }
-                if let Some(first) = self.hosts.first_mut() {
-                    first.disk.image = Image::with(base);
-                    first.is_admitted = true;
-                }
-            }
-        }
-        self.register_initial_orders();
-    }
-
-    /// Runs until the scenario's end.
-    pub(crate) fn run(&mut self) {
-        while self.advance(self.scenario.end) {}
-    }
-
-    /// Advances by `time`. At the scenario's end it runs the final checks and returns false.
-    pub(crate) fn advance(&mut self, time: Nanos) -> bool {
-        let end = self.scenario.end;
-        let until = end.min(self.now + time);
-        while let Some((at, event)) = self.queue.pop(until) {
-            self.record_until(at);
-            self.now = at;
-            if let Some(event) = self.defer_if_busy(event) {
-                self.handle_event(event);
-            }
-        }
-        self.record_until(until);
-        self.now = until;
-        if until < end {
-            return true;
-        }
-        self.finish();
-        false
-    }
-
-    /// Handles an event. If the event is for an agent, that agent must be neither busy nor paused.
-    pub(crate) fn handle_event(&mut self, event: Event) {
-        self.track_event(&event);
-        if let Event::Deadline { host } = event {
-            return self.deadline(host);
-        }
-        if matches!(event, Event::Check) && !self.is_check_due() {
-            return;
-        }
-        self.count(&event);
-        match event {
-            Event::Deadline { .. } | Event::Turn { .. } => {}
-            Event::Packet { from, to, seal, bytes } => self.packet_arrives((from, to), seal, bytes),
-            Event::Refused { to, about } => {
-                let node = self.hosts[about as usize].id;
-                self.feed(to, Input::Gossip(GossipInput::Refused { node }));
-            }
-            Event::Frame { link, to, frame } => self.frame_arrives(link, to, frame),
-            Event::Released { link, to, cut } => self.released(link, to, cut),
-            Event::Credit { link, to, bytes } => self.credit_arrives(link, to, bytes),
-            Event::DialEnds { from, boot, to, in_time } => self.dial_ends(from, boot, to, in_time),
-            Event::LinkLost { link, to, reason } => self.link_lost(link, to, reason),
-            Event::LinkIdle { link, cut } => self.link_idle(link, cut),
-            Event::Synced { host, sync } => self.synced(host, sync),
-            Event::Process { host, power, alloc, attempt, step } => {
-                if self.hosts[host as usize].power == power && self.hosts[host as usize].is_on {
-                    self.process_step(host, alloc, attempt, step);
-                }
-            }
-            Event::Report { host, boot, event } => {
-                if self.hosts[host as usize].boot == boot {
-                    self.feed(host, Input::Driver(self.hosts[host as usize].refresh(event)));
-                }
-            }
-            Event::Adopt { host, boot } => self.adopt(host, boot),
-            Event::AgentStarts { host, power } => self.start_agent(host, power),
-            Event::Step(index) => self.step(index),
-            Event::ScaleTemporary { line, tries } => self.scale_temporary(line, tries),
-            Event::Inbox => self.feed_deferred(),
-            Event::WriteAgain { host, again } => self.write_again(host, again),
-            Event::RemoveAgain { host, asked } => self.remove_again(host, asked),
-            Event::JoinEnds { seed, newcomer } => self.end_join(seed, newcomer),
-            Event::Check => self.run_checks(),
-        }
-    }
-
-    fn count(&mut self, event: &Event) {
-        self.events += 1;
-        self.trace = mix(self.trace, event.hash(self.now));
-    }
-
-    /// Handles a deadline event. The queue is updated lazily, so all but the host's earliest entry are ignored.
-    fn deadline(&mut self, no: HostNo) {
-        let host = &mut self.hosts[no as usize];
-        if host.armed != Some(self.now) {
-            return;
-        }
-        host.armed = None;
-        if host.due.is_some_and(|due| due <= host.clock.local(self.now)) {
-            self.count(&Event::Deadline { host: no });
-            self.feed(no, Input::Deadline);
-        } else {
-            self.arm(no);
-        }
-    }
-
-    /// Queues a host's next deadline, unless an earlier entry is already queued.
-    fn arm(&mut self, no: HostNo) {
-        let host = &mut self.hosts[no as usize];
-        let Some(due) = host.due else { return };
-        // Even an immediate deadline takes a microsecond, as on a real machine, so that no host can stop time.
-        let at = host.clock.world(due).max(self.now + 1_000).max(host.busy_until);
-        if host.armed.is_none_or(|armed| at < armed || armed < self.now) {
-            host.armed = Some(at);
-            self.queue.push(at, Event::Deadline { host: no });
-        }
-    }
-
-    /// Gives one input to a host's agent, if it runs, and performs the outputs.
-    pub(crate) fn feed(&mut self, no: HostNo, input: Input) {
-        let host = &mut self.hosts[no as usize];
-        let now = host.clock.local(self.now);
-        let wall = host.clock.wall(self.now);
-        let Some(node) = host.node.as_mut() else { return };
-        let outputs = &mut self.outputs;
-        // A node that panics is dropped and never read again, as in the real agent.
-        if let Err(why) = catch_unwind(AssertUnwindSafe(|| node.handle(now, wall, input, outputs))) {
-            return self.panicked(no, why);
-        }
-        self.lag = self.outputs.cost * COST * host.slow;
-        host.busy_until = self.now + self.lag;
-        if host.suspended.is_some() {
-            p6_at_most_one::record_lost_leases(host, self.now);
-        }
-        self.perform_outputs(no);
-        self.lag = 0;
-    }
-
-    /// Handles a panic. After a poison record that a test planted, the node is rebuilt from its disk and skips that
-    /// record. Any other panic is a bug in the core and aborts the run.
-    fn panicked(&mut self, no: HostNo, why: Box<dyn std::any::Any + Send>) {
-        let is_poison = why.downcast_ref::<String>().is_some_and(|text| text == dunlin_core::PLANTED_PANIC);
-        let host = &mut self.hosts[no as usize];
-        let Some(record) = host.at_hand.last().filter(|_| is_poison) else { resume_unwind(why) };
-        let is_new = host.skip.insert(record);
-        let power = host.power;
-        self.outputs = Outputs::default();
-        self.faults.count_effect("poison");
-        self.stop_agent(no);
-        if !is_new {
-            return self.violation(
-                "panic",
-                Subjects::of_hosts([no]),
-                format!("host {no} panics on a record that it should skip"),
-            );
-        }
-        self.queue.push(self.now + 50 * MS, Event::AgentStarts { host: no, power });
-    }
-
-    fn perform_outputs(&mut self, no: HostNo) {
-        self.outputs.cost = 0;
-        // Nearly half of all calls have no outputs.
-        if !self.outputs.list.is_empty() {
-            let mut list = std::mem::take(&mut self.outputs.list);
-            let boot = self.hosts[no as usize].boot;
-            for output in list.drain(..) {
-                // Drop an exited agent's outputs: a commit written now would delay the next boot's commits.
-                if self.hosts[no as usize].boot != boot {
-                    break;
-                }
-                self.perform(no, output);
-            }
-            self.outputs.list = list;
-        }
-        let host = &mut self.hosts[no as usize];
-        host.due = host.node.as_ref().and_then(|node| node.next_deadline());
-        self.arm(no);
-    }
-
-    /// Starts an agent. A host that is not admitted yet requests admission first.
-    pub(crate) fn start_agent(&mut self, no: HostNo, power: u32) {
-        let zone = p8_answers::zone(self.hosts.len());
-        let host = &mut self.hosts[no as usize];
-        if host.power != power || !host.is_on || host.is_up() {
-            return;
-        }
-        if !host.is_admitted {
-            self.admit(no);
-            return;
-        }
-        host.boot += 1;
-        host.disk.failed = false;
-        host.asked.clear();
-        host.network.start_agent(&self.scenario, no, self.now);
-        let now = host.clock.local(self.now);
-        let wall = host.clock.wall(self.now);
-        let seed = self.seed.split("node").nth(u64::from(no)).nth(u64::from(host.boot));
-        let config = NodeConfig { crashed: host.has_crashed(self.now), ..host.config(self.cluster) };
-        let past = self.past.as_ref();
-        let outputs = &mut self.outputs;
-        if let Some(past) = past.filter(|_| host.boot == 1) {
-            past.answer(no, &mut self.answers);
-        }
-        let node = catch_unwind(AssertUnwindSafe(|| boot::agent(past, host, config, seed, now, wall, outputs)));
-        let node = match node {
-            Ok(node) => node,
-            // The agent panicked because its disk holds a poison record.
-            Err(why) => return self.panicked(no, why),
-        };
-        let host = &mut self.hosts[no as usize];
-        host.node = Some(Box::new(node));
-        // The core does not repeat the names that the previous agent process reported, so a new zone would lack them.
-        host.zone = zone.filter(|_| self.answers.services(no).next().is_none());
-        host.armed = None;
-        let look_around = self.now + host.rng.range(2 * MS..10 * MS);
-        self.queue.push(look_around, Event::Adopt { host: no, boot: host.boot });
-        self.membership_changed();
-        self.perform_outputs(no);
-    }
-
-    fn process_step(&mut self, no: HostNo, alloc: AllocId, attempt: u32, step: ProcessStep) {
-        let host = &mut self.hosts[no as usize];
-        let ran = host.processes.all.get(&alloc).is_some_and(|p| p.runs());
-        let Some((event, effects)) = host.processes.step(alloc, attempt, step, self.now, host.clock, &mut host.rng)
-        else {
-            return;
-        };
-        let Some(process) = host.processes.all.get(&alloc) else { return };
-        let replica = process.replica.clone();
-        let behaviour = process.behaviour;
-        if matches!(step, ProcessStep::End(exit) if exit != Exit::Code(0)) && !behaviour.is_long_running() {
-            self.truth.failed.insert((replica.service.clone(), behaviour.version));
-        }
-        match step {
-            ProcessStep::Up => {
-                let version = behaviour.version;
-                let reserve = behaviour.reserve;
-                let boot = self.hosts[no as usize].boot;
-                let is_exclusive = behaviour.is_exclusive;
-                let run = Run { host: no, alloc, version, reserve, boot, ready: false, is_exclusive };
-                let is_due = p7_share::note_start(self, &replica, &run) || self.is_evicted(&replica);
-                self.truth.started(self.now, &replica, run, is_due);
-                let now = self.now;
-                self.run_log.iter_mut().for_each(|run_log| run_log.failovers.started(now, &replica, no));
-                p5_jobs::note(self, &replica, &behaviour);
-                p3_host_faults::check_start(self, no, &replica);
-                p6_at_most_one::check(self, &replica);
-                p6_epochs::check(self, no, &replica, alloc, attempt);
-                p4_overcommit::check(self, no, &replica);
-            }
-            ProcessStep::Ready => {
-                self.truth.ready(self.now, &replica, alloc);
-                self.record_ready(no, &replica);
-            }
-            ProcessStep::Hang => {
-                let was_ready = self.truth.is_ready(&replica, alloc);
-                self.truth.hung(self.now, &replica, alloc);
-                if was_ready && behaviour.is_long_running() {
-                    self.truth.check_outage(self.now, &replica.service);
-                }
-            }
-            ProcessStep::FailsToStart => self.truth.note(self.now, &replica, "a start fails"),
-            ProcessStep::End(_) if ran => {
-                let was_stopped = process.is_stopping();
-                let run = self.truth.run(&replica, alloc);
-                if was_stopped {
-                    let why = node_view::why_stopped(&self.hosts[no as usize], alloc);
-                    self.process_ended(no, &replica, alloc, why);
-                } else {
-                    self.process_lost(no, &replica, alloc, behaviour, "exit");
-                }
-                if step == ProcessStep::End(Exit::Code(0)) {
-                    self.truth.finished(self.now, &replica, no, behaviour.version);
-                }
-                if was_stopped {
-                    p5_abandoned::note(self, no, &replica, behaviour.version);
-                    if let Some(run) = run {
-                        p3_drain::note(self, no, &replica, run);
-                        p7_share::note_end(self, no, &replica, run);
-                    }
-                }
-            }
-            ProcessStep::End(_) | ProcessStep::Lease | ProcessStep::Use => {}
-        }
-        self.effects(no, 0, effects);
-        let Some(event) = event else { return };
-        let host = &self.hosts[no as usize];
-        if host.paused_until > self.now {
-            self.queue.push(host.paused_until, Event::Report { host: no, boot: host.boot, event });
-        } else {
-            self.feed(no, Input::Driver(event));
-        }
-    }
-
-    /// A running process exited without being stopped. This may start an outage of its service.
-    pub(crate) fn process_lost(
-        &mut self,
-        no: HostNo,
-        replica: &ReplicaKey,
-        alloc: AllocId,
-        behaviour: Behaviour,
-        why: &str,
-    ) {
-        let was_ready = self.truth.is_ready(replica, alloc);
-        self.process_ended(no, replica, alloc, why);
-        if was_ready && behaviour.is_long_running() {
-            self.truth.check_outage(self.now, &replica.service);
-        }
-    }
-
-    /// Records that a running process has exited, and which hosts still have it in their DNS answers.
-    pub(crate) fn process_ended(&mut self, no: HostNo, replica: &ReplicaKey, alloc: AllocId, why: &str) {
-        p6_at_most_one::check_end(self, replica);
-        self.truth.ended(self.now, replica, alloc, why);
-        self.withdrawals.ends(self.now, replica, no);
-        let place = (replica.slot, self.hosts[no as usize].id);
-        let answering = self.answers.answering(&replica.service, &place).cloned().unwrap_or_default();
-        self.truth.stale_names(self.now, replica, no, answering);
-    }
-
-    /// Queues the effects of a driver command.
-    pub(crate) fn effects(&mut self, no: HostNo, wait: Nanos, effects: Vec<Effect>) {
-        let power = self.hosts[no as usize].power;
-        let boot = self.hosts[no as usize].boot;
-        for effect in effects {
-            let (after, event) = match effect {
-                Effect::Step { after, alloc, attempt, step } => {
-                    (after, Event::Process { host: no, power, alloc, attempt, step })
-                }
-                Effect::Report { after, event } => (after, Event::Report { host: no, boot, event }),
-            };
-            self.queue.push(self.now + self.lag + wait + after, event);
-        }
-    }
+    /// The buffer for the outputs of the current call into a core.
+    pub(crate) outputs: Outputs,
 }

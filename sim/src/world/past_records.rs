@@ -1,5 +1,7 @@
 //! Makes the records that a cluster wrote before its simulated world begins: roster, headers, voters and volume homes.
 
+use std::collections::BTreeMap;
+
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{MAX_VOTERS, Requester, RosterEntry, ServiceSpec, StackName, VolumeName, VoterList};
@@ -8,11 +10,13 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
 
 use crate::world::host::Host;
-use crate::world::start::Slots;
+
+/// The records on a disk, by slot.
+pub(crate) type Slots = BTreeMap<Vec<u8>, Record>;
 
 /// How long before time 0 the agents started and the stack was deployed, in milliseconds. Both lie in past hours.
 const BEGAN: u64 = 3 * 3_600_000;
-pub(super) const DEPLOYED: u64 = 2 * 3_600_000;
+pub(crate) const DEPLOYED: u64 = 2 * 3_600_000;
 
 /// A host's wall time `millis` before time 0.
 pub(crate) fn before(host: &Host, millis: u64) -> Wall {
@@ -39,7 +43,7 @@ pub(crate) fn roster(hosts: &[Host]) -> Vec<Record> {
 }
 
 /// The voter list that a long-running cluster has converged on.
-pub(super) fn voters(hosts: &[Host]) -> Option<Record> {
+pub(crate) fn voters(hosts: &[Host]) -> Option<Record> {
     let first = hosts.first()?;
     let most = hosts.len().min(MAX_VOTERS);
     let most = if most.is_multiple_of(2) { most - 1 } else { most };
@@ -49,7 +53,7 @@ pub(super) fn voters(hosts: &[Host]) -> Option<Record> {
 }
 
 /// The record of a volume's home on a host, dated right after the deploy.
-pub(super) fn home(host: &Host, stack: &StackName, spec: &ServiceSpec, volume: &VolumeName) -> Record {
+pub(crate) fn home(host: &Host, stack: &StackName, spec: &ServiceSpec, volume: &VolumeName) -> Record {
     let claimed = DEPLOYED - 1;
     let since = Hlc::from_wall(before(host, claimed));
     let home = spec.home(stack, volume, since, host.id);
@@ -64,7 +68,7 @@ fn written(host: &Host, ago: u64, register: RecordId, value: &[u8]) -> Record {
     Record::write(register, stamp, hlc, Some(value))
 }
 
-pub(super) const fn anonymous_actor() -> Actor {
+pub(crate) const fn anonymous_actor() -> Actor {
     Actor { node: NodeId([0; 16]), generation: Generation(0) }
 }
 
@@ -73,14 +77,14 @@ pub(crate) fn generation(host: &Host) -> Generation {
     Generation::next(None, before(host, BEGAN).0, 0)
 }
 
-pub(super) fn header(host: &Host, cluster: ClusterId) -> Record {
+pub(crate) fn header(host: &Host, cluster: ClusterId) -> Record {
     let header = codec::encode(&host.config(cluster).header);
     let stamp = Stamp::Sequence { generation: generation(host), sequence: 1 };
     Record::write(RecordId::header(host.id), stamp, Hlc::from_wall(before(host, BEGAN)), Some(&header))
 }
 
 /// Adds the records in which each node publishes the past hours, and the records that settle those hours.
-pub(super) fn close_hours(hosts: &[Host], held: &mut State) {
+pub(crate) fn close_hours(hosts: &[Host], held: &mut State) {
     let publication = |host: &Host| {
         let me = Actor { node: host.id, generation: generation(host) };
         held.held_by(me).publish_hours(host.clock.wall(0))
