@@ -161,7 +161,7 @@ pub fn run_reported(options: &RunOptions, watch: &ProgressCounters) -> Result<(V
     recording.run_log.causes = find_causes(scenario, Seed(shown.seed), scopes, watch);
     let slowest = slower.map(|outcome| Ok::<_, String>((outcome, again(outcome)?))).transpose()?;
     let slowest = slowest.as_ref().map(|(outcome, recording)| (*outcome, recording));
-    let report = Report::new(options, &outcomes, (shown, &recording), slowest)?;
+    let report = Report::new(options, &outcomes, shown, &recording, slowest)?;
     Ok((outcomes, report))
 }
 

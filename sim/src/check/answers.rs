@@ -185,7 +185,7 @@ impl OfService {
     }
 
     fn begin(&mut self, host: HostNo, service: &ServiceKey, place: Place, digest: &mut u64) {
-        let new = || Answered { by: HostSet::default(), weight: weigh(service, place) };
+        let new = || Answered { by: HostSet::default(), weight: weigh(service, place.0, place.1) };
         self.places.entry(place).or_insert_with(new).begin(host, digest);
     }
 
@@ -291,10 +291,10 @@ impl Answers {
 
 /// The digest of a host that answers with exactly these instances.
 pub(crate) fn digest<'a>(instances: impl Iterator<Item = (&'a ReplicaKey, NodeId)>) -> u64 {
-    instances.fold(0, |sum, (replica, node)| sum.wrapping_add(weigh(&replica.service, (replica.slot, node))))
+    instances.fold(0, |sum, (replica, node)| sum.wrapping_add(weigh(&replica.service, replica.slot, node)))
 }
 
-fn weigh(service: &ServiceKey, (slot, node): Place) -> u64 {
+fn weigh(service: &ServiceKey, slot: Slot, node: NodeId) -> u64 {
     mix(mix(hash64(service.service.as_str().as_bytes()), hash64(service.stack.as_str().as_bytes())), {
         let slot = match slot {
             Slot::Number(n) => mix(1, u64::from(n)),

@@ -105,7 +105,8 @@ impl Figures {
     }
 
     /// Records how long a node answered with a dead instance.
-    fn record_stale_answer(&mut self, at: Nanos, since: Nanos, by: HostNo, service: &ServiceKey, (slot, on): Instance) {
+    fn record_stale_answer(&mut self, at: Nanos, since: Nanos, by: HostNo, service: &ServiceKey, instance: Instance) {
+        let (slot, on) = instance;
         self.dns_stale.add(at, at - since);
         self.record_longest("dns-stale", at, since, || {
             let replica = ReplicaKey { service: service.clone(), slot };
@@ -238,7 +239,9 @@ impl Truth {
 
     /// Records that a process exited successfully.
     pub(crate) fn finished(&mut self, at: Nanos, replica: &ReplicaKey, host: HostNo, version: u64) {
-        self.self_exited.get_mut(replica).into_iter().for_each(|(_, succeeded)| *succeeded = true);
+        if let Some((_, succeeded)) = self.self_exited.get_mut(replica) {
+            *succeeded = true;
+        }
         self.finished.entry((replica.clone(), version)).or_insert((host, at));
     }
 

@@ -30,7 +30,9 @@ impl World {
         self.faults.dead.insert(no, (self.now, BTreeSet::new()));
         self.truth.forget_recent_finishes(no, self.now.saturating_sub(p5_jobs::SPREAD_TIME));
         let now = self.now;
-        self.run_log.iter_mut().for_each(|run_log| run_log.failovers.record_crash(now, no));
+        if let Some(run_log) = &mut self.run_log {
+            run_log.failovers.record_crash(now, no);
+        }
         let host = &mut self.hosts[no as usize];
         host.is_on = false;
         host.power += 1;
@@ -43,8 +45,9 @@ impl World {
             // A replica of a global service cannot move to another host.
             if !matches!(replica.slot, Slot::Node(_)) {
                 self.truth.start_failover(self.now, &replica);
-                let run_log = self.run_log.iter_mut();
-                run_log.for_each(|run_log| run_log.failovers.record_loss(now, &replica, no, Loss::Crash));
+                if let Some(run_log) = self.run_log.as_mut() {
+                    run_log.failovers.record_loss(now, &replica, no, Loss::Crash);
+                }
                 self.truth.figures.moves_minimum += 1;
             }
         }

@@ -164,8 +164,12 @@ impl World {
         let mut words: BTreeSet<&'static str> = BTreeSet::new();
         for step in &self.timeline {
             match &step.action {
-                Action::Restart { disk: DiskState::Kept | DiskState::Lost, .. } => drop(words.insert("restart")),
-                Action::Restart { disk: DiskState::Old, .. } => drop(words.insert("old-disk")),
+                Action::Restart { disk: DiskState::Kept | DiskState::Lost, .. } => {
+                    words.insert("restart");
+                }
+                Action::Restart { disk: DiskState::Old, .. } => {
+                    words.insert("old-disk");
+                }
                 Action::Restart { disk: DiskState::OldWithSlowClock, .. } => {
                     words.extend(["old-disk", "old-disk-noticed"])
                 }
@@ -183,8 +187,12 @@ impl World {
                     words.extend(["crash-agents", "restart"]);
                     words.extend(version.map(|to| if to == WireVersion::NEXT { "upgrade" } else { "downgrade" }));
                 }
-                Action::Cut { how: Cut::FlipFlop { .. } | Cut::Swizzle { .. }, .. } => drop(words.insert("clog")),
-                action => drop(words.insert(action.word())),
+                Action::Cut { how: Cut::FlipFlop { .. } | Cut::Swizzle { .. }, .. } => {
+                    words.insert("clog");
+                }
+                action => {
+                    words.insert(action.word());
+                }
             }
         }
         if words.contains("upgrade") {

@@ -31,7 +31,9 @@ impl World {
     /// Records for the report that these hosts are unreachable from now on.
     pub(super) fn record_unreachable(&mut self, hosts: &[HostNo], loss: Loss) {
         let now = self.now;
-        self.run_log.iter_mut().for_each(|run_log| run_log.failovers.record_fault(now, hosts, loss));
+        if let Some(run_log) = &mut self.run_log {
+            run_log.failovers.record_fault(now, hosts, loss);
+        }
     }
 
     /// Clogs each host at a random time in the first half of `within`, and heals it at a random time in the second

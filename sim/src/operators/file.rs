@@ -78,7 +78,8 @@ fn service_from_model(model: &Service, behaviour: &Behaviour, replicas: u32) -> 
 /// The stack's services at this version and time, and the replica count of each.
 pub(crate) fn file(
     scenario: &Scenario,
-    (version, at): (u64, Nanos),
+    version: u64,
+    at: Nanos,
     hosts: u32,
 ) -> (BTreeMap<ServiceName, Service>, BTreeMap<ServiceKey, u32>) {
     let mut services = BTreeMap::new();
@@ -89,7 +90,9 @@ pub(crate) fn file(
         services.insert(key.service.clone(), service(line, version, replicas));
         counts.insert(key, replicas);
     }
-    scenario.service_network.iter().for_each(|network| network.containerize(&mut services));
+    if let Some(network) = &scenario.service_network {
+        network.containerize(&mut services);
+    }
     (services, counts)
 }
 

@@ -56,7 +56,7 @@ impl World {
                 self.operator.next_version();
             }
             let version = self.operator.versions;
-            let (services, counts) = file(&scenario, (version, self.now), hosts);
+            let (services, counts) = file(&scenario, version, self.now, hosts);
             let mode = |key: &ServiceKey| services.get(&key.service).map(|service| service.mode);
             self.truth.record_write(mode);
             if at.len() == 1 {

@@ -71,12 +71,8 @@ pub(super) fn draw(page: &mut Markup, of: &Distribution) {
     page.close();
 }
 
-fn line(page: &mut Markup, (x1, y1): (f64, f64), (x2, y2): (f64, f64), class: &str) {
+fn line(page: &mut Markup, x1: f64, y1: f64, x2: f64, y2: f64, class: &str) {
     page.shape("line", &[("x1", &px(x1)), ("y1", &px(y1)), ("x2", &px(x2)), ("y2", &px(y2)), ("class", &class)]);
-}
-
-fn draw_label(page: &mut Markup, (x, y): (f64, f64), anchor: &str, text: impl std::fmt::Display) {
-    page.leaf("text", &[("x", &px(x)), ("y", &px(y)), ("text-anchor", &anchor), ("class", &"tick")], text);
 }
 
 #[allow(clippy::cast_precision_loss, reason = "for display")]
@@ -92,10 +88,10 @@ fn histogram(page: &mut Markup, of: &Distribution, x: &Scale) {
     let most = bins.iter().copied().max().unwrap_or(1).max(1);
     let step = round_step(most as f64 / 3.0).max(1.0);
     let y = Scale { from: 0.0, to: (most as f64 / step).ceil() * step, start: BARS.0, end: BARS.1 };
-    draw_label(page, (0.0, BARS.1 - 14.0), "start", "samples");
+    page.label(0.0, BARS.1 - 14.0, "start", "samples");
     for (tick, text) in y.ticks(step) {
-        line(page, (LEFT, y.at(tick)), (RIGHT, y.at(tick)), "grid");
-        draw_label(page, (LEFT - 5.0, y.at(tick) + 4.0), "end", text);
+        line(page, LEFT, y.at(tick), RIGHT, y.at(tick), "grid");
+        page.label(LEFT - 5.0, y.at(tick) + 4.0, "end", text);
     }
     for (from, bin) in (0..BINS).map(|bin| x.from + f64::from(bin) * width).zip(bins).filter(|(_, bin)| *bin > 0) {
         let left = x.at(from);
@@ -118,12 +114,12 @@ const POINTS: usize = 400;
 #[allow(clippy::cast_precision_loss, reason = "for display")]
 fn shares(page: &mut Markup, of: &Distribution, x: &Scale) {
     let y = Scale { from: 0.0, to: 100.0, start: SHARES.0, end: SHARES.1 };
-    draw_label(page, (0.0, SHARES.1 - 10.0), "start", "cumulative share");
+    page.label(0.0, SHARES.1 - 10.0, "start", "cumulative share");
     for tick in [0.0, 50.0, 90.0, 100.0] {
-        line(page, (LEFT, y.at(tick)), (RIGHT, y.at(tick)), "grid");
+        line(page, LEFT, y.at(tick), RIGHT, y.at(tick), "grid");
     }
     for tick in [0.0, 50.0, 100.0] {
-        draw_label(page, (LEFT - 5.0, y.at(tick) + 4.0), "end", format!("{tick:.0} %"));
+        page.label(LEFT - 5.0, y.at(tick) + 4.0, "end", format!("{tick:.0} %"));
     }
     let all = of.sorted.len();
     let mut path = format!("M{} {}", px(x.start), px(y.start));
@@ -144,15 +140,15 @@ fn shares(page: &mut Markup, of: &Distribution, x: &Scale) {
 
 fn axis(page: &mut Markup, x: &Scale, step: f64) {
     for bottom in [BARS.0, SHARES.0] {
-        line(page, (LEFT, bottom), (RIGHT, bottom), "axis");
+        line(page, LEFT, bottom, RIGHT, bottom, "axis");
     }
     let (unit, times) = if x.to < 0.01 { ("ms", 1e3) } else { ("s", 1.0) };
     let shown = Scale { from: x.from * times, to: x.to * times, ..*x };
     for (tick, text) in shown.ticks(step * times) {
-        line(page, (shown.at(tick), SHARES.0), (shown.at(tick), SHARES.0 + 4.0), "axis");
-        draw_label(page, (shown.at(tick), SHARES.0 + 16.0), "middle", text);
+        line(page, shown.at(tick), SHARES.0, shown.at(tick), SHARES.0 + 4.0, "axis");
+        page.label(shown.at(tick), SHARES.0 + 16.0, "middle", text);
     }
-    draw_label(page, (RIGHT, SHARES.0 + 32.0), "end", format!("time in {unit}"));
+    page.label(RIGHT, SHARES.0 + 32.0, "end", format!("time in {unit}"));
 }
 
 #[cfg(test)]

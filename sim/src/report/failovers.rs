@@ -2,16 +2,20 @@
 //!
 //! A table summarizes all failovers. Bars show the unfinished ones and then the slowest, each with its notes.
 
+use std::ops::Range;
+
 use std::borrow::Cow;
 
+use super::ReportInput;
+use super::json::Outcome;
 use super::marks::ellipsize;
 use super::markup::{Markup, px};
 use super::scale::{Scale, count, grouped, label, round_step, time};
 use super::tables::{begin_as, end, row};
 use super::time_axis::width;
-use super::{ReportInput, Shown};
 use crate::trace::failover::{Failover, Failovers};
 use crate::trace::measure::seconds;
+use crate::trace::recording::Recording;
 use crate::trace::run_log::Note;
 use crate::world::host_names::HostNames;
 use crate::world::queue::Nanos;
@@ -123,14 +127,14 @@ fn duration(of: &Failover, end: Nanos) -> Nanos {
 /// Draws one section for the shown run and one for the run with the slowest failover. A run without failovers gets
 /// none.
 pub(super) fn draw(page: &mut Markup, input: &ReportInput<'_>) {
-    section(page, (input.shown, input.recording), "Where failovers spent their time", None);
-    if let Some(slowest) = input.slowest {
-        let title = format!("Seed {} had the slowest failover", slowest.0.seed);
-        section(page, slowest, &title, Some(input.command(slowest.0.seed)));
+    section(page, input.shown, input.recording, "Where failovers spent their time", None);
+    if let Some((outcome, recording)) = input.slowest {
+        let title = format!("Seed {} had the slowest failover", outcome.seed);
+        section(page, outcome, recording, &title, Some(input.command(outcome.seed)));
     }
 }
 
-fn section(page: &mut Markup, (shown, recording): Shown<'_>, title: &str, command: Option<String>) {
+fn section(page: &mut Markup, shown: &Outcome, recording: &Recording, title: &str, command: Option<String>) {
     let failovers = &recording.run_log.failovers;
     let all = &failovers.all;
     if all.is_empty() {
@@ -148,7 +152,9 @@ fn section(page: &mut Markup, (shown, recording): Shown<'_>, title: &str, comman
         ready
     );
     page.leaf("p", &[("class", &"quiet")], text);
-    command.into_iter().for_each(|command| page.leaf("pre", &[], command));
+    if let Some(command) = command {
+        page.leaf("pre", &[], command);
+    }
     left_out(page, failovers);
     table(page, all);
     bars(page, all, &recording.names, recording.end);
@@ -217,7 +223,7 @@ fn bars(page: &mut Markup, all: &[Failover], names: &HostNames, end: Nanos) {
         bar(page, &x, of, names, y);
         if of.ready.is_none() {
             let since = steps(of).last().map_or(of.lost, |(.., to)| *to);
-            part(page, &x, (of, y), WAITING, (since, end));
+            part(page, &x, of, y, WAITING.0, WAITING.1, since..end);
         }
         lines(page, of, names, y + ROW);
         y += row_height(of);
@@ -257,18 +263,13 @@ fn bar(page: &mut Markup, x: &Scale, of: &Failover, names: &HostNames, y: f64) {
     page.tooltip_text(&place, ellipsize(&name, 32), title);
     for (index, from, to) in steps(of) {
         let Some(step) = STEPS.get(index) else { continue };
-        part(page, x, (of, y), (step.name, step.class), (from, to));
+        part(page, x, of, y, step.name, step.class, from..to);
     }
 }
 
 /// Draws one step of a bar.
-fn part(
-    page: &mut Markup,
-    x: &Scale,
-    (of, y): (&Failover, f64),
-    (name, class): (&'static str, &'static str),
-    (from, to): (Nanos, Nanos),
-) {
+fn part(page: &mut Markup, x: &Scale, of: &Failover, y: f64, name: &str, class: &str, span: Range<Nanos>) {
+    let Range { start: from, end: to } = span;
     let left = x.at(seconds(from - of.lost));
     let right = x.at(seconds(to - of.lost));
     let place: [(&'static str, &dyn std::fmt::Display); 5] = [

@@ -35,7 +35,7 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, recording: &Recording) {
         let place: [(&'static str, &dyn std::fmt::Display); 4] =
             [("x", &px(LEFT - 6.0)), ("y", &px(y + size / 2.0 + 4.0)), ("text-anchor", &"end"), ("class", &"tick")];
         page.tooltip_text(&place, ellipsize(&name, NAME), &name);
-        row(page, axis, at, (&name, letters), merge_factor, (y, size));
+        draw_row(page, axis, at, merge_factor, Row { host: &name, letters, y, high: size });
     }
     page.close();
 }
@@ -68,8 +68,17 @@ fn pieces(letters: &str, size: usize) -> Vec<(usize, usize, char)> {
     all
 }
 
+/// The samples of one host, and their place in the drawing.
+struct Row<'a> {
+    host: &'a str,
+    letters: &'a str,
+    y: f64,
+    high: f64,
+}
+
 /// Draws one row: a converged background, overlaid with the spans in which the node diverged or was down.
-fn row(page: &mut Markup, axis: &Axis, at: &[f64], (host, letters): (&str, &str), size: usize, (y, high): (f64, f64)) {
+fn draw_row(page: &mut Markup, axis: &Axis, at: &[f64], size: usize, row: Row<'_>) {
+    let Row { host, letters, y, high } = row;
     let moment = |index: usize| index.checked_sub(1).and_then(|before| at.get(before)).copied().unwrap_or(0.0);
     let end = at.last().copied().unwrap_or(0.0);
     let mut piece = |from: f64, to: f64, class: &'static str, what: &str| {

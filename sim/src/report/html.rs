@@ -86,12 +86,14 @@ fn verdict(page: &mut Markup, input: &ReportInput<'_>) {
         numbered.map(|(number, violation)| (outcome.seed, (number, violation)))
     });
     let total = each.clone().count();
-    each.clone().take(AT_ONCE).for_each(|(seed, violation)| broken_promise(page, input, seed, violation));
+    each.clone()
+        .take(AT_ONCE)
+        .for_each(|(seed, (number, violation))| broken_promise(page, input, seed, number, violation));
     if total > AT_ONCE {
         page.open("details", &[]);
         page.leaf("summary", &[], format!("{} more", total.min(MAX_VIOLATIONS) - AT_ONCE));
         let more = each.take(MAX_VIOLATIONS).skip(AT_ONCE);
-        more.for_each(|(seed, violation)| broken_promise(page, input, seed, violation));
+        more.for_each(|(seed, (number, violation))| broken_promise(page, input, seed, number, violation));
         page.close();
     }
     if total > MAX_VIOLATIONS {
@@ -100,7 +102,7 @@ fn verdict(page: &mut Markup, input: &ReportInput<'_>) {
     page.close();
 }
 
-fn broken_promise(page: &mut Markup, input: &ReportInput<'_>, seed: u64, (number, violation): (usize, &Violation)) {
+fn broken_promise(page: &mut Markup, input: &ReportInput<'_>, seed: u64, number: usize, violation: &Violation) {
     page.open("article", &[]);
     page.leaf("h3", &[], format!("{} at {:.3} s, seed {seed}", violation.invariant, violation.at_s));
     page.leaf("p", &[], ellipsize(&violation.what, MAX_DETAIL));

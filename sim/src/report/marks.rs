@@ -79,18 +79,19 @@ pub(super) fn ellipsize(text: &str, most: usize) -> String {
 
 /// Returns one mark for each step of a script.
 pub(super) fn marks(script: &[Step], network: &Conditions, names: &HostNames) -> Vec<Mark> {
-    let mark = |(index, step): (usize, &Step)| {
+    let mut marks = Vec::new();
+    for (index, step) in script.iter().enumerate() {
         let argument = step.action.argument(network);
-        Mark {
+        marks.push(Mark {
             at_s: seconds(step.at),
             until_s: until(step, script.get(index + 1..).unwrap_or_default()).map(seconds),
             action: step.action.word().to_owned(),
             label: names.listed(&argument),
             argument,
             kind: kind(&step.action),
-        }
-    };
-    script.iter().enumerate().map(mark).collect()
+        });
+    }
+    marks
 }
 
 const fn kind(action: &Action) -> Kind {

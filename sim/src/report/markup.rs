@@ -61,6 +61,11 @@ impl Markup {
         self.close();
     }
 
+    /// Writes the label of a tick or a legend in a drawing. `anchor` is `start`, `middle` or `end`.
+    pub(super) fn label(&mut self, x: f64, y: f64, anchor: &str, text: impl Display) {
+        self.leaf("text", &[("x", &px(x)), ("y", &px(y)), ("text-anchor", &anchor), ("class", &"tick")], text);
+    }
+
     /// Writes an SVG text with a tooltip.
     pub(super) fn tooltip_text(&mut self, attributes: &Attributes<'_>, text: impl Display, title: impl Display) {
         self.open("text", attributes);

@@ -57,7 +57,8 @@ impl Report {
     pub(crate) fn new(
         options: &RunOptions,
         outcomes: &[Outcome],
-        (shown, recording): Shown<'_>,
+        shown: &Outcome,
+        recording: &Recording,
         slowest: Option<Shown<'_>>,
     ) -> Result<Self, String> {
         let suspects: Vec<_> = shown.violations.iter().filter_map(|violation| violation.replica.as_ref()).collect();
@@ -249,7 +250,7 @@ mod tests {
         let outcomes: Vec<Outcome> = [first].into_iter().chain(rest).collect();
         let options =
             RunOptions { scenario: "kill-one".to_owned(), nodes: Some(HOSTS), seeds: 0..=399, jobs: 1, json: false };
-        let report = Report::new(&options, &outcomes, (&outcomes[0], &recording()), None).expect("it can be written");
+        let report = Report::new(&options, &outcomes, &outcomes[0], &recording(), None).expect("it can be written");
         assert!(report.html.len() < 1_500_000, "{} bytes", report.html.len());
         assert_eq!(report.html.matches("What led to it").count(), 20, "each broken promise of the run that is shown");
         assert!(report.html.contains("7960 more are in report.json"));
@@ -265,7 +266,8 @@ mod tests {
         let outcomes = [outcome(3), Outcome { violations: Vec::new(), ..outcome(17) }];
         let options = RunOptions { scenario: "kill-one".to_owned(), nodes: None, seeds: 3..=17, jobs: 1, json: false };
         let shown = (&outcomes[0], &recording());
-        let report = Report::new(&options, &outcomes, shown, Some((&outcomes[1], &slow))).expect("it can be written");
+        let report =
+            Report::new(&options, &outcomes, shown.0, shown.1, Some((&outcomes[1], &slow))).expect("it can be written");
         for part in ["Seed 17 had the slowest failover", "kill-one --seed 17", "n3 died; ready on n4 after 25"] {
             assert!(report.html.contains(part), "no {part}");
         }

@@ -149,7 +149,7 @@ fn draw_chart(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
     for (tick, text) in y.ticks(step) {
         let at = px(y.at(tick));
         page.shape("line", &[("x1", &px(x.start)), ("x2", &px(x.end)), ("y1", &at), ("y2", &at), ("class", &"grid")]);
-        text_at(page, (x.start - 6.0, y.at(tick) + 4.0), "end", text);
+        page.label(x.start - 6.0, y.at(tick) + 4.0, "end", text);
     }
     // Always label the largest size, and the others where they fit.
     let mut free = WIDTH;
@@ -158,17 +158,17 @@ fn draw_chart(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
         let name = grouped(u64::from(row.nodes));
         let half = width(&name) / 2.0;
         if at + half <= free {
-            text_at(page, (at, HEIGHT - 18.0), "middle", name);
+            page.label(at, HEIGHT - 18.0, "middle", name);
             free = at - half - 4.0;
         }
     }
-    text_at(page, (x.end, HEIGHT - 4.0), "end", "nodes");
+    page.label(x.end, HEIGHT - 4.0, "end", "nodes");
     let mut left = x.end;
     for curve in chart.curves.iter().rev() {
         left -= width(curve.name) + 26.0;
         let class = format!("line {}", curve.class);
         page.shape("line", &[("x1", &px(left)), ("x2", &px(left + 14.0)), ("y1", &26), ("y2", &26), ("class", &class)]);
-        text_at(page, (left + 18.0, 30.0), "start", curve.name);
+        page.label(left + 18.0, 30.0, "start", curve.name);
     }
     for curve in &chart.curves {
         let points: Vec<(f64, f64, &SizeRow, f64)> = sweep
@@ -184,10 +184,6 @@ fn draw_chart(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
             page.tooltip("circle", &[("cx", &px(x)), ("cy", &px(y)), ("r", &3), ("class", &curve.class)], title);
         }
     }
-}
-
-fn text_at(page: &mut Markup, (x, y): (f64, f64), anchor: &str, text: impl std::fmt::Display) {
-    page.leaf("text", &[("x", &px(x)), ("y", &px(y)), ("text-anchor", &anchor), ("class", &"tick")], text);
 }
 
 fn table(page: &mut Markup, sweep: &Sweep) {

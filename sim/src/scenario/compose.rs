@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dunlin_compose::{ParseOptions, Project, Source};
 use dunlin_core::storage::{Cluster, Deploy, LocalPath, Survey};
-use dunlin_gossip::model::{Service, ServiceName, Waves};
+use dunlin_gossip::model::Waves;
 
 use super::model::line;
 use super::notation::TEXT;
@@ -80,7 +80,8 @@ fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Pr
 }
 
 fn services(project: &Project) -> Vec<ServiceLine> {
-    let of = |(name, service): (&ServiceName, &Service)| {
+    let mut lines = Vec::new();
+    for (name, service) in &project.services {
         let mut service = service.clone();
         // The simulator has a single stack. An affinity that names the project's own stack refers to that stack.
         for affinity in &mut service.spec.placing.affinities {
@@ -88,9 +89,9 @@ fn services(project: &Project) -> Vec<ServiceLine> {
                 affinity.stack = None;
             }
         }
-        line(name.as_str(), service, project.policies.get(name).copied().unwrap_or_default())
-    };
-    project.services.iter().map(of).collect()
+        lines.push(line(name.as_str(), service, project.policies.get(name).copied().unwrap_or_default()));
+    }
+    lines
 }
 
 fn waves(asked: Waves, hosts: u32) -> WaveLine {

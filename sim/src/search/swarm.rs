@@ -343,7 +343,9 @@ impl Draw {
     fn crons(&mut self, services: &mut [ServiceLine], rng: Rng) {
         let mut rng = std::mem::replace(&mut self.rng, rng);
         let index = usize::try_from(self.rng.below(9)).unwrap_or(usize::MAX);
-        if let (Some(line), Ok(calendar)) = (services.get_mut(index), parse("* * * * *")) {
+        if let Some(line) = services.get_mut(index)
+            && let Ok(calendar) = parse("* * * * *")
+        {
             line.behaviour.finish_ms = self.pick(&[100, 5_000, 30_000, 70_000]);
             line.behaviour.bad_version = 0;
             line.rollout = RolloutPolicy::default();

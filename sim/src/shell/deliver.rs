@@ -170,7 +170,9 @@ impl World {
     }
 
     fn sent(&mut self, no: HostNo, bytes: u64, kind: Kind) {
-        self.run_log.iter_mut().for_each(|run_log| run_log.sent(kind, bytes));
+        if let Some(run_log) = &mut self.run_log {
+            run_log.sent(kind, bytes);
+        }
         let host = &mut self.hosts[no as usize];
         host.bytes_sent += bytes;
         host.messages_sent += 1;
@@ -199,7 +201,7 @@ impl World {
     }
 
     /// Delivers a packet, unless either end has a new key. A reinstalled host thus gets no packets for its old node.
-    pub(crate) fn packet_arrives(&mut self, (from, to): (HostNo, HostNo), seal: Seal, bytes: Vec<u8>) {
+    pub(crate) fn packet_arrives(&mut self, from: HostNo, to: HostNo, seal: Seal, bytes: Vec<u8>) {
         let host = &mut self.hosts[to as usize];
         if !host.is_on {
             self.net.counters.black_holed += 1;
@@ -442,7 +444,7 @@ impl World {
         if let Some(run_log) = run_log {
             let all = || hosts.iter().filter(|host| host.is_up()).count();
             let changed: Option<Vec<_>> = changed().map(Iterator::collect);
-            run_log.failovers.record_dns_change(*now, (no, service), changed.as_deref(), all, has);
+            run_log.failovers.record_dns_change(*now, no, service, changed.as_deref(), all, has);
         }
     }
 
@@ -469,7 +471,9 @@ impl World {
             let both = Subjects::of_hosts([no, about]);
             self.truth.figures.false_positives += 1;
             self.truth.figures.record_case("false-positives", now, both, format!("host {no} saw host {about} down"));
-            self.run_log.iter_mut().for_each(|run_log| run_log.record_false_positive(now, no, about));
+            if let Some(run_log) = &mut self.run_log {
+                run_log.record_false_positive(now, no, about);
+            }
         }
         if let Some(after) = self.faults.detected(no, about, self.now) {
             self.truth.figures.detect.add(self.now, after);

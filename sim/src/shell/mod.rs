@@ -169,7 +169,7 @@ impl World {
         self.count(&event);
         match event {
             Event::Deadline { .. } | Event::Turn { .. } => {}
-            Event::Packet { from, to, seal, bytes } => self.packet_arrives((from, to), seal, bytes),
+            Event::Packet { from, to, seal, bytes } => self.packet_arrives(from, to, seal, bytes),
             Event::Refused { to, about } => {
                 let node = self.hosts[about as usize].id;
                 self.feed(to, Input::Gossip(GossipInput::Refused { node }));
@@ -360,7 +360,9 @@ impl World {
                 let is_due = p7_share::note_start(self, &replica, &run) || self.is_evicted(&replica);
                 self.truth.started(self.now, &replica, run, is_due);
                 let now = self.now;
-                self.run_log.iter_mut().for_each(|run_log| run_log.failovers.started(now, &replica, no));
+                if let Some(run_log) = &mut self.run_log {
+                    run_log.failovers.started(now, &replica, no);
+                }
                 p5_jobs::note(self, &replica, &behaviour);
                 p3_host_faults::check_start(self, no, &replica);
                 p6_at_most_one::check(self, &replica);

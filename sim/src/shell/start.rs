@@ -86,7 +86,7 @@ impl PastBuilder<'_> {
     fn deploy(&mut self) -> Option<AckedWrite> {
         let version = self.world.operator.next_version();
         let scenario = Arc::clone(&self.world.scenario);
-        let (services, counts) = file(&scenario, (version, 0), scenario.hosts);
+        let (services, counts) = file(&scenario, version, 0, scenario.hosts);
         let policies = policies(&scenario.services, scenario.hosts);
         let base = base(&self.world.hosts, self.held.clone());
         let mut agent = Agent::boot(&base, 0, self.world);

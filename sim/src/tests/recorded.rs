@@ -155,8 +155,10 @@ fn listed_tasks_run_on_nodes_with_their_devices() -> Result<(), String> {
 /// Places one task list of the GPU trace with the real placement code. `demand` is in percent of all GPUs.
 fn placed(
     folder: &Path,
-    (tasks, demand): (&str, u32),
-    (in_flight, departures): (usize, u32),
+    tasks: &str,
+    demand: u32,
+    in_flight: usize,
+    departures: u32,
     seeds: RangeInclusive<u64>,
 ) -> Result<Vec<PlacementResult>, String> {
     let list = |name: &str| {
@@ -179,7 +181,7 @@ fn placed(
 
 /// Returns the allocated percentage of all GPUs, averaged over seeds 1 to 5.
 fn allocated(folder: &Path, in_flight: usize) -> Result<f64, String> {
-    let runs = placed(folder, ("default", 130), (in_flight, 0), 1..=5)?;
+    let runs = placed(folder, "default", 130, in_flight, 0, 1..=5)?;
     Ok(runs.iter().map(|run| run.gpu_allocated_pct).sum::<f64>() / runs.len() as f64)
 }
 
@@ -199,7 +201,7 @@ fn the_other_lists_are_packed_no_worse_than_by_the_published_best_fit() -> Resul
     let Some(folder) = data(test) else { return Ok(()) };
     for (tasks, best_fit) in [("gpushare40", 91.7), ("gpuspec10", 93.3), ("multigpu30", 94.7)] {
         // One seed is enough: seeds differ by tenths of a percent, and the margin is over one percent.
-        for run in placed(&folder, (tasks, 130), (1, 0), 1..=1)? {
+        for run in placed(&folder, tasks, 130, 1, 0, 1..=1)? {
             assert!(run.gpu_allocated_pct >= best_fit, "{tasks}: {run:#?}");
         }
     }
@@ -218,10 +220,10 @@ fn the_gpu_trace_is_packed_as_well_by_many_who_decide_at_once() -> Result<(), St
 fn the_gpu_trace_finds_its_places_and_keeps_them_while_nodes_come_and_go() -> Result<(), String> {
     let test = "the_gpu_trace_finds_its_places_and_keeps_them_while_nodes_come_and_go";
     let Some(folder) = data(test) else { return Ok(()) };
-    for run in placed(&folder, ("default", 90), (1, 0), 1..=2)? {
+    for run in placed(&folder, "default", 90, 1, 0, 1..=2)? {
         assert_eq!(run.tasks_placed, run.tasks_offered, "{run:#?}");
     }
-    for run in placed(&folder, ("default", 95), (1, 600), 1..=2)? {
+    for run in placed(&folder, "default", 95, 1, 600, 1..=2)? {
         assert!(run.gpu_allocated_pct >= run.allocated_before_departures_pct, "{run:#?}");
         // At this demand, a task that lost its node may find no other.
         let homeless = (run.tasks_offered - run.tasks_placed) as u64;

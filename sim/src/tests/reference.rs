@@ -27,7 +27,11 @@ fn examples() -> Vec<(usize, String)> {
                 open = true;
             }
             "```" => open = false,
-            text if open => blocks.last_mut().into_iter().for_each(|(_, block)| block.push_str(&format!("{text}\n"))),
+            text if open => {
+                if let Some((_, block)) = blocks.last_mut() {
+                    block.push_str(&format!("{text}\n"));
+                }
+            }
             _ => {}
         }
     }

@@ -367,7 +367,8 @@ impl Failovers {
     pub(crate) fn record_dns_change(
         &mut self,
         at: Nanos,
-        (by, service): (HostNo, &ServiceKey),
+        by: HostNo,
+        service: &ServiceKey,
         changed: Option<&[Instance]>,
         all: impl Fn() -> usize,
         answers: impl Fn(Slot, HostNo) -> bool,
@@ -468,7 +469,8 @@ mod tests {
         for (at, by) in [(70, 2), (75, 1), (80, 3)] {
             failovers.record_dns_change(
                 at,
-                (by, &replica.service),
+                by,
+                &replica.service,
                 None,
                 || 3,
                 |slot, host| slot == replica.slot && host == 2,

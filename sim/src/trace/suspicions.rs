@@ -65,11 +65,15 @@ impl SuspicionTable {
     pub(crate) fn record_member_state(&mut self, at: Nanos, by: HostNo, about: HostNo, state: MemberState) {
         match state {
             MemberState::Suspect => {
-                self.cell_mut(by, about)
-                    .into_iter()
-                    .for_each(|suspicion| *suspicion = Suspicion { suspected: at, down: 0 });
+                if let Some(suspicion) = self.cell_mut(by, about) {
+                    *suspicion = Suspicion { suspected: at, down: 0 };
+                }
             }
-            MemberState::Down => self.cell_mut(by, about).into_iter().for_each(|suspicion| suspicion.down = at),
+            MemberState::Down => {
+                if let Some(suspicion) = self.cell_mut(by, about) {
+                    suspicion.down = at;
+                }
+            }
             MemberState::Alive => self.clear(by, about),
             MemberState::Left => {}
         }

@@ -105,7 +105,9 @@ impl Links {
 
     pub(crate) fn remove(&mut self, number: u64) {
         let place = usize::try_from(number).ok().and_then(|number| self.all.get_mut(number));
-        place.into_iter().for_each(|link| *link = None);
+        if let Some(link) = place {
+            *link = None;
+        }
     }
 
     /// The numbers of the existing links, in order.
@@ -217,14 +219,20 @@ impl Net {
     fn why_cut(&self, from: HostNo, to: HostNo) -> &'static str {
         let sender = self.faults_of(from);
         let receiver = self.faults_of(to);
-        match () {
-            () if sender.side != receiver.side => "partition",
-            () if receiver.firewalled => "refuse",
-            () if sender.mute && sender.deaf || receiver.mute && receiver.deaf => "clog",
-            () if sender.mute => "mute",
-            () if receiver.deaf => "deafen",
-            () if !self.severed.contains(&(to, from)) => "half-sever",
-            () => "sever",
+        if sender.side != receiver.side {
+            "partition"
+        } else if receiver.firewalled {
+            "refuse"
+        } else if sender.mute && sender.deaf || receiver.mute && receiver.deaf {
+            "clog"
+        } else if sender.mute {
+            "mute"
+        } else if receiver.deaf {
+            "deafen"
+        } else if !self.severed.contains(&(to, from)) {
+            "half-sever"
+        } else {
+            "sever"
         }
     }
 

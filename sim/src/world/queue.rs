@@ -63,7 +63,9 @@ impl<E> Queue<E> {
         self.sequence += 1;
         let key = Reverse(key(at, self.sequence, place));
         if std::mem::take(&mut self.is_top_popped) {
-            self.heap.peek_mut().into_iter().for_each(|mut first| *first = key);
+            if let Some(mut first) = self.heap.peek_mut() {
+                *first = key;
+            }
         } else {
             self.heap.push(key);
         }

@@ -209,7 +209,9 @@ impl Processes {
             DriverCommand::Start(spec) => self.start(*spec, now, clock, rng),
             DriverCommand::Extend { alloc, until } => {
                 let lease = self.all.get_mut(&alloc).and_then(|process| process.lease.as_mut());
-                lease.into_iter().for_each(|lease| *lease = until.max(*lease));
+                if let Some(lease) = lease {
+                    *lease = until.max(*lease);
+                }
                 Vec::new()
             }
             DriverCommand::Stop { alloc, stop } => {

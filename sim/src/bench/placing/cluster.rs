@@ -105,7 +105,9 @@ impl<'a> Cluster<'a> {
             }
         }
         self.displaced += displaced.len() as u64;
-        if let (Some(left), Some(host)) = (self.left.get_mut(gone), self.hosts.get(gone)) {
+        if let Some(left) = self.left.get_mut(gone)
+            && let Some(host) = self.hosts.get(gone)
+        {
             *left = FreeCapacity::all(host);
         }
         self.displaced_now.append(&mut displaced);

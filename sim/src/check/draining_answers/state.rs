@@ -58,7 +58,9 @@ impl Withdrawals {
         };
         match changed {
             Some(some) => some.for_each(|instance| {
-                of_service.get_mut(&instance).into_iter().for_each(|withdrawal| see(instance, withdrawal));
+                if let Some(withdrawal) = of_service.get_mut(&instance) {
+                    see(instance, withdrawal);
+                }
             }),
             None => of_service.iter_mut().for_each(|(instance, withdrawal)| see(*instance, withdrawal)),
         }

@@ -202,7 +202,9 @@ pub(super) fn add_taints_and_labels(scenario: &mut Scenario, mut rng: Rng) {
 /// Gives half of the services that have canaries two or three canaries, up to their replica count.
 pub(super) fn canaries(services: &mut [ServiceLine], mut rng: Rng) {
     for line in services {
-        if let (Some(canary), Count::Fixed(replicas)) = (&mut line.rollout.canary, line.replicas) {
+        if let Some(canary) = &mut line.rollout.canary
+            && let Count::Fixed(replicas) = line.replicas
+        {
             canary.count = pick(&mut rng, &[1, 1, 2, 3]).min(replicas);
         }
     }

@@ -123,7 +123,9 @@ impl World {
     /// estimate made when it was sent.
     pub(crate) fn track_arrival(&mut self, at: Option<Nanos>) {
         let now = self.now;
-        self.checks.tracker.iter_mut().for_each(|tracker| tracker.track_arrival(now, at));
+        if let Some(tracker) = &mut self.checks.tracker {
+            tracker.track_arrival(now, at);
+        }
     }
 
     /// Returns the causes of a violation. Call it once the run has reached the time of the violation.

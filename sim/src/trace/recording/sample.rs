@@ -88,7 +88,9 @@ impl World {
         let Some(node) = well.and_then(|no| self.hosts[no as usize].node.as_ref()) else { return };
         let why = node_view::waiting(node);
         let by = well.unwrap_or_default();
-        self.run_log.iter_mut().for_each(|run_log| run_log.failovers.record_wait_reasons(at, by, &why));
+        if let Some(run_log) = &mut self.run_log {
+            run_log.failovers.record_wait_reasons(at, by, &why);
+        }
     }
 
     /// True if the cluster wants a replica that is ready nowhere.
