@@ -19,22 +19,23 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     let Some(last) = last.filter(|_| !world.scenario.may_miss && world.operator.refused.is_empty()) else {
         return Ok(());
     };
-    let differs = |host: &Host| {
-        let node = host.node.as_ref()?;
-        match &last.action {
-            Action::Remove { .. } => {
-                node_view::any_service(node).map(|key| format!("{key} in force, which was removed"))
-            }
-            Action::Scale { service, replicas, .. } => {
-                let wanted = Some(replicas.among(world.host_count()));
-                let of_service = node_view::modes(node).find(|(key, _)| key.service.as_str() == service);
-                let mode = of_service.and_then(|(_, mode): (_, Mode)| mode.count());
-                (mode != wanted).then(|| format!("{service} in force as {mode:?}, last scaled to {wanted:?}"))
-            }
-            _ => None,
-        }
-    };
-    let found = world.checked_hosts().find_map(|host| differs(host).map(|what| (host.no, what)));
+    let found =
+        world.checked_hosts().find_map(|host| difference(world, host, &last.action).map(|what| (host.no, what)));
     let Some((no, what)) = found else { return Ok(()) };
     Err(Broken { invariant: "p2-durability", about: Subjects::of_hosts([no]), detail: format!("host {no} has {what}") })
+}
+
+/// Describes how a node's state differs from the last write, if it does.
+fn difference(world: &World, host: &Host, last: &Action) -> Option<String> {
+    let node = host.node.as_ref()?;
+    match last {
+        Action::Remove { .. } => node_view::any_service(node).map(|key| format!("{key} in force, which was removed")),
+        Action::Scale { service, replicas, .. } => {
+            let wanted = Some(replicas.among(world.host_count()));
+            let of_service = node_view::modes(node).find(|(key, _)| key.service.as_str() == service);
+            let mode = of_service.and_then(|(_, mode): (_, Mode)| mode.count());
+            (mode != wanted).then(|| format!("{service} in force as {mode:?}, last scaled to {wanted:?}"))
+        }
+        _ => None,
+    }
 }

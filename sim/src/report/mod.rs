@@ -265,9 +265,8 @@ mod tests {
         slow.run_log.failovers.ready(26 * SECOND, &replica, 4, []);
         let outcomes = [outcome(3), Outcome { violations: Vec::new(), ..outcome(17) }];
         let options = RunOptions { scenario: "kill-one".to_owned(), nodes: None, seeds: 3..=17, jobs: 1, json: false };
-        let shown = (&outcomes[0], &recording());
-        let report =
-            Report::new(&options, &outcomes, shown.0, shown.1, Some((&outcomes[1], &slow))).expect("it can be written");
+        let report = Report::new(&options, &outcomes, &outcomes[0], &recording(), Some((&outcomes[1], &slow)))
+            .expect("it can be written");
         for part in ["Seed 17 had the slowest failover", "kill-one --seed 17", "n3 died; ready on n4 after 25"] {
             assert!(report.html.contains(part), "no {part}");
         }

@@ -94,38 +94,42 @@ fn host(row: &Row<'_>, at: usize, names: &mut BTreeSet<String>) -> Result<Host, 
 /// Parses each node's name, `zone` and labels (columns such as `label.disk`) from a list of nodes.
 pub(crate) fn places(file: &str, text: &str) -> Result<Vec<Place>, String> {
     let table = Table::read(file, text, &[])?;
-    let place = |row: Row<'_>| {
-        let named = NAMES.into_iter().find_map(|column| Some((column, row.text(column)?)));
-        let name = |(column, text): (&str, &str)| match NodeName::new(text) {
-            Ok(_) if text.contains('.') => {
-                Err(row.error(column, "a node's name must not contain dots; write only its first label"))
-            }
-            name => name.map_err(|e| row.error(column, &e.to_string())),
-        };
-        let labels = row.texts_after(LABEL).map(|(label, value)| (label.to_owned(), value.to_owned()));
-        Ok(Place {
-            name: named.map(name).transpose()?,
-            zone: row.text("zone").unwrap_or_default().to_owned(),
-            labels: labels.collect(),
-        })
+    table.rows().map(|row| place(&row)).collect()
+}
+
+/// Parses one node's name, zone and labels.
+fn place(row: &Row<'_>) -> Result<Place, String> {
+    let named = NAMES.into_iter().find_map(|column| Some((column, row.text(column)?)));
+    let name = |(column, text): (&str, &str)| match NodeName::new(text) {
+        Ok(_) if text.contains('.') => {
+            Err(row.error(column, "a node's name must not contain dots; write only its first label"))
+        }
+        name => name.map_err(|e| row.error(column, &e.to_string())),
     };
-    table.rows().map(place).collect()
+    let labels = row.texts_after(LABEL).map(|(label, value)| (label.to_owned(), value.to_owned()));
+    Ok(Place {
+        name: named.map(name).transpose()?,
+        zone: row.text("zone").unwrap_or_default().to_owned(),
+        labels: labels.collect(),
+    })
 }
 
 /// Parses each task's `creation_time` and `deletion_time` from a list of tasks.
 pub(crate) fn stays(file: &str, text: &str) -> Result<Vec<Stay>, String> {
     let table = Table::read(file, text, &["creation_time", "deletion_time"])?;
-    let stay = |row: Row<'_>| {
-        let arrival = row.number("creation_time", MAX_AMOUNT)?;
-        let arrival =
-            arrival.ok_or_else(|| row.error("creation_time", "is empty; write the task's start time in seconds"))?;
-        let departure = row.number("deletion_time", MAX_AMOUNT)?;
-        if departure.is_some_and(|departure| departure < arrival) {
-            return Err(row.error("deletion_time", "is before creation_time; swap the two"));
-        }
-        Ok((arrival, departure))
-    };
-    table.rows().map(stay).collect()
+    table.rows().map(|row| stay(&row)).collect()
+}
+
+/// Parses one task's start and end.
+fn stay(row: &Row<'_>) -> Result<Stay, String> {
+    let arrival = row.number("creation_time", MAX_AMOUNT)?;
+    let arrival =
+        arrival.ok_or_else(|| row.error("creation_time", "is empty; write the task's start time in seconds"))?;
+    let departure = row.number("deletion_time", MAX_AMOUNT)?;
+    if departure.is_some_and(|departure| departure < arrival) {
+        return Err(row.error("deletion_time", "is before creation_time; swap the two"));
+    }
+    Ok((arrival, departure))
 }
 
 /// Parses a list of tasks. It requires `cpu_milli` and `memory_mib`. `num_gpu`, `gpu_milli` (thousandths of one GPU)
