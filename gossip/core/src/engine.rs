@@ -195,7 +195,7 @@ impl Gossip {
         let seed = seed.split("gossip");
         let has_records = !boot.records.is_empty();
         let (state, roster, ops, needs_copy, downtime) = Self::restore(me, &mut boot, out);
-        let (membership, is_shared) = Self::initial_membership(&config, &boot, (&roster, has_records), seed, now);
+        let (membership, is_shared) = Self::initial_membership(&config, &boot, &roster, has_records, seed, now);
         let mut rng = seed.split("links").rng();
         let timing = config.timing;
         // Wait a full period: after a power cut, all clocks may be equally wrong until they are set.

@@ -61,7 +61,9 @@ impl Roster {
     pub fn load(&mut self, state: &State, mut report: impl FnMut(PeerChange)) {
         let removals = state.of_kind(Kind::REMOVAL).filter_map(|(id, _)| node_of(id));
         self.removed = removals.collect();
-        self.removed.iter().for_each(|node| report(PeerChange::Removed { node: *node }));
+        for node in &self.removed {
+            report(PeerChange::Removed { node: *node });
+        }
         let nodes: Vec<NodeId> = state.of_kind(Kind::ROSTER).filter_map(|(id, _)| node_of(id)).collect();
         let changes = nodes.into_iter().filter_map(|node| self.refresh(state, node));
         changes.chain(state.forgotten_nodes().map(|node| PeerChange::Forgotten { node })).for_each(report);

@@ -35,7 +35,7 @@ pub fn dotenv(sources: &[Source<'_>], given: &dyn Fn(&str) -> Option<String>) ->
     let mut found = VariableMap::new();
     let mut budget = MAX_EXPANDED;
     for source in sources {
-        read((source.text, log.register_file(source.file)), given, &mut budget, &mut found, &mut log);
+        read(source.text, log.register_file(source.file), given, &mut budget, &mut found, &mut log);
     }
     let is_clean = log.is_clean();
     let (errors, warnings) = log.finish();
@@ -49,7 +49,8 @@ pub(crate) type VariableMap = BTreeMap<String, (String, Mark)>;
 /// Parses one file and adds its variables to `found`. `given` looks up the variables that take precedence in
 /// expansions. `budget` is the number of bytes that expansions may still produce.
 pub(crate) fn read(
-    (text, file): (&str, u32),
+    text: &str,
+    file: u32,
     given: Variables<'_>,
     budget: &mut usize,
     found: &mut VariableMap,
@@ -63,7 +64,7 @@ pub(crate) fn read(
         if let Some((name, template)) = variable {
             let known = |key: &str| given(key).or_else(|| found.get(key).map(|(value, _)| value.clone()));
             let value = match template {
-                Some(template) => interpolate::expand_secret(&template, (name, mark), &known, budget, log),
+                Some(template) => interpolate::expand_secret(&template, name, mark, &known, budget, log),
                 None => given(name),
             };
             found.extend(value.map(|value| (name.to_string(), (value, mark))));
@@ -75,7 +76,7 @@ pub(crate) fn read(
 }
 
 /// Parses a file with `format: raw` into `found`. Its values are literal, including quotes, `#` and dollar signs.
-pub(crate) fn read_raw((text, file): (&str, u32), given: Variables<'_>, found: &mut VariableMap, log: &mut Log<'_>) {
+pub(crate) fn read_raw(text: &str, file: u32, given: Variables<'_>, found: &mut VariableMap, log: &mut Log<'_>) {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (text, line) in text.lines().zip(1..) {
         let text = text.trim_start();
@@ -235,11 +236,11 @@ mod tests {
         let mut found = VariableMap::new();
         let mut log = Log::new("f");
         let text = "A=\"b\" # c\n\n  # d\n  B='$A' \r\nGIVEN\nGONE\nC=";
-        read_raw((text, 0), &|name| (name == "GIVEN").then(|| "here".into()), &mut found, &mut log);
+        read_raw(text, 0, &|name| (name == "GIVEN").then(|| "here".into()), &mut found, &mut log);
         let values: Vec<(&str, &str)> =
             found.iter().map(|(name, (value, _))| (name.as_str(), value.as_str())).collect();
         assert_eq!(values, [("A", "\"b\" # c"), ("B", "'$A' "), ("C", ""), ("GIVEN", "here")]);
-        read_raw(("A=b\nsome words=c", 0), &|_| None, &mut found, &mut log);
+        read_raw("A=b\nsome words=c", 0, &|_| None, &mut found, &mut log);
         assert_eq!(log.finish().0.iter().map(|diagnostic| diagnostic.line).collect::<Vec<_>>(), [2]);
     }
 

@@ -37,7 +37,8 @@ pub(crate) fn expand_tree(
 /// Expands the variables in one value of a variable file. Logs an error and returns `None` if the value is invalid.
 pub(crate) fn expand_secret(
     text: &str,
-    (path, mark): (&str, Mark),
+    path: &str,
+    mark: Mark,
     variables: Variables<'_>,
     budget: &mut usize,
     log: &mut Log<'_>,

@@ -172,7 +172,9 @@ impl Node {
     /// Takes the names and unowned replicas from the base, and marks this node's own replicas for another check.
     pub(crate) fn inherit_from_base(&mut self, base: &Base) {
         self.names = base.names.clone();
-        base.untaken.iter().for_each(|replica| self.scheduler.mark(replica.clone()));
+        for replica in &base.untaken {
+            self.scheduler.mark(replica.clone());
+        }
         let own = base.view.nodes().get(&self.me).into_iter().flat_map(|known| known.allocations.values());
         for alloc in own {
             self.names.mark_place(&alloc.replica, self.me);
@@ -193,7 +195,9 @@ impl Node {
         self.journal.touch_everything();
         let unheard = self.view.nodes().values().filter(|n| n.state.is_none());
         let replicas: Vec<_> = unheard.flat_map(|n| n.allocations.values().map(|a| a.replica.clone())).collect();
-        replicas.into_iter().for_each(|replica| self.scheduler.mark(replica));
+        for replica in replicas {
+            self.scheduler.mark(replica);
+        }
         self.release_dependents(None);
         // A cron run on such a node no longer blocks the next run.
         self.mark_all_crons();
@@ -249,7 +253,9 @@ impl Node {
     pub(crate) fn on_synced(&mut self, now: Instant) {
         self.startup.synced(now);
         self.majority.schedule_check(now);
-        self.view.recheck_failures().iter().for_each(|change| self.on_service(change, now));
+        for change in &self.view.recheck_failures() {
+            self.on_service(change, now);
+        }
         self.release_dependents(None);
         let is_unknown = |own: &OwnAllocation| own.service.is_none() && own.record.phase != Phase::Stopping;
         let unknown: Vec<AllocId> =
@@ -307,7 +313,9 @@ impl Node {
             }
             let mut before = self.snapshot().own_of(&replica);
             before.retain(|other| *other != id && self.owned.map.get(other).is_some_and(OwnAllocation::may_run));
-            self.owned.map.get_mut(&id).into_iter().for_each(|own| own.after.extend(&before));
+            if let Some(own) = self.owned.map.get_mut(&id) {
+                own.after.extend(&before);
+            }
         }
     }
 

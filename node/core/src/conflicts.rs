@@ -323,7 +323,9 @@ fn flatten(path: String, value: &Value, out: &mut BTreeMap<String, String>) {
                 out.insert(path, text);
                 return;
             }
-            parts.iter().for_each(|(name, part)| flatten(below(name), part, out));
+            for (name, part) in parts {
+                flatten(below(name), part, out);
+            }
         }
         Value::Array(items) if items.iter().any(|item| item.is_object() || item.is_array()) => {
             items.iter().enumerate().for_each(|(n, item)| flatten(below(&n.to_string()), item, out));

@@ -101,8 +101,12 @@ impl Names {
                 if let NameChange::Node { address, second, .. } = &change { address.zip(*second) } else { None };
             if self.second.get(&node) != addresses.as_ref() {
                 match addresses {
-                    Some(addresses) => drop(self.second.insert(node, addresses)),
-                    None => drop(self.second.remove(&node)),
+                    Some(addresses) => {
+                        self.second.insert(node, addresses);
+                    }
+                    None => {
+                        self.second.remove(&node);
+                    }
                 }
                 let known = view.nodes().get(&node).into_iter().flat_map(|known| known.allocations.values());
                 known.for_each(|alloc| self.mark_place(&alloc.replica, node));
@@ -155,7 +159,7 @@ impl Names {
         let mut instances = Vec::new();
         for (slot, node) in &places {
             if let Some(known) = view.nodes().get(node).filter(|known| is_resolvable(known)) {
-                let here = view.claims_at((*node, known), service, *slot);
+                let here = view.claims_at(*node, known, service, *slot);
                 instances.extend(here.filter_map(|alloc| instance_on(known, *node, alloc)));
             }
         }

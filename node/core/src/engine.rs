@@ -206,7 +206,9 @@ impl Node {
 
     /// Marks all names, and all replicas that need an owner, after a start from the disk.
     fn mark_all(&mut self) {
-        self.view.untaken().into_iter().for_each(|replica| self.scheduler.mark(replica));
+        for replica in self.view.untaken() {
+            self.scheduler.mark(replica);
+        }
         self.view.services().keys().for_each(|service| self.names.mark_service(service));
         for (node, known) in self.view.nodes() {
             if known.header.is_some() {
@@ -217,9 +219,13 @@ impl Node {
 
     fn finish_boot(&mut self, unreadable: &[RecordId], now: Instant, wall: Wall, out: &mut Outputs) {
         let before = out.list.len();
-        unreadable.iter().for_each(|id| self.log_unreadable(id));
+        for id in unreadable {
+            self.log_unreadable(id);
+        }
         let left_out: Vec<RecordId> = self.view.left_out().cloned().collect();
-        left_out.iter().for_each(|id| self.log_poisoned(id));
+        for id in &left_out {
+            self.log_poisoned(id);
+        }
         for (stack, wave) in own_waves(self.snapshot()) {
             let verdict = self.waves.judge_at_boot(&self.view, &stack, &wave);
             self.publish_verdict(&stack, verdict);

@@ -43,7 +43,7 @@ impl fmt::Display for Limit {
     }
 }
 
-/// What a deploy wants to know of each engine.
+/// A deploy's question to each engine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Inquiry {
     /// The networks that the file calls `external`, or gives a `name`.

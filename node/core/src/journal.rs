@@ -165,7 +165,9 @@ impl Journal {
         match change {
             Change::Allocation { before: Some(before), after: Some(after), .. } => {
                 let times = after.restarts.saturating_sub(before.restarts);
-                id.alloc_id().into_iter().for_each(|id| self.record_crash(id, after, times, wall));
+                if let Some(id) = id.alloc_id() {
+                    self.record_crash(id, after, times, wall);
+                }
             }
             Change::Rollout { service, .. } => self.touch(|touched| touched.services.extend([service.clone()])),
             Change::Finish(replica) => self.touch_service(&replica.service),

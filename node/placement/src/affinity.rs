@@ -133,7 +133,8 @@ impl<'a> AffinityState<'a> {
     /// Counts the replicas on all candidates. `suits` tells by index whether a candidate is eligible.
     pub(super) fn new(
         placing: &'a PlacementRules,
-        (own, avoided_by): (&ServiceKey, &'a [AntiAffinityRule]),
+        own: &ServiceKey,
+        avoided_by: &'a [AntiAffinityRule],
         nodes: &[Candidate<'_>],
         suits: impl Fn(usize) -> bool,
     ) -> Self {
@@ -176,8 +177,10 @@ impl<'a> AffinityState<'a> {
     }
 
     /// Counts one more replica of a service on a candidate.
-    pub(super) fn add_replica(&mut self, (index, candidate): (usize, &Candidate<'_>), service: &ServiceKey) {
-        self.preferences.iter_mut().for_each(|preferences| preferences.add_replica(index, service));
+    pub(super) fn add_replica(&mut self, index: usize, candidate: &Candidate<'_>, service: &ServiceKey) {
+        if let Some(preferences) = &mut self.preferences {
+            preferences.add_replica(index, service);
+        }
         for count in self.counts.iter_mut().filter(|count| count.service == *service) {
             let value = label(candidate, &count.label).unwrap_or_default().to_string();
             *count.values.entry(value).or_default() += 1;
@@ -188,13 +191,19 @@ impl<'a> AffinityState<'a> {
     }
 
     /// Counts one replica less of a service on a candidate.
-    pub(super) fn remove_replica(&mut self, (index, candidate): (usize, &Candidate<'_>), service: &ServiceKey) {
-        self.preferences.iter_mut().for_each(|preferences| preferences.remove_replica(index, service));
+    pub(super) fn remove_replica(&mut self, index: usize, candidate: &Candidate<'_>, service: &ServiceKey) {
+        if let Some(preferences) = &mut self.preferences {
+            preferences.remove_replica(index, service);
+        }
         for count in self.counts.iter_mut().filter(|count| count.service == *service) {
             let value = label(candidate, &count.label).unwrap_or_default();
-            count.values.get_mut(value).into_iter().for_each(|count| *count = count.saturating_sub(1));
+            if let Some(count) = count.values.get_mut(value) {
+                *count = count.saturating_sub(1);
+            }
         }
-        self.totals.get_mut(service).into_iter().for_each(|total| *total = total.saturating_sub(1));
+        if let Some(total) = self.totals.get_mut(service) {
+            *total = total.saturating_sub(1);
+        }
     }
 
     fn at(&self, service: &ServiceKey, name: &str, value: &str) -> u32 {
@@ -205,9 +214,11 @@ impl<'a> AffinityState<'a> {
     /// The number of replicas of a service in a candidate's domain. A node without the label is its own domain.
     fn count_in_domain(
         &self,
-        (service, name): (&ServiceKey, Option<&String>),
+        service: &ServiceKey,
+        name: Option<&String>,
         candidate: &Candidate<'_>,
-        (here, ended): (&impl Fn(&ServiceKey) -> u32, &impl Fn(&ServiceKey) -> u32),
+        here: &impl Fn(&ServiceKey) -> u32,
+        ended: &impl Fn(&ServiceKey) -> u32,
     ) -> u32 {
         let value = name.and_then(|name| Some((name, label(candidate, name)?)));
         let there = value.map_or_else(|| here(service), |(name, value)| self.at(service, name, value));
@@ -217,7 +228,8 @@ impl<'a> AffinityState<'a> {
     /// The misfit for a violated anti-affinity. The variant shows whether other nodes of the domain run the service.
     fn anti_affinity_misfit(
         &self,
-        (service, name): (&ServiceKey, Option<&String>),
+        service: &ServiceKey,
+        name: Option<&String>,
         candidate: &Candidate<'_>,
         here: &impl Fn(&ServiceKey) -> u32,
     ) -> Misfit {
@@ -236,7 +248,8 @@ impl<'a> AffinityState<'a> {
     /// replicas on the candidate, and `ended` how many of them are assumed to stop.
     pub(super) fn check(
         &self,
-        (index, candidate): (usize, &Candidate<'_>),
+        index: usize,
+        candidate: &Candidate<'_>,
         here: impl Fn(&ServiceKey) -> u32,
         ended: impl Fn(&ServiceKey) -> u32,
     ) -> Result<Penalty, Misfit> {
@@ -258,21 +271,21 @@ impl<'a> AffinityState<'a> {
         }
         for affinity in self.placing.affinities.iter().filter(|affinity| affinity.weight.is_none()) {
             let service = affinity.target(&self.own.stack);
-            let near = self.count_in_domain((&service, affinity.label.as_ref()), candidate, (&here, &ended));
+            let near = self.count_in_domain(&service, affinity.label.as_ref(), candidate, &here, &ended);
             // The first replica of a service with an affinity to itself may go anywhere.
             let is_first = service == self.own && self.totals.get(&self.own) == Some(&0);
             if affinity.anti && near > 0 {
-                return Err(self.anti_affinity_misfit((&service, affinity.label.as_ref()), candidate, &here));
+                return Err(self.anti_affinity_misfit(&service, affinity.label.as_ref(), candidate, &here));
             }
             if !affinity.anti && near == 0 && !is_first {
                 return Err(Misfit::AffinityUnmet(service));
             }
         }
         let is_near = |(service, name): &&AntiAffinityRule| {
-            self.count_in_domain((service, name.as_ref()), candidate, (&here, &ended)) > 0
+            self.count_in_domain(service, name.as_ref(), candidate, &here, &ended) > 0
         };
         if let Some((service, name)) = self.avoided_by.iter().find(is_near) {
-            return Err(self.anti_affinity_misfit((service, name.as_ref()), candidate, &here));
+            return Err(self.anti_affinity_misfit(service, name.as_ref(), candidate, &here));
         }
         Ok(self.penalty(index))
     }

@@ -68,7 +68,9 @@ impl<'a> Demands<'a> {
     /// Drops all indexes. The ledger calls this when room becomes free.
     pub(super) fn clear_indexes(&mut self) {
         if self.indexed > 0 {
-            self.all.iter_mut().for_each(|demand| demand.with_room = None);
+            for demand in &mut self.all {
+                demand.with_room = None;
+            }
             self.indexed = 0;
         }
     }

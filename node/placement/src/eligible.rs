@@ -97,7 +97,7 @@ impl WeightClass {
     }
 
     /// Adds a node. It must weigh at least as much as the earlier ones.
-    fn push(&mut self, (hash, weight, index): (u64, u64, u32)) {
+    fn push(&mut self, hash: u64, weight: u64, index: u32) {
         let at = self.nodes.len() % STRIDE;
         if at == 0 {
             self.strides.push(Stride::default());
@@ -190,7 +190,8 @@ impl<N: Fn(usize) -> Option<NodeId>> TopNodes<N> {
         &mut self,
         replica: u64,
         class: &WeightClass,
-        (floor, ceiling): (u64, Option<u64>),
+        floor: u64,
+        ceiling: Option<u64>,
         admits: &impl Fn(usize) -> bool,
     ) {
         let mut high = core::mem::take(&mut self.high);
@@ -256,13 +257,12 @@ impl RankIndex {
     /// Builds the index from the hash, weight and candidate index of each node, sorted by weight.
     fn new(nodes: impl Iterator<Item = (u64, u64, u32)>) -> Self {
         let mut classes: Vec<WeightClass> = Vec::new();
-        for node in nodes {
-            let (_, weight, _) = node;
+        for (hash, weight, index) in nodes {
             match classes.last_mut().filter(|class| weight - class.lightest <= class.lightest / SIMILAR_WEIGHT) {
-                Some(class) => class.push(node),
+                Some(class) => class.push(hash, weight, index),
                 None => {
                     let mut class = WeightClass::new(weight);
-                    class.push(node);
+                    class.push(hash, weight, index);
                     classes.push(class);
                 }
             }
@@ -317,7 +317,7 @@ impl RankIndex {
                 let is_all = tried.saturating_mul(2) >= count;
                 let guessed = if is_all { 0 } else { u64::MAX - u64::MAX / count as u64 * tried as u64 };
                 let floor = guessed.max(first.floor(class.heaviest));
-                first.scan_class(replica, class, (floor, ceiling), &admits);
+                first.scan_class(replica, class, floor, ceiling, &admits);
                 // No node with a hash below the floor can rank better than the floor itself.
                 let is_beyond = |worst: &RankedNode| floor > guessed || worst.rank < rank_of(floor, class.heaviest);
                 if is_all || first.worst().is_some_and(is_beyond) {
@@ -334,7 +334,8 @@ impl RankIndex {
     /// Up to `most` admitted nodes by preference, then by rank. Scans all nodes: a preferred one may have any rank.
     pub(super) fn top_by_preference<W: Ord + Copy>(
         &self,
-        (replica, most): (u64, usize),
+        replica: u64,
+        most: usize,
         wished: impl Fn(usize) -> W,
         node: impl Fn(usize) -> Option<NodeId>,
         admits: impl Fn(usize) -> bool,
@@ -363,7 +364,8 @@ impl RankIndex {
     pub(super) fn count_before(
         &self,
         replica: u64,
-        (my_rank, me): (Rank, Option<NodeId>),
+        my_rank: Rank,
+        me: Option<NodeId>,
         node: impl Fn(usize) -> Option<NodeId>,
         admits: impl Fn(usize) -> bool,
     ) -> usize {
@@ -431,14 +433,21 @@ mod tests {
                 liked.sort_by_key(|index| wished(*index));
                 let naive: Vec<_> = liked.iter().take(most).map(|index| (rank(*index), *index)).collect();
                 assert_eq!(
-                    rows.top_by_preference((replica, most), wished, node, admits),
+                    rows.top_by_preference(replica, most, wished, node, admits),
                     naive,
                     "seed {seed}, by preference"
                 );
                 for (before, index) in all.iter().enumerate().step_by(7) {
-                    let me = (rank(*index), node(*index));
-                    assert_eq!(rows.count_before(replica, me, node, admits), before, "seed {seed}");
-                    assert_eq!(thin.count_before(replica, me, node, |_| true), before, "seed {seed}");
+                    assert_eq!(
+                        rows.count_before(replica, rank(*index), node(*index), node, admits),
+                        before,
+                        "seed {seed}"
+                    );
+                    assert_eq!(
+                        thin.count_before(replica, rank(*index), node(*index), node, |_| true),
+                        before,
+                        "seed {seed}"
+                    );
                 }
             }
         }

@@ -223,7 +223,7 @@ pub(super) fn misfit_by(
             let fixed = spec.ports.iter().filter_map(|p| p.published.map(|n| (p.protocol, n)));
             fixed.into_iter().find(|p| candidate.taken.contains(p)).map(|(_, port)| Misfit::PortTaken(port))
         })
-        .or_else(|| exhausted_range(spec, candidate, (&[], &[])))
+        .or_else(|| exhausted_range(spec, candidate, &[], &[]))
 }
 
 /// A port on the host.
@@ -233,7 +233,8 @@ pub(super) type Port = (Protocol, u16);
 pub(super) fn exhausted_range(
     spec: &ServiceSpec,
     candidate: &Candidate<'_>,
-    (given, freed): (&[Port], &[Port]),
+    given: &[Port],
+    freed: &[Port],
 ) -> Option<Misfit> {
     let lacking = |(protocol, range): &(Protocol, &PortRange)| {
         let protocol = *protocol;

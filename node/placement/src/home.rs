@@ -93,7 +93,7 @@ impl Homes {
     }
 
     /// Why a replica cannot be on a node, if its data is on another.
-    pub fn elsewhere(&self, (replica, spec): (&ReplicaKey, &ServiceSpec), node: NodeId) -> Option<Misfit> {
+    pub fn elsewhere(&self, replica: &ReplicaKey, spec: &ServiceSpec, node: NodeId) -> Option<Misfit> {
         let home = |volume: &VolumeName| self.at.get(volume).copied();
         let implicit = self.implicit.get(&replica.service).into_iter().flatten().cloned();
         elsewhere(required_volumes(replica, spec).chain(implicit), node, home)
@@ -101,7 +101,7 @@ impl Homes {
     }
 
     /// Assigns a replica to a node, which becomes the home of its volumes that have none.
-    pub(super) fn assign(&mut self, (replica, spec): (&ReplicaKey, &ServiceSpec), node: NodeId) {
+    pub(super) fn assign(&mut self, replica: &ReplicaKey, spec: &ServiceSpec, node: NodeId) {
         let before = self.at.len();
         for volume in required_volumes(replica, spec) {
             self.at.entry(volume).or_insert(node);
@@ -149,15 +149,15 @@ mod tests {
         let a = mounts(&["a"]);
         let e = mounts(&["e"]);
         assert_eq!(
-            homes.elsewhere((&first, &a), one),
+            homes.elsewhere(&first, &a, one),
             Some(Misfit::DataElsewhere(name("a"), other)),
             "a is tied to c through b"
         );
-        assert_eq!(homes.elsewhere((&first, &a), other), None);
-        assert_eq!(homes.elsewhere((&first, &e), one), None, "e has no home yet");
-        homes.assign((&first, &mounts(&["d"])), one);
-        assert_eq!(homes.elsewhere((&first, &e), other), Some(Misfit::DataElsewhere(name("e"), one)));
+        assert_eq!(homes.elsewhere(&first, &a, other), None);
+        assert_eq!(homes.elsewhere(&first, &e, one), None, "e has no home yet");
+        homes.assign(&first, &mounts(&["d"]), one);
+        assert_eq!(homes.elsewhere(&first, &e, other), Some(Misfit::DataElsewhere(name("e"), one)));
         let own = replica(Slot::Node(one));
-        assert_eq!(homes.elsewhere((&own, &a), one), None, "a global slot has its own data");
+        assert_eq!(homes.elsewhere(&own, &a, one), None, "a global slot has its own data");
     }
 }

@@ -183,7 +183,7 @@ impl<'a> PlanLedger<'a> {
             }
         }
         if self.specs.get(spec_id).is_some_and(|info| info.has_data) {
-            self.homes.to_mut().assign((waiting.replica, waiting.spec), candidate.node);
+            self.homes.to_mut().assign(waiting.replica, waiting.spec, candidate.node);
         }
         self.count_added(service, index, &waiting.replica.service);
         holds
@@ -195,13 +195,17 @@ impl<'a> PlanLedger<'a> {
         if let Some(assigned) = self.assigned.get_mut(service) {
             let short = u32::try_from(index).unwrap_or(u32::MAX);
             match assigned.binary_search_by_key(&short, |(at, _)| *at) {
-                Ok(at) => assigned.get_mut(at).into_iter().for_each(|(_, count)| *count += 1),
+                Ok(at) => {
+                    if let Some((_, count)) = assigned.get_mut(at) {
+                        *count += 1;
+                    }
+                }
                 Err(at) => assigned.insert(at, (short, 1)),
             }
         }
         for spec_id in self.watchers.get(service).into_iter().flatten() {
             if let Some(rules) = self.specs.get_mut(*spec_id).and_then(|info| info.rules.as_mut()) {
-                rules.add_replica((index, candidate), key);
+                rules.add_replica(index, candidate, key);
             }
         }
     }
@@ -215,7 +219,7 @@ impl<'a> PlanLedger<'a> {
         *self.removed.entry((service, index)).or_default() += 1;
         for spec_id in self.watchers.get(service).into_iter().flatten() {
             if let Some(rules) = self.specs.get_mut(*spec_id).and_then(|info| info.rules.as_mut()) {
-                rules.remove_replica((index, candidate), key);
+                rules.remove_replica(index, candidate, key);
             }
         }
         true
@@ -306,7 +310,7 @@ impl<'a> PlanLedger<'a> {
         let own = &waiting.replica.service;
         let suits = |index| self.eligible_sets.get(eligible).is_some_and(|set| set.suits(index));
         let avoided_by = self.input.mix.avoided.against(own);
-        let mut rules = AffinityState::new(placing, (own, avoided_by), self.input.nodes, suits);
+        let mut rules = AffinityState::new(placing, own, avoided_by, self.input.nodes, suits);
         let mut about: Vec<ServiceKey> = placing.affinities.iter().map(|a| a.target(&own.stack)).collect();
         about.extend(avoided_by.iter().map(|(service, _)| service.clone()));
         about.push(own.clone());
@@ -314,15 +318,17 @@ impl<'a> PlanLedger<'a> {
         about.dedup();
         for key in about {
             let number = self.service_id(&key);
-            self.watchers.get_mut(number).into_iter().for_each(|specs| specs.push(spec_id));
+            if let Some(specs) = self.watchers.get_mut(number) {
+                specs.push(spec_id);
+            }
             for (index, count) in self.assigned.get(number).into_iter().flatten() {
                 let index = *index as usize;
                 let Some(candidate) = self.input.nodes.get(index) else { continue };
-                (0..*count).for_each(|_| rules.add_replica((index, candidate), &key));
+                (0..*count).for_each(|_| rules.add_replica(index, candidate, &key));
             }
             for ((_, index), count) in self.removed.range((number, 0)..=(number, usize::MAX)) {
                 let Some(candidate) = self.input.nodes.get(*index) else { continue };
-                (0..*count).for_each(|_| rules.remove_replica((*index, candidate), &key));
+                (0..*count).for_each(|_| rules.remove_replica(*index, candidate, &key));
             }
         }
         rules
@@ -397,7 +403,7 @@ impl<'a> PlanLedger<'a> {
         let has_all = |index| self.can_take(prepared, index);
         match self.soft_rules(prepared) {
             Some(rules) => {
-                (rows.top_by_preference((prepared.hash, most), |index| rules.penalty(index), node, has_all), false)
+                (rows.top_by_preference(prepared.hash, most, |index| rules.penalty(index), node, has_all), false)
             }
             None => rows.first(prepared.hash, most, node, has_all),
         }
@@ -412,11 +418,13 @@ impl<'a> PlanLedger<'a> {
         let rows = self.rows(prepared)?;
         let has_all = |index| self.can_take(prepared, index);
         if self.soft_rules(prepared).is_some() {
-            let me = self.ladder_key(prepared, (mine, rank));
+            let me = self.ladder_key(prepared, mine, rank);
             let ranks = rows.ranks(prepared.hash);
-            return Some(ranks.filter(|other| self.ladder_key(prepared, *other) < me && has_all(other.0)).count());
+            return Some(
+                ranks.filter(|&(index, rank)| self.ladder_key(prepared, index, rank) < me && has_all(index)).count(),
+            );
         }
-        Some(rows.count_before(prepared.hash, (rank, self.node(mine)), |index| self.node(index), has_all))
+        Some(rows.count_before(prepared.hash, rank, self.node(mine), |index| self.node(index), has_all))
     }
 
     /// True if a candidate is eligible and can take the replica beside this plan's assignments.
@@ -448,7 +456,7 @@ impl<'a> PlanLedger<'a> {
         let untouched = Assignments::default();
         let taken = self.taken.get(&index).unwrap_or(&untouched);
         replica_misfit(waiting, candidate)
-            .or_else(|| self.homes.elsewhere((waiting.replica, waiting.spec), candidate.node))
+            .or_else(|| self.homes.elsewhere(waiting.replica, waiting.spec, candidate.node))
             .or_else(|| taken.misfit(waiting.spec, candidate))
             .or_else(|| self.check_rules(prepared, index, candidate).err())
     }
@@ -466,21 +474,22 @@ impl<'a> PlanLedger<'a> {
         index: usize,
         candidate: &Candidate<'_>,
     ) -> Result<Penalty, Misfit> {
-        self.check_rules_without(prepared, (index, candidate), |_| 0)
+        self.check_rules_without(prepared, index, candidate, |_| 0)
     }
 
     /// Checks the affinity rules as if `ended(service)` replicas of each service had stopped on the candidate.
     pub(super) fn check_rules_without(
         &self,
         prepared: &PreparedReplica<'_>,
-        (index, candidate): (usize, &Candidate<'_>),
+        index: usize,
+        candidate: &Candidate<'_>,
         ended: impl Fn(&ServiceKey) -> u32,
     ) -> Result<Penalty, Misfit> {
         let rules = self.specs.get(prepared.spec_id).and_then(|info| info.rules.as_ref());
         let here = |service: &ServiceKey| {
             self.replicas_on(index, candidate, service, self.services.get(&hashed_key(service)).copied())
         };
-        rules.map_or_else(|| Ok(Penalty::default()), |rules| rules.check((index, candidate), here, ended))
+        rules.map_or_else(|| Ok(Penalty::default()), |rules| rules.check(index, candidate, here, ended))
     }
 
     /// The candidate with its score, if the replica fits.

@@ -154,7 +154,9 @@ pub fn plan_without(
     }
     for (index, w) in unplaced {
         let (place, fits) = place_one(me, w, old(index), &mut ledger);
-        plan.places.get_mut(index).into_iter().for_each(|slot| *slot = place);
+        if let Some(slot) = plan.places.get_mut(index) {
+            *slot = place;
+        }
         plan.here.extend((place == Some(0)).then_some(index));
         plan.nowhere.extend((!fits).then_some(index));
     }

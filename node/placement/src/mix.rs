@@ -83,7 +83,9 @@ impl WorkloadMix {
     #[must_use]
     pub fn with_device_parts(mut self, parts: u64) -> Self {
         // The rounding step is a constant, so scale the weights instead.
-        self.classes.iter_mut().for_each(|class| class.weight = class.weight * parts / DEVICE_PARTS);
+        for class in &mut self.classes {
+            class.weight = class.weight * parts / DEVICE_PARTS;
+        }
         self
     }
 

@@ -73,7 +73,8 @@ pub struct VictimSet {
 #[must_use]
 pub fn find_victims<'g>(
     waiting: &WaitingReplica<'g>,
-    (index, ledger): (usize, &mut PlanLedger<'g>),
+    index: usize,
+    ledger: &mut PlanLedger<'g>,
     tenants: &[Tenant<'_>],
 ) -> Option<VictimSet> {
     let candidate = ledger.candidate(index)?;
@@ -90,7 +91,7 @@ pub fn find_victims<'g>(
             let same = gone.iter().filter(|tenant| tenant.replica.service == *service);
             u32::try_from(same.count()).unwrap_or(u32::MAX)
         };
-        ledger.check_rules_without(&prepared, (index, candidate), ended).is_ok()
+        ledger.check_rules_without(&prepared, index, candidate, ended).is_ok()
             && NodeUsage::without(gone, candidate, tenants).leaves_room_for(spec, candidate)
     };
     let total = |victims: &[&Tenant<'_>]| VictimSet {
@@ -161,7 +162,7 @@ impl NodeUsage {
         offered.holds(&self.reserved.plus(&Room::needed(spec)))
             && device::fits(&spec.placing.devices, supply, &self.units)
             && !fixed_ports(spec).any(|port| self.ports.contains(&port))
-            && exhausted_range(spec, &Candidate { taken: &self.ports, ..*candidate }, (&[], &[])).is_none()
+            && exhausted_range(spec, &Candidate { taken: &self.ports, ..*candidate }, &[], &[]).is_none()
     }
 }
 
@@ -243,7 +244,7 @@ impl<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>> Preemption<'a, F> {
         let mut offers: Vec<Offer> = Vec::new();
         for (rank, index) in ledger.preemption_candidates(waiting) {
             let Some(candidate) = ledger.candidate(index) else { continue };
-            match find_victims(waiting, (index, ledger), self.tenants_of(index, candidate.node)) {
+            match find_victims(waiting, index, ledger, self.tenants_of(index, candidate.node)) {
                 Some(cost) if cost.victims.is_empty() => return None,
                 Some(cost) => offers.push((index, rank, cost)),
                 None => {}
@@ -371,7 +372,7 @@ mod tests {
         let waiting = WaitingReplica { replica: &replica, spec: new_spec, refused_by: &[] };
         let nodes = [candidate(&header)];
         let mut ledger = PlanLedger::new(PlanInput::of(&nodes));
-        let cost = find_victims(&waiting, (0, &mut ledger), &tenants)?;
+        let cost = find_victims(&waiting, 0, &mut ledger, &tenants)?;
         let mut ends: Vec<usize> = cost.victims.iter().filter_map(|(id, _)| Some((*id)?.0 as usize)).collect();
         ends.sort_unstable();
         Some(ends)

@@ -73,7 +73,11 @@ impl<'a> Utilization<'a> {
     /// Moves a reservation from one candidate to another.
     pub fn move_one(&mut self, from: usize, to: usize, reserved: &Resources) {
         let size = weight_of(reserved);
-        self.taken.get_mut(from).into_iter().for_each(|taken| *taken = taken.saturating_sub(size));
-        self.taken.get_mut(to).into_iter().for_each(|taken| *taken = taken.saturating_add(size));
+        if let Some(taken) = self.taken.get_mut(from) {
+            *taken = taken.saturating_sub(size);
+        }
+        if let Some(taken) = self.taken.get_mut(to) {
+            *taken = taken.saturating_add(size);
+        }
     }
 }

@@ -29,7 +29,9 @@ impl Gossip {
         let downtime = take_downtime(me, &mut records);
         let fresh = || (State::new(actor), Roster::default());
         let (mut state, mut roster) = boot.base.as_ref().map_or_else(fresh, |base| base.for_actor(actor));
-        records.iter().for_each(|record| state.restore(record.clone()));
+        for record in &records {
+            state.restore(record.clone());
+        }
         state.end_restore();
         let report = |change| out.event(GossipEvent::Peer(Box::new(change)));
         if boot.base.is_some() {
@@ -59,7 +61,8 @@ impl Gossip {
     pub(super) fn initial_membership(
         config: &GossipConfig,
         boot: &Boot,
-        (roster, has_records): (&Roster, bool),
+        roster: &Roster,
+        has_records: bool,
         seed: Seed,
         now: Instant,
     ) -> (Membership, bool) {
@@ -84,7 +87,9 @@ impl Gossip {
     fn consider_dialling_all(&mut self) {
         if self.membership.size() <= FULL_MESH {
             let nodes: Vec<NodeId> = self.membership.others().map(|(node, _)| node).collect();
-            nodes.into_iter().for_each(|node| self.consider_dial(node));
+            for node in nodes {
+                self.consider_dial(node);
+            }
         }
     }
 

@@ -43,6 +43,8 @@ impl Gossip {
         }
         let unmatched = self.membership.others().map(|(node, _)| node).filter(|node| !self.agreed.contains(node));
         let unmatched: Vec<NodeId> = unmatched.collect();
-        unmatched.into_iter().for_each(|node| self.membership.announce(node));
+        for node in unmatched {
+            self.membership.announce(node);
+        }
     }
 }

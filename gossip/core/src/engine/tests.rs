@@ -306,8 +306,12 @@ impl World {
                     let host = self.hosts.get_mut(&n).expect("a host");
                     for op in ops {
                         match op {
-                            PersistOp::Put { slot, bytes } => drop(host.disk.insert(slot, bytes)),
-                            PersistOp::Delete { slot } => drop(host.disk.remove(&slot)),
+                            PersistOp::Put { slot, bytes } => {
+                                host.disk.insert(slot, bytes);
+                            }
+                            PersistOp::Delete { slot } => {
+                                host.disk.remove(&slot);
+                            }
                         }
                     }
                     self.input(Duration::from_millis(2), n, GossipInput::Persisted(seq));

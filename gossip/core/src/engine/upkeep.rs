@@ -113,7 +113,9 @@ impl Gossip {
                 (self.should_dial(state) && !self.links.is_linked_or_waiting(now, node)).then_some(node)
             };
             let wanted: Vec<NodeId> = self.membership.others().filter_map(open).collect();
-            wanted.into_iter().for_each(|node| self.links.start_dial(now, node, out));
+            for node in wanted {
+                self.links.start_dial(now, node, out);
+            }
         } else {
             self.maintain_ring(out);
             // Rotation dials the new link before it closes the one that it replaces.

@@ -80,7 +80,9 @@ impl Gossip {
         let link = self.links.get_mut(walk.link);
         if link.is_none() || walk.since + after <= self.now {
             self.walk = None;
-            link.into_iter().for_each(|link| link.progress = WalkProgress::default());
+            if let Some(link) = link {
+                link.progress = WalkProgress::default();
+            }
         }
     }
 

@@ -198,7 +198,9 @@ impl Membership {
             let held = alive[..up_to].last().filter(|(held, _)| *held == node);
             match held {
                 Some((_, generation)) => self.add_alive(now, node, Boot::new(*generation, 0)),
-                None => drop(self.admit(now, node)),
+                None => {
+                    self.admit(now, node);
+                }
             }
         }
     }

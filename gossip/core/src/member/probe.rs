@@ -73,7 +73,9 @@ impl RecentSenders {
             return;
         }
         match self.0.iter().position(|(known, _)| *known == short) {
-            Some(place) => drop(self.0.remove(place)),
+            Some(place) => {
+                self.0.remove(place);
+            }
             None => self.0.truncate(RECENT - 1),
         }
         self.0.push_front((short, now));
@@ -130,7 +132,9 @@ impl PendingNacks {
 
     /// Postpones all nacks after a stall.
     pub(super) fn delay(&mut self, by: Duration) {
-        self.0.iter_mut().for_each(|nack| nack.at += by);
+        for nack in &mut self.0 {
+            nack.at += by;
+        }
     }
 }
 

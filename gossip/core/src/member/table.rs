@@ -418,7 +418,9 @@ mod tests {
                 }
                 _ => {
                     let peer = table.get(short).map(|peer| Peer { incarnation: peer.incarnation + 1, ..peer });
-                    peer.into_iter().for_each(|peer| table.set(peer));
+                    if let Some(peer) = peer {
+                        table.set(peer);
+                    }
                     oracle.entry(short).and_modify(|(incarnation, _)| *incarnation += 1);
                     copies.push((table.clone(), oracle.clone()));
                 }

@@ -150,7 +150,9 @@ impl Membership {
         };
         match status {
             Status::Suspect { by } => self.begin_suspicion(now, &peer, by),
-            Status::Alive | Status::Down => drop(self.suspicions.remove(&short)),
+            Status::Alive | Status::Down => {
+                self.suspicions.remove(&short);
+            }
         }
         if spread && is_news {
             self.queue_rumour(now, short);

@@ -21,9 +21,9 @@ pub struct Cron {
     pub calendar: Calendar,
     /// The time zone of the calendar.
     pub zone: ZoneName,
-    /// What happens if a run is due while an earlier one has not finished.
+    /// The policy for a run that is due while an earlier one has not finished.
     pub overlap: Overlap,
-    /// What happens to a run that no node could start when it was due.
+    /// The policy for a run that no node could start when it was due.
     pub missed: MissedPolicy,
     /// A run that has not started this long after it was due is skipped.
     pub deadline: Option<Duration>,
@@ -33,7 +33,7 @@ pub struct Cron {
     pub job: Job,
 }
 
-/// What happens if a run is due while an earlier one has not finished.
+/// The policy for a run that is due while an earlier one has not finished.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub enum Overlap {
     /// Both run.
@@ -57,7 +57,7 @@ impl Overlap {
     }
 }
 
-/// What happens to a run that no node could start when it was due.
+/// The policy for a run that no node could start when it was due.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub enum MissedPolicy {
     /// The run is skipped.

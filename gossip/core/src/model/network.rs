@@ -147,7 +147,7 @@ pub struct NodeNetwork {
     pub subnets: Vec<SubnetClaim>,
 }
 
-/// What a node has found wrong with its host's network. The default value means that nothing is.
+/// The faults that a node has found in its host's network. The default value has none.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NetworkFaults {
     /// The live nodes whose hosts do not answer through the tunnel, sorted, at most [`Self::MAX_PEERS`].

@@ -88,9 +88,9 @@ pub struct NodeHeader {
     pub host_addresses: HostAddresses,
     /// Its tunnel and subnets. `None` if it is not in the service network.
     pub network: Option<NodeNetwork>,
-    /// What is wrong with its host's network. An agent of an earlier version reports nothing.
+    /// The faults of its host's network. An agent of an earlier version reports nothing.
     pub network_faults: NetworkFaults,
-    /// What is wrong with its host's engine or disks. An agent of an earlier version reports nothing.
+    /// The faults of its host's engine or disks. An agent of an earlier version reports nothing.
     pub faults: HostFaults,
 }
 

@@ -36,7 +36,7 @@ impl UpdateOrder {
     }
 }
 
-/// What to do once too many replicas failed at the new revision.
+/// The action once too many replicas failed at the new revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum FailureAction {
     /// No failure is final. Each slot is retried until it is ready, and the next slot waits for it.

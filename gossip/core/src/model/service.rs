@@ -75,7 +75,7 @@ pub struct ServiceSpec {
     pub ports: Vec<PortSpec>,
     /// The health check. Without one, a running replica is ready.
     pub health: Option<HealthCheck>,
-    /// What to do when it exits.
+    /// Its restart policy.
     pub restart: RestartPolicy,
     /// How to stop it.
     pub stop: StopPolicy,
@@ -286,7 +286,7 @@ pub enum RestartCondition {
     Any,
 }
 
-/// What to do when a replica exits.
+/// The policy for a replica that exits.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestartPolicy {
     /// Which exits cause a restart.

@@ -62,7 +62,9 @@ impl VoterList {
     pub fn toggled(&self, node: NodeId) -> Self {
         let mut voters = self.voters.clone();
         match voters.binary_search(&node) {
-            Ok(at) => drop(voters.remove(at)),
+            Ok(at) => {
+                voters.remove(at);
+            }
             Err(at) => voters.insert(at, node),
         }
         Self { version: self.version + 1, voters, previous: self.voters.clone() }

@@ -405,7 +405,9 @@ impl Links {
     pub(crate) fn drop_peer(&mut self, peer: NodeId, reason: &'static str, out: &mut GossipOutputs) {
         self.forget(peer);
         let ids: Vec<LinkId> = self.links.iter().filter(|(_, link)| link.peer == peer).map(|(id, _)| *id).collect();
-        ids.into_iter().for_each(|id| self.hang_up(id, reason, out));
+        for id in ids {
+            self.hang_up(id, reason, out);
+        }
     }
 
     pub(crate) fn credit(&mut self, id: LinkId, bytes: u64) {

@@ -121,7 +121,9 @@ impl Tree {
         self.firsts += 1;
         if self.firsts >= WINDOW {
             self.firsts /= 2;
-            self.edges.iter_mut().for_each(|(_, edge)| edge.duplicates /= 2);
+            for (_, edge) in self.edges.iter_mut() {
+                edge.duplicates /= 2;
+            }
         }
     }
 
@@ -146,7 +148,9 @@ impl Tree {
     fn reset_counts(&mut self, now: Instant) {
         self.changed = Some(now);
         self.firsts = 0;
-        self.edges.iter_mut().for_each(|(_, edge)| edge.duplicates = 0);
+        for (_, edge) in self.edges.iter_mut() {
+            edge.duplicates = 0;
+        }
     }
 
     /// Makes a link lazy at either end's request. Returns false if it is the last eager link, which stays eager.
@@ -236,7 +240,9 @@ impl Tree {
         for link in requests.keys() {
             self.make_eager(now, *link);
         }
-        requests.into_iter().for_each(|(link, hashes)| send(link, TreeMessage::Graft(hashes)));
+        for (link, hashes) in requests {
+            send(link, TreeMessage::Graft(hashes));
+        }
         let digests = self.edges.values().map(|edge| edge.digest_at);
         self.due = digests.chain(self.missing.values().map(|missing| missing.due)).fold(Instant::MAX, Instant::min);
     }

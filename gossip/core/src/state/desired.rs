@@ -87,7 +87,9 @@ pub(super) fn stamp<'a>(
     let mut below = settled;
     for record in superseded.filter(|_| !planted(Bug::ContextForgotten)) {
         let (dots, theirs) = seen(record);
-        dots.iter().for_each(|(actor, counter)| clock.apply(Dot::new(*actor, *counter)));
+        for (actor, counter) in dots {
+            clock.apply(Dot::new(*actor, *counter));
+        }
         below = below.max(theirs);
     }
     clock.apply(Dot::new(author, hlc.0));

@@ -118,7 +118,9 @@ impl State {
         state.writers.observe(me.node, me.generation);
         for visible in state.written_by(me.node) {
             let own = state.siblings_of(&visible).to_vec();
-            own.iter().for_each(|record| state.follow_own(record));
+            for record in &own {
+                state.follow_own(record);
+            }
         }
         state.ledger.begin();
         state

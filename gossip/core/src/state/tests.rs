@@ -250,7 +250,9 @@ proptest! {
             if let Merge::Changed { persist, .. } = state.merge(record, NOW) {
                 for op in persist {
                     match op {
-                        PersistOp::Put { slot, bytes } => drop(disk.insert(slot, bytes)),
+                        PersistOp::Put { slot, bytes } => {
+disk.insert(slot, bytes);
+}
                         PersistOp::Delete { slot } => prop_assert!(disk.remove(&slot).is_some(), "deleted slot is missing"),
                     }
                 }

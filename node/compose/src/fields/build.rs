@@ -142,7 +142,9 @@ impl Reader<'_> {
                 }
             };
             match context {
-                Ok(context) => drop(found.insert(name.to_string(), context)),
+                Ok(context) => {
+                    found.insert(name.to_string(), context);
+                }
                 Err((what, remedy)) => at.error(log, what, remedy),
             }
         });

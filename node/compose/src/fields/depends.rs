@@ -73,7 +73,7 @@ impl<'t> Dependencies<'t> {
                     let Place { mark, path } = &next.place;
                     log.error(*mark, path, "a service cannot wait for itself", "remove it");
                 } else if !is_there && next.is_required {
-                    report_missing(next, (&names, inactive), &mut compared, log);
+                    report_missing(next, &names, inactive, &mut compared, log);
                 }
                 is_there && next.name != service.key
             });
@@ -211,11 +211,11 @@ fn read_condition(value: &Value<'_>, log: &mut Log<'_>) -> Option<StartCondition
 /// Reports a dependency on an inactive or unknown service, and suggests a similar name for an unknown one.
 fn report_missing(
     next: &DependencyEntry<'_>,
-    known: (&BTreeSet<&str>, &InactiveServices),
+    names: &BTreeSet<&str>,
+    inactive: &InactiveServices,
     compared: &mut usize,
     log: &mut Log<'_>,
 ) {
-    let (names, inactive) = known;
     let (what, remedy) = if let Some(profile) = inactive.get(next.name) {
         let what = format!("{} is inactive: none of its profiles is enabled", quoted(next.name));
         (what, format!("enable it with --profile {profile}, or write 'required: false'"))

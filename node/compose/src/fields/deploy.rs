@@ -183,7 +183,9 @@ fn resources(
         read_with_legacy(limit("pids"), service.get("pids_limit"), |v, log| v.number(log, 1, u32::MAX), log);
     let mut cpu = read_with_legacy(reserve("cpus"), None, cpu_milli, log);
     let memory = read_with_legacy(reserve("memory"), service.get("mem_reservation"), bytes, log);
-    if let (true, Some((1..MIN_MEMORY, at))) = (service.get("image").is_some(), memory_limit) {
+    if service.get("image").is_some()
+        && let Some((1..MIN_MEMORY, at)) = memory_limit
+    {
         at.error(
             log,
             "the memory limit is below Docker's minimum of 6m",

@@ -40,9 +40,9 @@ pub(super) fn cpu_scheduling(fields: &Fields<'_>, log: &mut Log<'_>) -> Option<C
         let value = fields.get(key).filter(|value| !is_default(value));
         let amount = value.and_then(|value| match key {
             "cpu_shares" => value.number(log, 1, u32::MAX),
-            "cpu_period" => microseconds(value, (1_000, 1_000_000), log),
-            "cpu_quota" => microseconds(value, (1_000, u32::MAX), log),
-            _ => microseconds(value, (1, u32::MAX), log),
+            "cpu_period" => microseconds(value, 1_000, 1_000_000, log),
+            "cpu_quota" => microseconds(value, 1_000, u32::MAX, log),
+            _ => microseconds(value, 1, u32::MAX, log),
         });
         amount.unwrap_or(0)
     });
@@ -51,7 +51,7 @@ pub(super) fn cpu_scheduling(fields: &Fields<'_>, log: &mut Log<'_>) -> Option<C
 }
 
 /// A number of microseconds, or a duration with a unit.
-fn microseconds(value: &Value<'_>, (least, most): (u32, u32), log: &mut Log<'_>) -> Option<u32> {
+fn microseconds(value: &Value<'_>, least: u32, most: u32, log: &mut Log<'_>) -> Option<u32> {
     if !value.node.text().ends_with(char::is_alphabetic) {
         return value.number(log, least, most);
     }
@@ -78,13 +78,13 @@ pub(super) fn swappiness(value: &Value<'_>, log: &mut Log<'_>) -> Option<u8> {
 /// `blkio_config`. None if it sets nothing.
 pub(super) fn block_io(value: &Value<'_>, log: &mut Log<'_>) -> Option<BlockIo> {
     let fields = Fields::read(&BLOCK_IO, value, log)?;
-    let mut rates = |key: &str| per_device(fields.get(key), (&RATE, "rate"), amounts::bytes, log);
+    let mut rates = |key: &str| per_device(fields.get(key), &RATE, "rate", amounts::bytes, log);
     let found = BlockIo {
         read_bytes: rates("device_read_bps"),
         write_bytes: rates("device_write_bps"),
         read_operations: rates("device_read_iops"),
         write_operations: rates("device_write_iops"),
-        device_weights: per_device(fields.get("weight_device"), (&WEIGHT, "weight"), weight, log),
+        device_weights: per_device(fields.get("weight_device"), &WEIGHT, "weight", weight, log),
         weight: fields.get("weight").and_then(|value| u16::try_from(weight(value, log)?).ok()).unwrap_or(0),
     };
     (found != BlockIo::default()).then_some(found)
@@ -97,7 +97,8 @@ fn weight(value: &Value<'_>, log: &mut Log<'_>) -> Option<u64> {
 /// A list of `{path, KEY}` items.
 fn per_device(
     list: Option<&Value<'_>>,
-    (table, key): (&Table, &str),
+    table: &Table,
+    key: &str,
     read: fn(&Value<'_>, &mut Log<'_>) -> Option<u64>,
     log: &mut Log<'_>,
 ) -> BTreeMap<String, u64> {

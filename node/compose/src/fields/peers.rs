@@ -247,7 +247,9 @@ fn copy_mounts_of_jobs(user: &ServiceName, services: &mut Services, written: &Va
         !matches!(option, ContainerOption::Mounts(_)) && *option != ContainerOption::VolumesFrom(Vec::new())
     });
     options.extend((!mounts.is_empty()).then_some(ContainerOption::Mounts(mounts)));
-    data.into_iter().for_each(|constraint| push_new(&mut service.spec.constraints, constraint));
+    for constraint in data {
+        push_new(&mut service.spec.constraints, constraint);
+    }
     services.entry(user.clone()).and_modify(|(own, _)| *own = service);
 }
 
@@ -265,7 +267,9 @@ fn place_together(user: &ServiceName, services: &mut Services) {
     for (name, shared) in peers {
         let Some((peer, _)) = services.get_mut(&name) else { continue };
         if peer.mode == Mode::Replicated(1) {
-            constraints.iter().for_each(|constraint| push_new(&mut peer.spec.constraints, constraint.clone()));
+            for constraint in &constraints {
+                push_new(&mut peer.spec.constraints, constraint.clone());
+            }
         }
         if let Some(options) = options_mut(peer).filter(|_| shared == SharedPart::Volumes) {
             push_new(options, ContainerOption::SharesVolumes);

@@ -113,7 +113,7 @@ fn canary(value: &Value<'_>, mode: Mode, log: &mut Log<'_>) -> Option<Canary> {
             return None;
         }
     };
-    if let (false, Some(after)) = (by_health, fields.get("after")) {
+    if !by_health && let Some(after) = fields.get("after") {
         after.error(log, "'after' does not apply to canaries promoted by hand", "add promote: by-health");
     }
     let promotion =

@@ -139,7 +139,10 @@ fn read_ports(fields: &Fields<'_>, dunlin: Option<&Fields<'_>>, context: PortCon
 fn reserve_pids(reserved: &mut u64, limit: u64, dunlin: Option<&Fields<'_>>, log: &mut Log<'_>) {
     if *reserved == 0 {
         *reserved = limit;
-    } else if let (true, Some(at)) = (limit > 0 && *reserved > limit, dunlin.and_then(|f| f.get("pids"))) {
+    } else if limit > 0
+        && *reserved > limit
+        && let Some(at) = dunlin.and_then(|f| f.get("pids"))
+    {
         at.error(log, "the reservation exceeds the limit", "raise the limit, or reserve less");
     }
 }

@@ -183,7 +183,7 @@ pub(super) fn volumes(
     let mut subpaths = BTreeMap::new();
     let mut data = BTreeMap::new();
     for (MountItem { mount, subpath, has_home }, place) in found {
-        if let (true, MountSource::Volume(Volume { name: Some(name), .. })) = (has_home, &mount.source) {
+        if has_home && let MountSource::Volume(Volume { name: Some(name), .. }) = &mount.source {
             data.entry(name.clone()).or_insert(place);
         }
         subpaths.extend(subpath.map(|subpath| (mount.target.clone(), subpath)));

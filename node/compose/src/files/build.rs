@@ -26,7 +26,9 @@ pub(super) fn normalize(build: &mut Node, from_here: &dyn Fn(&str) -> String, va
         match key.as_str() {
             "context" => rebase(value, from_here),
             "additional_contexts" | "ssh" => {
-                value.entries_mut().iter_mut().for_each(|entry| rebase(&mut entry.value, from_here));
+                for entry in value.entries_mut() {
+                    rebase(&mut entry.value, from_here);
+                }
             }
             "args" => {
                 for argument in value.entries_mut().iter_mut().filter(|argument| argument.value.is_null()) {

@@ -50,9 +50,13 @@ const UNIQUE: [&str; 3] = ["configs", "ports", "secrets"];
 pub(super) fn canonicalize(service: &mut Node) {
     // Skip host processes: one whose `user` expands to nothing must not run as the agent's user.
     if service.get("image").or_else(|| service.get("build")).is_some() {
-        EMPTY_IS_UNSET.iter().for_each(|path| remove_if(service, path, str::is_empty));
+        for path in &EMPTY_IS_UNSET {
+            remove_if(service, path, str::is_empty);
+        }
     }
-    ZERO_IS_UNSET.iter().for_each(|path| remove_if(service, path, is_zero));
+    for path in &ZERO_IS_UNSET {
+        remove_if(service, path, is_zero);
+    }
     for entry in service.entries_mut().iter_mut().filter(|entry| UNIQUE.contains(&entry.key.as_str())) {
         if let Kind::List(items) = &mut entry.value.kind {
             *items = merge::unique(&entry.key, core::mem::take(items));

@@ -25,14 +25,15 @@ impl Files<'_> {
         if scope.chain.len() > 1 {
             fill_missing_values(&mut service.value, scope.variables);
         }
-        self.merge_files_into(service, ("env_file", "environment"), scope.variables, log);
-        self.merge_files_into(service, ("label_file", "labels"), scope.variables, log);
+        self.merge_files_into(service, "env_file", "environment", scope.variables, log);
+        self.merge_files_into(service, "label_file", "labels", scope.variables, log);
     }
 
     fn merge_files_into(
         &mut self,
         service: &mut Entry,
-        (files, own): (&str, &str),
+        files: &str,
+        own: &str,
         given: Variables<'_>,
         log: &mut Log<'_>,
     ) {
@@ -80,11 +81,11 @@ impl Files<'_> {
         self.charge(Cost::of_text(&text), named, log)?;
         let file = log.register_file(path);
         let Some(format) = get("format") else {
-            dotenv::read((&*text, file), given, &mut self.expansion_budget, found, log);
+            dotenv::read(&*text, file, given, &mut self.expansion_budget, found, log);
             return Some(());
         };
         match format.text(log, FORMAT)? {
-            "raw" => dotenv::read_raw((&*text, file), given, found, log),
+            "raw" => dotenv::read_raw(&*text, file, given, found, log),
             other => format.error(log, format!("{} is not a supported format", quoted(other)), FORMAT),
         }
         Some(())

@@ -67,7 +67,7 @@ impl Files<'_> {
             Some(stated) => join(&from.folder, stated.text(log, "write the path of a folder")?),
             None => folder(first).to_string(),
         };
-        let own = self.variables((from, folder.as_str()), (at, get("env_file")), scope, log)?;
+        let own = self.variables(from, folder.as_str(), at, get("env_file"), scope, log)?;
         // The variables of the including application take precedence.
         let variables = |key: &str| (scope.variables)(key).or_else(|| own.get(key).map(|(value, _)| value.clone()));
         let chain = scope.chain.iter().chain([first]).cloned().collect();
@@ -76,15 +76,19 @@ impl Files<'_> {
         for (path, item) in &paths {
             layers.extend(self.open(path, &folder, &inner, item, log)?);
         }
-        layers.iter().for_each(|layer| check(layer, log));
+        for layer in &layers {
+            check(layer, log);
+        }
         Some(self.load_application(&layers, &inner, log))
     }
 
     /// Loads the variables of an included application from its `env_file`, or else from `.env` in its folder.
     fn variables(
         &mut self,
-        (from, folder): (&Layer, &str),
-        (at, stated): (&Value<'_>, Option<&Value<'_>>),
+        from: &Layer,
+        folder: &str,
+        at: &Value<'_>,
+        stated: Option<&Value<'_>>,
         scope: &Scope<'_>,
         log: &mut Log<'_>,
     ) -> Option<VariableMap> {
@@ -102,7 +106,8 @@ impl Files<'_> {
         for (text, path) in texts {
             self.charge(Cost::of_text(&text), at, log)?;
             dotenv::read(
-                (&*text, log.register_file(&path)),
+                &*text,
+                log.register_file(&path),
                 scope.variables,
                 &mut self.expansion_budget,
                 &mut found,

@@ -236,7 +236,9 @@ impl Files<'_> {
             }
             let known = self.declared.entry(key).or_default();
             match known.get(&entry.key) {
-                None => drop(known.insert(entry.key.clone(), entry)),
+                None => {
+                    known.insert(entry.key.clone(), entry);
+                }
                 // Two declarations of one network are not an error. The first one applies.
                 Some(other) if key == "networks" || merge::is_same(&other.value, &entry.value) => {}
                 Some(other) => {
@@ -400,7 +402,11 @@ fn rebase(node: &mut Node, from_here: &dyn Fn(&str) -> String) {
     match &mut node.kind {
         Kind::Scalar(scalar) if scalar_type(&scalar.text, scalar.plain) == ScalarType::Null => {}
         Kind::Scalar(scalar) => scalar.text = from_here(&scalar.text),
-        Kind::List(items) => items.iter_mut().for_each(|item| rebase(item, from_here)),
+        Kind::List(items) => {
+            for item in items {
+                rebase(item, from_here);
+            }
+        }
         Kind::Map(entries) => {
             entries.iter_mut().filter(|e| e.key == "path").for_each(|e| rebase(&mut e.value, from_here));
         }

@@ -181,8 +181,12 @@ fn expected_mount(mount: &Value, model: &Value) -> String {
 fn expected_check(check: &Value) -> Option<String> {
     let mut argv = words(&check["test"]);
     match argv.first().filter(|_| check["disable"] != true)?.as_str() {
-        "CMD" => drop(argv.remove(0)),
-        "CMD-SHELL" => drop(argv.splice(..1, ["/bin/sh".to_owned(), "-c".to_owned()])),
+        "CMD" => {
+            argv.remove(0);
+        }
+        "CMD-SHELL" => {
+            argv.splice(..1, ["/bin/sh".to_owned(), "-c".to_owned()]);
+        }
         _ => return None,
     }
     let times = [seconds(&check["interval"], 30), seconds(&check["timeout"], 30), seconds(&check["start_period"], 0)];

@@ -185,7 +185,9 @@ impl Cluster {
         let me = self.headers[0].0;
         let own: Vec<RecordId> = self.state.of_writer(me, Kind::ALLOCATION).map(|(id, _)| id.clone()).collect();
         let stamp = Stamp::Sequence { generation: GENERATION, sequence: u64::MAX };
-        own.into_iter().for_each(|id| self.state.restore(Record::write(id, stamp.clone(), Hlc::from_wall(WALL), None)));
+        for id in own {
+            self.state.restore(Record::write(id, stamp.clone(), Hlc::from_wall(WALL), None));
+        }
         let base = self.base();
         let mut out = Outputs::default();
         let came = WALL.plus(Duration::from_secs(7_200));

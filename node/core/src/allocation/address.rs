@@ -49,7 +49,9 @@ impl OwnAllocation {
             && let Some(&named) = spec.host_ips.of(port).first()
         {
             // The driver always probes a port of `Reach::Node` at 127.0.0.1.
-            ports.iter_mut().for_each(|port| port.reach = Reach::Cluster);
+            for port in &mut ports {
+                port.reach = Reach::Cluster;
+            }
             return (ports, if spec.host_ips.covers(port, usual) { usual } else { named });
         }
         (ports, usual)

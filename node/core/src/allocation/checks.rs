@@ -41,7 +41,7 @@ impl Node {
         if *outcome == ProbeOutcome::Unknown || (lacks_engine && *outcome != ProbeOutcome::Passed) {
             return health.skip(token, check, now);
         }
-        let change = health.record_result(token, *outcome == ProbeOutcome::Passed, (check, start_interval), now);
+        let change = health.record_result(token, *outcome == ProbeOutcome::Passed, check, start_interval, now);
         let retries = check.retries;
         match change {
             HealthChange::Unchanged => {}

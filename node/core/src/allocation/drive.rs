@@ -22,6 +22,7 @@ use crate::contract::{
     StartSpec,
 };
 use crate::engine::Node;
+use crate::network::Attachment;
 use crate::nodes::health::MOVE_AFTER;
 use crate::snapshot::snapshot;
 use crate::storage::{homes, implicit};
@@ -44,7 +45,7 @@ impl Node {
             }
             DriverEvent::Fetched { alloc, image, outcome } => self.on_fetched(alloc, &image, outcome, now, wall),
             DriverEvent::Attached { alloc, attempt, address, outcome } => {
-                self.on_attached((alloc, attempt, address), outcome, now, wall, out);
+                self.on_attached(Attachment { alloc, attempt, address }, outcome, now, wall, out);
             }
             DriverEvent::Exited { alloc, attempt, exit } => self.on_exited(alloc, attempt, exit, now, wall, out),
             DriverEvent::Probed { alloc, token, outcome } => self.on_probe_result(alloc, token, &outcome, now, wall),
@@ -418,7 +419,9 @@ impl Node {
     fn start_waiting_for(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let waiting = self.owned.map.iter_mut().filter(|_| !planted(Bug::SuccessorForgotten));
         let next: Vec<AllocId> = waiting.filter_map(|(next, own)| own.after.remove(&id).then_some(*next)).collect();
-        next.into_iter().for_each(|id| self.try_start(id, now, out));
+        for id in next {
+            self.try_start(id, now, out);
+        }
     }
 }
 
@@ -443,7 +446,9 @@ impl OwnAllocation {
             self.record.detail.clear();
         }
         self.well = true;
-        self.port_scan.iter_mut().for_each(|port_scan| port_scan.scan_now(now));
+        if let Some(port_scan) = &mut self.port_scan {
+            port_scan.scan_now(now);
+        }
     }
 
     /// Resets the state of a run that has ended.

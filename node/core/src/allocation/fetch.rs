@@ -102,7 +102,7 @@ impl Node {
             return;
         }
         let why = revision_fault(&reason);
-        let rest = self.refuse_revision(replica.clone(), revision, (reason, None), now, wall);
+        let rest = self.refuse_revision(replica.clone(), revision, reason, None, now, wall);
         if let Some(fetch) = self.owned.map.get_mut(&id).and_then(|own| own.fetch.as_mut()) {
             fetch.until = Some(now + rest);
         }

@@ -80,7 +80,8 @@ impl Health {
         &mut self,
         token: u64,
         passed: bool,
-        (check, start_interval): (&HealthCheck, Option<Duration>),
+        check: &HealthCheck,
+        start_interval: Option<Duration>,
         now: Instant,
     ) -> HealthChange {
         if self.pending.is_none_or(|(pending, _)| pending != token) {
@@ -159,7 +160,7 @@ mod tests {
     fn probe(health: &mut Health, passed: bool) -> (HealthChange, Instant) {
         let at = health.due();
         assert!(health.begin_probe(at.as_nanos(), check().timeout, at));
-        (health.record_result(at.as_nanos(), passed, (&check(), None), at), at)
+        (health.record_result(at.as_nanos(), passed, &check(), None, at), at)
     }
 
     #[test]
@@ -176,7 +177,7 @@ mod tests {
         let mut health = Health::begin(Instant::ZERO, false);
         let mut pause_after_failure = |at: Instant| {
             assert!(health.begin_probe(1, check.timeout, at));
-            health.record_result(1, false, (&check, Some(Duration::from_secs(1))), at);
+            health.record_result(1, false, &check, Some(Duration::from_secs(1)), at);
             health.due().since(at)
         };
         let longest = (0..60).map(|second| pause_after_failure(Instant::from_millis(second * 1_000))).max();
@@ -208,7 +209,7 @@ mod tests {
     fn result_with_another_token_is_ignored() {
         let mut health = Health::begin(Instant::ZERO, false);
         assert!(health.begin_probe(1, check().timeout, Instant::ZERO));
-        assert_eq!(health.record_result(2, true, (&check(), None), Instant::ZERO), HealthChange::Unchanged);
+        assert_eq!(health.record_result(2, true, &check(), None, Instant::ZERO), HealthChange::Unchanged);
         assert_eq!(health.overdue(Instant::from_millis(1_500)), Some(1));
     }
 }

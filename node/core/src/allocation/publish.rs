@@ -80,7 +80,7 @@ impl Node {
         let replica = own.record.replica.clone();
         let revision = own.record.revision;
         let why = revision_fault(&reason);
-        self.refuse_revision(replica, revision, (reason, None), now, wall);
+        self.refuse_revision(replica, revision, reason, None, now, wall);
         if let Some(why) = why {
             self.count_rollout_failure(id, &why, now, wall);
         }
@@ -91,7 +91,7 @@ impl Node {
         let Some(own) = self.owned.map.get(&id) else { return };
         let replica = own.record.replica.clone();
         let revision = own.record.revision;
-        self.refuse_revision(replica, revision, (RefusalReason::PortTaken(port), holder), now, wall);
+        self.refuse_revision(replica, revision, RefusalReason::PortTaken(port), holder, now, wall);
     }
 
     /// Refuses a revision of a replica, claimed here or not, and returns for how long.
@@ -99,7 +99,8 @@ impl Node {
         &mut self,
         replica: ReplicaKey,
         revision: RevisionId,
-        (reason, holder): (RefusalReason, Option<PortHolder>),
+        reason: RefusalReason,
+        holder: Option<PortHolder>,
         now: Instant,
         wall: Wall,
     ) -> Duration {

@@ -51,8 +51,12 @@ impl Node {
         let waiting = self.owned.map.iter().filter(|(_, own)| own.record.phase == Phase::Pending && is_due(own));
         let waiting: Vec<AllocId> = waiting.map(|(id, _)| *id).collect();
         let why = "something runs here without a claim and does not end; nothing starts beside it";
-        waiting.into_iter().for_each(|id| self.stop(id, why, now, out));
-        late.into_iter().for_each(|id| self.stop_stray(id, now, out));
+        for id in waiting {
+            self.stop(id, why, now, out);
+        }
+        for id in late {
+            self.stop_stray(id, now, out);
+        }
         self.scheduler.mark_all_outdated(snapshot!(self), |_| true);
     }
 }

@@ -94,7 +94,7 @@ impl Scheduler {
         if is_leaving && let Some(judgement) = self.judge_leaving(cluster, record, force) {
             return judgement;
         }
-        match find_rivals(cluster, (id, own), force, now) {
+        match find_rivals(cluster, id, own, force, now) {
             Rivals::Winner(node) => Judgement::Yield(node),
             Rivals::SuccessorReady => stop("the new revision is ready elsewhere"),
             Rivals::None | Rivals::SuccessorStarting if is_current || is_leaving => Judgement::Keep,
@@ -104,8 +104,8 @@ impl Scheduler {
             {
                 Judgement::Keep
             }
-            Rivals::None => self.judge_outdated(cluster, (id, own), force, false, now),
-            Rivals::SuccessorStarting => self.judge_outdated(cluster, (id, own), force, true, now),
+            Rivals::None => self.judge_outdated(cluster, id, own, force, false, now),
+            Rivals::SuccessorStarting => self.judge_outdated(cluster, id, own, force, true, now),
         }
     }
 
@@ -150,7 +150,8 @@ impl Scheduler {
     fn judge_outdated(
         &mut self,
         cluster: Snapshot<'_>,
-        (id, own): (AllocId, &OwnAllocation),
+        id: AllocId,
+        own: &OwnAllocation,
         force: &InForce,
         has_successor: bool,
         now: Instant,
@@ -215,7 +216,7 @@ fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Opt
 }
 
 /// Compares an own allocation with the other live claims on its replica.
-fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &OwnAllocation), force: &InForce, now: Instant) -> Rivals {
+fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, force: &InForce, now: Instant) -> Rivals {
     let view = cluster.view;
     let record = &own.record;
     // This node itself can have a second claim, if it booted from a disk that was slightly behind its peers.
@@ -236,7 +237,7 @@ fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &OwnAllocation), forc
         let is_same = other.revision == record.revision || (is_old && other.revision != force.revision);
         // Between a leaving claim and its successor, the rules of the drain decide.
         let is_rival = is_same && (view.is_leaving(node, other) == is_leaving || planted(Bug::DrainedStays));
-        let yields = || rules::yields((&mine, record.phase), (&claim(node, other), other.phase), prefer);
+        let yields = || rules::yields(&mine, record.phase, &claim(node, other), other.phase, prefer);
         if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {
             return Rivals::Winner(node);
         }

@@ -296,7 +296,9 @@ impl World {
             for (ladder, WaitingReplica { replica, spec, .. }) in ladders.iter_mut().zip(waiting) {
                 if ladder.is_empty() {
                     *ladder = self.ladder(replica, spec, mix, without);
-                    ladder.first().into_iter().for_each(|head| self.claim(*head, replica, spec));
+                    if let Some(head) = ladder.first() {
+                        self.claim(*head, replica, spec);
+                    }
                 }
             }
         }

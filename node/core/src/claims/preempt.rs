@@ -156,7 +156,8 @@ pub(super) fn record_prospect(
     replica: &ReplicaKey,
     prospect: Option<Prospect>,
     patience: impl FnOnce() -> Duration,
-    (free_since, step): (Instant, Duration),
+    free_since: Instant,
+    step: Duration,
     now: Instant,
 ) -> Option<Instant> {
     if let Some(prospect) = prospect.filter(|prospect| *prospect != Prospect::Unsettled) {
@@ -193,7 +194,7 @@ pub(super) fn choose_victims(
     let mine = candidates.iter().position(|candidate| candidate.node == cluster.me)?;
     let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let tenants = tenants(cluster, cluster.me, wall);
-    let cost = find_victims(waiting, (mine, &mut ledger), &tenants)?;
+    let cost = find_victims(waiting, mine, &mut ledger, &tenants)?;
     let victims: Vec<AllocId> = cost.victims.into_iter().filter_map(|(id, _)| id).collect();
     let stopping = tenants.iter().filter(|tenant| tenant.is_stopping).filter_map(|tenant| tenant.id);
     let replaced = victims.iter().copied().chain(stopping).collect();

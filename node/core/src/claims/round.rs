@@ -159,7 +159,8 @@ impl Scheduler {
                         replica,
                         prospect,
                         patience,
-                        (free_since, step),
+                        free_since,
+                        step,
                         now,
                     ) {
                         Some(at) if at > now => Some(at),

@@ -90,10 +90,14 @@ pub fn should_yield(mine: &ClaimView, other: &ClaimView, prefer: Prefer) -> bool
 /// Like [`should_yield`], but both claims may belong to one node. That happens when its disk is slightly behind what
 /// its peers know. The running claim then stays, unless the epoch serves as a fencing token.
 #[must_use]
-pub fn yields((mine, phase): (&ClaimView, Phase), (other, others): (&ClaimView, Phase), prefer: Prefer) -> bool {
+pub fn yields(mine: &ClaimView, phase: Phase, other: &ClaimView, other_phase: Phase, prefer: Prefer) -> bool {
     let runs = |phase| matches!(phase, Phase::Starting | Phase::Running | Phase::Healthy | Phase::Unhealthy);
     let running_decides = mine.node == other.node && matches!(prefer, Prefer::Ready | Prefer::Old);
-    if running_decides && runs(phase) != runs(others) { runs(others) } else { should_yield(mine, other, prefer) }
+    if running_decides && runs(phase) != runs(other_phase) {
+        runs(other_phase)
+    } else {
+        should_yield(mine, other, prefer)
+    }
 }
 
 /// Builds a new, pending claim of a replica.
@@ -154,12 +158,13 @@ mod tests {
     #[test]
     fn running_claim_beats_pending_claim_of_the_same_node() {
         let claim = |epoch| ClaimView { epoch: Epoch(epoch), node: NodeId([1; 16]), ready_once: true };
-        let runs = (&claim(5), Phase::Running);
-        let waits = (&claim(6), Phase::Pending);
+        let running_yields = |prefer| yields(&claim(5), Phase::Running, &claim(6), Phase::Pending, prefer);
+        let waiting_yields = |prefer| yields(&claim(6), Phase::Pending, &claim(5), Phase::Running, prefer);
         for prefer in [Prefer::Ready, Prefer::Old] {
-            assert_eq!((yields(runs, waits, prefer), yields(waits, runs, prefer)), (false, true));
+            assert!(!running_yields(prefer));
+            assert!(waiting_yields(prefer));
         }
-        assert!(yields(runs, waits, Prefer::New), "the epoch is a fencing token");
+        assert!(running_yields(Prefer::New), "the epoch is a fencing token");
     }
 
     #[test]

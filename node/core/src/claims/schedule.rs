@@ -168,7 +168,9 @@ impl Schedule {
     pub(super) fn record_plan(&mut self, planned: &[WaitingReplica<'_>], plan: &Plan, known_at: Instant) {
         for waiting in plan.here.iter().filter_map(|index| planned.get(*index)) {
             // The flag stays set if a later plan moves the replica: that plan does not revisit the displaced replicas.
-            self.waiting.get_mut(waiting.replica).into_iter().for_each(|wait| wait.is_expected = true);
+            if let Some(wait) = self.waiting.get_mut(waiting.replica) {
+                wait.is_expected = true;
+            }
         }
         let mine = plan.places.iter().filter(|place| **place == Some(0)).count();
         if mine + plan.nowhere.len() < plan.places.len() {
@@ -261,7 +263,9 @@ impl Schedule {
 
     /// Records the result of a search for replicas to preempt.
     pub(super) fn record_search(&mut self, replica: &ReplicaKey, has_failed: bool, now: Instant) {
-        self.waiting.get_mut(replica).into_iter().for_each(|wait| wait.failed_search_at = has_failed.then_some(now));
+        if let Some(wait) = self.waiting.get_mut(replica) {
+            wait.failed_search_at = has_failed.then_some(now);
+        }
     }
 
     /// When the last search for replicas to preempt took place, if it failed.

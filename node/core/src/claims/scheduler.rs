@@ -182,7 +182,8 @@ impl Scheduler {
         &mut self,
         cluster: Snapshot<'_>,
         node: NodeId,
-        (state, reason): (MemberState, MemberReason),
+        state: MemberState,
+        reason: MemberReason,
         now: Instant,
     ) -> Option<Duration> {
         self.isolation.on_member(cluster.gossip, node, state, reason, now)
@@ -227,6 +228,8 @@ impl Scheduler {
 
     /// Marks the replicas whose turn in a rollout has come during the pass.
     pub(crate) fn end_pass(&mut self) {
-        self.turns.take_opened().into_iter().for_each(|replica| self.mark(replica));
+        for replica in self.turns.take_opened() {
+            self.mark(replica);
+        }
     }
 }

@@ -112,7 +112,7 @@ pub struct StartSpec {
     pub replica: ReplicaKey,
     /// The node, for labels and cgroups.
     pub node: NodeId,
-    /// What to run.
+    /// The program or container to run.
     pub workload: Workload,
     /// The service's labels, for drivers that support labels.
     pub labels: BTreeMap<String, String>,
@@ -238,7 +238,7 @@ pub enum ProbeOutcome {
     Unknown,
 }
 
-/// What the drivers have found out about their host. They report the default only after another value.
+/// The drivers' findings about their host. They report the default only after another value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HostReport {
     /// True if the file system of the data directory has next to no room.

@@ -60,7 +60,7 @@ pub enum Input {
     Paths(Box<PathReport>),
 }
 
-/// What the agent has found out about its host's network and about the paths to other hosts.
+/// The agent's findings about its host's network and about the paths to other hosts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PathReport {
     /// The faults, which the node publishes in its header.

@@ -32,7 +32,7 @@ pub enum Output {
 pub struct Outputs {
     /// The outputs to execute.
     pub list: Vec<Output>,
-    /// What this call cost, in abstract units (one is about a microsecond on a fast core).
+    /// The cost of this call, in abstract units (one is about a microsecond on a fast core).
     pub cost: u64,
 }
 

@@ -36,7 +36,9 @@ impl Node {
         match change {
             Change::Nothing => {}
             Change::Services(changes) => {
-                changes.iter().for_each(|change| self.on_service(change, now));
+                for change in &changes {
+                    self.on_service(change, now);
+                }
                 self.release_dependents(None);
             }
             Change::Rollout { service, services } => self.on_rollout(&service, &services, now),
@@ -146,7 +148,7 @@ impl Node {
         if !is_there(state) {
             self.stop_awaiting_copies_if_alone();
         }
-        if let Some(hold) = self.scheduler.on_member(snapshot!(self), node, (state, reason), now) {
+        if let Some(hold) = self.scheduler.on_member(snapshot!(self), node, state, reason, now) {
             self.log.node(self.me, NodeEvent::Isolated { hold });
         }
         self.rebalancer.on_member(self.view.nodes().len(), now);
@@ -179,7 +181,9 @@ impl Node {
         services.dedup();
         // A node's replicas count for the turns of a rollout or a drain only while its claims are valid.
         self.scheduler.mark_all_outdated(snapshot!(self), |service| services.binary_search(service).is_ok());
-        services.iter().for_each(|service| self.scheduler.mark_draining(&self.view, service, now));
+        for service in &services {
+            self.scheduler.mark_draining(&self.view, service, now);
+        }
     }
 
     /// Applies the host's new capacity, addresses, drivers and labels.

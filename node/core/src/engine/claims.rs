@@ -69,7 +69,9 @@ impl Node {
             let has_lease = self.acquire_lease(claim.replica, claim.force.service.spec.prefer, now);
             let is_claimed = has_lease && self.claim(claim, now, wall).is_some();
             if is_claimed {
-                attempt.victims.iter().for_each(|id| self.preempt_allocation(*id, claim.replica, now, wall, out));
+                for id in &attempt.victims {
+                    self.preempt_allocation(*id, claim.replica, now, wall, out);
+                }
             }
             self.scheduler.record_attempt(&mut round, &attempt, is_claimed);
         }

@@ -18,7 +18,9 @@ use crate::view::ServiceChange;
 impl Node {
     /// Handles a rollout that was started, paused or resumed.
     pub(super) fn on_rollout(&mut self, service: &ServiceKey, changes: &[ServiceChange], now: Instant) {
-        changes.iter().for_each(|change| self.on_service(change, now));
+        for change in changes {
+            self.on_service(change, now);
+        }
         self.release_dependents(None);
         self.scheduler.watch_rollout(&self.view, service, now);
         self.scheduler.mark_own(&self.owned, |replica| replica.service == *service);

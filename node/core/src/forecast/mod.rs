@@ -203,7 +203,9 @@ impl<'a> UnplacedCache<'a> {
     /// reasons of the replica's service.
     fn reasons(
         &mut self,
-        (ledger, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+        ledger: &mut PlanLedger<'a>,
+        view: &View,
+        nodes: &[Candidate<'_>],
         waiting: &WaitingReplica<'a>,
     ) -> Option<Vec<String>> {
         let service = &waiting.replica.service;
@@ -212,7 +214,7 @@ impl<'a> UnplacedCache<'a> {
         {
             return Some(why.clone());
         }
-        let why = reasons((ledger, view, nodes), waiting)?;
+        let why = reasons(ledger, view, nodes, waiting)?;
         // Do not cache the reasons for a global service. They differ for each slot, and are cheap to compute.
         if !matches!(waiting.replica.slot, Slot::Node(_)) {
             self.computed += 1;
@@ -316,10 +318,12 @@ fn place_one<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         unplaced.search.record_failure(waiting);
     }
     let Some((head, price)) = ladder.unwrap_or_default().into_iter().next() else {
-        let mut why = if queued.has_waited { None } else { unplaced.reasons((ledger, view, nodes), waiting) };
+        let mut why = if queued.has_waited { None } else { unplaced.reasons(ledger, view, nodes, waiting) };
         if may_preempt && !has_turn {
             let later = "it may preempt others later: preemption is checked for";
-            why.iter_mut().for_each(|why| why.insert(0, alloc::format!("{later} {MAX_AT_ONCE} replicas at a time")));
+            if let Some(why) = &mut why {
+                why.insert(0, alloc::format!("{later} {MAX_AT_ONCE} replicas at a time"));
+            }
         }
         return (why.map(|why| (None, why)), Vec::new());
     };
@@ -350,7 +354,9 @@ fn place_despite_refusals<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
 /// Why a replica fits nowhere, with the number of nodes per reason. `None` for a slot of a global service that excludes
 /// the slot's node.
 fn reasons<'a>(
-    (ledger, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+    ledger: &mut PlanLedger<'a>,
+    view: &View,
+    nodes: &[Candidate<'_>],
     waiting: &WaitingReplica<'a>,
 ) -> Option<Vec<String>> {
     let mut tally = Tally::new(waiting.spec);

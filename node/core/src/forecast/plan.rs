@@ -101,7 +101,9 @@ pub fn plan(
     for entry in waiting(&open, &refused) {
         let place = from(entry.replica);
         match replace_in_place((&mut ledger, &after, &candidates), &mut preemption, &entry, place) {
-            Some(replaced) => drop(moves.insert(entry.replica, replaced)),
+            Some(replaced) => {
+                moves.insert(entry.replica, replaced);
+            }
             None => {
                 queued.push(QueuedReplica { has_waited: is_others(entry.replica), ..QueuedReplica::open(entry, place) })
             }

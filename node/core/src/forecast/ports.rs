@@ -34,8 +34,8 @@ pub(super) fn warnings(
     let keyed = || running().map(|(name, s)| (ServiceKey { stack: stack.clone(), service: name.clone() }, &s.spec));
     let rivals = ports_of_other_stacks(view, stack);
     let public = public_addresses(view);
-    let shared = keyed().filter_map(|(key, spec)| shared_port(view, (&key, spec), &rivals, changes));
-    let opened = keyed().filter_map(|(key, spec)| opened_port(view, (&key, spec), &public));
+    let shared = keyed().filter_map(|(key, spec)| shared_port(view, &key, spec, &rivals, changes));
+    let opened = keyed().filter_map(|(key, spec)| opened_port(view, &key, spec, &public));
     shared.chain(opened).collect()
 }
 
@@ -76,7 +76,8 @@ fn ports_of_other_stacks<'a>(view: &'a View, stack: &StackName) -> Publishers<'a
 /// on different nodes.
 fn shared_port(
     view: &View,
-    (key, spec): (&ServiceKey, &ServiceSpec),
+    key: &ServiceKey,
+    spec: &ServiceSpec,
     rivals: &Publishers<'_>,
     changes: &[Move],
 ) -> Option<String> {
@@ -142,7 +143,7 @@ fn closed_port(example: &PortSpec, public: &Public<'_>) -> Option<String> {
 }
 
 /// Warns if a deploy newly opens a port on public addresses that the nodes keep closed by default.
-fn opened_port(view: &View, (key, spec): (&ServiceKey, &ServiceSpec), public: &Public<'_>) -> Option<String> {
+fn opened_port(view: &View, key: &ServiceKey, spec: &ServiceSpec, public: &Public<'_>) -> Option<String> {
     let before = view.services().get(key).map(|force| &force.service.spec.host_ips);
     spec.host_ips.by_port.iter().find_map(|(name, ips)| {
         let is_new = |ip: &&IpAddr| ip.is_unspecified() && before.is_none_or(|before| !before.of(name).contains(ip));

@@ -131,7 +131,9 @@ impl<'a> StopFirstQueue<'a> {
                 continue;
             }
             match replace_in_place((ledger, view, nodes), preemption, &waiting, from) {
-                Some(replaced) => drop(moves.insert(waiting.replica, replaced)),
+                Some(replaced) => {
+                    moves.insert(waiting.replica, replaced);
+                }
                 None => {
                     open.insert(waiting.replica);
                     queued.push(next);

@@ -107,7 +107,7 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     // a DNS name without replicas.
     let names_empty = names_empty(view, &after);
     let leaving = end_leaving(&mut after);
-    let (moves, headroom) = predict_moves((view, &after), voters, &leaving, added);
+    let (moves, headroom) = predict_moves(view, &after, voters, &leaving, added);
     let stay = moves.iter().filter(|change| change.action == "stay");
     let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect();
     for (node, id, alloc) in leaving {
@@ -134,7 +134,8 @@ type Claimed = (NodeId, AllocId, Arc<Allocation>);
 /// Places three groups of replicas: those that lose their owner, those in `leaving` (from drained nodes), and those
 /// that rebalancing moves to new nodes. Returns the moves and the free resources.
 fn predict_moves(
-    (view, after): (&View, &View),
+    view: &View,
+    after: &View,
     voters: &[NodeId],
     leaving: &[Claimed],
     added: Vec<NodeId>,

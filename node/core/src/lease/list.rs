@@ -185,6 +185,17 @@ enum Stage {
     Proposing { ballot: Ballot, list: VoterList, deciders: Vec<NodeId>, accepts: BTreeSet<NodeId>, until: Instant },
 }
 
+/// A node's promise to accept no list under an earlier ballot.
+#[derive(Debug)]
+pub(crate) struct ListPromise {
+    pub(crate) from: NodeId,
+    pub(crate) ballot: Ballot,
+    /// The version of the list that the node knows.
+    pub(crate) known: u64,
+    /// The next list, if the node has accepted one.
+    pub(crate) accepted: Option<Accepted>,
+}
+
 /// The Paxos proposer: this node's attempt to change the list.
 #[derive(Clone, Debug)]
 pub(crate) struct Proposer {
@@ -232,17 +243,16 @@ impl Proposer {
         self.stuck.is_some_and(|since| since + STUCK_AFTER <= now)
     }
 
-    /// Records a promise from a node that knows version `known` and may have accepted a list. Returns the next step
-    /// once there are enough promises. `next` builds the list that this node would propose.
+    /// Records a promise. Returns the next step once there are enough promises. `next` builds the list that this node
+    /// would propose.
     pub(crate) fn on_promise(
         &mut self,
         list: &VoterList,
-        (from, ballot): (NodeId, Ballot),
-        known: u64,
-        accepted: Option<Accepted>,
+        promise: ListPromise,
         next: impl FnOnce() -> Option<VoterList>,
         now: Instant,
     ) -> Option<Step> {
+        let ListPromise { from, ballot, known, accepted } = promise;
         let Stage::Preparing { ballot: mine, promises } = &mut self.stage else { return None };
         if *mine != ballot {
             return None;
@@ -359,7 +369,9 @@ mod tests {
     /// A voter's reply to a request for a promise, after the promise is on disk.
     fn answer(voter: &mut Acceptor, ballot: Ballot, now: Instant) -> Result<Option<Accepted>, RefuseReason> {
         let accepted = voter.prepare(1, ballot, now)?.cloned();
-        voter.promise_to_persist(ballot).into_iter().for_each(|promised| voter.record_persisted(promised));
+        if let Some(promised) = voter.promise_to_persist(ballot) {
+            voter.record_persisted(promised);
+        }
         Ok(accepted)
     }
 
@@ -444,13 +456,22 @@ mod tests {
                     }
                     let (_, proposer, next) = &mut self.proposers[which];
                     let next = next.clone();
-                    let step = proposer.on_promise(&base, (node(n), ballot), 1, accepted, || Some(next), now);
-                    step.into_iter().for_each(|step| self.step(which, step));
+                    let step = proposer.on_promise(
+                        &base,
+                        ListPromise { from: node(n), ballot, known: 1, accepted },
+                        || Some(next),
+                        now,
+                    );
+                    if let Some(step) = step {
+                        self.step(which, step);
+                    }
                 }
                 Envelope::Accept(n, ballot) => {
                     let which = of(&ballot);
                     let step = self.proposers[which].1.on_accept(node(n), ballot, 2, self.now);
-                    step.into_iter().for_each(|step| self.step(which, step));
+                    if let Some(step) = step {
+                        self.step(which, step);
+                    }
                 }
             }
         }
@@ -528,7 +549,8 @@ mod tests {
     /// accept. Returns the proposed list, and whether it was chosen.
     fn attempt(
         voters: &mut [Acceptor],
-        (author, number): (u8, u64),
+        author: u8,
+        number: u64,
         out: u8,
         accepting: &[u8],
         ms: u64,
@@ -541,7 +563,9 @@ mod tests {
         for n in (0..4).filter(|n| *n != out) {
             let accepted = answer(&mut voters[usize::from(n)], ballot, now)?;
             let next = || Some(base.toggled(node(out)));
-            step = proposer.on_promise(&base, (node(n), ballot), 1, accepted, next, now).unwrap_or(step);
+            step = proposer
+                .on_promise(&base, ListPromise { from: node(n), ballot, known: 1, accepted }, next, now)
+                .unwrap_or(step);
         }
         let Step::Propose(_, list) = step else { panic!("all have promised: {step:?}") };
         let mut is_chosen = false;
@@ -556,7 +580,7 @@ mod tests {
     fn expired_promise_still_refuses_lower_ballots() {
         let mut voters = alloc::vec![Acceptor::default(); 4];
         let mut propose = |author, number, out, accepting: &[u8], ms| {
-            attempt(&mut voters, (author, number), out, accepting, ms).map(|(list, _)| list)
+            attempt(&mut voters, author, number, out, accepting, ms).map(|(list, _)| list)
         };
         let first = four().toggled(node(1));
         let second = four().toggled(node(0));
@@ -573,7 +597,7 @@ mod tests {
         let mut decide = |author, mut number, out, accepting: &[u8], ms| {
             // A proposer that learns of a higher ballot retries above it.
             let (list, is_chosen) = loop {
-                match attempt(&mut voters, (author, number), out, accepting, ms) {
+                match attempt(&mut voters, author, number, out, accepting, ms) {
                     Ok(done) => break done,
                     Err(RefuseReason::Ballot(higher)) => number = higher + 1,
                     Err(why) => panic!("there is no other proposer: {why:?}"),
@@ -613,7 +637,12 @@ mod tests {
             let _prepare = proposer.prepare(ballot, now);
             for n in promise {
                 let next = || Some(base.toggled(node(3)));
-                let _step = proposer.on_promise(&base, (node(*n), ballot), 4, None, next, now);
+                let _step = proposer.on_promise(
+                    &base,
+                    ListPromise { from: node(*n), ballot, known: 4, accepted: None },
+                    next,
+                    now,
+                );
             }
             is_stuck
         };
@@ -635,7 +664,12 @@ mod tests {
             let mut proposer = Proposer::new();
             let _prepare = proposer.prepare(ballot, now);
             for n in [1, 2, 3] {
-                let _step = proposer.on_promise(&base, (node(n), ballot), 1, None, || Some(next.clone()), now);
+                let _step = proposer.on_promise(
+                    &base,
+                    ListPromise { from: node(n), ballot, known: 1, accepted: None },
+                    || Some(next.clone()),
+                    now,
+                );
             }
             proposer.back_off();
             let steps = [1, 2, 3].map(|n| proposer.on_accept(node(n), ballot, 2, Instant::from_millis(ms)));
@@ -644,7 +678,7 @@ mod tests {
     }
 
     /// The list that node 1 proposes after these promises. Its earlier change was about `begun`, its new one `wanted`.
-    fn proposed(base: &VoterList, (begun, wanted): (u8, u8), promises: &[u8]) -> Option<VoterList> {
+    fn proposed(base: &VoterList, begun: u8, wanted: u8, promises: &[u8]) -> Option<VoterList> {
         let ballot = |number| Ballot { number, node: node(1), generation: Generation(1) };
         let mut proposer = Proposer::new();
         let now = Instant::from_millis(1_000);
@@ -653,7 +687,12 @@ mod tests {
             let accepted = Accepted { ballot: ballot(1), list: base.toggled(node(begun)) };
             let accepted = Some(accepted).filter(|_| *n == 1 && begun != wanted);
             let next = || Some(base.toggled(node(wanted)));
-            match proposer.on_promise(base, (node(*n), ballot(2)), base.version, accepted, next, now)? {
+            match proposer.on_promise(
+                base,
+                ListPromise { from: node(*n), ballot: ballot(2), known: base.version, accepted },
+                next,
+                now,
+            )? {
                 Step::Propose(_, list) => Some(list),
                 Step::Prepare(_) | Step::Chosen(_) => None,
             }
@@ -663,25 +702,25 @@ mod tests {
     #[test]
     fn a_list_is_proposed_once_a_majority_of_it_has_promised() {
         let lone = VoterList::first(node(1));
-        assert_eq!(proposed(&lone, (2, 2), &[1]), None, "the second node has not promised, and may be lost");
-        assert_eq!(proposed(&lone, (2, 2), &[1, 2]), Some(lone.toggled(node(2))));
+        assert_eq!(proposed(&lone, 2, 2, &[1]), None, "the second node has not promised, and may be lost");
+        assert_eq!(proposed(&lone, 2, 2, &[1, 2]), Some(lone.toggled(node(2))));
     }
 
     #[test]
     fn lost_second_voter_does_not_block_the_first() {
         let two = VoterList { version: 1, ..list(&[1]).toggled(node(2)) };
-        assert_eq!(proposed(&two, (3, 3), &[1, 3]), Some(two.toggled(node(3))), "the third takes its place");
-        assert_eq!(proposed(&two, (2, 2), &[1]), Some(two.toggled(node(2))), "there is no third");
-        assert_eq!(proposed(&two, (3, 3), &[2, 3]), None, "the first voter may have grants outstanding");
+        assert_eq!(proposed(&two, 3, 3, &[1, 3]), Some(two.toggled(node(3))), "the third takes its place");
+        assert_eq!(proposed(&two, 2, 2, &[1]), Some(two.toggled(node(2))), "there is no third");
+        assert_eq!(proposed(&two, 3, 3, &[2, 3]), None, "the first voter may have grants outstanding");
     }
 
     #[test]
     fn only_a_sole_voter_drops_an_accepted_list() {
         let lone = VoterList::first(node(1));
-        assert_eq!(proposed(&lone, (2, 3), &[1, 2]), Some(lone.toggled(node(2))));
-        assert_eq!(proposed(&lone, (2, 3), &[1, 3]), Some(lone.toggled(node(3))), "the second is lost");
+        assert_eq!(proposed(&lone, 2, 3, &[1, 2]), Some(lone.toggled(node(2))));
+        assert_eq!(proposed(&lone, 2, 3, &[1, 3]), Some(lone.toggled(node(3))), "the second is lost");
         let three = VoterList { version: 1, previous: Vec::new(), ..list(&[1, 2, 3]) };
-        assert_eq!(proposed(&three, (3, 2), &[1, 3]), None, "the second may know it as chosen");
+        assert_eq!(proposed(&three, 3, 2, &[1, 3]), None, "the second may know it as chosen");
     }
 
     #[test]
@@ -742,7 +781,12 @@ mod tests {
                 let _prepare = proposer.prepare(ballot, now);
                 let promise = |(n, peer): (u8, &Peer)| {
                     let known = peer.known.last().map_or(0, |(known, _)| *known);
-                    proposer.on_promise(&last, (node(n), ballot), known, None, || next.clone(), now)
+                    proposer.on_promise(
+                        &last,
+                        ListPromise { from: node(n), ballot, known, accepted: None },
+                        || next.clone(),
+                        now,
+                    )
                 };
                 let step = (0_u8..).zip(&peers).filter(|(_, peer)| !peer.is_silent).find_map(promise);
                 let Some(Step::Propose(_, list)) = step else { continue };
@@ -767,7 +811,12 @@ mod tests {
             let ballot = Ballot { number, node: node(1), generation: Generation(1) };
             let _prepare = proposer.prepare(ballot, Instant::from_millis(ms));
             let promise = |(n, known): (u8, u64)| {
-                proposer.on_promise(&base, (node(n), ballot), known, None, next, Instant::from_millis(ms))
+                proposer.on_promise(
+                    &base,
+                    ListPromise { from: node(n), ballot, known, accepted: None },
+                    next,
+                    Instant::from_millis(ms),
+                )
             };
             (1..).zip(known).filter_map(promise).next()
         };

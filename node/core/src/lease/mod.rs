@@ -320,7 +320,9 @@ impl Node {
         }
         for _ in 0..MAX_ROUNDS {
             let Some(messages) = self.majority.outbox.remove(&self.me) else { break };
-            messages.into_iter().for_each(|message| self.handle_message(self.me, message, now, wall, out));
+            for message in messages {
+                self.handle_message(self.me, message, now, wall, out);
+            }
         }
         for (to, messages) in core::mem::take(&mut self.majority.outbox) {
             for packet in message::encode_packets(&messages) {

@@ -102,8 +102,10 @@ impl Node {
         let Some((replica, _)) = self.find_lease(key) else { return };
         let epoch = self.wanted_epoch(&replica, wall);
         let Some(lease) = self.majority.leases.get_mut(&replica) else { return };
-        let ask = lease.on_promise(&list, (from, ballot), bound, epoch, now);
-        ask.into_iter().for_each(|ask| self.ask_voters(key, ask));
+        let ask = lease.on_promise(&list, from, ballot, bound, epoch, now);
+        if let Some(ask) = ask {
+            self.ask_voters(key, ask);
+        }
     }
 
     pub(super) fn on_accept(

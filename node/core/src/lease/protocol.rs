@@ -183,7 +183,8 @@ impl Lease {
     pub(crate) fn on_promise(
         &mut self,
         list: &VoterList,
-        (from, ballot): (NodeId, Ballot),
+        from: NodeId,
+        ballot: Ballot,
         bound: u64,
         epoch: u64,
         now: Instant,
@@ -290,9 +291,9 @@ mod tests {
         let VoteRequest::Prepare(first) = lease.next_request(&list, ballot(1, 9), 50, at(1_000)) else {
             panic!("a promise comes first")
         };
-        assert_eq!(lease.on_promise(&list, (node(1), first), 90, 50, at(1_100)), None);
-        assert_eq!(lease.on_promise(&list, (node(8), first), 0, 50, at(1_100)), None, "no voter");
-        let asked = lease.on_promise(&list, (node(3), first), 10, 50, at(1_200));
+        assert_eq!(lease.on_promise(&list, node(1), first, 90, 50, at(1_100)), None);
+        assert_eq!(lease.on_promise(&list, node(8), first, 0, 50, at(1_100)), None, "no voter");
+        let asked = lease.on_promise(&list, node(3), first, 10, 50, at(1_200));
         assert_eq!(asked, Some(VoteRequest::Propose(first, 50)));
         assert!(!lease.on_accept(&list, node(1), first, at(4_000)));
         assert!(!lease.on_accept(&list, node(1), first, at(4_000)), "one voter counts once");
@@ -316,8 +317,8 @@ mod tests {
         let list = list();
         let mut lease = Lease::new(Key(7), at(1_000));
         let _promise = lease.next_request(&list, ballot(1, 9), 50, at(1_000));
-        assert_eq!(lease.on_promise(&list, (node(1), ballot(1, 9)), 0, 50, at(1_001)), None);
-        assert_eq!(lease.on_promise(&list, (node(2), ballot(1, 9)), 0, 50, at(1_000) + HELD), None);
+        assert_eq!(lease.on_promise(&list, node(1), ballot(1, 9), 0, 50, at(1_001)), None);
+        assert_eq!(lease.on_promise(&list, node(2), ballot(1, 9), 0, 50, at(1_000) + HELD), None);
     }
 
     #[test]
@@ -325,8 +326,8 @@ mod tests {
         let mut list = list();
         let mut lease = Lease::new(Key(7), at(1_000));
         let _promise = lease.next_request(&list, ballot(1, 9), 50, at(1_000));
-        assert_eq!(lease.on_promise(&list, (node(1), ballot(1, 9)), 0, 50, at(1_000)), None);
-        assert!(lease.on_promise(&list, (node(2), ballot(1, 9)), 0, 50, at(1_000)).is_some());
+        assert_eq!(lease.on_promise(&list, node(1), ballot(1, 9), 0, 50, at(1_000)), None);
+        assert!(lease.on_promise(&list, node(2), ballot(1, 9), 0, 50, at(1_000)).is_some());
         assert!(!lease.on_accept(&list, node(1), ballot(1, 9), at(1_100)));
         assert!(lease.on_accept(&list, node(2), ballot(1, 9), at(1_100)));
         let _renewal = lease.next_request(&list, ballot(2, 9), 50, at(3_000));

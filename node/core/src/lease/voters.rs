@@ -15,7 +15,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
 use super::epochs::highest_limit;
-use super::list::{Fitness, next_change};
+use super::list::{Fitness, ListPromise, next_change};
 use super::message::{Message, RefuseReason};
 use super::terms::{BACKOFF, RENEW, REPLACE_AFTER, RESET_QUIET, TURN, ms};
 use super::{PendingAccept, PendingPromise, newest};
@@ -26,8 +26,12 @@ impl Node {
     /// Records a member's new state.
     pub(crate) fn on_member_for_leases(&mut self, node: NodeId, state: MemberState, now: Instant) {
         match state {
-            MemberState::Down => drop(self.majority.down_since.entry(node).or_insert(now)),
-            MemberState::Alive => drop(self.majority.down_since.remove(&node)),
+            MemberState::Down => {
+                self.majority.down_since.entry(node).or_insert(now);
+            }
+            MemberState::Alive => {
+                self.majority.down_since.remove(&node);
+            }
             MemberState::Suspect | MemberState::Left => {}
         }
         self.majority.schedule_check(now);
@@ -158,13 +162,18 @@ impl Node {
         if let Some(accepted) = accepted.as_ref().filter(|accepted| accepted.list.version == list.version + 1) {
             self.majority.begun = Some(accepted.list.clone());
         }
-        let step = self.majority.proposer.on_promise(&list, (from, ballot), known, accepted, || next, now);
-        step.into_iter().for_each(|step| self.run_list_step(step, now, wall));
+        let step =
+            self.majority.proposer.on_promise(&list, ListPromise { from, ballot, known, accepted }, || next, now);
+        if let Some(step) = step {
+            self.run_list_step(step, now, wall);
+        }
     }
 
     pub(super) fn on_list_accept(&mut self, from: NodeId, ballot: Ballot, version: u64, now: Instant, wall: Wall) {
         let step = self.majority.proposer.on_accept(from, ballot, version, now);
-        step.into_iter().for_each(|step| self.run_list_step(step, now, wall));
+        if let Some(step) = step {
+            self.run_list_step(step, now, wall);
+        }
     }
 
     /// Publishes a chosen list. If the write is lost, the next proposer finds the list among the accepted ones.
@@ -261,7 +270,9 @@ impl Node {
             self.majority.change_due = self.majority.change_due.filter(|since| *since > now);
             self.majority.begun = None;
             self.majority.proposer.stop();
-            long.into_iter().for_each(|at| self.majority.schedule_check(at));
+            if let Some(at) = long {
+                self.majority.schedule_check(at);
+            }
             return;
         };
         let since = *self.majority.change_due.get_or_insert(now);

@@ -67,7 +67,7 @@ fn service(view: &View, key: &ServiceKey) -> Service {
         service.port_aliases = ports.filter_map(port_alias).collect();
     }
     let is_on_host = namespace == Namespace::Host;
-    let replicas = view.of_service(key).filter_map(|claim| replica(view, claim, is_on_host));
+    let replicas = view.of_service(key).filter_map(|(node, id, alloc)| replica(view, node, id, alloc, is_on_host));
     (service.replicas, service.stranded) = replicas.partition(|replica| view.is_up(replica.node));
     service.sort_replicas();
     service
@@ -96,7 +96,7 @@ fn port_alias(port: &PortSpec) -> Option<PortAlias> {
     (published != target).then_some(PortAlias { protocol: port.protocol, published, target })
 }
 
-fn replica(view: &View, (node, id, alloc): (NodeId, AllocId, &Allocation), is_on_host: bool) -> Option<Replica> {
+fn replica(view: &View, node: NodeId, id: AllocId, alloc: &Allocation, is_on_host: bool) -> Option<Replica> {
     let known = view.nodes().get(&node)?;
     let without_address = if is_on_host { Location::Host } else { Location::Outside };
     Some(Replica {

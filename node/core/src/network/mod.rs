@@ -119,6 +119,14 @@ pub(crate) struct Network {
     problems: Problems,
 }
 
+/// The move of one run of an allocation to another address.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attachment {
+    pub(crate) alloc: AllocId,
+    pub(crate) attempt: u32,
+    pub(crate) address: Ipv4Addr,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Problems {
     overlap: Option<Ipv4Net>,
@@ -184,7 +192,9 @@ impl Network {
         }
         others.iter().chain(held).for_each(|address| self.address_book.continue_after(*address));
         self.address_book.set_used(others.iter().chain(held).copied().collect(), now);
-        held.iter().for_each(|address| self.subnets.mark_used(subnet_of(*address), wall));
+        for address in held {
+            self.subnets.mark_used(subnet_of(*address), wall);
+        }
     }
 
     /// Makes the driver attach an adopted container at its recorded address, because the driver reported no address for
@@ -220,10 +230,11 @@ impl Network {
     /// Handles the driver's reply to an [`Effect::Attach`].
     pub(crate) fn on_attached(
         &mut self,
-        (alloc, attempt, address): (AllocId, u32, Ipv4Addr),
+        attachment: Attachment,
         outcome: Result<(), String>,
         now: Instant,
     ) -> Vec<Effect> {
+        let Attachment { alloc, attempt, address } = attachment;
         if !self.moves.is_awaited(alloc, attempt, address) {
             return Vec::new();
         }

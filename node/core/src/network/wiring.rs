@@ -13,7 +13,7 @@ use dunlin_gossip::wire::{Record, RecordId, codec};
 use dunlin_network::{NetworkMap, Pools};
 use ipnet::Ipv4Net;
 
-use super::{Container, Context, Effect, Namespace, Network, Placement, map, registers};
+use super::{Attachment, Container, Context, Effect, Namespace, Network, Placement, map, registers};
 use crate::allocation::OwnAllocation;
 use crate::contract::{Adopted, DriverCommand, NetworkProblem, Output, Outputs, PathReport, Reply};
 use crate::engine::Node;
@@ -157,13 +157,13 @@ impl Node {
     /// Handles the driver's reply to [`DriverCommand::Attach`].
     pub(crate) fn on_attached(
         &mut self,
-        moved: (AllocId, u32, Ipv4Addr),
+        attachment: Attachment,
         outcome: Result<(), String>,
         now: Instant,
         wall: Wall,
         out: &mut Outputs,
     ) {
-        let effects = self.network.on_attached(moved, outcome, now);
+        let effects = self.network.on_attached(attachment, outcome, now);
         self.apply_network_effects(effects, now, wall, out);
     }
 
@@ -175,7 +175,9 @@ impl Node {
                     out.push(Output::Driver(DriverCommand::Attach { alloc, attempt, address }));
                 }
                 // The network repeats a write that was refused.
-                Effect::Write(batch) => drop(self.gossip.write_internal(now, wall, batch, &mut self.gossip_out)),
+                Effect::Write(batch) => {
+                    let _written = self.gossip.write_internal(now, wall, batch, &mut self.gossip_out);
+                }
                 Effect::Report(event) => self.log.node(self.me, event),
                 Effect::ReportOf(alloc, event) => {
                     let Some(own) = self.owned.map.get(&alloc) else { continue };
@@ -200,7 +202,9 @@ impl Node {
             (address != own.record.address).then_some((*id, address))
         };
         let changes: Vec<(AllocId, Option<Ipv4Addr>)> = self.owned.map.iter().filter_map(differs).collect();
-        changes.into_iter().for_each(|(id, address)| self.set_address(id, address, now));
+        for (id, address) in changes {
+            self.set_address(id, address, now);
+        }
     }
 
     /// Assigns an address to an allocation that is about to start. Returns false if the allocation must wait for an
@@ -219,7 +223,9 @@ impl Node {
             Placement::At(address) => self.set_address(id, Some(address), now),
             Placement::Outside => self.set_address(id, None, now),
             Placement::Later => {
-                self.owned.map.get_mut(&id).into_iter().for_each(|own| own.start_at = now + START_RETRY)
+                if let Some(own) = self.owned.map.get_mut(&id) {
+                    own.start_at = now + START_RETRY;
+                }
             }
         }
         placement != Placement::Later
@@ -259,7 +265,9 @@ impl Node {
     pub(crate) fn drop_addresses_if_outside(&mut self, now: Instant) {
         if self.config.header.network.is_none() {
             let all: Vec<AllocId> = self.owned.map.keys().copied().collect();
-            all.into_iter().for_each(|id| self.set_address(id, None, now));
+            for id in all {
+                self.set_address(id, None, now);
+            }
         }
     }
 

@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Epoch, NodeOrders, ReplicaKey, ServiceKey, Slot, UpdatePolicy};
+use dunlin_gossip::model::{Allocation, Epoch, NodeOrders, ReplicaKey, ServiceKey, Slot, UpdatePolicy};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use crate::view::View;
@@ -124,7 +124,7 @@ impl Draining {
         }
         let is_there = |(slot, epoch): (&Slot, &Epoch)| {
             let replica = ReplicaKey { service: service.clone(), slot: *slot };
-            view.of_replica(&replica).any(|claim| claim.2.epoch == *epoch && is_standing(view, &claim))
+            view.of_replica(&replica).any(|(node, _, alloc)| alloc.epoch == *epoch && is_standing(view, node, alloc))
         };
         let (has_gone, delayed_until) = match known {
             Some(known) => (!known.left.iter().all(is_there), known.delayed_until),
@@ -151,15 +151,15 @@ pub(crate) fn successors<'a>(
         .into_iter()
 }
 
-fn is_standing(view: &View, (node, _, alloc): &(NodeId, AllocId, &Allocation)) -> bool {
-    alloc.phase.is_live() && view.is_up(*node)
+fn is_standing(view: &View, node: NodeId, alloc: &Allocation) -> bool {
+    alloc.phase.is_live() && view.is_up(node)
 }
 
 /// The slots of a service that drained nodes claim, and the epochs of these claims.
 fn leaving(view: &View, service: &ServiceKey) -> BTreeMap<Slot, Epoch> {
     let epoch = |slot| {
         let replica = ReplicaKey { service: service.clone(), slot };
-        let mut claims = view.of_replica(&replica).filter(|claim| is_standing(view, claim));
+        let mut claims = view.of_replica(&replica).filter(|(node, _, alloc)| is_standing(view, *node, alloc));
         claims.find(|(node, _, alloc)| view.is_leaving(*node, alloc)).map(|(_, _, alloc)| (slot, alloc.epoch))
     };
     view.leaving_slots(service).into_iter().filter_map(epoch).collect()
@@ -167,7 +167,7 @@ fn leaving(view: &View, service: &ServiceKey) -> BTreeMap<Slot, Epoch> {
 
 /// True if an undrained node has claimed a replica of the service since the start of its oldest unfinished drain.
 fn has_begun(view: &View, service: &ServiceKey) -> bool {
-    let claims = || view.of_service(service).filter(|claim| is_standing(view, claim));
+    let claims = || view.of_service(service).filter(|(node, _, alloc)| is_standing(view, *node, alloc));
     let since = claims().filter_map(|(node, ..)| view.orders_of(node).drain).map(|drain| drain.since).min();
     let is_younger = |alloc: &Allocation| since.is_some_and(|since| alloc.epoch.0 > Hlc::from_wall(since).0);
     claims().any(|(node, _, alloc)| !view.is_drained(node) && is_younger(alloc))

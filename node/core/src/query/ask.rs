@@ -115,21 +115,21 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     let waiting = WaitingReplica { replica: &replica, spec, refused_by: &refused_by };
     let candidates = without.candidates();
     let mix = without.mix();
-    let mut ground = empty_ledger(&candidates, &mix);
-    let ladder = ground.ladder(&waiting);
+    let mut ledger = empty_ledger(&candidates, &mix);
+    let ladder = ledger.ladder(&waiting);
     let places: BTreeMap<NodeId, usize> = ladder.iter().enumerate().map(|(at, (node, ..))| (*node, at)).collect();
     // A current obstacle is more useful to show than an earlier refusal.
-    let misfits = ground.misfits(&WaitingReplica { refused_by: &[], ..waiting });
+    let misfits = ledger.misfits(&WaitingReplica { refused_by: &[], ..waiting });
     let mut rows: Vec<CandidateRow> = Vec::new();
     for (id, known) in view.nodes() {
         let index = index_of(&candidates, *id);
         let place = places.get(id).copied();
         let candidate = index.and_then(|index| candidates.get(index));
         let last_known = || without.nodes().get(id).map(|node| node.room()).unwrap_or_default();
-        let left = index.and_then(|index| ground.left(index)).map_or_else(last_known, |(room, _)| room);
+        let left = index.and_then(|index| ledger.left(index)).map_or_else(last_known, |(room, _)| room);
         let refused = match (index.zip(candidate), known.state) {
             (Some((index, candidate)), _) => match misfits.get(index).and_then(Option::as_ref) {
-                Some(why) => Some(describe_exclusion((view, &without), &waiting, (index, candidate, &mut ground), why)),
+                Some(why) => Some(describe_exclusion(view, &without, &waiting, index, candidate, &mut ledger, why)),
                 None => refusals.get(id).map(|words| refusal_text(words)),
             },
             (None, Some(MemberState::Left)) => continue,
@@ -198,9 +198,12 @@ fn taken(view: &View, node: NodeId, id: AllocId) -> Option<Taken> {
 
 /// Describes the rule that excludes a node, with figures, and the replicas that would be preempted there.
 fn describe_exclusion<'a>(
-    (view, without): (&View, &View),
+    view: &View,
+    without: &View,
     waiting: &WaitingReplica<'a>,
-    (index, candidate, ground): (usize, &Candidate<'_>, &mut PlanLedger<'a>),
+    index: usize,
+    candidate: &Candidate<'_>,
+    ledger: &mut PlanLedger<'a>,
     why: &Misfit,
 ) -> String {
     let node = candidate.node;
@@ -212,7 +215,7 @@ fn describe_exclusion<'a>(
         _ => None,
     };
     let may_end = view.has_preemptible(spec.priority) && why.is_preemptible();
-    let ends = || find_victims(waiting, (index, ground), &without.tenants(node));
+    let ends = || find_victims(waiting, index, ledger, &without.tenants(node));
     let ends = may_end.then(ends).flatten().map(|price| price.victims).unwrap_or_default();
     let names: Vec<String> = ends.iter().map(|(_, other)| replica_text(view, other)).collect();
     let victims = (!names.is_empty()).then(|| alloc::format!("{} would be preempted", names.join(", ")));

@@ -141,7 +141,9 @@ fn of_service(node: &Node, key: &ServiceKey) -> Option<ExportedService> {
     service.spec.constraints.extend(implicit.iter().map(|volume| Constraint::on_volume(&volume.0)));
     if let Workload::Docker(_) = service.spec.workload {
         // The target port is inside the container, which the export omits.
-        service.spec.ports.iter_mut().for_each(|port| port.target = None);
+        for port in &mut service.spec.ports {
+            port.target = None;
+        }
     }
     service.spec.workload = Workload::Exec(Exec { argv: Vec::new(), working_dir: None, user: None });
     let running = view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live());
@@ -150,7 +152,9 @@ fn of_service(node: &Node, key: &ServiceKey) -> Option<ExportedService> {
     let mut nodes = Vec::new();
     for (owner, _, alloc) in running {
         match (alloc.replica.slot, place(owner)) {
-            (Slot::Number(number), Some(name)) => drop(on.insert(number, name)),
+            (Slot::Number(number), Some(name)) => {
+                on.insert(number, name);
+            }
             (Slot::Node(_), Some(name)) => nodes.push(name),
             (Slot::Run(..), _) | (_, None) => {}
         }

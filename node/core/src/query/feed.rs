@@ -81,11 +81,15 @@ impl Feed {
             return self.mark_all(node);
         }
         let view = node.view();
-        touched.allocations.into_iter().for_each(|(at, id)| self.mark_allocation(node, at, id));
+        for (at, id) in touched.allocations {
+            self.mark_allocation(node, at, id);
+        }
         self.stale.extend(view.waves().map(|(stack, _)| Subject::Stack(stack.clone())));
         self.stale.extend(touched.services.into_iter().map(Subject::Service));
         self.stale.extend(touched.registers.then_some(Subject::Conflicts));
-        touched.redefined.iter().for_each(|service| self.mark_service(node, service));
+        for service in &touched.redefined {
+            self.mark_service(node, service);
+        }
         for stack in touched.stacks {
             view.services_of(&stack).for_each(|(service, _)| self.mark_service(node, service));
             self.stale.insert(Subject::Stack(stack));
@@ -93,7 +97,9 @@ impl Feed {
         if touched.nodes.is_empty() {
             return;
         }
-        touched.nodes.into_iter().for_each(|id| self.mark_node(node, id));
+        for id in touched.nodes {
+            self.mark_node(node, id);
+        }
         let global = view.services().iter().filter(|(_, force)| force.service.mode.is_global());
         self.stale.extend(global.map(|(service, _)| Subject::Service(service.clone())));
         self.mark_unsettled(node);
@@ -192,7 +198,7 @@ impl Feed {
         let service = service_row(node, key, force, wait);
         let rollout = rollouts::row(node, key, force);
         let waiting = waiting_replicas(node, [(key, force)]);
-        let problems = problems::of_service(node, (key, force), &waiting, &rollout, wall);
+        let problems = problems::of_service(node, key, force, &waiting, &rollout, wall);
         let has_dependent_rows = self.refresh_dependent_allocations(node, key);
         let is_at_rest = matches!(service.state.as_str(), "ready" | "complete") && service.waiting.is_empty();
         if is_at_rest && problems.is_empty() && !has_dependent_rows {
@@ -235,8 +241,8 @@ impl Feed {
 
     fn stack_entries(&self, node: &Node, stack: &StackName) -> Vec<Entry> {
         let counts = node.view().services_of(stack).filter_map(|(service, _)| self.counts.get(service));
-        let sum = counts.fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1));
-        let row = stack_row(node, stack, sum).map(|row| entry(Topic::Stacks, &row.stack, &row));
+        let (wanted, ready) = counts.fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1));
+        let row = stack_row(node, stack, wanted, ready).map(|row| entry(Topic::Stacks, &row.stack, &row));
         row.into_iter().chain(problems::of_stack(node, stack).map(problem_entry)).collect()
     }
 

@@ -128,14 +128,14 @@ pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> 
     let refused = forecast::refusals(view, open);
     let candidates = view.candidates();
     let mix = view.mix();
-    let mut ground = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
+    let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let mut told = ReasonCache::default();
     let mut all = Vec::with_capacity(open.len());
     for (waiting, force) in forecast::waiting(open, &refused).iter().zip(open.values()) {
         let needs_majority = waiting.spec.prefer == Prefer::Majority;
         let silence = || if needs_majority { node.majority_wait_reason() } else { None };
         let other = dependency::waits_for(view, waiting.replica).or_else(silence);
-        let look = || misfit_lines((&mut ground, view, &candidates), waiting, force.revision);
+        let look = || misfit_lines(&mut ledger, view, &candidates, waiting, force.revision);
         all.push(other.or_else(|| {
             let misfits = told.of(waiting.replica, force.revision, look);
             (!misfits.is_empty()).then_some(WaitReason::NoNodeFits { misfits })
@@ -175,12 +175,14 @@ impl<'a> ReasonCache<'a> {
 
 /// Why each possible node cannot take a replica; empty if one can.
 fn misfit_lines<'a>(
-    (ground, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+    ledger: &mut PlanLedger<'a>,
+    view: &View,
+    nodes: &[Candidate<'_>],
     waiting: &WaitingReplica<'a>,
     revision: RevisionId,
 ) -> Vec<String> {
     // A node that can make room by shrinking learnt reservations counts as fitting.
-    if ground.best_node(waiting).is_some() {
+    if ledger.best_node(waiting).is_some() {
         return Vec::new();
     }
     let (meant, refusals) = match waiting.replica.slot {
@@ -194,7 +196,7 @@ fn misfit_lines<'a>(
     };
     let mut tally = Tally::new(waiting.spec);
     let candidates = nodes.get(meant.clone()).unwrap_or_default();
-    for (candidate, misfit) in candidates.iter().zip(ground.misfits_of(meant, waiting)) {
+    for (candidate, misfit) in candidates.iter().zip(ledger.misfits_of(meant, waiting)) {
         let Some(misfit) = misfit else { return Vec::new() };
         let refused = || refusals.get(&candidate.node).filter(|_| misfit == Misfit::Refused).cloned();
         let words = describe_data_home(view, &misfit).or_else(refused);

@@ -157,20 +157,20 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
     let updated = live.iter().filter(|a| a.revision == force.revision).count();
     let cron = force.service.mode.cron();
     let done = done(node, key, force, wanted).filter(|_| cron.is_none());
-    let state = match () {
-        () if done.is_some() => done.unwrap_or_default(),
-        () if wait.is_unclaimed => "waiting",
-        () if cron.is_some() && live.is_empty() => {
-            if force.service.mode.count() == Some(0) {
-                "suspended"
-            } else {
-                "scheduled"
-            }
-        }
-        () if force.service.mode.job().is_some() => "running",
-        () if updated < live.len() => "updating",
-        () if ready < wanted => "starting",
-        () => "ready",
+    let state = if let Some(done) = done {
+        done
+    } else if wait.is_unclaimed {
+        "waiting"
+    } else if cron.is_some() && live.is_empty() {
+        if force.service.mode.count() == Some(0) { "suspended" } else { "scheduled" }
+    } else if force.service.mode.job().is_some() {
+        "running"
+    } else if updated < live.len() {
+        "updating"
+    } else if ready < wanted {
+        "starting"
+    } else {
+        "ready"
     };
     ServiceRow {
         service: key.to_string(),
@@ -197,10 +197,12 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
 fn done(node: &Node, key: &ServiceKey, force: &InForce, wanted: usize) -> Option<&'static str> {
     force.service.mode.job()?;
     let tally = node.view().tally(key);
-    match () {
-        () if tally.failed > 0 => Some("failed"),
-        () if tally.succeeded >= wanted => Some("complete"),
-        () => None,
+    if tally.failed > 0 {
+        Some("failed")
+    } else if tally.succeeded >= wanted {
+        Some("complete")
+    } else {
+        None
     }
 }
 
@@ -270,11 +272,15 @@ pub fn stacks(node: &Node) -> Vec<StackRow> {
     let view = node.view();
     // Also list new stacks that are still in their first wave.
     let names: BTreeSet<&StackName> = view.stacks().keys().chain(view.waves().map(|(name, _)| name)).collect();
-    names.into_iter().filter_map(|name| stack_row(node, name, count_replicas(node, view.services_of(name)))).collect()
+    let rows = names.into_iter().filter_map(|name| {
+        let (wanted, ready) = count_replicas(node, view.services_of(name));
+        stack_row(node, name, wanted, ready)
+    });
+    rows.collect()
 }
 
 /// The row of a stack with these numbers of wanted and ready replicas, if the stack exists.
-fn stack_row(node: &Node, name: &StackName, (replicas_wanted, ready): (usize, usize)) -> Option<StackRow> {
+fn stack_row(node: &Node, name: &StackName, replicas_wanted: usize, ready: usize) -> Option<StackRow> {
     let view = node.view();
     let manifest = view.stacks().get(name).map(|(_, manifest)| manifest);
     let wave = wave_row(node, name);

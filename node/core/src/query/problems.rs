@@ -105,7 +105,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(network::network_problems(node));
     for (key, force) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();
-        rows.extend(of_service(node, (key, force), &waiting, &rollouts::row(node, key, force), wall));
+        rows.extend(of_service(node, key, force, &waiting, &rollouts::row(node, key, force), wall));
     }
     rows.extend(view.waves().filter_map(|(stack, _)| of_stack(node, stack)));
     rows.extend(of_conflicts(node));
@@ -150,26 +150,22 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
 /// The problems of a service's replicas and of its rollout.
 pub(super) fn of_service(
     node: &Node,
-    (key, force): (&ServiceKey, &InForce),
+    key: &ServiceKey,
+    force: &InForce,
     waiting: &[Waiting],
     rollout: &RolloutRow,
     wall: Wall,
 ) -> Vec<ProblemRow> {
-    let mut rows = replicas::problems(node, (key, force), waiting, rollout.replicas, wall);
+    let mut rows = replicas::problems(node, key, force, waiting, rollout.replicas, wall);
     // The rollout of a job only repeats the state of its slots.
     if force.service.mode.job().is_none() {
-        rows.extend(of_rollout(node, (key, force), rollout, wall));
+        rows.extend(of_rollout(node, key, force, rollout, wall));
     }
     rows.extend(data::problems(node.view(), key, force));
     rows
 }
 
-fn of_rollout(
-    node: &Node,
-    (key, force): (&ServiceKey, &InForce),
-    rollout: &RolloutRow,
-    wall: Wall,
-) -> Option<ProblemRow> {
+fn of_rollout(node: &Node, key: &ServiceKey, force: &InForce, rollout: &RolloutRow, wall: Wall) -> Option<ProblemRow> {
     let view = node.view();
     let (asked, _) = view.last_written(key)?;
     let failure = view.failures(key, asked).min_by_key(|failure| failure.at);

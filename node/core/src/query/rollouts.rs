@@ -134,14 +134,20 @@ pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow 
     let is_paused = register.is_some_and(|rollout| rollout.paused);
     let canary = order.filter(|order| order.from.is_some() && !order.promoted && !order.undo && !is_back);
     let canary = canary.and_then(|order| order.policy.canary).filter(|canary| canaries_wait(canary, updated, &wanted));
-    let state = match () {
-        () if is_back && is_done => "rolled-back",
-        () if is_paused => "paused",
-        () if halted.is_some() || end == Some("failed") => "failed",
-        () if is_back => "rolling-back",
-        () if is_done => "done",
-        () if canary.is_some() => "canary",
-        () => "updating",
+    let state = if is_back && is_done {
+        "rolled-back"
+    } else if is_paused {
+        "paused"
+    } else if halted.is_some() || end == Some("failed") {
+        "failed"
+    } else if is_back {
+        "rolling-back"
+    } else if is_done {
+        "done"
+    } else if canary.is_some() {
+        "canary"
+    } else {
+        "updating"
     };
     let failures: Vec<FailureRow> = view.failures(key, asked).map(|failed| failure(node, failed)).collect();
     let first = (state == "updating").then(|| first_unplaced(node, key, force)).flatten();
@@ -327,10 +333,12 @@ fn revisions(node: &Node, key: &ServiceKey, force: &InForce, asked: RevisionId) 
     let view = node.view();
     let row = |revision: RevisionId, at_ms, spec| RevisionRow {
         revision: revision.to_string(),
-        state: match () {
-            () if revision == force.revision => "in-force",
-            () if view.failures(key, revision).next().is_some() => "failed",
-            () => "kept",
+        state: if revision == force.revision {
+            "in-force"
+        } else if view.failures(key, revision).next().is_some() {
+            "failed"
+        } else {
+            "kept"
         }
         .into(),
         at_ms,

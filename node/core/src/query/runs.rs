@@ -54,11 +54,14 @@ pub(super) fn runs(view: &View, service: &ServiceKey, cron: &Cron) -> Vec<RunRow
     }
     let wanted = usize::try_from(cron.job.completions).unwrap_or(usize::MAX);
     let row = |(due, sum): (u64, Sum)| {
-        let state = match () {
-            () if sum.live > 0 => "running",
-            () if sum.failed > 0 => "failed",
-            () if sum.succeeded >= wanted || !view.is_open_run(service, due) => "succeeded",
-            () => "waiting",
+        let state = if sum.live > 0 {
+            "running"
+        } else if sum.failed > 0 {
+            "failed"
+        } else if sum.succeeded >= wanted || !view.is_open_run(service, due) {
+            "succeeded"
+        } else {
+            "waiting"
         };
         let is_over = matches!(state, "failed" | "succeeded");
         RunRow {

@@ -41,7 +41,9 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
     let view = node.view();
     let mut users: BTreeMap<VolumeName, Vec<&ServiceKey>> = BTreeMap::new();
     for (key, _, volumes) in view.mounts() {
-        volumes.into_iter().for_each(|volume| users.entry(volume).or_default().push(key));
+        for volume in volumes {
+            users.entry(volume).or_default().push(key);
+        }
     }
     let row = |(volume, home): (&VolumeName, &Home)| VolumeRow {
         volume: volume.to_string(),

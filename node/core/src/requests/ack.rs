@@ -23,7 +23,7 @@ const MAX_PENDING: usize = 1_024;
 /// The upper limit of a request's timeout.
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
 
-/// What a request waits for.
+/// The condition that a request waits for.
 #[derive(Clone, Debug)]
 enum Wait {
     /// A write to become durable here and on other nodes.

@@ -35,9 +35,9 @@ pub struct Contradiction {
     pub service: ServiceName,
     /// The faulty part of the service.
     pub part: Part,
-    /// What is wrong.
+    /// The description of the contradiction.
     pub what: String,
-    /// What to do about it.
+    /// How to resolve it.
     pub remedy: &'static str,
 }
 

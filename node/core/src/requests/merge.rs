@@ -168,7 +168,9 @@ impl Node {
             _ => return,
         };
         if self.may_merge() {
-            keys.iter().for_each(|key| self.merge(key, now, wall));
+            for key in &keys {
+                self.merge(key, now, wall);
+            }
         }
     }
 

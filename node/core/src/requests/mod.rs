@@ -90,7 +90,8 @@ impl Node {
                 self.write(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::Add { service, specification, ack, timeout } => {
-                self.add((id, asker), &service, &specification, policy(ack, timeout), now, wall)
+                let (batch, warnings) = self.plan_add(&service, &specification, wall)?;
+                self.write(asked(warnings), self.with_virtual_addresses(batch, wall), policy(ack, timeout), now, wall)
             }
             Request::Drop { service, ack, timeout } => {
                 self.write(quiet, self.plan_drop(&service)?, policy(ack, timeout), now, wall)
@@ -162,19 +163,6 @@ impl Node {
             return Err(AgentProblem::Busy.into());
         }
         Ok(())
-    }
-
-    fn add(
-        &mut self,
-        (id, asker): (RequestId, &Requester),
-        service: &ServiceKey,
-        specification: &Service,
-        keep: AckPolicy,
-        now: Instant,
-        wall: Wall,
-    ) -> Result<(), Reply> {
-        let (batch, warnings) = self.plan_add(service, specification, wall)?;
-        self.write(WriteRequest { id, asker, warnings }, self.with_virtual_addresses(batch, wall), keep, now, wall)
     }
 
     fn remove_member(

@@ -45,7 +45,9 @@ impl Node {
             );
         }
         let old = self.old_runs(stack);
-        old.iter().for_each(|run| drop(all.remove(&run.service)));
+        for run in &old {
+            all.remove(&run.service);
+        }
         if all.len() >= MAX_SERVICES {
             return Err(StackProblem::Full { stack: stack.clone(), count: all.len() }.into());
         }

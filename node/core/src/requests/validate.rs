@@ -152,7 +152,7 @@ pub(crate) fn order(
                 Some(Mode::Replicated(_) | Mode::Global) if *until == StartCondition::Finished => {
                     StackProblem::DependsOnEndOfService { key, first }
                 }
-                Some(_) if needs(stack, services, (&first, name)) => StackProblem::DependencyCycle { key, first },
+                Some(_) if needs(stack, services, &first, name) => StackProblem::DependencyCycle { key, first },
                 Some(_) => continue,
             });
         }
@@ -164,7 +164,8 @@ pub(crate) fn order(
 fn needs(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
-    (service, other): (&ServiceName, &ServiceName),
+    service: &ServiceName,
+    other: &ServiceName,
 ) -> bool {
     let mut seen = BTreeSet::new();
     let mut open = Vec::from([service]);

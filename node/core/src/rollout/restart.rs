@@ -171,7 +171,9 @@ impl RolloutEditor<'_> {
             let mut spec = spec.clone();
 
             spec.restarted_ms = 0;
-            spec.depends_on.iter_mut().for_each(|first| first.revision = None);
+            for first in &mut spec.depends_on {
+                first.revision = None;
+            }
             spec
         };
         self.cluster.view.at_revision(key, revision).is_some_and(|known| plain(&known.spec) == plain(spec))

@@ -141,7 +141,8 @@ impl RolloutEditor<'_> {
     pub(super) fn later_deploy(
         self,
         stack: &StackName,
-        (deployed, written): (Hlc, Hlc),
+        deployed: Hlc,
+        written: Hlc,
         wall: Wall,
     ) -> Option<(Requester, Batch)> {
         let is_ours = |record: &Record| {

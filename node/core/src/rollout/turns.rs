@@ -312,7 +312,7 @@ impl Progress {
             }
         }
         let in_progress = lower.iter().filter(|slot| !done.contains_key(slot) && !failed.contains(slot)).count();
-        let in_progress = in_progress + self.count_relapsed_below(view, replica, (&lower, &done), policy, now);
+        let in_progress = in_progress + self.count_relapsed_below(view, replica, &lower, &done, policy, now);
         policy.parallelism == 0 || in_progress < usize::try_from(policy.parallelism).unwrap_or(usize::MAX)
     }
 

@@ -213,7 +213,7 @@ impl Waves {
             self.next = earliest(self.next, Some(last.retry_at));
             return None;
         }
-        let (asker, batch) = RolloutEditor::new(cluster).later_deploy(stack, (last.deployed, last.written), wall)?;
+        let (asker, batch) = RolloutEditor::new(cluster).later_deploy(stack, last.deployed, last.written, wall)?;
         // If the deploy has fields that this version does not know, leave the conflict to operators.
         cluster.may_edit(&batch).ok()?;
         Some(DeployWrite { asker, batch, deployed: cluster.manifest(stack).deployed })

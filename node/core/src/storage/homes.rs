@@ -145,7 +145,7 @@ impl VolumeHomes {
             let nothing = HomeUpdate { homes: Vec::new(), purpose: Purpose::Claim { vacant: BTreeSet::new() } };
             return view.data_elsewhere(replica, spec, me).is_none().then_some(nothing);
         }
-        if view.homes().elsewhere((replica, spec), me).is_some() {
+        if view.homes().elsewhere(replica, spec, me).is_some() {
             return None;
         }
         // If a home was forgotten while a replica here used the volume, the data is still here, so the new home is not

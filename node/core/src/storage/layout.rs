@@ -16,7 +16,7 @@ use super::mounts::mounts_implicitly;
 #[derive(Debug, Default)]
 pub(super) struct Layout(pub(super) BTreeMap<String, Source>);
 
-/// What is mounted at a target.
+/// The source that is mounted at a target.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     /// A host path, or a volume's name with an optional path inside it. `None` for memory, and for an unnamed volume
@@ -106,7 +106,7 @@ impl Layout {
         self.0.iter().rfind(|(target, _)| is_within(path, target))
     }
 
-    /// What the container finds at a path: the name of its mount's source, followed by the path inside that mount.
+    /// Resolves a path in the container to the name of its mount's source, followed by the path inside that mount.
     pub(super) fn find(&self, path: &str) -> Option<String> {
         let (target, source) = self.mount_of(path)?;
         Some(format!("{}{}", source.name.as_ref()?, path.strip_prefix(target.as_str())?))

@@ -144,7 +144,9 @@ impl Deploy {
         }
         for volume in self.homeless_volumes(cluster) {
             match holders::sole_holder(&volume, cluster, survey) {
-                Ok(holder) => drop(found.insert(volume, holder)),
+                Ok(holder) => {
+                    found.insert(volume, holder);
+                }
                 Err(obstacle) => obstacles.push(obstacle),
             }
         }

@@ -173,7 +173,9 @@ impl View {
             // Record only the newest stamp: services may arrive later, and `holds` checks that only for the newest.
             (Class::ManyWriters, Kind::STACK | Kind::WAVE) => self.stamp(siblings.iter().map(Record::hlc).max()),
             (Class::ManyWriters | Class::GrowOnly, _) => {
-                siblings.iter().for_each(|record| self.stamp(Some(record.hlc())));
+                for record in siblings {
+                    self.stamp(Some(record.hlc()));
+                }
             }
         }
         self.note_repair(id, siblings);
@@ -250,7 +252,9 @@ impl View {
                 poison::panic_if_poisoned_for_tests(&service, "read");
                 self.registers.insert(key.clone(), decode_register(record, service));
             }
-            None => drop(self.registers.remove(&key)),
+            None => {
+                self.registers.remove(&key);
+            }
         }
         self.settle_service(&key)
     }
@@ -295,7 +299,9 @@ impl View {
             let services = manifest.services.keys().map(|service| RecordId::service(&key(service)));
             let rollouts = manifest.rollouts.keys().map(|service| RecordId::rollout(&key(service)));
             let named: Vec<RecordId> = services.chain(rollouts).collect();
-            named.iter().for_each(|id| self.note_deleted(state, id));
+            for id in &named {
+                self.note_deleted(state, id);
+            }
         }
         self.settle(stack)
     }

@@ -39,7 +39,11 @@ impl Claims {
                 *self = Self::More(both);
             }
             Self::More(claims) => match claims.binary_search_by_key(&key(&claim), key) {
-                Ok(at) => claims.get_mut(at).into_iter().for_each(|held| *held = claim.clone()),
+                Ok(at) => {
+                    if let Some(held) = claims.get_mut(at) {
+                        *held = claim.clone();
+                    }
+                }
                 Err(at) => claims.insert(at, claim),
             },
         }
@@ -108,7 +112,7 @@ mod tests {
                 let all: Vec<&Allocation> = all.collect();
                 assert!(view.of_replica(&replica).map(|(.., alloc)| alloc).eq(all.iter().copied()));
                 let nodes = view.nodes().iter();
-                let by_node = nodes.flat_map(|(node, known)| view.claims_at((*node, known), &service, replica.slot));
+                let by_node = nodes.flat_map(|(node, known)| view.claims_at(*node, known, &service, replica.slot));
                 assert!(by_node.eq(all));
             }
         }

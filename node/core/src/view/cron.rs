@@ -247,7 +247,7 @@ mod tests {
     }
 
     /// The open runs at the given hour and second. Runs are named by their hour; `ended` also has the end time.
-    fn open(runs: &mut Runs, (hour, seconds): (u64, u64), claimed: &[u64], ended: &[(u64, u64)]) -> Vec<u64> {
+    fn open(runs: &mut Runs, hour: u64, seconds: u64, claimed: &[u64], ended: &[(u64, u64)]) -> Vec<u64> {
         let end = |(due, at): &(u64, u64)| EndedRun { due: due * HOUR, at: Wall(at * 1_000), stamp: Hlc(0) };
         let mut ended: Vec<EndedRun> = ended.iter().map(end).collect();
         ended.sort_by(|a, b| b.cmp(a));
@@ -259,62 +259,62 @@ mod tests {
     #[test]
     fn run_due_before_deploy_is_skipped() {
         let mut runs = runs(hourly());
-        assert!(open(&mut runs, (9, 5), &[], &[]).is_empty());
+        assert!(open(&mut runs, 9, 5, &[], &[]).is_empty());
         assert_eq!(runs.next, Some(10 * HOUR));
-        assert_eq!(open(&mut runs, (10, 0), &[], &[]), [10]);
-        assert!(open(&mut runs, (10, 60), &[], &[(10, 10 * HOUR + 30)]).is_empty());
+        assert_eq!(open(&mut runs, 10, 0, &[], &[]), [10]);
+        assert!(open(&mut runs, 10, 60, &[], &[(10, 10 * HOUR + 30)]).is_empty());
     }
 
     #[test]
     fn only_latest_missed_run_is_caught_up() {
         let mut every = runs(hourly());
-        assert_eq!(open(&mut every, (15, 1_800), &[], &[]), [15]);
+        assert_eq!(open(&mut every, 15, 1_800, &[], &[]), [15]);
         let deadline = Some(Duration::from_secs(600));
         let mut soon = runs(Cron { deadline, ..hourly() });
-        assert!(open(&mut soon, (15, 1_800), &[], &[]).is_empty());
-        assert_eq!(open(&mut soon, (16, 599), &[], &[]), [16]);
+        assert!(open(&mut soon, 15, 1_800, &[], &[]).is_empty());
+        assert_eq!(open(&mut soon, 16, 599, &[], &[]), [16]);
         // A started run stays open past its deadline on every node that has seen its claim.
-        assert_eq!(open(&mut soon, (16, 599), &[16], &[]), [16]);
-        assert_eq!(open(&mut soon, (16, 1_800), &[], &[]), [16]);
-        assert!(open(&mut soon, (16, 1_801), &[], &[(16, 17 * HOUR)]).is_empty());
+        assert_eq!(open(&mut soon, 16, 599, &[16], &[]), [16]);
+        assert_eq!(open(&mut soon, 16, 1_800, &[], &[]), [16]);
+        assert!(open(&mut soon, 16, 1_801, &[], &[(16, 17 * HOUR)]).is_empty());
     }
 
     #[test]
     fn missed_skip_applies_deadline_to_each_run() {
         let deadline = Some(Duration::from_secs(2 * HOUR));
         let mut both = runs(Cron { missed: MissedPolicy::Skip, deadline, ..hourly() });
-        assert_eq!(open(&mut both, (15, 1_800), &[], &[]), [14, 15]);
+        assert_eq!(open(&mut both, 15, 1_800, &[], &[]), [14, 15]);
         let mut grace = runs(Cron { missed: MissedPolicy::Skip, ..hourly() });
-        assert_eq!(open(&mut grace, (15, 59), &[], &[]), [15]);
-        assert!(open(&mut grace, (15, 60), &[], &[]).is_empty());
+        assert_eq!(open(&mut grace, 15, 59, &[], &[]), [15]);
+        assert!(open(&mut grace, 15, 60, &[], &[]).is_empty());
     }
 
     #[test]
     fn overlap_policy_allows_skips_or_replaces_run() {
         let mut allow = runs(hourly());
-        assert_eq!(open(&mut allow, (11, 0), &[10], &[]), [10, 11]);
+        assert_eq!(open(&mut allow, 11, 0, &[10], &[]), [10, 11]);
         let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
-        assert_eq!(open(&mut forbid, (11, 0), &[10], &[]), [10]);
+        assert_eq!(open(&mut forbid, 11, 0, &[10], &[]), [10]);
         // The run ends at 11:30, so the 11:00 run is skipped regardless of the `missed` policy.
         let ended = [(10, 11 * HOUR + 1_800)];
-        assert!(open(&mut forbid, (11, 1_801), &[], &ended).is_empty());
-        assert_eq!(open(&mut forbid, (12, 0), &[], &ended), [12]);
+        assert!(open(&mut forbid, 11, 1_801, &[], &ended).is_empty());
+        assert_eq!(open(&mut forbid, 12, 0, &[], &ended), [12]);
         let mut replace = runs(Cron { overlap: Overlap::Replace, ..hourly() });
-        assert_eq!(open(&mut replace, (10, 5), &[10], &[]), [10]);
-        assert_eq!(open(&mut replace, (11, 0), &[10], &[]), [11]);
+        assert_eq!(open(&mut replace, 10, 5, &[10], &[]), [10]);
+        assert_eq!(open(&mut replace, 11, 0, &[10], &[]), [11]);
         assert_eq!(replace.replaced, 11 * HOUR);
         // A node with a fast clock has claimed the next run, which replaces this one.
-        assert_eq!(open(&mut replace, (11, 3_590), &[12], &[]), [12]);
+        assert_eq!(open(&mut replace, 11, 3_590, &[12], &[]), [12]);
     }
 
     #[test]
     fn overlap_forbid_waits_for_run_of_earlier_deploy() {
-        assert_eq!(open(&mut runs(hourly()), (10, 0), &[8], &[]), [10]);
+        assert_eq!(open(&mut runs(hourly()), 10, 0, &[8], &[]), [10]);
         let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
-        assert!(open(&mut forbid, (10, 0), &[8], &[]).is_empty());
+        assert!(open(&mut forbid, 10, 0, &[8], &[]).is_empty());
         let ended = [(8, 10 * HOUR + 1_800)];
-        assert!(open(&mut forbid, (10, 1_801), &[8], &ended).is_empty());
-        assert_eq!(open(&mut forbid, (11, 0), &[8], &ended), [11]);
+        assert!(open(&mut forbid, 10, 1_801, &[8], &ended).is_empty());
+        assert_eq!(open(&mut forbid, 11, 0, &[8], &ended), [11]);
         // The old run's node has died, and no other node continues that run.
         let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
         forbid.judge(10 * HOUR, BTreeSet::from([8 * HOUR]), &BTreeSet::new(), &[]);
@@ -324,9 +324,9 @@ mod tests {
     #[test]
     fn run_older_than_history_is_not_repeated() {
         let mut runs = runs(Cron { history: 2, ..hourly() });
-        assert_eq!(open(&mut runs, (10, 0), &[10], &[]), [10]);
+        assert_eq!(open(&mut runs, 10, 0, &[10], &[]), [10]);
         let ended = [(12, 12 * HOUR + 9), (13, 13 * HOUR + 9)];
-        assert!(open(&mut runs, (13, 60), &[10, 11], &ended).is_empty());
+        assert!(open(&mut runs, 13, 60, &[10, 11], &ended).is_empty());
         assert_eq!(runs.floor, 12 * HOUR);
     }
 
@@ -334,13 +334,13 @@ mod tests {
     fn runs_started_early_by_fast_clock_do_not_block_earlier_runs() {
         let mut runs = runs(Cron { history: 2, ..hourly() });
         let early = [(14, 10 * HOUR + 9), (15, 10 * HOUR + 99)];
-        assert_eq!(open(&mut runs, (11, 0), &[], &early), [11]);
-        assert!(open(&mut runs, (14, 0), &[], &early).is_empty(), "it has been run");
-        assert!(open(&mut runs, (15, 0), &[], &early).is_empty());
+        assert_eq!(open(&mut runs, 11, 0, &[], &early), [11]);
+        assert!(open(&mut runs, 14, 0, &[], &early).is_empty(), "it has been run");
+        assert!(open(&mut runs, 15, 0, &[], &early).is_empty());
         assert_eq!(runs.floor, 14 * HOUR);
         // A node with a slow clock respects the runs that others have finished.
         let in_time = [(14, 14 * HOUR + 9), (15, 15 * HOUR + 9)];
-        assert!(open(&mut runs, (11, 0), &[], &in_time).is_empty());
+        assert!(open(&mut runs, 11, 0, &[], &in_time).is_empty());
     }
 
     #[test]
@@ -348,6 +348,6 @@ mod tests {
         let mut runs = runs(hourly());
         let claimed: Vec<u64> = (10..10 + MOST_RUNS as u64).collect();
         let now = 10 + MOST_RUNS as u64;
-        assert_eq!(open(&mut runs, (now, 0), &claimed, &[]).len(), MOST_RUNS);
+        assert_eq!(open(&mut runs, now, 0, &claimed, &[]).len(), MOST_RUNS);
     }
 }

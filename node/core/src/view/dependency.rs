@@ -223,7 +223,7 @@ pub(crate) mod tests {
     }
 
     /// Claims a slot at the revision in force, with this phase and readiness.
-    fn claimed(view: &mut View, name: &str, slot: u32, (phase, ready): (Phase, bool)) -> AllocId {
+    fn claimed(view: &mut View, name: &str, slot: u32, phase: Phase, ready: bool) -> AllocId {
         let replica = ReplicaKey { service: key(name), slot: Slot::Number(slot) };
         let force = view.services()[&key(name)].clone();
         let epoch = Epoch(force.revision.0);
@@ -255,27 +255,29 @@ pub(crate) mod tests {
     fn dependency_is_met_once_updated_and_one_replica_meets_condition() {
         let mut view = view();
         want(&mut view, "db", "old", &[]);
-        let old = [1, 2].map(|slot| claimed(&mut view, "db", slot, (Phase::Healthy, true)));
+        let old = [1, 2].map(|slot| claimed(&mut view, "db", slot, Phase::Healthy, true));
         want(&mut view, "db", "new", &[]);
         want(&mut view, "web", "web", &[("db", StartCondition::Healthy)]);
         want(&mut view, "log", "log", &[("db", StartCondition::Started)]);
         let both = |view: &View| [waits(view, "web"), waits(view, "log")];
         assert_eq!(both(&view), [true, true], "only the old one is there");
-        claimed(&mut view, "db", 1, (Phase::Healthy, true));
+        claimed(&mut view, "db", 1, Phase::Healthy, true);
         assert_eq!(both(&view), [true, true], "the second slot is behind");
-        claimed(&mut view, "db", 2, (Phase::Running, false));
+        claimed(&mut view, "db", 2, Phase::Running, false);
         assert_eq!(both(&view), [true, false], "it runs");
-        claimed(&mut view, "db", 2, (Phase::Healthy, true));
+        claimed(&mut view, "db", 2, Phase::Healthy, true);
         assert_eq!(both(&view), [false, false], "old allocations beside new ones block nothing");
-        old.into_iter().for_each(|id| drop(view.set_allocation(HERE, id, None)));
-        claimed(&mut view, "db", 1, (Phase::Unhealthy, false));
-        claimed(&mut view, "db", 2, (Phase::Unhealthy, false));
+        for id in old {
+            view.set_allocation(HERE, id, None);
+        }
+        claimed(&mut view, "db", 1, Phase::Unhealthy, false);
+        claimed(&mut view, "db", 2, Phase::Unhealthy, false);
         assert_eq!(both(&view), [true, false], "neither has a claim yet");
         assert_eq!(view.release(Some(&key("web"))), []);
         assert_eq!(view.release(Some(&key("db"))), [key("log")]);
         assert_eq!(view.release(None), [], "a service is released once");
         for slot in [1, 2] {
-            claimed(&mut view, "db", slot, (Phase::Pending, false));
+            claimed(&mut view, "db", slot, Phase::Pending, false);
         }
         assert_eq!(both(&view), [true, false], "a released service does not wait again");
         view.suppose(&key("db"), None);
@@ -288,7 +290,7 @@ pub(crate) mod tests {
         want(&mut view, "seed", "seed", &[]);
         want(&mut view, "web", "web", &[("seed", StartCondition::Started)]);
         want(&mut view, "log", "log", &[("seed", StartCondition::Healthy)]);
-        claimed(&mut view, "seed", 1, (Phase::Failed, false));
+        claimed(&mut view, "seed", 1, Phase::Failed, false);
         assert_eq!([waits(&view, "web"), waits(&view, "log")], [false, true]);
     }
 
@@ -310,13 +312,13 @@ pub(crate) mod tests {
         want(&mut view, "db", "db", &[]);
         want(&mut view, "web", "old", &[("db", StartCondition::Healthy)]);
         assert_eq!(view.running(&key("web")), None);
-        claimed(&mut view, "web", 1, (Phase::Healthy, true));
+        claimed(&mut view, "web", 1, Phase::Healthy, true);
         let old = view.running(&key("web"));
         for program in ["new", "newer"] {
             want(&mut view, "web", program, &[("db", StartCondition::Healthy)]);
             assert!(old.is_some() && view.running(&key("web")) == old, "{program} waits");
         }
-        claimed(&mut view, "web", 1, (Phase::Pending, false));
+        claimed(&mut view, "web", 1, Phase::Pending, false);
         assert_ne!(view.running(&key("web")), old);
     }
 
@@ -326,9 +328,9 @@ pub(crate) mod tests {
         let after = [("db", StartCondition::Healthy)];
         want(&mut view, "db", "db", &[]);
         want(&mut view, "web", "old", &after);
-        claimed(&mut view, "web", 2, (Phase::Stopping, false));
+        claimed(&mut view, "web", 2, Phase::Stopping, false);
         assert!(waits(&view, "web"));
-        let begun = claimed(&mut view, "web", 1, (Phase::Pending, false));
+        let begun = claimed(&mut view, "web", 1, Phase::Pending, false);
         assert!(!waits(&view, "web"));
         view.set_allocation(HERE, begun, None);
         want(&mut view, "web", "old", &after);

@@ -125,8 +125,12 @@ impl Ledger {
         let succeeded = |ledger: &Self| ledger.valid(slot).map(|finish| finish.succeeded);
         let before = succeeded(self);
         match end {
-            Some(end) => drop(self.ends.insert(slot, end)),
-            None => drop(self.ends.remove(&slot)),
+            Some(end) => {
+                self.ends.insert(slot, end);
+            }
+            None => {
+                self.ends.remove(&slot);
+            }
         }
         match (before, succeeded(self)) {
             // Most removed records were already invalid.

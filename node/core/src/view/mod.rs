@@ -169,9 +169,13 @@ impl View {
         let mut view = Self { me, ..self.clone() };
         view.set_member(me, MemberState::Alive);
         let own: Vec<AllocId> = view.nodes.get(&me).into_iter().flat_map(|n| n.allocations.keys().copied()).collect();
-        own.into_iter().for_each(|id| drop(view.set_allocation(me, id, None)));
+        for id in own {
+            view.set_allocation(me, id, None);
+        }
         let waves: Vec<StackName> = view.waves().map(|(stack, _)| stack.clone()).collect();
-        waves.iter().for_each(|stack| drop(view.settle(stack)));
+        for stack in &waves {
+            view.settle(stack);
+        }
         view
     }
 
@@ -399,7 +403,9 @@ impl View {
     /// Sets or removes a service without a record. Only forecasts and tests use this.
     pub(crate) fn suppose(&mut self, key: &ServiceKey, service: Option<Service>) {
         match service {
-            None => drop(self.services.remove(key)),
+            None => {
+                self.services.remove(key);
+            }
             Some(service) => {
                 let revision = RevisionId(hash64(&codec::encode(&service.spec)));
                 let force = InForce { service: Arc::new(service), revision, hlc: Hlc::default(), record: 0 };
@@ -484,7 +490,9 @@ impl View {
         };
         match slots.get_mut(&slot) {
             Some(claims) => claims.put((node, id, alloc)),
-            None => drop(slots.insert(slot, Claims::One((node, id, alloc)))),
+            None => {
+                slots.insert(slot, Claims::One((node, id, alloc)));
+            }
         }
     }
 

@@ -123,7 +123,11 @@ impl NodeView {
             if alloc.phase.is_live() && !alloc.must_move {
                 let service = &alloc.replica.service;
                 match self.services.binary_search_by(|(known, _)| known.cmp(service)) {
-                    Ok(at) => self.services.get_mut(at).into_iter().for_each(|(_, count)| *count += 1),
+                    Ok(at) => {
+                        if let Some((_, count)) = self.services.get_mut(at) {
+                            *count += 1;
+                        }
+                    }
                     Err(at) => {
                         self.services.reserve_exact(1);
                         self.services.insert(at, (service.clone(), 1));
@@ -203,7 +207,8 @@ impl View {
     /// slot.
     pub(crate) fn claims_at<'a>(
         &'a self,
-        (node, known): (NodeId, &'a KnownNode),
+        node: NodeId,
+        known: &'a KnownNode,
         service: &'a ServiceKey,
         slot: Slot,
     ) -> impl Iterator<Item = &'a Allocation> {

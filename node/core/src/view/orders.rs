@@ -89,8 +89,12 @@ impl View {
             self.drained.remove(&node);
         }
         match orders {
-            Some(orders) => drop(self.orders.insert(node, Arc::new(orders))),
-            None => drop(self.orders.remove(&node)),
+            Some(orders) => {
+                self.orders.insert(node, Arc::new(orders));
+            }
+            None => {
+                self.orders.remove(&node);
+            }
         }
         let stated = self.nodes.get(&node).and_then(|known| known.stated.clone());
         if stated.is_some() {

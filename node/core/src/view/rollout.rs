@@ -236,7 +236,9 @@ impl View {
                 self.rollouts.orders.insert(service.clone(), said);
             }
             None if state.value(id).is_some() => return Change::Unreadable,
-            None => drop(self.rollouts.orders.remove(&service)),
+            None => {
+                self.rollouts.orders.remove(&service);
+            }
         }
         self.rollout_changed(service)
     }

@@ -112,9 +112,15 @@ impl View {
                 changes.push(ServiceChange { service, before });
             }
         }
-        changes.iter().for_each(|change| self.recount(&change.service));
-        changes.iter().for_each(|change| self.update_indexes(&change.service));
-        changes.iter().for_each(|change| self.note_network_service(change));
+        for change in &changes {
+            self.recount(&change.service);
+        }
+        for change in &changes {
+            self.update_indexes(&change.service);
+        }
+        for change in &changes {
+            self.note_network_service(change);
+        }
         for ServiceChange { service, before } in &changes {
             self.update_dependent(service, before.as_ref().map(|before| before.revision));
         }

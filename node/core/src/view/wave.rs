@@ -38,8 +38,12 @@ impl View {
         let read: Option<Vec<(Hlc, Wave)>> = live.map(|record| Some((record.hlc(), record.read_as()?))).collect();
         let Some(read) = read else { return Change::Unreadable };
         match read.into_iter().max_by_key(|(_, wave)| wave.deployed) {
-            Some(wave) => drop(self.waves.open.insert(name.clone(), wave)),
-            None => drop(self.waves.open.remove(&name)),
+            Some(wave) => {
+                self.waves.open.insert(name.clone(), wave);
+            }
+            None => {
+                self.waves.open.remove(&name);
+            }
         }
         match self.settle(&name) {
             Change::Nothing => Change::Wave(name, None),
@@ -56,7 +60,9 @@ impl View {
                 poison::panic_if_poisoned_for_tests(&service, "read");
                 self.waves.staged.insert(key, decode_register(record, service));
             }
-            None => drop(self.waves.staged.remove(&key)),
+            None => {
+                self.waves.staged.remove(&key);
+            }
         }
         if self.takes_part_in_wave(&stack) { self.settle(&stack) } else { Change::Nothing }
     }

@@ -127,12 +127,16 @@ impl DomainCounts {
 
     fn add(&mut self, index: usize, more: u32) {
         self.all += more;
-        self.count(index).into_iter().for_each(|count| *count += more);
+        if let Some(count) = self.count(index) {
+            *count += more;
+        }
     }
 
     fn remove_one(&mut self, index: usize) {
         self.all = self.all.saturating_sub(1);
-        self.count(index).into_iter().for_each(|count| *count = count.saturating_sub(1));
+        if let Some(count) = self.count(index) {
+            *count = count.saturating_sub(1);
+        }
     }
 
     fn count(&mut self, index: usize) -> Option<&mut u32> {

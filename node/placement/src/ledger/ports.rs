@@ -36,7 +36,9 @@ impl Assignments {
     pub(super) fn free_ports(&mut self, ports: impl Iterator<Item = Port>) {
         for port in ports {
             match self.ports.iter().position(|held| *held == port) {
-                Some(at) => drop(self.ports.swap_remove(at)),
+                Some(at) => {
+                    self.ports.swap_remove(at);
+                }
                 None => self.freed.push(port),
             }
         }
@@ -46,6 +48,6 @@ impl Assignments {
     pub(super) fn misfit(&self, spec: &ServiceSpec, candidate: &Candidate<'_>) -> Option<Misfit> {
         let held = fixed_ports(spec).find(|port| self.holds(candidate, port));
         let held = held.map(|(_, port)| Misfit::PortTaken(port));
-        held.or_else(|| exhausted_range(spec, candidate, (&self.ports, &self.freed)))
+        held.or_else(|| exhausted_range(spec, candidate, &self.ports, &self.freed))
     }
 }

@@ -74,7 +74,7 @@ impl<'a> PlanLedger<'a> {
             let candidate = self.input.nodes.get(index);
             candidate.is_some_and(|candidate| {
                 let against = replica_misfit(waiting, candidate)
-                    .or_else(|| self.homes.elsewhere((waiting.replica, waiting.spec), candidate.node));
+                    .or_else(|| self.homes.elsewhere(waiting.replica, waiting.spec, candidate.node));
                 let against = against.or_else(|| self.check_rules(&prepared, index, candidate).err());
                 match against {
                     // A replica never preempts its own service.
@@ -132,7 +132,8 @@ impl<'a> PlanLedger<'a> {
     pub(super) fn ladder_key(
         &self,
         prepared: &PreparedReplica<'_>,
-        (index, rank): (usize, Rank),
+        index: usize,
+        rank: Rank,
     ) -> (Penalty, Rank, Option<NodeId>) {
         let penalty = self.soft_rules(prepared).map_or_else(Penalty::default, |rules| rules.penalty(index));
         (penalty, rank, self.node(index))
@@ -143,7 +144,7 @@ impl<'a> PlanLedger<'a> {
         let ranks = self.rows(prepared).into_iter().flat_map(|rows| rows.ranks(prepared.hash));
         let behind = ranks.filter(|(index, _)| best.iter().all(|b| b.index != *index) && self.admits(prepared, *index));
         let mut rest: Vec<(Penalty, Rank, Option<NodeId>)> =
-            behind.map(|found| self.ladder_key(prepared, found)).collect();
+            behind.map(|(index, rank)| self.ladder_key(prepared, index, rank)).collect();
         rest.sort_unstable();
         rest.into_iter().filter_map(|(_, rank, node)| Some((rank, node?))).collect()
     }

@@ -60,7 +60,9 @@ fn chaos(seed: u64) {
             2 => world.partition(&[n], &[1 + n % 6]),
             3 => world.cut.clear(),
             4 => world.loss = Ratio::percent(u32::try_from(rng.below(30)).unwrap_or(0)),
-            _ if runs && world.gossip(n).is_synced() => drop(world.put(n, &alloc::format!("s{}", step % 5), &[n])),
+            _ if runs && world.gossip(n).is_synced() => {
+                world.put(n, &alloc::format!("s{}", step % 5), &[n]);
+            }
             _ => {}
         }
         world.run(Duration::from_millis(200 + rng.below(3_000)));

@@ -27,8 +27,12 @@ proptest! {
             if let Merge::Changed { persist, .. } = state.merge(records[*index].clone(), NOW) {
                 for op in persist {
                     match op {
-                        PersistOp::Put { slot, bytes } => drop(on_disk.insert(slot, Record::read(&bytes).unwrap())),
-                        PersistOp::Delete { slot } => drop(on_disk.remove(&slot)),
+                        PersistOp::Put { slot, bytes } => {
+on_disk.insert(slot, Record::read(&bytes).unwrap());
+}
+                        PersistOp::Delete { slot } => {
+on_disk.remove(&slot);
+}
                     }
                 }
             }

@@ -40,6 +40,8 @@ impl Node {
                 given.push(*id);
             }
         }
-        given.into_iter().for_each(|id| self.on_own_changed(id, now, true));
+        for id in given {
+            self.on_own_changed(id, now, true);
+        }
     }
 }

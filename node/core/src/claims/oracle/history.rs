@@ -77,8 +77,12 @@ fn random_orders(rng: &mut Rng) -> NodeOrders {
         1 => orders.drain = Some(Drain { since: Wall(0), deadline: None }),
         2 => orders.taints.extend(Taint::parse("old")),
         3 => orders.taints.extend(["hot=very:no-execute", "old"].into_iter().filter_map(Taint::parse)),
-        4 => drop(orders.labels.insert("zone".into(), "c".into())),
-        5 => drop(orders.labels.insert("disk".into(), "nvme".into())),
+        4 => {
+            orders.labels.insert("zone".into(), "c".into());
+        }
+        5 => {
+            orders.labels.insert("disk".into(), "nvme".into());
+        }
         _ => {}
     }
     orders
@@ -262,7 +266,9 @@ impl History {
         let candidates = view.candidates();
         let mix = view.mix();
         let input = PlanInput { nodes: &candidates, mix: &mix };
-        waiting.first().into_iter().for_each(|first| check_explanations(world, first, (input, view), rng));
+        if let Some(first) = waiting.first() {
+            check_explanations(world, first, input, view, rng);
+        }
         let me = candidates[rng.below(candidates.len() as u64) as usize].node;
         let part = 1 + rng.below(9);
         let held: BTreeSet<NodeId> = candidates.iter().map(|c| c.node).filter(|_| rng.below(part) > 4).collect();
@@ -295,7 +301,8 @@ impl History {
 fn check_explanations(
     world: &mut World,
     waiting: &WaitingReplica<'_>,
-    (input, view): (PlanInput<'_>, &View),
+    input: PlanInput<'_>,
+    view: &View,
     rng: &mut Rng,
 ) {
     let WaitingReplica { replica, spec, .. } = *waiting;

@@ -280,9 +280,9 @@ impl Rebalancer {
         self.is_search_done = true;
         if let Some(me) = search.index_of(cluster.me) {
             let begin = self.searched.clone().map_or(Bound::Unbounded, Bound::Excluded);
-            for service in cluster.view.services().range((begin, Bound::Unbounded)) {
-                looked += search.scan_service(service, (me, epoch), &mut self.found);
-                self.searched = Some(service.0.clone());
+            for (key, force) in cluster.view.services().range((begin, Bound::Unbounded)) {
+                looked += search.scan_service(key, force, me, epoch, &mut self.found);
+                self.searched = Some(key.clone());
                 if looked > SLICE {
                     self.is_search_done = false;
                     break;

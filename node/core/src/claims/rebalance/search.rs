@@ -90,8 +90,10 @@ impl<'a> Search<'a> {
     /// examined.
     pub(crate) fn scan_service(
         &mut self,
-        (key, force): (&'a ServiceKey, &'a InForce),
-        (me, before): (usize, Epoch),
+        key: &'a ServiceKey,
+        force: &'a InForce,
+        me: usize,
+        before: Epoch,
         found: &mut SearchResult,
     ) -> usize {
         let Some(mine) = self.nodes.get(me) else { return 0 };
@@ -106,7 +108,7 @@ impl<'a> Search<'a> {
         let mut count = 1;
         for (node, _, alloc) in self.view.of_service(key) {
             count += 1;
-            if self.would_help(force, node, alloc, (me, before)) {
+            if self.would_help(force, node, alloc, me, before) {
                 found.add(rank(replica_hash(&alloc.replica), mine.hash, mine.weight), alloc.replica.clone());
             }
         }
@@ -121,7 +123,7 @@ impl<'a> Search<'a> {
         }
         let mut live = self.view.of_replica(replica).filter(|(node, _, a)| a.phase.is_live() && self.view.is_up(*node));
         let (from, alloc, record) = live.next()?;
-        if live.next().is_some() || !self.would_help(force, from, record, (me, before)) {
+        if live.next().is_some() || !self.would_help(force, from, record, me, before) {
             return None;
         }
         let level = (self.levels.with(me, &Default::default()), self.levels.mean(&force.service.spec, me)?);
@@ -141,7 +143,9 @@ impl<'a> Search<'a> {
         };
         let tenants = self.view.tenants(planned.from);
         let leaving = tenants.iter().find(|tenant| tenant.id == Some(planned.alloc));
-        leaving.into_iter().for_each(|tenant| ledger.remove_tenant(old, tenant));
+        if let Some(tenant) = leaving {
+            ledger.remove_tenant(old, tenant);
+        }
         ledger.assign(me, waiting);
         true
     }
@@ -155,13 +159,7 @@ impl<'a> Search<'a> {
     }
 
     /// True if a claim is healthy and predates this node's arrival, and moving it brings both nodes closer to the mean.
-    fn would_help(
-        &mut self,
-        force: &'a InForce,
-        node: NodeId,
-        alloc: &Allocation,
-        (me, before): (usize, Epoch),
-    ) -> bool {
+    fn would_help(&mut self, force: &'a InForce, node: NodeId, alloc: &Allocation, me: usize, before: Epoch) -> bool {
         let is_healthy = alloc.ready && alloc.ready_once && matches!(alloc.phase, Phase::Healthy | Phase::Running);
         if !is_healthy || alloc.revision != force.revision || alloc.epoch >= before || self.view.is_drained(node) {
             return false;
@@ -227,8 +225,8 @@ pub(crate) fn plan_moves<'a>(
         loop {
             let mut found = SearchResult::default();
             let before = moved.len();
-            for service in view.services() {
-                search.scan_service(service, (me, Epoch(u64::MAX)), &mut found);
+            for (key, force) in view.services() {
+                search.scan_service(key, force, me, Epoch(u64::MAX), &mut found);
             }
             for (_, replica) in &found.best {
                 let Some((known, force)) = view

@@ -40,7 +40,7 @@ pub struct Event {
     pub service: Option<ServiceKey>,
     /// The replica it is about.
     pub replica: Option<ReplicaKey>,
-    /// What happened.
+    /// The kind of event and its details.
     pub reason: EventReason,
 }
 

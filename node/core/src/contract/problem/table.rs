@@ -52,7 +52,7 @@ pub struct ProblemCode {
 /// The texts of a problem. It displays as `error; remedy`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Message {
-    /// What is wrong.
+    /// The description of the error.
     pub error: String,
     /// The remedy. Empty if the error says it all.
     pub remedy: String,

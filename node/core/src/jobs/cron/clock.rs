@@ -32,7 +32,8 @@ impl ClusterClock {
     /// offset. Returns true if the corrected time jumps back.
     pub(super) fn follow(
         &mut self,
-        (now, wall): (Instant, Wall),
+        now: Instant,
+        wall: Wall,
         is_urgent: bool,
         offset: impl FnOnce() -> Option<i64>,
     ) -> bool {
@@ -64,7 +65,7 @@ mod tests {
     #[test]
     fn offset_within_the_tolerance_is_ignored() {
         let mut clock = ClusterClock::default();
-        clock.follow((Instant::ZERO, Wall(DAY)), true, || Some(-400));
+        clock.follow(Instant::ZERO, Wall(DAY), true, || Some(-400));
         assert_eq!(clock.time(Wall(DAY)), Wall(DAY));
     }
 
@@ -72,10 +73,10 @@ mod tests {
     fn lone_node_follows_a_step_back_after_a_pause_and_reports_it() {
         let mut clock = ClusterClock::default();
         let at = Instant::from_millis;
-        clock.follow((at(0), Wall(9 * DAY)), true, || None);
-        assert!(!clock.follow((at(1_000), Wall(DAY)), true, || None));
+        clock.follow(at(0), Wall(9 * DAY), true, || None);
+        assert!(!clock.follow(at(1_000), Wall(DAY), true, || None));
         assert_eq!(clock.time(Wall(DAY)), Wall(9 * DAY + 1_000));
-        assert!(clock.follow((at(6_000), Wall(DAY + 5_000)), false, || None));
+        assert!(clock.follow(at(6_000), Wall(DAY + 5_000), false, || None));
         assert_eq!(clock.time(Wall(DAY + 5_000)), Wall(DAY + 5_000));
     }
 }

@@ -56,7 +56,9 @@ impl Node {
     /// Marks every cron service for evaluation.
     pub(crate) fn mark_all_crons(&mut self) {
         let all: Vec<ServiceKey> = self.view.scheduled().cloned().collect();
-        all.iter().for_each(|service| self.crons.mark(service));
+        for service in &all {
+            self.crons.mark(service);
+        }
     }
 
     /// Keeps the schedule clock in step with the cluster's. `is_busy` is true if this call may open or claim a run.
@@ -67,7 +69,7 @@ impl Node {
         }
         let is_urgent = is_busy || self.crons.is_due(wall);
         // A jump forward needs no handling: runs simply become due. After a jump back, open runs may not be due yet.
-        if self.crons.clock.follow((now, wall), is_urgent, || self.gossip.clock_offset()) {
+        if self.crons.clock.follow(now, wall, is_urgent, || self.gossip.clock_offset()) {
             self.mark_all_crons();
         }
     }
@@ -84,7 +86,9 @@ impl Node {
             let again = judged.again.map(|at| Wall(at.saturating_mul(1_000)));
             self.crons.due.extend(again.map(|at| (at, service.clone())));
             let slots = self.view.slots_of_runs(&service, &judged.touched);
-            slots.into_iter().for_each(|slot| self.scheduler.mark(ReplicaKey { service: service.clone(), slot }));
+            for slot in slots {
+                self.scheduler.mark(ReplicaKey { service: service.clone(), slot });
+            }
             self.scheduler.mark_own(&self.owned, |replica| replica.service == service);
         }
     }

@@ -50,13 +50,14 @@ enum Source<'a> {
 /// One row for each kind of problem that replicas of the service have. `wanted` is the desired number of replicas.
 pub(super) fn problems(
     node: &Node,
-    (key, force): (&ServiceKey, &InForce),
+    key: &ServiceKey,
+    force: &InForce,
     waiting: &[Waiting],
     wanted: usize,
     wall: Wall,
 ) -> Vec<ProblemRow> {
     let view = node.view();
-    let placed = view.of_service(key).filter_map(|(at, id, alloc)| of_allocation(node, force, (at, id, alloc), wall));
+    let placed = view.of_service(key).filter_map(|(at, id, alloc)| of_allocation(node, force, at, id, alloc, wall));
     let ended = failed_slots(node, key, force).into_iter().map(|end| Case {
         reason: ProblemReason::JobFailed,
         replica: &end.replica,
@@ -79,7 +80,9 @@ pub(super) fn problems(
 fn of_allocation<'a>(
     node: &'a Node,
     force: &InForce,
-    (at, id, alloc): (NodeId, AllocId, &'a Allocation),
+    at: NodeId,
+    id: AllocId,
+    alloc: &'a Allocation,
     wall: Wall,
 ) -> Option<Case<'a>> {
     let view = node.view();

@@ -56,7 +56,8 @@ impl Progress {
         &mut self,
         view: &View,
         replica: &ReplicaKey,
-        (lower, ready): (&BTreeSet<Slot>, &BTreeMap<Slot, Run>),
+        lower: &BTreeSet<Slot>,
+        ready: &BTreeMap<Slot, Run>,
         policy: &UpdatePolicy,
         now: Instant,
     ) -> usize {

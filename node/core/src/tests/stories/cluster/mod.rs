@@ -293,7 +293,9 @@ impl Cluster {
         let routes = host.header.network.is_some().then(|| Input::Routes(Box::new(host.routes.clone())));
         host.map = None;
         self.handle_outputs(n, out);
-        routes.into_iter().for_each(|routes| self.enqueue(n, Duration::ZERO, routes));
+        if let Some(routes) = routes {
+            self.enqueue(n, Duration::ZERO, routes);
+        }
         self.enqueue(n, self.adoption_delay, Input::Driver(DriverEvent::Adopted(found)));
     }
 
@@ -324,7 +326,9 @@ impl Cluster {
         let event = DriverEvent::Exited { alloc, attempt: spec.attempt, exit };
         match self.hosts[n].node {
             Some(_) => self.enqueue(n, LATENCY, Input::Driver(event)),
-            None => drop(self.hosts[n].exited.insert(alloc, (spec.attempt, exit))),
+            None => {
+                self.hosts[n].exited.insert(alloc, (spec.attempt, exit));
+            }
         }
     }
 
@@ -504,8 +508,12 @@ impl Cluster {
                 }
                 for op in ops {
                     match op {
-                        PersistOp::Put { slot, bytes } => drop(self.hosts[n].disk.insert(slot, bytes.to_vec())),
-                        PersistOp::Delete { slot } => drop(self.hosts[n].disk.remove(&slot)),
+                        PersistOp::Put { slot, bytes } => {
+                            self.hosts[n].disk.insert(slot, bytes.to_vec());
+                        }
+                        PersistOp::Delete { slot } => {
+                            self.hosts[n].disk.remove(&slot);
+                        }
                     }
                 }
                 self.enqueue(n, self.hosts[n].disk_latency, Input::Gossip(GossipInput::Persisted(seq)));
