@@ -79,7 +79,7 @@ impl Node {
         own.resend = None;
         own.resends = 0;
         if own.engine_lost_at.take().is_some() {
-            own.record.detail = super::outage::ENGINE_WAS_AWAY.to_string();
+            own.record.detail = super::ending::ENGINE_WAS_AWAY.to_string();
         }
         own.set_endpoint(instance, &self.config.header, now);
         if own.spec().is_some_and(|s| s.health.is_some()) {

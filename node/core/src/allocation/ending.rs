@@ -1,4 +1,7 @@
 //! Describes why a run ended.
+//!
+//! An allocation's record has only a text for this. So the two texts that this module reads back are part of the
+//! record's format, and never change. Only listings read them.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -11,6 +14,10 @@ use crate::text::bytes;
 
 /// The text that precedes the exit code in the description of a run's end.
 const EXITED: &str = "exited with code ";
+/// The detail of a replica while it waits for its engine.
+const WAITS_FOR_ENGINE: &str = "waits up to 30 s for the container engine to come back";
+/// The detail of a replica that has started again after waiting for its engine.
+pub(super) const ENGINE_WAS_AWAY: &str = "the container engine was away";
 
 impl OwnAllocation {
     /// Why the current run ended. If this node stopped the run as unhealthy, the text says so instead of the signal.
@@ -34,10 +41,33 @@ pub(crate) fn exit_code_in(detail: &str) -> Option<i32> {
     detail.rsplit_once(EXITED)?.1.parse().ok()
 }
 
+/// Rewords the remembered detail of a replica that no longer waits for its engine, for display.
+pub(crate) fn describe_past_wait(detail: &str) -> &str {
+    if detail == WAITS_FOR_ENGINE { ENGINE_WAS_AWAY } else { detail }
+}
+
 /// Why a replica is unhealthy, from the number of failed checks and the result of the last one.
 pub(super) fn describe_failed_checks(count: u32, last: &str) -> String {
     match count {
         0 | 1 => format!("health check failed: {last}"),
         _ => format!("health check failed {count} times: {last}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::contract::AllocationEvent;
+    use crate::nodes::health::MOVE_AFTER;
+
+    #[test]
+    fn wait_for_the_engine_keeps_its_released_text() {
+        assert_eq!(AllocationEvent::EngineLost { patience: MOVE_AFTER }.to_string(), WAITS_FOR_ENGINE);
+    }
+
+    #[test]
+    fn exit_code_is_read_from_its_released_text() {
+        assert_eq!(exit_code_in("exited with code 3"), Some(3));
+        assert_eq!(exit_code_in("ended by signal 9"), None);
     }
 }

@@ -14,14 +14,6 @@ use crate::nodes::health::MOVE_AFTER;
 
 /// The pause between start attempts while a replica waits for its engine.
 const RETRY: Duration = Duration::from_secs(1);
-/// The detail of a replica that has started again after waiting for its engine.
-pub(super) const ENGINE_WAS_AWAY: &str = "the container engine was away";
-
-/// Rewords the remembered detail of a replica that no longer waits for its engine, for display.
-pub(crate) fn describe_past_wait(detail: &str) -> &str {
-    let wait = AllocationEvent::EngineLost { patience: MOVE_AFTER }.to_string();
-    if detail == wait { ENGINE_WAS_AWAY } else { detail }
-}
 
 impl Node {
     /// Schedules a retry of a start that failed because the engine was unavailable. Returns false if the node should

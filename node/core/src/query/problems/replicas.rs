@@ -11,8 +11,7 @@ use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::RecordId;
 
 use super::{ProblemRow, count_of};
-use crate::allocation::ending::exit_code_in;
-use crate::allocation::outage::describe_past_wait;
+use crate::allocation::ending::{describe_past_wait, exit_code_in};
 use crate::contract::{ProblemReason, WaitReason};
 use crate::engine::Node;
 use crate::query::allocations::Waiting;
