@@ -18,6 +18,7 @@
 extern crate alloc;
 
 pub mod canary;
+pub mod collect;
 pub mod contract;
 pub mod engine;
 pub mod hash;

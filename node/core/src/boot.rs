@@ -8,6 +8,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{Base as GossipBase, MemberState};
 use dunlin_gossip::engine::{Gossip, GossipConfig};
 use dunlin_gossip::id::{Generation, NodeId};
@@ -47,7 +48,7 @@ pub(crate) struct Startup {
 /// The claims of a node in a state.
 fn claims(state: &State, node: NodeId) -> BTreeMap<AllocId, Allocation> {
     let own = state.of_writer(node, Kind::ALLOCATION).filter(|_| !planted(Bug::BootForgetsClaims));
-    own.filter_map(|(id, record)| Some((id.alloc_id()?, record.read_as()?))).collect()
+    own.filter_map(|(id, record)| Some((id.alloc_id()?, record.read_as()?))).collect_map()
 }
 
 impl Startup {
@@ -210,7 +211,7 @@ impl Node {
         }
         self.startup.adopted = true;
         self.scheduler.on_adopted();
-        let mut found: BTreeMap<AllocId, Adopted> = found.into_iter().map(|a| (a.alloc, a)).collect();
+        let mut found: BTreeMap<AllocId, Adopted> = found.into_iter().map(|a| (a.alloc, a)).collect_map();
         // Read the claims now: peers may have sent newer records of the previous boot than the disk had.
         let mut claims = claims(self.gossip.state(), self.me);
         for (id, claim) in core::mem::take(&mut self.startup.claimed) {

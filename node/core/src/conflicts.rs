@@ -8,6 +8,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::hex;
 use dunlin_gossip::model::{Home, NodeOrders, Rollout, Service, StackManifest};
@@ -235,7 +236,7 @@ fn version(
 ) -> VersionRow {
     let author = record.author().map(|actor| actor.node);
     let own = fields(subject, record);
-    let names: BTreeSet<&String> = force.keys().chain(own.keys()).filter(|_| record.payload().is_some()).collect();
+    let names: BTreeSet<&String> = force.keys().chain(own.keys()).filter(|_| record.payload().is_some()).collect_set();
     let differing = names.into_iter().filter(|name| force.get(*name) != own.get(*name));
     let difference = differing.map(|name| {
         let shown = |text: &String| if is_hidden(name) { alloc::format!("{} bytes", text.len()) } else { text.clone() };
@@ -308,7 +309,7 @@ fn rollout_fields(rollout: &Rollout) -> BTreeMap<String, String> {
 /// The fields of a node's orders. Each taint is its own field, because the order of taints is irrelevant.
 fn order_fields(mut orders: NodeOrders) -> BTreeMap<String, String> {
     let taints = core::mem::take(&mut orders.taints);
-    let mut fields = taints.iter().map(|taint| (alloc::format!("taints.{taint}"), "true".to_string())).collect();
+    let mut fields = taints.iter().map(|taint| (alloc::format!("taints.{taint}"), "true".to_string())).collect_map();
     flatten(String::new(), &serde_json::to_value(orders).unwrap_or_default(), &mut fields);
     fields
 }

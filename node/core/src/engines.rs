@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{NetworkRef, Service, ServiceName, Workload};
 use serde::{Deserialize, Serialize};
 
@@ -59,7 +60,7 @@ impl Inquiry {
             NetworkRef::Named(name) => Some(name.to_string()),
             NetworkRef::Own(_) => None,
         });
-        let networks: BTreeSet<String> = named.collect();
+        let networks: BTreeSet<String> = named.collect_set();
         let has_limits = services.values().any(|service| Limit::ALL.iter().any(|limit| limit.is_set_by(service)));
         (has_limits || !networks.is_empty()).then_some(Self { networks })
     }

@@ -15,6 +15,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DriverKind, Image, Service, ServiceName, ServiceSpec, StackName, Workload};
 use dunlin_gossip::time::Wall;
@@ -154,7 +155,7 @@ impl Pinning {
         let lookup = |(name, service): (&ServiceName, &Service)| {
             self.lookup(name, Reference::parse(unpinned(&service.spec)?), policies.get(name))
         };
-        services.iter().filter_map(lookup).collect()
+        services.iter().filter_map(lookup).collect_set()
     }
 
     fn lookup(&self, name: &ServiceName, image: Reference<'_>, policy: Option<&PullPolicy>) -> Option<Lookup> {

@@ -9,6 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{PlacementRules, ServiceKey, Slot};
 
 use super::filter::{Candidate, Misfit};
@@ -163,14 +164,14 @@ impl<'a> AffinityState<'a> {
         let values = placing.skews.iter().map(|skew| {
             let of = nodes.iter().enumerate().filter(|(index, _)| suits(*index));
             let of = of.filter_map(|(_, c)| label(c, &skew.label));
-            (skew.label.clone(), of.map(ToString::to_string).collect())
+            (skew.label.clone(), of.map(ToString::to_string).collect_set())
         });
         Self {
             placing,
             own: own.clone(),
             avoided_by,
-            totals: totals.collect(),
-            values: values.collect(),
+            totals: totals.collect_map(),
+            values: values.collect_map(),
             counts: wanted.into_iter().map(count).collect(),
             preferences: Preferences::new(placing, own, nodes),
         }

@@ -253,11 +253,7 @@ impl<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>> Preemption<'a, F> {
                 break;
             }
         }
-        offers.sort_by(|(_, rank, cost), (_, other_rank, other)| {
-            let key = |cost: &VictimSet, rank: &Rank| (cost.victims.len(), cost.highest, cost.size, *rank);
-            key(cost, rank).cmp(&key(other, other_rank))
-        });
-        Some(offers.into_iter().map(|(index, _, cost)| (index, cost)).collect())
+        Some(cheapest_first(offers))
     }
 
     /// Assigns a replica to a candidate.
@@ -318,6 +314,12 @@ impl<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>> Preemption<'a, F> {
         self.assign(index, &prepared, ledger);
         ended
     }
+}
+
+/// Sorts offers by the number of victims, their highest priority, their size, and the candidate's rank.
+fn cheapest_first(mut offers: Vec<Offer>) -> Vec<(usize, VictimSet)> {
+    offers.sort_by_key(|(_, rank, cost)| (cost.victims.len(), cost.highest, cost.size, *rank));
+    offers.into_iter().map(|(index, _, cost)| (index, cost)).collect()
 }
 
 #[cfg(test)]

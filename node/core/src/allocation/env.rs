@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, PortSpec, ServiceSpec, Workload};
 
 /// The complete environment. dunlin's variables override the specification's, except for a container's port variables:
@@ -70,7 +71,7 @@ pub(crate) fn environment(
 pub(super) fn default_variables(record: &Allocation, spec: &ServiceSpec) -> BTreeSet<String> {
     let first = record.ports.first().map(|_| "PORT".to_string());
     let all = first.into_iter().chain(record.ports.iter().map(|port| PortSpec::variable(&port.name)));
-    all.filter(|name| !spec.environment.contains_key(name)).collect()
+    all.filter(|name| !spec.environment.contains_key(name)).collect_set()
 }
 
 /// The devices that a claim holds, each as its kind and its zero-based index among the node's devices of that kind.

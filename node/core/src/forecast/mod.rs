@@ -15,6 +15,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Prefer, ReplicaKey, ServiceKey, Slot, VoterList};
 use dunlin_gossip::time::Instant;
@@ -114,7 +115,7 @@ pub(crate) fn keep_old_revisions(
 /// The version at which a replica would start now. That is `force`, or the previous version if the replica's turn in
 /// the rollout has not come.
 pub(crate) fn due(view: &View, replica: &ReplicaKey, force: &InForce) -> InForce {
-    let mut open = BTreeMap::from([(replica.clone(), force.clone())]);
+    let mut open = [(replica.clone(), force.clone())].collect_map();
     keep_old_revisions(view, &mut open, |_| true);
     open.pop_first().map_or_else(|| force.clone(), |(_, force)| force)
 }

@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -76,7 +77,7 @@ pub fn plan(
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
         (key, Some(service.clone()))
     });
-    let new: BTreeMap<ServiceKey, Option<Service>> = old.into_iter().map(|key| (key, None)).chain(new).collect();
+    let new: BTreeMap<ServiceKey, Option<Service>> = old.into_iter().map(|key| (key, None)).chain(new).collect_map();
     for (key, service) in &new {
         after.suppose(key, service.clone().map(|service| as_deployed(view, key, service)));
     }
@@ -132,7 +133,7 @@ pub(crate) fn warnings_of(
     let mut changes = plan(view, voters, &key.stack, services, &BTreeMap::new())?.changes;
     let Some(service) = services.get(&key.service) else { return Ok(Vec::new()) };
     let name = key.to_string();
-    let only = BTreeMap::from([(key.service.clone(), service.clone())]);
+    let only = [(key.service.clone(), service.clone())].collect_map();
     changes.retain(|change| service_of(change) == name);
     let mut warnings = validate::warnings(key, service, &view.candidates());
     warnings.extend(unplaced_warnings(&changes, &key.stack, &only));

@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{DriverKind, PortSpec, Protocol, Service, ServiceKey, ServiceName, ServiceSpec, StackName};
 
 use super::Move;
@@ -51,7 +52,7 @@ pub(super) fn closed_warning(
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
         let port = default_port(&service.spec)?;
         let nodes = planned_nodes(view, &key, changes);
-        closed_port(port, &nodes.into_iter().filter_map(|node| Some((node.clone(), *public.get(&node)?))).collect())
+        closed_port(port, &nodes.into_iter().filter_map(|node| Some((node.clone(), *public.get(&node)?))).collect_map())
     })
 }
 
@@ -97,7 +98,7 @@ fn shared_port(
 
 fn live_nodes(view: &View, key: &ServiceKey) -> BTreeSet<String> {
     let live = view.of_service(key).filter(|(.., alloc)| alloc.phase.is_live());
-    live.map(|(node, ..)| node_name(view, node)).collect()
+    live.map(|(node, ..)| node_name(view, node)).collect_set()
 }
 
 /// The names of the nodes on which a service runs after these changes.
@@ -122,7 +123,7 @@ fn public_addresses(view: &View) -> Public<'_> {
     let headers = up_nodes.filter_map(|(_, known)| known.header.as_deref());
     let engines = headers.filter(|header| header.drivers.contains(&DriverKind::Docker));
     let closed = engines.map(|header| (header.name.to_string(), header.host_addresses.closed.as_slice()));
-    closed.filter(|(_, closed)| !closed.is_empty()).collect()
+    closed.filter(|(_, closed)| !closed.is_empty()).collect_map()
 }
 
 /// Lists `node (address)` for each node that has a matching address. Returns `None` if no node has one.

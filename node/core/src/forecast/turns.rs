@@ -7,6 +7,7 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_placement::preempt::{Preemption, Tenant};
@@ -87,7 +88,7 @@ impl<'a> StopFirstQueue<'a> {
             let behind = slots.iter().map(|slot| QueuedReplica::open(*slot, from(slot.replica))).collect();
             Some((&first.service, Slots { at_a_time: at_a_time(&first.service), open, behind }))
         });
-        Self(services.collect())
+        Self(services.collect_map())
     }
 
     pub(super) fn services(&self) -> Vec<&'a ServiceKey> {

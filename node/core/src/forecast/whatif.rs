@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
@@ -109,7 +110,7 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     let leaving = end_leaving(&mut after);
     let (moves, headroom) = predict_moves(view, &after, voters, &leaving, added);
     let stay = moves.iter().filter(|change| change.action == "stay");
-    let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect();
+    let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect_set();
     for (node, id, alloc) in leaving {
         if stay.contains(replica_text(view, &alloc.replica).as_str()) {
             after.set_allocation(node, id, Some(alloc));
@@ -140,7 +141,7 @@ fn predict_moves(
     leaving: &[Claimed],
     added: Vec<NodeId>,
 ) -> (Vec<Move>, Headroom) {
-    let leaving: BTreeSet<&ReplicaKey> = leaving.iter().map(|(.., alloc)| &alloc.replica).collect();
+    let leaving: BTreeSet<&ReplicaKey> = leaving.iter().map(|(.., alloc)| &alloc.replica).collect_set();
     let waited = untaken(view);
     let mut open = untaken(after);
     let has_waited = |replica: &ReplicaKey| waited.contains_key(replica);
@@ -199,7 +200,7 @@ fn names_empty(view: &View, after: &View) -> Vec<String> {
 /// The services that lose replicas in DNS from `view` to `after`, or gain some by these moves.
 fn names_change(view: &View, after: &View, moves: &[Move]) -> Vec<String> {
     let placed = moves.iter().filter(|change| !change.lacks_place());
-    let get: BTreeSet<&str> = placed.filter_map(|change| Some(change.replica.rsplit_once('.')?.0)).collect();
+    let get: BTreeSet<&str> = placed.filter_map(|change| Some(change.replica.rsplit_once('.')?.0)).collect_set();
     let loses = |key| nodes_in_dns(view, key).count() != nodes_in_dns(after, key).count();
     let has_port = |spec: &ServiceSpec| (0..spec.ports.len()).any(|port| !spec.is_local_port(port));
     let changes = view.services().iter().filter_map(|(key, force)| {
@@ -215,11 +216,11 @@ fn names_change(view: &View, after: &View, moves: &[Move]) -> Vec<String> {
 fn end_unsuited(after: &mut View) {
     let mut ended: Vec<(NodeId, AllocId)> = Vec::new();
     for (key, force) in after.services() {
-        let revisions: BTreeSet<RevisionId> = after.of_service(key).map(|(.., alloc)| alloc.revision).collect();
+        let revisions: BTreeSet<RevisionId> = after.of_service(key).map(|(.., alloc)| alloc.revision).collect_set();
         let others = revisions.into_iter().filter(|revision| *revision != force.revision);
         let others: Vec<_> = others.filter_map(|other| Some((other, after.at_revision(key, other)?))).collect();
         let own: BTreeMap<RevisionId, ConstraintSet<'_>> =
-            others.iter().map(|(other, service)| (*other, ConstraintSet::of(&service.spec))).collect();
+            others.iter().map(|(other, service)| (*other, ConstraintSet::of(&service.spec))).collect_map();
         let wanted = ConstraintSet::of(&force.service.spec);
         for (node, id, alloc) in after.of_service(key) {
             let header = after.nodes().get(&node).and_then(|known| known.header.as_deref());

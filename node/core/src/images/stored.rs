@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DriverKind, Phase, Service, Workload};
@@ -157,7 +158,7 @@ impl StoreFacts {
             let engine = with_engine.map(|header| header.platform.arch.clone());
             facts.members.insert(*node, Member { name: node_name(view, *node), engine });
         }
-        facts.in_use = view.all_revisions().flat_map(|service| needed_by(service)).collect();
+        facts.in_use = view.all_revisions().flat_map(|service| needed_by(service)).collect_set();
         for (name, digest) in view.all_revisions().filter_map(|service| cache::pinned_image(service)) {
             facts.pinned.insert(digest.to_string());
             facts.pinned_names.extend(store_name(name));
@@ -204,7 +205,7 @@ impl StoreFacts {
     /// # Errors
     /// All engines have other architectures.
     pub fn check_architecture(&self, name: &str, architecture: &str) -> Result<(), ImageProblem> {
-        let offered: BTreeSet<&str> = self.members.values().filter_map(|member| member.engine.as_deref()).collect();
+        let offered: BTreeSet<&str> = self.members.values().filter_map(|member| member.engine.as_deref()).collect_set();
         if architecture.is_empty() || offered.is_empty() || offered.contains(architecture) {
             return Ok(());
         }

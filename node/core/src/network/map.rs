@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, PortSpec, ServiceKey, ServiceSpec};
@@ -56,7 +57,7 @@ fn service(view: &View, key: &ServiceKey) -> Service {
         // addresses.
         let joined = |membership: Membership| Membership { is_internal: membership.is_internal, ..Default::default() };
         let networks = Service::new(&key.stack, &owner.networks).networks.into_iter();
-        service.networks = networks.map(|(name, membership)| (name, joined(membership))).collect();
+        service.networks = networks.map(|(name, membership)| (name, joined(membership))).collect_map();
     }
     if namespace == Namespace::Unreachable {
         service.networks.clear();

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Phase};
 use dunlin_gossip::state::State;
@@ -131,7 +132,7 @@ impl Node {
             return;
         }
         let owned = self.owned.map.iter().filter(|(_, own)| own.record.holds_resources());
-        let containers = owned.map(|(id, own)| (*id, own.container())).collect();
+        let containers = owned.map(|(id, own)| (*id, own.container())).collect_map();
         let is_alone = self.gossip.roster_size() <= 1;
         let context = Context {
             view: &self.view,
@@ -176,7 +177,7 @@ impl Node {
                 }
                 // The network repeats a write that was refused.
                 Effect::Write(batch) => {
-                    let _written = self.gossip.write_internal(now, wall, batch, &mut self.gossip_out);
+                    let _refused = self.gossip.write_internal(now, wall, batch, &mut self.gossip_out);
                 }
                 Effect::Report(event) => self.log.node(self.me, event),
                 Effect::ReportOf(alloc, event) => {

@@ -17,6 +17,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Epoch, NodeOrders, ReplicaKey, ServiceKey, Slot, UpdatePolicy};
@@ -162,7 +163,7 @@ fn leaving(view: &View, service: &ServiceKey) -> BTreeMap<Slot, Epoch> {
         let mut claims = view.of_replica(&replica).filter(|(node, _, alloc)| is_standing(view, *node, alloc));
         claims.find(|(node, _, alloc)| view.is_leaving(*node, alloc)).map(|(_, _, alloc)| (slot, alloc.epoch))
     };
-    view.leaving_slots(service).into_iter().filter_map(epoch).collect()
+    view.leaving_slots(service).into_iter().filter_map(epoch).collect_map()
 }
 
 /// True if an undrained node has claimed a replica of the service since the start of its oldest unfinished drain.

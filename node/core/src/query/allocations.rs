@@ -48,6 +48,11 @@ fn allocation_rows<'a>(
     rows.extend(services.iter().flat_map(|(key, _)| finished_rows(node, key)));
     let waiting = waiting_replicas(node, services);
     rows.extend(waiting.iter().map(|waiting| (waiting.replica.clone(), waiting_row(node, waiting))));
+    sort_rows(rows)
+}
+
+/// Sorts rows by replica, then by epoch.
+fn sort_rows(mut rows: Vec<(ReplicaKey, AllocationRow)>) -> Vec<AllocationRow> {
     rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));
     rows.into_iter().map(|(_, row)| row).collect()
 }

@@ -6,6 +6,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -117,7 +118,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     let mix = without.mix();
     let mut ledger = empty_ledger(&candidates, &mix);
     let ladder = ledger.ladder(&waiting);
-    let places: BTreeMap<NodeId, usize> = ladder.iter().enumerate().map(|(at, (node, ..))| (*node, at)).collect();
+    let places: BTreeMap<NodeId, usize> = ladder.iter().enumerate().map(|(at, (node, ..))| (*node, at)).collect_map();
     // A current obstacle is more useful to show than an earlier refusal.
     let misfits = ledger.misfits(&WaitingReplica { refused_by: &[], ..waiting });
     let mut rows: Vec<CandidateRow> = Vec::new();

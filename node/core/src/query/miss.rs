@@ -7,6 +7,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Phase, Prefer, ReplicaKey, RevisionId, ServiceKey, Slot};
 use dunlin_placement::preempt::MAX_AT_ONCE;
@@ -55,7 +56,7 @@ pub(super) fn waits<'a>(
         let why = rollouts::describe_unplaced(node, first, force, &lines(why)).into_iter().collect();
         (first.service.clone(), Wait { is_unclaimed: false, why })
     });
-    unclaimed.chain(beside).chain(later).collect()
+    unclaimed.chain(beside).chain(later).collect_map()
 }
 
 /// For each leaving allocation, why it is still there. `only` limits the result to one service.
@@ -83,7 +84,7 @@ pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeI
             }
         }
     }
-    let whys: BTreeMap<&ReplicaKey, Option<WaitReason>> = seeking.keys().zip(all_reasons(node, &seeking)).collect();
+    let whys: BTreeMap<&ReplicaKey, Option<WaitReason>> = seeking.keys().zip(all_reasons(node, &seeking)).collect_map();
     for (claim, replica) in claims {
         let why = whys.get(replica).and_then(Option::as_ref).map(ToString::to_string);
         let why = why.unwrap_or_else(|| "about to be claimed elsewhere".to_string());
@@ -110,7 +111,7 @@ fn drain_obstacle(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bo
 
 /// Why nodes do not take a replica, with the number of nodes for each reason. Empty if some node could take it.
 pub(super) fn reasons(node: &Node, replica: &ReplicaKey, force: &InForce) -> Vec<String> {
-    let open = BTreeMap::from([(replica.clone(), force.clone())]);
+    let open = [(replica.clone(), force.clone())].collect_map();
     lines(all_reasons(node, &open).pop().flatten())
 }
 
@@ -189,7 +190,7 @@ fn misfit_lines<'a>(
         Slot::Node(node) => {
             // Only the slot's own node can have refused it.
             let own = view.refusals(waiting.replica).filter(|(_, refusal)| refusal.revision == revision);
-            let own = own.map(|(node, refusal)| (node, refusal.to_string())).collect();
+            let own = own.map(|(node, refusal)| (node, refusal.to_string())).collect_map();
             (forecast::index_of(nodes, node).map_or(0..0, |index| index..index + 1), own)
         }
         Slot::Number(_) | Slot::Run(..) => (0..nodes.len(), view.recent_refusals(waiting.replica, revision)),

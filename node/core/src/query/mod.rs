@@ -28,6 +28,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -271,7 +272,7 @@ pub fn tokens(node: &Node) -> Vec<TokenRow> {
 pub fn stacks(node: &Node) -> Vec<StackRow> {
     let view = node.view();
     // Also list new stacks that are still in their first wave.
-    let names: BTreeSet<&StackName> = view.stacks().keys().chain(view.waves().map(|(name, _)| name)).collect();
+    let names: BTreeSet<&StackName> = view.stacks().keys().chain(view.waves().map(|(name, _)| name)).collect_set();
     let rows = names.into_iter().filter_map(|name| {
         let (wanted, ready) = count_replicas(node, view.services_of(name));
         stack_row(node, name, wanted, ready)

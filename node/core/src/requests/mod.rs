@@ -16,6 +16,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::hlc::Hlc;
@@ -220,7 +221,7 @@ impl Node {
             let revision = self.rollout_editor().revision_of_bytes(&key, payload.as_ref()?);
             Some((key, revision))
         };
-        services.filter_map(revision).collect()
+        services.filter_map(revision).collect_map()
     }
 
     /// Records the acknowledgement mode of the last write.
@@ -283,7 +284,7 @@ impl Node {
         warnings.extend(removals.into_iter().chain(idle));
         let stamp = self.snapshot().stamp(wall);
         let services = &self.begin_jobs(stack, &self.rollout_editor().keep_restart_times(stack, services), stamp);
-        let named = services.keys().map(|name| (name.clone(), stamp)).collect();
+        let named = services.keys().map(|name| (name.clone(), stamp)).collect_map();
         let manifest = self.next_manifest(stack, stamp, named);
         if let Some(waves) = waves {
             validate::staged(stack, services)?;
@@ -298,7 +299,7 @@ impl Node {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
             self.rollout_editor().target(&key, &codec::encode(service))
         };
-        let targets = services.iter().map(|(name, service)| (name.clone(), target(name, service))).collect();
+        let targets = services.iter().map(|(name, service)| (name.clone(), target(name, service))).collect_map();
         let ordered = self.rollout_editor().begin_rollouts(stack, &targets, policies, stamp);
         let rollouts = ordered.rollouts;
         let manifest = StackManifest { rollouts, ..manifest };
@@ -426,7 +427,7 @@ fn missing_copy_warnings(view: &View, gossip: &Gossip, ack: Ack, written: &Writt
     if !is_short && ack != Ack::All {
         return Vec::new();
     }
-    let has: BTreeSet<&NodeId> = written.durable_on.iter().collect();
+    let has: BTreeSet<&NodeId> = written.durable_on.iter().collect_set();
     let lack = |is_up: bool| {
         let members = gossip.members().filter(move |(_, state)| is_there(*state) == is_up);
         members.map(|(node, _)| node).filter(|node| !has.contains(node))

@@ -7,6 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::limits::MAX_SERVICES;
 use dunlin_gossip::model::{Job, Mode, Service, ServiceKey, ServiceName, StackManifest, StackName};
 use dunlin_gossip::time::Wall;
@@ -35,7 +36,7 @@ impl Node {
         let stack = &key.stack;
         self.rollout_editor().refuse_during_wave(stack, ANOTHER_STACK)?;
         let mut all: BTreeMap<ServiceName, Service> =
-            self.view.held(stack).map(|(key, service, _)| (key.service.clone(), (**service).clone())).collect();
+            self.view.held(stack).map(|(key, service, _)| (key.service.clone(), (**service).clone())).collect_map();
         // Names in DNS are compared without regard to case.
         let held = all.keys().find(|held| held.as_str().eq_ignore_ascii_case(key.service.as_str()));
         let upcoming = self.gossip.state().upcoming_value(&RecordId::service(key)).map(|_| &key.service);
@@ -55,7 +56,7 @@ impl Node {
         let warnings = forecast::warnings_of(&self.view, &self.voters().voters, key, &all)?;
         lease::admit::check(stack, &all)?;
         let stamp = self.snapshot().stamp(wall);
-        let only = BTreeMap::from([(key.service.clone(), service.clone())]);
+        let only = [(key.service.clone(), service.clone())].collect_map();
         validate::naming(stack, &only)?;
         validate::order(stack, &all, |name| only.contains_key(name))?;
         let begun = self.begin_jobs(stack, &only, stamp);

@@ -7,6 +7,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{Origin, Service, ServiceName, StackName};
 use dunlin_gossip::wire::{RecordId, codec};
 
@@ -32,7 +33,7 @@ impl Node {
         if options.folder.as_ref().is_some_and(|folder| folder.len() > MAX_FOLDER) {
             return Err(StackProblem::ProjectPathTooLong { limit: MAX_FOLDER }.into());
         }
-        let mut running: BTreeSet<ServiceName> = self.snapshot().manifest(stack).services.into_keys().collect();
+        let mut running: BTreeSet<ServiceName> = self.snapshot().manifest(stack).services.into_keys().collect_set();
         running.extend(self.view.wave(stack).into_iter().flat_map(|wave| wave.services.keys().cloned()));
         let removed = running.iter().filter(|name| !services.contains_key(*name));
         let removed: Vec<String> = removed.map(ToString::to_string).collect();

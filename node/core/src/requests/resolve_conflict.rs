@@ -7,6 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{ServiceKey, ServiceName, StackManifest, StackName};
 use dunlin_gossip::time::Wall;
@@ -80,7 +81,7 @@ impl Node {
         let stamp = self.snapshot().stamp(wall);
         let named = manifests.iter().flat_map(|(_, manifest)| manifest.services.keys());
         let held = self.view.held(stack).map(|(key, ..)| &key.service);
-        let all: BTreeSet<&ServiceName> = named.chain(held).collect();
+        let all: BTreeSet<&ServiceName> = named.chain(held).collect_set();
         let mut batch = Batch::new();
         let mut services = stays.clone();
         let mut rollouts = BTreeMap::new();

@@ -7,6 +7,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{Mode, Service, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::time::Wall;
@@ -91,7 +92,7 @@ impl Node {
         validate::replicas(key, mode)?;
         let stacked =
             self.view.services_of(&key.stack).map(|(key, force)| (key.service.clone(), (*force.service).clone()));
-        let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect();
+        let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect_map();
         stacked.insert(key.service.clone(), Service { mode, spec: asked.spec });
         if let Some(contradiction) = find_contradictions(Some(&key.stack), &stacked)
             .iter()

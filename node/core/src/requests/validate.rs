@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
 use dunlin_gossip::model::{
     Affinity, Constraint, ContainerOption, Dependency, DnsPolicy, DriverKind, ExtraResources, Mode, ReplicaKey,
@@ -313,7 +314,7 @@ fn offered(constraint: &Constraint, nodes: &[Candidate<'_>]) -> String {
             let id = n.node.to_string();
             placement::attribute(&constraint.attribute, Some(&id), n.header).map(ToString::to_string)
         })
-        .collect();
+        .collect_set();
     if values.is_empty() {
         return format!("no node has {}; start agents with that label", constraint.attribute);
     }
@@ -340,7 +341,7 @@ fn warn_of_other_resources(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candid
         if !nodes.iter().any(whole) {
             let groups = nodes.iter().flat_map(|n| &n.header.supply.devices);
             let have: BTreeSet<String> =
-                groups.map(|g| format!("{} {} {}", g.count, g.model, g.kind).replace("  ", " ")).collect();
+                groups.map(|g| format!("{} {} {}", g.count, g.model, g.kind).replace("  ", " ")).collect_set();
             let have = have.into_iter().take(8).collect::<Vec<_>>().join(", ");
             let have = if have.is_empty() { "no node has devices".to_string() } else { format!("nodes have {have}") };
             warnings.push(format!(

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -100,7 +101,7 @@ impl RolloutEditor<'_> {
 
     /// The batch that deletes a stack's staged deploy, on disk or not.
     pub(crate) fn unstage(self, stack: &StackName) -> Batch {
-        let mut staged: BTreeSet<RecordId> = self.cluster.view.staged(stack).map(RecordId::staged).collect();
+        let mut staged: BTreeSet<RecordId> = self.cluster.view.staged(stack).map(RecordId::staged).collect_set();
         let held = self.cluster.gossip.state().upcoming(&RecordId::wave(stack));
         for record in held.iter().filter(|record| record.payload().is_some()) {
             staged.extend(record.read_as::<Wave>().iter().flat_map(|wave| staged_registers(stack, wave)));
@@ -125,7 +126,7 @@ impl RolloutEditor<'_> {
         }
         let dropped = self.cluster.view.held(stack).filter(|(key, ..)| !wave.services.contains_key(&key.service));
         batch.extend(dropped.map(|(key, ..)| (RecordId::service(key), None)));
-        let services = wave.services.keys().map(|name| (name.clone(), stamp)).collect();
+        let services = wave.services.keys().map(|name| (name.clone(), stamp)).collect_map();
         let begun = self.begin_rollouts(stack, &targets, &wave.policies, stamp);
         batch.extend(begun.batch);
         let manifest = StackManifest { deployed: wave.deployed, services, rollouts: begun.rollouts };

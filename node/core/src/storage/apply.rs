@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{
     Constraint, ContainerOption, FileTree, MountSource, Purpose, RevisionId, Service, ServiceName, Shipment, Workload,
@@ -73,7 +74,7 @@ fn apply_to(service: &mut Service, treatments: &BTreeMap<String, Treatment>) {
     }
     // A global service has a folder of its own on each node.
     if !service.mode.is_global() {
-        let present: BTreeSet<&str> = service.spec.constraints.iter().filter_map(Constraint::data).collect();
+        let present: BTreeSet<&str> = service.spec.constraints.iter().filter_map(Constraint::data).collect_set();
         homed.retain(|folder| !present.contains(folder));
         service.spec.constraints.extend(homed.into_iter().map(Constraint::on_volume));
     }

@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{
     DataOwner, Home, Mount, MountSource, ReplicaKey, Service, ServiceKey, ServiceName, ServiceSpec, Slot, VolumeName,
 };
@@ -31,7 +32,7 @@ impl Deploy {
     pub(super) fn keep_paths(&mut self, cluster: &Cluster) {
         let before = LastDeploy::of(cluster);
         let mounted_now: BTreeSet<String> =
-            cluster.in_force.values().flat_map(|service| binds(&service.spec)).map(|(path, ..)| path).collect();
+            cluster.in_force.values().flat_map(|service| binds(&service.spec)).map(|(path, ..)| path).collect_set();
         let is_beside = |path: &str| self.paths.get(path).is_some_and(|local| local.usage.is_beside);
         let mut redirects = BTreeMap::new();
         for (name, service) in &self.services {
@@ -95,7 +96,7 @@ impl Deploy {
             }
         }
         let paths = core::mem::take(&mut self.paths).into_iter();
-        self.paths = paths.map(|(path, local)| (redirected(&path).unwrap_or(path), local)).collect();
+        self.paths = paths.map(|(path, local)| (redirected(&path).unwrap_or(path), local)).collect_map();
     }
 }
 
@@ -289,13 +290,13 @@ impl<'a> Continuity<'a> {
     /// The paths at which a service can write to a volume or host path now, and would find something else afterwards.
     fn replaced_mounts(&self) -> Vec<Replaced<'a>> {
         let running = self.cluster.in_force.iter().map(|(name, service)| (name, &service.spec));
-        let before = Stack { name: &self.deploy.stack, specs: running.collect(), cluster: self.cluster };
+        let before = Stack { name: &self.deploy.stack, specs: running.collect_map(), cluster: self.cluster };
         let after = self.next_stack();
         let mut found = Vec::new();
         for service in self.cluster.in_force.keys().filter(|name| self.deploy.services.contains_key(*name)) {
             let now = before.layout_of(service);
             let next = after.layout_of(service);
-            let targets: BTreeSet<&String> = now.0.keys().chain(next.0.keys()).collect();
+            let targets: BTreeSet<&String> = now.0.keys().chain(next.0.keys()).collect_set();
             for target in targets {
                 let Some((mounted_at, source)) = now.mount_of(target) else { continue };
                 let Some(old) = now.find(target).filter(|_| source.is_writable) else { continue };
@@ -311,7 +312,7 @@ impl<'a> Continuity<'a> {
     }
 
     fn next_stack(&self) -> Stack<'a> {
-        let specs = self.deploy.services.iter().map(|(name, service)| (name, &service.spec)).collect();
+        let specs = self.deploy.services.iter().map(|(name, service)| (name, &service.spec)).collect_map();
         Stack { name: &self.deploy.stack, specs, cluster: self.cluster }
     }
 
@@ -349,7 +350,7 @@ impl<'a> Continuity<'a> {
     /// That data is left over if the service was removed, and is now deployed from another checkout.
     fn other_checkouts(&self) -> Vec<(String, VolumeName)> {
         let running = self.cluster.in_force.values().map(|service| &service.spec);
-        let mounted_now: BTreeSet<String> = running.flat_map(binds).map(|(path, ..)| path).collect();
+        let mounted_now: BTreeSet<String> = running.flat_map(binds).map(|(path, ..)| path).collect_set();
         let mounts = || self.deploy.services.values().flat_map(|service| binds(&service.spec));
         let mut pairs = Vec::new();
         for (old, home) in self.cluster.homes.iter().filter(|(old, _)| old.is_folder()) {
@@ -415,7 +416,7 @@ impl<'a> Continuity<'a> {
 pub(crate) fn check_rollback(view: &View, key: &ServiceKey, earlier: Service) -> Result<(), Problem> {
     let cluster = Cluster::of(view, Some(&key.stack));
     let mut services: BTreeMap<ServiceName, Service> =
-        cluster.in_force.iter().map(|(name, service)| (name.clone(), Service::clone(service))).collect();
+        cluster.in_force.iter().map(|(name, service)| (name.clone(), Service::clone(service))).collect_map();
     services.insert(key.service.clone(), earlier);
     let deploy = Deploy::new(key.stack.clone(), services, BTreeMap::new(), &DeployOptions::default(), &cluster);
     let continuity = Continuity { deploy: &deploy, cluster: &cluster, survey: &Survey::new() };

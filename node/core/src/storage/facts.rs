@@ -6,6 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
@@ -79,7 +80,7 @@ impl Cluster {
         let implicit = owners
             .filter(|owner| Some(owner.stack()) == stack)
             .filter_map(|owner| Some((owner.clone(), view.current_data(owner)?.0.clone())))
-            .collect();
+            .collect_map();
         Self { me: view.me(), nodes, down, homes: view.volumes().clone(), implicit, in_force, runs_on }
     }
 

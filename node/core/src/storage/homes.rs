@@ -14,6 +14,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Home, Mount, MountSource, ReplicaKey, ServiceSpec, VolumeName};
@@ -139,8 +140,9 @@ impl VolumeHomes {
         wall: Wall,
     ) -> Option<HomeUpdate> {
         let Snapshot { me, view, .. } = cluster;
-        let new: BTreeSet<VolumeName> =
-            placement::required_volumes(replica, spec).filter(|volume| !view.volumes().contains_key(volume)).collect();
+        let new: BTreeSet<VolumeName> = placement::required_volumes(replica, spec)
+            .filter(|volume| !view.volumes().contains_key(volume))
+            .collect_set();
         if new.is_empty() {
             let nothing = HomeUpdate { homes: Vec::new(), purpose: Purpose::Claim { vacant: BTreeSet::new() } };
             return view.data_elsewhere(replica, spec, me).is_none().then_some(nothing);
@@ -153,7 +155,7 @@ impl VolumeHomes {
         let has_run = |own: &&OwnAllocation| own.record.holds_resources() && own.record.endpoint.is_some();
         let is_vacant =
             |volume: &&VolumeName| !cluster.owned.map.values().filter(has_run).any(|own| mounts(own, volume));
-        let vacant: BTreeSet<VolumeName> = new.iter().filter(is_vacant).cloned().collect();
+        let vacant: BTreeSet<VolumeName> = new.iter().filter(is_vacant).cloned().collect_set();
         let since = home_stamp(cluster, wall);
         let name = Some(cluster.config.header.name.clone());
         let home = |volume: &VolumeName| {
@@ -256,7 +258,7 @@ pub(crate) fn data_here(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &Serv
     let homes = cluster.view.volumes();
     let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == cluster.me && !home.vacant);
     let implicit = cluster.view.implicit_ties(&replica.service, spec);
-    placement::required_volumes(replica, spec).chain(implicit).filter(is_here).collect()
+    placement::required_volumes(replica, spec).chain(implicit).filter(is_here).collect_set()
 }
 
 /// True if `node` is down and some vacant home is on a down node. Homes on other down nodes count too, because `node`

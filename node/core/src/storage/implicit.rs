@@ -9,6 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
     AllocId, Allocation, DataOwner, Home, ImplicitData, Phase, ReplicaKey, Service, ServiceKey, ServiceName, StackName,
@@ -188,10 +189,10 @@ pub(crate) fn mounts_for_start(cluster: Snapshot<'_>, replica: &ReplicaKey, serv
 
 /// The shipped files of `service` that some service of its stack may write to.
 fn written_files(view: &View, stack: &StackName, service: &Service) -> BTreeSet<String> {
-    let own: BTreeSet<String> = shipped_files(&service.spec).map(|(source, _)| source).collect();
+    let own: BTreeSet<String> = shipped_files(&service.spec).map(|(source, _)| source).collect_set();
     if own.is_empty() {
         return own;
     }
     let all = view.services_of(stack).flat_map(|(_, force)| shipped_files(&force.service.spec));
-    all.filter(|(source, mount)| !mount.read_only && own.contains(source)).map(|(source, _)| source).collect()
+    all.filter(|(source, mount)| !mount.read_only && own.contains(source)).map(|(source, _)| source).collect_set()
 }

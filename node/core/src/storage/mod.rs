@@ -31,6 +31,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{Service, ServiceName, StackName, VolumeName, Workload};
@@ -117,7 +118,7 @@ impl Deploy {
         let paths = Rules::new(self, cluster, &survey).open_paths().into_iter().map(VolumeName);
         let continuity = Continuity { deploy: self, cluster, survey: &survey };
         let names: BTreeSet<VolumeName> =
-            paths.chain(continuity.open_paths()).chain(self.homeless_volumes(cluster)).collect();
+            paths.chain(continuity.open_paths()).chain(self.homeless_volumes(cluster)).collect_set();
         let has_containers = self.services.values().any(|service| matches!(service.spec.workload, Workload::Docker(_)));
         let is_new = cluster.in_force.is_empty() && has_containers;
         (is_new || !names.is_empty()).then(|| Inquiry {
@@ -169,7 +170,7 @@ impl Deploy {
             let largest = oversized.filter_map(|service| {
                 service.spec.workload.shipments().iter().max_by_key(|shipment| codec::encode(shipment).len())
             });
-            let largest: BTreeSet<&str> = largest.map(|shipment| shipment.source.as_str()).collect();
+            let largest: BTreeSet<&str> = largest.map(|shipment| shipment.source.as_str()).collect_set();
             if largest.is_empty() {
                 return Ok((treatments, services));
             }
@@ -185,7 +186,7 @@ impl Deploy {
     fn homeless_volumes(&self, cluster: &Cluster) -> BTreeSet<VolumeName> {
         let tied = self.services.values().filter(|service| !service.mode.is_global());
         let volumes = tied.flat_map(|service| service.spec.data(&self.stack));
-        volumes.filter(|volume| !volume.is_folder() && !cluster.homes.contains_key(volume)).collect()
+        volumes.filter(|volume| !volume.is_folder() && !cluster.homes.contains_key(volume)).collect_set()
     }
 
     fn found_homes(
@@ -194,7 +195,7 @@ impl Deploy {
         found: BTreeMap<VolumeName, Option<NodeId>>,
     ) -> Vec<FoundHome> {
         let specs = services.values().map(|service| &service.spec);
-        let external: BTreeSet<VolumeName> = specs.flat_map(|spec| spec.external_volumes(&self.stack)).collect();
+        let external: BTreeSet<VolumeName> = specs.flat_map(|spec| spec.external_volumes(&self.stack)).collect_set();
         let home = |(volume, node): (VolumeName, Option<NodeId>)| {
             let stack = (!external.contains(&volume)).then(|| self.stack.clone());
             Some(FoundHome { volume, node: node?, stack })

@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_FOLDER;
 use dunlin_gossip::model::{DataOwner, FileTree, VolumeName};
@@ -77,7 +78,7 @@ impl<'a> Rules<'a> {
         }
         let before = LastDeploy::of(cluster);
         let recorded = cluster.homes.keys().filter(|volume| volume.is_folder()).map(|volume| volume.0.clone());
-        let folders = recorded.chain(before.data.iter().cloned()).collect();
+        let folders = recorded.chain(before.data.iter().cloned()).collect_set();
         Self { deploy, cluster, survey, before, usage, folders, new_seeds: BTreeMap::new() }
     }
 
@@ -145,7 +146,7 @@ impl<'a> Rules<'a> {
     /// Treats a path that is, or lies in, a folder with a home.
     fn in_folder_with_home(&self, path: &str) -> Option<Treatment> {
         let mut folders: BTreeSet<String> =
-            lineage(path).filter(|folder| self.folders.contains(*folder)).map(ToString::to_string).collect();
+            lineage(path).filter(|folder| self.folders.contains(*folder)).map(ToString::to_string).collect_set();
         if folders.is_empty() {
             return None;
         }
@@ -215,7 +216,7 @@ impl<'a> Rules<'a> {
 
     fn folders_inside(&self, path: &str) -> BTreeSet<String> {
         let after = self.folders.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
-        after.take_while(|other| other.starts_with(path)).filter(|other| is_within(other, path)).cloned().collect()
+        after.take_while(|other| other.starts_with(path)).filter(|other| is_within(other, path)).cloned().collect_set()
     }
 
     /// How the services mount a path. A relative folder holds state if a folder inside it does, because a shipped copy

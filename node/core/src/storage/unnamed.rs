@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{Mode, Service, ServiceKey};
 
 use super::facts::normalize;
@@ -39,7 +40,7 @@ enum Lifetime {
 pub fn describe_unnamed(key: &ServiceKey, service: &Service, declared: &BTreeSet<String>) -> Vec<UnnamedVolumes> {
     let spec = &service.spec;
     let of_image = declared.iter().map(|path| normalize(path)).filter(|path| !is_provided(&spec.workload, path));
-    let targets: BTreeSet<String> = of_image.chain(unnamed_targets(&spec.workload)).collect();
+    let targets: BTreeSet<String> = of_image.chain(unnamed_targets(&spec.workload)).collect_set();
     let (caches, kept) = targets.into_iter().partition(|target| is_cache(&spec.caches, target));
     let lifetime = match service.mode {
         Mode::Replicated(0 | 1) => Lifetime::Tied,

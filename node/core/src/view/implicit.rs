@@ -7,6 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DataOwner, Home, Mode, Phase, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName, Workload,
@@ -183,7 +184,7 @@ impl View {
 
     /// The services in force that mount any implicit data.
     pub(super) fn services_with_implicit_data(&self) -> BTreeSet<&ServiceKey> {
-        self.implicit.keys().flat_map(|owner| self.services_owning(owner)).collect()
+        self.implicit.keys().flat_map(|owner| self.services_owning(owner)).collect_set()
     }
 
     /// The node of each replica that has an unnamed volume and is not tied to it.

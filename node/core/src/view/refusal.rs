@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{PortHolder, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
@@ -127,7 +128,7 @@ impl View {
     /// the result is the same on every node regardless of its clock.
     pub(crate) fn recent_refusals(&self, replica: &ReplicaKey, revision: RevisionId) -> BTreeMap<NodeId, String> {
         let all = self.all_refusals(replica, revision);
-        all.map(|(node, refusal)| (node, refusal.to_string())).collect()
+        all.map(|(node, refusal)| (node, refusal.to_string())).collect_map()
     }
 
     /// The number of nodes on which a revision of a replica recently failed, including expired refusals. A lack of

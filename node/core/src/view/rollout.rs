@@ -8,6 +8,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -64,7 +65,7 @@ impl View {
     /// The services of a stack that have a rollout, a kept revision or a failure.
     pub(crate) fn rollouts_of<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = &'a ServiceKey> {
         let Rollouts { orders, kept, failed } = &self.rollouts;
-        let all: BTreeSet<&ServiceKey> = orders.keys().chain(kept.keys()).chain(failed.keys()).collect();
+        let all: BTreeSet<&ServiceKey> = orders.keys().chain(kept.keys()).chain(failed.keys()).collect_set();
         all.into_iter().filter(move |key| key.stack == *stack)
     }
 
@@ -292,7 +293,8 @@ impl View {
     /// Recomputes the revisions in force of all stacks with failures. A global service tolerates more failures with
     /// more nodes, and a syncing node may receive the headers last.
     pub(crate) fn recheck_failures(&mut self) -> Vec<ServiceChange> {
-        let stacks: BTreeSet<StackName> = self.rollouts.failed.keys().map(|service| service.stack.clone()).collect();
+        let stacks: BTreeSet<StackName> =
+            self.rollouts.failed.keys().map(|service| service.stack.clone()).collect_set();
         let mut changes = Vec::new();
         for stack in &stacks {
             if let Change::Services(services) = self.settle(stack) {

@@ -6,6 +6,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{ServiceKey, ServiceName, StackManifest, StackName};
 use dunlin_gossip::wire::RecordId;
@@ -47,7 +48,7 @@ impl View {
         let due = self.due(stack);
         self.note_settled(stack, due.is_some());
         let Some(wanted) = due else { return Change::Nothing };
-        let named: BTreeSet<&ServiceKey> = wanted.iter().map(|(key, _)| key).collect();
+        let named: BTreeSet<&ServiceKey> = wanted.iter().map(|(key, _)| key).collect_set();
         let gone = self.services_of(stack).filter(|(key, _)| !named.contains(key));
         let gone: Vec<_> = gone.map(|(key, _)| (key.clone(), None)).collect();
         self.put_in_force(gone.into_iter().chain(wanted.into_iter().map(|(key, force)| (key, Some(force)))))
