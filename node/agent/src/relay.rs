@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_api::session::ExecBody;
-use dunlin_core::contract::{AgentProblem, Problem};
+use dunlin_core::contract::{AgentRejection, Rejection};
 use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, VolumeName};
@@ -97,7 +97,7 @@ pub(crate) async fn logs(
     drivers: &Drivers,
     at: OutputLocation,
     part: OutputRange,
-) -> Result<Output, Problem> {
+) -> Result<Output, Rejection> {
     if at.node == me {
         drivers.check_logs(at.alloc).map_err(unavailable)?;
         return Ok(pieces(drivers.logs(at.alloc, part.follow, part.tail)).map(Ok).boxed());
@@ -169,7 +169,7 @@ pub(crate) async fn exec(
     by: &Requester,
     command: ExecBody,
     input: ClientInput,
-) -> Result<Output, Problem> {
+) -> Result<Output, Rejection> {
     if node != me {
         let request = Exec { by: by.as_str().to_owned(), command };
         let stream = EXEC.open(net, node, &request).await.map_err(unavailable)?;
@@ -198,8 +198,8 @@ fn pieces<T: Send>(from: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send {
     stream::unfold(from, |mut from| async { from.recv().await.map(|piece| (piece, from)) })
 }
 
-fn unavailable(error: impl ToString) -> Problem {
-    AgentProblem::RelayFailed { error: error.to_string() }.into()
+fn unavailable(error: impl ToString) -> Rejection {
+    AgentRejection::RelayFailed { error: error.to_string() }.into()
 }
 
 /// Asks a peer to remove this node from the cluster. An error is normal: the removal ends the connection.
@@ -216,7 +216,7 @@ pub(crate) async fn remove_volume(
     drivers: &Drivers,
     home: NodeId,
     volume: &VolumeName,
-) -> Result<(), Problem> {
+) -> Result<(), Rejection> {
     if home == me {
         return drivers.remove_volume(&volume.0).await.map_err(unavailable);
     }
@@ -237,7 +237,7 @@ pub(crate) async fn serve_volume_removal(
 }
 
 /// Collects each agent's round-trip times, or its error. Finds the agents by following links, so it needs no roster.
-pub(crate) async fn round_trips(me: NodeId, net: &Net) -> Vec<(NodeId, Result<Trips, Problem>)> {
+pub(crate) async fn round_trips(me: NodeId, net: &Net) -> Vec<(NodeId, Result<Trips, Rejection>)> {
     let until = Instant::now() + COLLECT_TIMEOUT;
     let mut found = vec![(me, Ok(own_trips(net)))];
     let mut known = BTreeSet::from([me]);
@@ -265,7 +265,7 @@ pub(crate) fn encode_own_trips(net: &Net) -> BTreeMap<String, u64> {
     own_trips(net).into_iter().map(|(peer, us)| (peer.to_string(), us)).collect()
 }
 
-async fn trips_of(net: &Net, node: NodeId) -> Result<Trips, Problem> {
+async fn trips_of(net: &Net, node: NodeId) -> Result<Trips, Rejection> {
     let trips = match ROUND_TRIPS.ask(net, node, &()).await {
         Ok(trips) => trips.into_iter().map(|(peer, us)| Some((NodeId::parse(&peer)?, us))).collect(),
         Err(PeerError::Json(_)) => None,

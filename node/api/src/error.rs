@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dunlin_core::contract::ProblemKind;
+use dunlin_core::contract::RejectionKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -94,14 +94,14 @@ pub struct ErrorBody {
 
 /// The HTTP status for a kind of problem.
 #[must_use]
-pub const fn status_of(kind: ProblemKind) -> u16 {
+pub const fn status_of(kind: RejectionKind) -> u16 {
     match kind {
-        ProblemKind::BadRequest => 400,
-        ProblemKind::NotFound => 404,
-        ProblemKind::MethodNotAllowed => 405,
-        ProblemKind::Denied => 403,
-        ProblemKind::TooMany => 429,
-        ProblemKind::Unavailable => 503,
-        ProblemKind::TimedOut => 504,
+        RejectionKind::BadRequest => 400,
+        RejectionKind::NotFound => 404,
+        RejectionKind::MethodNotAllowed => 405,
+        RejectionKind::Denied => 403,
+        RejectionKind::TooMany => 429,
+        RejectionKind::Unavailable => 503,
+        RejectionKind::TimedOut => 504,
     }
 }

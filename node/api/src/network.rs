@@ -1,6 +1,6 @@
 //! The service network and the cluster's DNS.
 
-use dunlin_core::contract::RequestProblem;
+use dunlin_core::contract::RequestRejection;
 pub use dunlin_core::query::{
     NamedRow, NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow,
 };
@@ -18,13 +18,13 @@ routes! {
     /// Move the service network to another address range
     POST "/v1/network/pool" SetNetworkPool {
         /// A private IPv4 range, such as `10.200.0.0/16`.
-        range: String = RequestProblem::MissingRange,
+        range: String = RequestRejection::MissingRange,
     } -> WrittenBody, Write("dunlin network hosts");
 
     /// The records at a DNS name, and which allocations are excluded and why
     GET "/v1/dns" ResolveName {
         /// A DNS name, a service or a replica.
-        name: String = RequestProblem::MissingName,
+        name: String = RequestRejection::MissingName,
     } -> ResolvedName, Read;
 
     /// All DNS records as a zone file

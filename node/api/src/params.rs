@@ -1,6 +1,6 @@
 //! The parameters of a request: its query, and the `{id}` in its path.
 
-use dunlin_core::contract::{Problem, RequestProblem};
+use dunlin_core::contract::{Rejection, RequestRejection};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::route::{ID, Route};
@@ -42,7 +42,7 @@ pub trait ParamValue: Sized {
     ///
     /// # Errors
     /// The text is not of this type.
-    fn parse(key: &str, text: Option<&str>) -> Result<Self, RequestProblem>;
+    fn parse(key: &str, text: Option<&str>) -> Result<Self, RequestRejection>;
 
     /// The text to send; none to leave the parameter out.
     fn to_text(&self) -> Option<String>;
@@ -52,7 +52,7 @@ impl ParamValue for String {
     const KIND: &'static str = "string";
     const IS_REQUIRED: bool = true;
 
-    fn parse(_: &str, text: Option<&str>) -> Result<Self, RequestProblem> {
+    fn parse(_: &str, text: Option<&str>) -> Result<Self, RequestRejection> {
         Ok(text.unwrap_or_default().to_owned())
     }
 
@@ -64,7 +64,7 @@ impl ParamValue for String {
 impl ParamValue for Option<String> {
     const KIND: &'static str = "string";
 
-    fn parse(_: &str, text: Option<&str>) -> Result<Self, RequestProblem> {
+    fn parse(_: &str, text: Option<&str>) -> Result<Self, RequestRejection> {
         Ok(text.map(str::to_owned))
     }
 
@@ -76,9 +76,9 @@ impl ParamValue for Option<String> {
 impl ParamValue for Option<u64> {
     const KIND: &'static str = "integer";
 
-    fn parse(key: &str, text: Option<&str>) -> Result<Self, RequestProblem> {
+    fn parse(key: &str, text: Option<&str>) -> Result<Self, RequestRejection> {
         let Some(text) = text else { return Ok(None) };
-        text.parse().map(Some).map_err(|_| RequestProblem::NotANumber { key: key.into(), text: text.into() })
+        text.parse().map(Some).map_err(|_| RequestRejection::NotANumber { key: key.into(), text: text.into() })
     }
 
     fn to_text(&self) -> Option<String> {
@@ -89,11 +89,11 @@ impl ParamValue for Option<u64> {
 impl ParamValue for bool {
     const KIND: &'static str = "boolean";
 
-    fn parse(key: &str, text: Option<&str>) -> Result<Self, RequestProblem> {
+    fn parse(key: &str, text: Option<&str>) -> Result<Self, RequestRejection> {
         match text {
             None | Some("false" | "0") => Ok(false),
             Some("true" | "1") => Ok(true),
-            Some(other) => Err(RequestProblem::NotABoolean { key: key.into(), text: other.into() }),
+            Some(other) => Err(RequestRejection::NotABoolean { key: key.into(), text: other.into() }),
         }
     }
 
@@ -111,8 +111,8 @@ impl Params {
     ///
     /// # Errors
     /// One of them is not percent-encoded UTF-8.
-    pub fn parse(query: &str, id: &str) -> Result<Self, Problem> {
-        let invalid = |what: &str| RequestProblem::NotPercentEncoded { what: what.into() };
+    pub fn parse(query: &str, id: &str) -> Result<Self, Rejection> {
+        let invalid = |what: &str| RequestRejection::NotPercentEncoded { what: what.into() };
         let mut params = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, "true"));
@@ -126,7 +126,7 @@ impl Params {
     ///
     /// # Errors
     /// Its text is not of this type.
-    pub fn get<T: ParamValue>(&self, key: &str) -> Result<T, Problem> {
+    pub fn get<T: ParamValue>(&self, key: &str) -> Result<T, Rejection> {
         Ok(T::parse(key, self.text(key))?)
     }
 
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
     use crate::{Endpoint, ExplainReplica, MoveVolume, ReadLogs, UploadLayer};
 
-    fn read<E: Endpoint>(query: &str) -> Result<E, Problem> {
+    fn read<E: Endpoint>(query: &str) -> Result<E, Rejection> {
         E::from_params(&Params::parse(query, "")?)
     }
 
@@ -189,8 +189,8 @@ mod tests {
 
     #[test]
     fn missing_required_parameter_is_its_declared_problem() {
-        let problem = read::<ExplainReplica>("").expect_err("no replica");
-        assert_eq!(problem, RequestProblem::MissingReplica { route: "explain" }.into());
+        let rejection = read::<ExplainReplica>("").expect_err("no replica");
+        assert_eq!(rejection, RequestRejection::MissingReplica { route: "explain" }.into());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dunlin_core::contract::RegistryProblem;
+use dunlin_core::contract::RegistryRejection;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ routes! {
     /// The digest of an image in its registry
     GET "/v1/registries/digest" LookUpDigest {
         /// The image's reference.
-        image: String = RegistryProblem::MissingImage,
+        image: String = RegistryRejection::MissingImage,
     } -> RegistryDigest, Read;
 }
 

@@ -1,6 +1,6 @@
 //! Replicas and their allocations: where they run, what they use, their output, and commands inside them.
 
-use dunlin_core::contract::RequestProblem;
+use dunlin_core::contract::RequestRejection;
 pub use dunlin_core::query::ask::{CandidateRow, Explained, Taken};
 pub use dunlin_core::query::{AllocationRow, PastAllocationRow};
 use schemars::JsonSchema;
@@ -23,7 +23,7 @@ routes! {
     /// Why a replica is where it is, and why not elsewhere
     GET "/v1/explain" ExplainReplica {
         /// `stack/service.slot`.
-        replica: String = RequestProblem::MissingReplica { route: "explain" },
+        replica: String = RequestRejection::MissingReplica { route: "explain" },
     } -> Explained, Read, open_to_ui();
 
     /// The measured CPU and memory usage of the allocations on some nodes

@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 
 use crate::content::Content;
 use crate::params::{Param, Params};
@@ -93,7 +93,7 @@ pub trait Endpoint: Sized {
     ///
     /// # Errors
     /// A parameter is missing or invalid.
-    fn from_params(params: &Params) -> Result<Self, Problem>;
+    fn from_params(params: &Params) -> Result<Self, Rejection>;
 
     /// The parameters for a request.
     fn to_params(&self) -> Params;
@@ -118,7 +118,7 @@ impl<E: Endpoint, T> Endpoint for ReadAs<E, T> {
     type Body = E::Body;
     type Response = T;
 
-    fn from_params(params: &Params) -> Result<Self, Problem> {
+    fn from_params(params: &Params) -> Result<Self, Rejection> {
         E::from_params(params).map(E::read_as)
     }
 
@@ -198,7 +198,7 @@ macro_rules! routes {
                 type Body = routes!(@body $($body)?);
                 type Response = $response;
 
-                fn from_params(_params: &$crate::Params) -> Result<Self, dunlin_core::contract::Problem> {
+                fn from_params(_params: &$crate::Params) -> Result<Self, dunlin_core::contract::Rejection> {
                     $($($(_params.text(stringify!($param)).ok_or($missing)?;)?)*)?
                     Ok(Self { $($($param: _params.get(stringify!($param))?,)*)? })
                 }

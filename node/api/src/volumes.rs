@@ -1,6 +1,6 @@
 //! Volumes and host folders, and the nodes that have their data.
 
-use dunlin_core::contract::RequestProblem;
+use dunlin_core::contract::RequestRejection;
 pub use dunlin_core::query::VolumeRow;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ routes! {
         /// The volume's name, or the folder's path.
         id: String,
         /// The node's name, id or id prefix.
-        node: String = RequestProblem::MissingNode,
+        node: String = RequestRejection::MissingNode,
         /// Start the volume's services at once, even if the data is still being written.
         now: bool,
     } -> WrittenBody, Write("dunlin volume ls");

@@ -9,7 +9,7 @@ use dunlin_gossip::model::RegistryLogin;
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
-use crate::contract::RegistryProblem;
+use crate::contract::RegistryRejection;
 use crate::images::Reference;
 use crate::snapshot::Batch;
 
@@ -26,15 +26,15 @@ pub const MAX_NAME: usize = 255;
 ///
 /// # Errors
 /// The text names no host that an image's name could begin with.
-pub fn parse_host(text: &str) -> Result<String, RegistryProblem> {
+pub fn parse_host(text: &str) -> Result<String, RegistryRejection> {
     let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
     let host = rest.split('/').next().unwrap_or_default().to_ascii_lowercase();
     let is_plain = host.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_:[]".contains(&b));
     match host.as_str() {
-        _ if !is_plain || host.len() > MAX_NAME => Err(RegistryProblem::InvalidHost),
+        _ if !is_plain || host.len() > MAX_NAME => Err(RegistryRejection::InvalidHost),
         "index.docker.io" | "registry-1.docker.io" => Ok(DOCKER_HUB.to_string()),
         _ if host.contains(['.', ':']) || host == "localhost" => Ok(host),
-        _ => Err(RegistryProblem::InvalidHost),
+        _ => Err(RegistryRejection::InvalidHost),
     }
 }
 
@@ -61,11 +61,11 @@ pub fn logins(state: &State) -> impl Iterator<Item = (String, RegistryLogin)> {
 }
 
 /// The write that sets a login, or removes it.
-pub(crate) fn set_login(state: &State, host: &str, login: Option<&RegistryLogin>) -> Result<Batch, RegistryProblem> {
+pub(crate) fn set_login(state: &State, host: &str, login: Option<&RegistryLogin>) -> Result<Batch, RegistryRejection> {
     let registry = parse_host(host)?;
     let id = RecordId::registry_login(&registry);
     if login.is_none() && state.value(&id).is_none() {
-        return Err(RegistryProblem::NoSuchLogin { registry });
+        return Err(RegistryRejection::NoSuchLogin { registry });
     }
     Ok(Vec::from([(id, login.map(codec::encode))]))
 }
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(parse_host("https://index.docker.io/v1/").as_deref(), Ok(DOCKER_HUB));
         assert_eq!(parse_host("localhost:5000").as_deref(), Ok("localhost:5000"));
         for text in ["", "alice", "alice:password@ghcr.io", "a .io"] {
-            assert_eq!(parse_host(text), Err(RegistryProblem::InvalidHost), "{text}");
+            assert_eq!(parse_host(text), Err(RegistryRejection::InvalidHost), "{text}");
         }
     }
 

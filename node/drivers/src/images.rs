@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use dunlin_images::{Digest, Entry, Password, Store};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -24,16 +24,16 @@ pub trait ImageSource: Debug + Send + Sync {
     fn mark_in_transfer(&self, digest: &str) -> Box<dyn Send>;
 
     /// Gets an image from other nodes, unless this node has it.
-    fn fetch_stored<'a>(&'a self, name: &'a str, digest: &'a str) -> BoxFuture<'a, Result<Entry, Problem>>;
+    fn fetch_stored<'a>(&'a self, name: &'a str, digest: &'a str) -> BoxFuture<'a, Result<Entry, Rejection>>;
 
     /// Deletes the damaged blobs of an image, so that the next fetch replaces them. True if it found any.
     fn drop_if_damaged<'a>(&'a self, image: &'a Digest) -> BoxFuture<'a, bool>;
 
     /// Opens the loopback registry from which the engine pulls stored images.
-    fn open_registry(self: Arc<Self>) -> BoxFuture<'static, Result<RegistryEndpoint, Problem>>;
+    fn open_registry(self: Arc<Self>) -> BoxFuture<'static, Result<RegistryEndpoint, Rejection>>;
 
     /// Writes an image as an archive that the engine loads under `local_name`.
-    fn write_archive(&self, image: Digest, local_name: String) -> BoxFuture<'_, Result<Archive, Problem>>;
+    fn write_archive(&self, image: Digest, local_name: String) -> BoxFuture<'_, Result<Archive, Rejection>>;
 
     /// True if the node shares the images that it pulls from registries, and uses those of its peers.
     fn is_cache_on(&self) -> bool;
@@ -42,7 +42,7 @@ pub trait ImageSource: Debug + Send + Sync {
     fn find_cached(&self, image: &str) -> Option<Entry>;
 
     /// Checks that the cache may write this many bytes.
-    fn check_cache_room(&self, bytes: u64) -> BoxFuture<'_, Result<(), Problem>>;
+    fn check_cache_room(&self, bytes: u64) -> BoxFuture<'_, Result<(), Rejection>>;
 
     /// Gets a copy of a registry's image from another node. None if this node is to pull the image by itself.
     fn fetch_cached<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Result<Option<Entry>, String>>;
@@ -53,7 +53,7 @@ pub trait ImageSource: Debug + Send + Sync {
         image: &'a str,
         diff_ids: Vec<Digest>,
         archive: Archive,
-    ) -> BoxFuture<'a, Result<Entry, Problem>>;
+    ) -> BoxFuture<'a, Result<Entry, Rejection>>;
 }
 
 /// The address and the password of the store's loopback registry.

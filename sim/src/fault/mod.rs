@@ -12,7 +12,7 @@ pub(crate) mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::{AgentProblem, Exit, Problem};
+use dunlin_core::contract::{AgentRejection, Exit, Rejection};
 use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
@@ -258,7 +258,7 @@ impl World {
                 self.operator
                     .refused
                     .iter()
-                    .filter(|problem| matches!(problem, Problem::Agent(AgentProblem::ClockOff { .. })))
+                    .filter(|rejection| matches!(rejection, Rejection::Agent(AgentRejection::ClockOff { .. })))
                     .count() as u64,
             ),
         ];

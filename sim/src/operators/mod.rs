@@ -7,7 +7,7 @@ pub(crate) mod temporary_services;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::{Ack, Input, OrderEdit, ProblemKind, Reply, Request, RequestId};
+use dunlin_core::contract::{Ack, Input, OrderEdit, RejectionKind, Reply, Request, RequestId};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Mode, ReplicaKey, Requester, Service, ServiceKey, ServiceName, Slot, StackName, Taint, TaintEffect,
@@ -336,24 +336,27 @@ impl World {
                 }
                 self.record_ack(from, written.hlc, about, &written.durable_on);
             }
-            (Pending::Loop { .. }, Reply::Written(_) | Reply::Problem(_)) => self.faults.count_effect("write-loop"),
+            (Pending::Loop { .. }, Reply::Written(_) | Reply::Rejected(_)) => self.faults.count_effect("write-loop"),
             (Pending::Admit { newcomer, .. }, Reply::Admitted(admission)) => {
                 self.complete_join(from, newcomer, &admission.records);
             }
             (Pending::Removal { about, .. }, Reply::Written(written)) => {
                 self.removal_written(about, &written.durable_on);
             }
-            (Pending::Removal { about, .. }, Reply::Problem(problem)) => {
+            (Pending::Removal { about, .. }, Reply::Rejected(rejection)) => {
                 // After any other error the removal may still take effect.
-                if matches!(problem.kind(), ProblemKind::BadRequest | ProblemKind::NotFound | ProblemKind::Denied) {
+                if matches!(
+                    rejection.kind(),
+                    RejectionKind::BadRequest | RejectionKind::NotFound | RejectionKind::Denied
+                ) {
                     let host = &mut self.hosts[about as usize];
                     host.is_removed = false;
                     host.unconfirmed = None;
                 }
-                self.operator.refused.push(problem);
+                self.operator.refused.push(rejection);
             }
-            (Pending::Write { .. }, Reply::Problem(problem)) => self.operator.refused.push(problem),
-            (Pending::Admit { newcomer, .. }, Reply::Problem(_)) => self.reject_join(from, newcomer),
+            (Pending::Write { .. }, Reply::Rejected(rejection)) => self.operator.refused.push(rejection),
+            (Pending::Admit { newcomer, .. }, Reply::Rejected(_)) => self.reject_join(from, newcomer),
             (_, reply) => self.violation("reply", Subjects::of_hosts([from]), format!("host {from} answers {reply:?}")),
         }
     }

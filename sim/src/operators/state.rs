@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::{Problem, RequestId};
+use dunlin_core::contract::{Rejection, RequestId};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, NodeId};
 use dunlin_gossip::model::{AllocId, ServiceKey};
@@ -51,7 +51,7 @@ pub(crate) struct Operator {
     /// Acknowledged writes, in order of acknowledgement.
     pub(crate) acked_writes: Vec<AckedWrite>,
     /// Writes that were refused or timed out.
-    pub(crate) refused: Vec<Problem>,
+    pub(crate) refused: Vec<Rejection>,
 }
 
 impl Operator {

@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use dunlin_api::{ErrorBody, status_of};
-use dunlin_core::contract::{AgentProblem, Message, Problem, ProblemKind, RequestProblem};
+use dunlin_core::contract::{AgentRejection, Message, Rejection, RejectionKind, RequestRejection};
 use futures_util::{Stream, StreamExt as _};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
@@ -15,8 +15,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-pub(super) fn json<T: Serialize>(status: u16, value: &T) -> Result<Answer, Problem> {
-    let text = serde_json::to_vec(value).map_err(|e| AgentProblem::Internal { error: e.to_string() })?;
+pub(super) fn json<T: Serialize>(status: u16, value: &T) -> Result<Answer, Rejection> {
+    let text = serde_json::to_vec(value).map_err(|e| AgentRejection::Internal { error: e.to_string() })?;
     Ok(document(status, text.into()))
 }
 
@@ -53,13 +53,13 @@ pub(super) fn stream_answer(
 }
 
 /// Answers with the status and the error document of a problem.
-pub(super) fn refuse(problem: &Problem) -> Answer {
-    let Message { error, remedy } = problem.message();
-    let kind = problem.kind();
-    let body = ErrorBody { error, kind: kind.as_str().into(), reason: Some(problem.code().into()), remedy };
+pub(super) fn refuse(rejection: &Rejection) -> Answer {
+    let Message { error, remedy } = rejection.message();
+    let kind = rejection.kind();
+    let body = ErrorBody { error, kind: kind.as_str().into(), reason: Some(rejection.code().into()), remedy };
     let body = serde_json::to_vec(&body).unwrap_or_default();
     let mut answer = document(status_of(kind), body.into());
-    if kind == ProblemKind::TooMany {
+    if kind == RejectionKind::TooMany {
         answer.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
     }
     answer
@@ -72,10 +72,10 @@ pub(super) fn refuse_unknown(method: &Method, path: &str) -> Answer {
     let method = method.to_string();
     let path = path.to_owned();
     if allowed.is_empty() {
-        return refuse(&RequestProblem::NoSuchRoute { method, path }.into());
+        return refuse(&RequestRejection::NoSuchRoute { method, path }.into());
     }
     let names = allowed.iter().map(ToString::to_string).collect();
-    let mut answer = refuse(&RequestProblem::WrongMethod { method, path, allowed: names }.into());
+    let mut answer = refuse(&RequestRejection::WrongMethod { method, path, allowed: names }.into());
     if let Ok(allowed) = allowed.join(", ").parse() {
         answer.headers_mut().insert(header::ALLOW, allowed);
     }
@@ -84,7 +84,7 @@ pub(super) fn refuse_unknown(method: &Method, path: &str) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_core::contract::ServiceProblem;
+    use dunlin_core::contract::ServiceRejection;
 
     use super::*;
 
@@ -100,7 +100,7 @@ mod tests {
 
     #[tokio::test]
     async fn error_document_has_error_kind_reason_and_remedy() {
-        let refused = refuse(&ServiceProblem::NoSuchService { name: "a; b".into() }.into());
+        let refused = refuse(&ServiceRejection::NoSuchService { name: "a; b".into() }.into());
         assert_eq!(refused.status(), StatusCode::NOT_FOUND);
         assert!(refused.headers().get(header::RETRY_AFTER).is_none());
         let body = refused.into_body().collect().await.expect("a whole body").to_bytes();
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn too_many_is_429_with_retry_after() {
-        let refused = refuse(&AgentProblem::TooManyStreams { limit: 1 }.into());
+        let refused = refuse(&AgentRejection::TooManyStreams { limit: 1 }.into());
         assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
         assert!(refused.headers().get(header::RETRY_AFTER).is_some());
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dunlin_api::FollowChanges;
 use dunlin_core::Node;
-use dunlin_core::contract::{Problem, RequestProblem};
+use dunlin_core::contract::{Rejection, RequestRejection};
 use dunlin_core::query::feed::{Feed, Topic};
 use dunlin_gossip::time::Wall;
 use dunlin_host::clock;
@@ -41,7 +41,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add_raw(follow);
 }
 
-async fn follow(call: ApiCall<FollowChanges>) -> Result<Answer, Problem> {
+async fn follow(call: ApiCall<FollowChanges>) -> Result<Answer, Rejection> {
     let ApiCall { context, params, http, .. } = call;
     let topics = params.topics.as_deref().map_or_else(|| Ok(Topic::ALL.to_vec()), parse_topics)?;
     // A browser that reconnects sends `Last-Event-ID` but repeats its stale query, so the header wins.
@@ -58,8 +58,8 @@ async fn follow(call: ApiCall<FollowChanges>) -> Result<Answer, Problem> {
     Ok(stream_answer("text/event-stream", permit, events))
 }
 
-fn parse_topics(text: &str) -> Result<Vec<Topic>, Problem> {
-    let unknown = |name: &str| RequestProblem::NotATopic {
+fn parse_topics(text: &str) -> Result<Vec<Topic>, Rejection> {
+    let unknown = |name: &str| RequestRejection::NotATopic {
         text: format!("'{name}'"),
         topics: Topic::ALL.map(Topic::as_str).join(", "),
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::WrittenBody;
-use dunlin_core::contract::{AgentProblem, Problem, Reply, Request, Written};
+use dunlin_core::contract::{AgentRejection, Rejection, Reply, Request, Written};
 use dunlin_core::query::trust::AdmittedNode;
 use dunlin_core::storage::Cluster;
 use dunlin_drivers::Drivers;
@@ -44,7 +44,7 @@ pub(super) struct Context {
 
 impl Context {
     /// Submits a write to the core, and returns its result with the nodes that have stored it.
-    pub(super) async fn submit(&self, by: &Requester, request: Request) -> Result<WrittenBody, Problem> {
+    pub(super) async fn submit(&self, by: &Requester, request: Request) -> Result<WrittenBody, Rejection> {
         match self.handle.request(by.clone(), request).await? {
             Reply::Written(Written { hlc, durable_on, wanted, warnings, revisions }) => {
                 let revisions = revisions.iter().map(|(key, id)| (key.to_string(), id.to_string())).collect();
@@ -53,36 +53,36 @@ impl Context {
             }
             reply => {
                 tracing::error!(?reply, "the core sent an unexpected reply");
-                Err(AgentProblem::UnexpectedReply.into())
+                Err(AgentRejection::UnexpectedReply.into())
             }
         }
     }
 
     /// Resolves the name of a service.
-    pub(super) async fn find_service(&self, text: String) -> Result<ServiceKey, Problem> {
+    pub(super) async fn find_service(&self, text: String) -> Result<ServiceKey, Rejection> {
         self.handle.read(move |node| lookup::service(node, &text)).await?
     }
 
     /// Resolves a node's name or id.
-    pub(super) async fn find_node(&self, text: String) -> Result<AdmittedNode, Problem> {
+    pub(super) async fn find_node(&self, text: String) -> Result<AdmittedNode, Rejection> {
         self.handle.read(move |node| lookup::find_node(node, &text, SharedName::PreferLive)).await?
     }
 
     /// Returns the recorded facts about data and about a stack's last deploy.
-    pub(super) async fn read_storage(&self, stack: Option<StackName>) -> Result<Cluster, Problem> {
+    pub(super) async fn read_storage(&self, stack: Option<StackName>) -> Result<Cluster, Rejection> {
         self.handle.read(move |node| Cluster::of(node.view(), stack.as_ref())).await
     }
 
     /// Replaces a node's id by its name in a relay error. The network layer knows nodes only by id.
-    pub(super) async fn with_node_name(&self, node: NodeId, problem: Problem) -> Problem {
+    pub(super) async fn with_node_name(&self, node: NodeId, rejection: Rejection) -> Rejection {
         let name = self.handle.names(vec![node]).await.map_or_else(|_| node.to_string(), |names| names.concat());
-        AgentProblem::RelayFailed { error: problem.to_string().replace(&node.to_string(), &name) }.into()
+        AgentRejection::RelayFailed { error: rejection.to_string().replace(&node.to_string(), &name) }.into()
     }
 
     /// Acquires a permit for a streaming response.
-    pub(super) fn stream_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
+    pub(super) fn stream_permit(&self) -> Result<OwnedSemaphorePermit, Rejection> {
         let permit = Arc::clone(&self.readers).try_acquire_owned();
-        permit.map_err(|_| AgentProblem::TooManyStreams { limit: MAX_READERS }.into())
+        permit.map_err(|_| AgentRejection::TooManyStreams { limit: MAX_READERS }.into())
     }
 }
 

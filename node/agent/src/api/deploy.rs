@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::{DeployBody, DeployStack, PlanDeploy, Planned, UnnamedVolumesRow, WrittenBody};
-use dunlin_core::contract::{Ack, DeployOptions, Problem, Request};
+use dunlin_core::contract::{Ack, DeployOptions, Rejection, Request};
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
 use dunlin_core::query::ask;
 use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
@@ -33,7 +33,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(deploy);
 }
 
-async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Problem> {
+async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Rejection> {
     let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, options, .. } =
         call.read_body().await?;
     let context = &call.context;
@@ -54,7 +54,7 @@ fn forecast(
     decided: &Decided,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
     options: &DeployOptions,
-) -> Result<Planned, Problem> {
+) -> Result<Planned, Rejection> {
     let removals = node.check_replacement(stack, &decided.services, options)?;
     let view = node.view().with_homes(decided);
     let mut plan = ask::plan(&view, &node.voters().voters, stack, &decided.services, policies)?;
@@ -64,7 +64,7 @@ fn forecast(
     Ok(plan)
 }
 
-async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Problem> {
+async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection> {
     let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, waves, options, ack, timeout_ms } =
         call.read_body().await?;
     let ApiCall { context, by, .. } = &call;
@@ -101,7 +101,10 @@ async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Problem> 
 }
 
 /// Asks all engines about the services of a deploy, and returns the warnings.
-async fn survey_engines(context: &Context, services: &BTreeMap<ServiceName, Service>) -> Result<Vec<String>, Problem> {
+async fn survey_engines(
+    context: &Context,
+    services: &BTreeMap<ServiceName, Service>,
+) -> Result<Vec<String>, Rejection> {
     let Some(inquiry) = &Inquiry::new(services) else { return Ok(Vec::new()) };
     let ask = |node: NodeId| async move {
         if node == context.me {
@@ -125,7 +128,7 @@ async fn decide(
     mut services: BTreeMap<ServiceName, Service>,
     paths: BTreeMap<String, LocalPath>,
     options: &DeployOptions,
-) -> Result<(Decided, Vec<UnnamedVolumesRow>), Problem> {
+) -> Result<(Decided, Vec<UnnamedVolumesRow>), Rejection> {
     let mut cluster = context.read_storage(Some(stack.clone())).await?;
     // The storage rules assume that the client's paths are on this node. Over SSH, they are on no node.
     if paths.values().filter_map(|local| local.found.as_ref()).any(paths::is_from_other_machine) {
@@ -144,12 +147,12 @@ async fn decide(
     let (survey, unnamed) = tokio::join!(survey, unnamed::describe(context, &cluster, stack, changed));
     match deploy.decide(&cluster, &survey) {
         Ok(decided) => Ok((decided, unnamed)),
-        Err(obstacles) => Err(Problem::Several(obstacles.iter().map(Problem::from).collect())),
+        Err(obstacles) => Err(Rejection::Several(obstacles.iter().map(Rejection::from).collect())),
     }
 }
 
 /// Records on all nodes where data was found. A node that saw the services first would start them without the data.
-async fn record_homes(context: &Context, by: &Requester, homes: Vec<FoundHome>) -> Result<(), Problem> {
+async fn record_homes(context: &Context, by: &Requester, homes: Vec<FoundHome>) -> Result<(), Rejection> {
     let write = |FoundHome { volume, node, stack }| async move {
         let request = Request::SetVolumeHome {
             volume,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use dunlin_core::images::uploads::name_to_choose_from;
 use dunlin_core::images::{self, LocalImage, Lookup, Pinning, PullPolicy, Resolved};
 use dunlin_gossip::id::NodeId;
@@ -29,7 +29,7 @@ pub(super) async fn pin(
     services: &mut BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, PullPolicy>,
     reused: &BTreeSet<ServiceName>,
-) -> Result<Vec<String>, Problem> {
+) -> Result<Vec<String>, Rejection> {
     let mut uploads = BTreeMap::new();
     if services.iter().any(|(name, service)| name_to_choose_from(name, service, policies, reused).is_some()) {
         uploads = context.images.list_uploads().await?;
@@ -46,7 +46,7 @@ pub(super) async fn pin(
 }
 
 /// Has an engine look an image up in its registry. None if no engine answers.
-pub(super) async fn ask_registry(context: &Context, image: &str) -> Result<Option<Resolved>, Problem> {
+pub(super) async fn ask_registry(context: &Context, image: &str) -> Result<Option<Resolved>, Rejection> {
     let engines = context.handle.read(|node| images::engines(node.view())).await?;
     let lookup = Lookup { image: image.to_owned(), local: LocalImage::Ignored };
     Ok(tokio::time::timeout(ALL_LOOKUPS, resolve(context, &engines, &lookup)).await.ok().flatten())
@@ -60,7 +60,7 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
         }
         match RESOLVE_IMAGE.ask(&context.net, node, lookup).await {
             Ok(answer) => return answer,
-            Err(problem) => tracing::debug!(%node, why = %problem, "cannot ask a node for a digest"),
+            Err(rejection) => tracing::debug!(%node, why = %rejection, "cannot ask a node for a digest"),
         }
     }
     None

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_api::ListEvents;
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -17,7 +17,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add_raw(list);
 }
 
-async fn list(call: ApiCall<ListEvents>) -> Result<Answer, Problem> {
+async fn list(call: ApiCall<ListEvents>) -> Result<Answer, Rejection> {
     let (stored, receiver) = call.context.agent.run(|agent| agent.events.follow()).await?;
     if !call.params.follow {
         return Ok(document(200, format!("[{}]", stored.join(",")).into()));

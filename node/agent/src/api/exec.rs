@@ -3,7 +3,7 @@
 use bytes::Buf as _;
 use dunlin_api::ExecCommand;
 use dunlin_api::session::ExecBody;
-use dunlin_core::contract::{Problem, RequestProblem};
+use dunlin_core::contract::{Rejection, RequestRejection};
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use http_body_util::BodyExt as _;
@@ -21,33 +21,33 @@ pub(super) fn add_routes(router: &mut Router) {
 }
 
 /// Runs a command until it exits or the client disconnects.
-async fn exec(call: ApiCall<ExecCommand>) -> Result<Answer, Problem> {
+async fn exec(call: ApiCall<ExecCommand>) -> Result<Answer, Rejection> {
     let ApiCall { context, by, http, .. } = call;
     let input = http.into_body().into_data_stream().map(Result::ok);
     let (line, input) = first_line(input.boxed()).await?;
     let command: ExecBody = parse(&line)?;
 
-    let wanted = ExecRequest::new(&command, by.clone(), context.me).ok_or(RequestProblem::InvalidCommand)?;
+    let wanted = ExecRequest::new(&command, by.clone(), context.me).ok_or(RequestRejection::InvalidCommand)?;
     let permit = context.stream_permit()?;
     let node = context.agent.run(move |agent| agent.log_exec(&wanted)).await??;
     match relay::exec(context.me, &context.net, &context.drivers, node, &by, command, input).await {
         Ok(output) => Ok(stream_answer("application/octet-stream", permit, output)),
-        Err(problem) => Err(context.with_node_name(node, problem).await),
+        Err(rejection) => Err(context.with_node_name(node, rejection).await),
     }
 }
 
 /// Splits the input into its first line and the rest.
-async fn first_line(mut input: ClientInput) -> Result<(Vec<u8>, ClientInput), Problem> {
+async fn first_line(mut input: ClientInput) -> Result<(Vec<u8>, ClientInput), Rejection> {
     let mut line = Vec::new();
     loop {
         let piece = tokio::time::timeout(BODY_TIMEOUT, input.next()).await.ok().flatten().flatten();
         let Some(mut piece) = piece else {
-            return Err(RequestProblem::MissingCommandLine.into());
+            return Err(RequestRejection::MissingCommandLine.into());
         };
         let end = piece.iter().position(|byte| *byte == b'\n');
         line.extend_from_slice(&piece.split_to(end.unwrap_or(piece.len())));
         if line.len() > MAX_COMMAND {
-            return Err(RequestProblem::CommandTooLong { limit: MAX_COMMAND }.into());
+            return Err(RequestRejection::CommandTooLong { limit: MAX_COMMAND }.into());
         }
         if end.is_some() {
             piece.advance(1);
@@ -82,6 +82,6 @@ mod tests {
         assert!(first_line(chunks(&["{}"])).await.is_err());
         let long = stream::iter(std::iter::repeat_with(|| Some(Bytes::from(vec![b' '; 1_024]))));
         let refused = first_line(long.boxed()).await.err().unwrap();
-        assert_eq!(refused, RequestProblem::CommandTooLong { limit: MAX_COMMAND }.into());
+        assert_eq!(refused, RequestRejection::CommandTooLong { limit: MAX_COMMAND }.into());
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::{CheckRow, GetMetrics, GetOpenApi, GetStatus, ListProblems, ListRoundTrips, RoundTripsRow, RunChecks};
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use dunlin_core::query;
 use dunlin_drivers::resolv_conf::RESOLV_CONF;
 use dunlin_gossip::id::NodeId;
@@ -27,11 +27,11 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(round_trips);
 }
 
-async fn metrics(call: ApiCall<GetMetrics>) -> Result<Answer, Problem> {
+async fn metrics(call: ApiCall<GetMetrics>) -> Result<Answer, Rejection> {
     Ok(answer::full_answer("text/plain; version=0.0.4", call.context.handle.list(Listing::Metrics).await?))
 }
 
-async fn run_checks(call: ApiCall<RunChecks>) -> Result<Vec<CheckRow>, Problem> {
+async fn run_checks(call: ApiCall<RunChecks>) -> Result<Vec<CheckRow>, Rejection> {
     let context = call.context;
     let LoopChecks { mut checks, dns, zone, cluster, network } = context.agent.run(|agent| agent.examine()).await?;
     let settings = &context.settings;
@@ -50,7 +50,7 @@ async fn run_checks(call: ApiCall<RunChecks>) -> Result<Vec<CheckRow>, Problem> 
     Ok(checks)
 }
 
-async fn round_trips(call: ApiCall<ListRoundTrips>) -> Result<Vec<RoundTripsRow>, Problem> {
+async fn round_trips(call: ApiCall<ListRoundTrips>) -> Result<Vec<RoundTripsRow>, Rejection> {
     let context = call.context;
     let found = relay::round_trips(context.me, &context.net).await;
     // Every peer in a result was also queried itself, so these ids are all the nodes that need a name.
@@ -60,7 +60,7 @@ async fn round_trips(call: ApiCall<ListRoundTrips>) -> Result<Vec<RoundTripsRow>
     let rows = found.iter().map(|(node, trips)| RoundTripsRow {
         node: name(node),
         rtt_us: trips.iter().flatten().map(|(peer, us)| (name(peer), *us)).collect(),
-        error: trips.as_ref().err().map(|problem| problem.to_string().replace(&node.to_string(), &name(node))),
+        error: trips.as_ref().err().map(|rejection| rejection.to_string().replace(&node.to_string(), &name(node))),
     });
     Ok(rows.collect())
 }

@@ -12,7 +12,7 @@ use dunlin_api::{
     OpenImageEndpoint, PreparePush, PushAdvice, PushBody, PushedImage, RemoveImage, RemovedImages, StoredLayer,
     TransferRow, UploadLayer,
 };
-use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::contract::{ImageRejection, Rejection};
 use dunlin_core::images::stored::{Presence, StoreFacts, StoredImage, store_name};
 use dunlin_core::images::{Reference, cache};
 use dunlin_gossip::id::NodeId;
@@ -54,7 +54,7 @@ fn identify(entry: &Entry) -> (&str, &str) {
     cache::split(&entry.name).unwrap_or((&entry.name, entry.digest.as_str()))
 }
 
-async fn list(call: ApiCall<ListImages>) -> Result<Vec<ImageRow>, Problem> {
+async fn list(call: ApiCall<ListImages>) -> Result<Vec<ImageRow>, Rejection> {
     let store = Arc::clone(&call.context.images);
     let facts = store.facts().await?;
     let inventories = store.inventories(facts.members.keys().copied().collect()).await;
@@ -87,7 +87,7 @@ async fn list(call: ApiCall<ListImages>) -> Result<Vec<ImageRow>, Problem> {
 }
 
 /// Lists image transfers. Asks only nodes on which a replica may be waiting, so an idle cluster sends nothing.
-async fn list_transfers(call: ApiCall<ListTransfers>) -> Result<Vec<TransferRow>, Problem> {
+async fn list_transfers(call: ApiCall<ListTransfers>) -> Result<Vec<TransferRow>, Rejection> {
     let store = Arc::clone(&call.context.images);
     let facts = store.facts().await?;
     let is_live = |node: &NodeId| facts.members.contains_key(node);
@@ -111,7 +111,7 @@ async fn list_transfers(call: ApiCall<ListTransfers>) -> Result<Vec<TransferRow>
     Ok(rows.collect())
 }
 
-async fn advise(mut call: ApiCall<CheckImage>) -> Result<PushAdvice, Problem> {
+async fn advise(mut call: ApiCall<CheckImage>) -> Result<PushAdvice, Rejection> {
     let store = Arc::clone(&call.context.images);
     let image = call.read_body().await?;
     let context = &call.context;
@@ -131,7 +131,7 @@ async fn advise(mut call: ApiCall<CheckImage>) -> Result<PushAdvice, Problem> {
 }
 
 /// The image's id and the diff ids of its layers.
-fn parse_ids(image: &LocalImageBody) -> Result<(Digest, Vec<Digest>), ImageProblem> {
+fn parse_ids(image: &LocalImageBody) -> Result<(Digest, Vec<Digest>), ImageRejection> {
     Ok((parse_digest(&image.id)?, image.diff_ids.iter().map(|id| parse_digest(id)).collect::<Result<_, _>>()?))
 }
 
@@ -140,7 +140,7 @@ fn find_pushed(disk: &Store, id: &Digest) -> Option<Digest> {
     disk.resolve_alias(id).map(|found| found.digest).filter(|found| disk.entries().iter().any(|e| e.digest == *found))
 }
 
-async fn prepare(mut call: ApiCall<PreparePush>) -> Result<MissingParts, Problem> {
+async fn prepare(mut call: ApiCall<PreparePush>) -> Result<MissingParts, Rejection> {
     let store = Arc::clone(&call.context.images);
     let image = call.read_body().await?;
     store.facts().await?.check_architecture(&store_name(&image.name)?, &image.architecture)?;
@@ -157,7 +157,7 @@ async fn prepare(mut call: ApiCall<PreparePush>) -> Result<MissingParts, Problem
     Ok(missing.await?)
 }
 
-async fn upload_layer(call: ApiCall<UploadLayer>) -> Result<StoredLayer, Problem> {
+async fn upload_layer(call: ApiCall<UploadLayer>) -> Result<StoredLayer, Rejection> {
     let store = Arc::clone(&call.context.images);
     let diff_id = parse_digest(&call.params.id)?;
     let writer = store.append_body(store.create_blob().await?, call.http.into_body()).await?;
@@ -169,7 +169,7 @@ async fn upload_layer(call: ApiCall<UploadLayer>) -> Result<StoredLayer, Problem
     Ok(stored.await?)
 }
 
-async fn push(mut call: ApiCall<FinishPush>) -> Result<PushedImage, Problem> {
+async fn push(mut call: ApiCall<FinishPush>) -> Result<PushedImage, Rejection> {
     let store = Arc::clone(&call.context.images);
     let PushBody { image, config, for_deploy } = call.read_body().await?;
     let name = store_name(&image.name)?;
@@ -187,7 +187,7 @@ async fn push(mut call: ApiCall<FinishPush>) -> Result<PushedImage, Problem> {
     Ok(PushedImage { reference, copy_on: copy.clone().and_then(Result::ok), warning: copy.and_then(Result::err) })
 }
 
-async fn remove(mut call: ApiCall<RemoveImage>) -> Result<RemovedImages, Problem> {
+async fn remove(mut call: ApiCall<RemoveImage>) -> Result<RemovedImages, Rejection> {
     let store = Arc::clone(&call.context.images);
     let name = store_name(&call.read_body().await?.name)?;
     let facts = store.facts().await?;
@@ -209,9 +209,12 @@ async fn remove(mut call: ApiCall<RemoveImage>) -> Result<RemovedImages, Problem
         }
     }
     if removed.is_empty() {
-        return Err(
-            if kept.is_empty() { ImageProblem::NoSuchImage { name } } else { ImageProblem::InUse { name } }.into()
-        );
+        return Err(if kept.is_empty() {
+            ImageRejection::NoSuchImage { name }
+        } else {
+            ImageRejection::InUse { name }
+        }
+        .into());
     }
     let images: Vec<_> = images.into_iter().collect();
     let request = Request::Remove { images: images.clone() };
@@ -226,7 +229,7 @@ async fn remove(mut call: ApiCall<RemoveImage>) -> Result<RemovedImages, Problem
     })
 }
 
-async fn open_endpoint(call: ApiCall<OpenImageEndpoint>) -> Result<ImageEndpoint, Problem> {
+async fn open_endpoint(call: ApiCall<OpenImageEndpoint>) -> Result<ImageEndpoint, Rejection> {
     let store = Arc::clone(&call.context.images);
     let endpoint = store.endpoint().await?;
     let username = Password::USER.to_owned();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_core::Node;
-use dunlin_core::contract::{NodeProblem, Problem, ProblemKind, RequestProblem, ServiceProblem};
+use dunlin_core::contract::{NodeRejection, Rejection, RejectionKind, RequestRejection, ServiceRejection};
 use dunlin_core::query::{self, trust::AdmittedNode};
 use dunlin_core::requests::contradictions::stack_name_error;
 use dunlin_gossip::contract::MemberState;
@@ -26,7 +26,7 @@ pub(super) enum SharedName {
 }
 
 /// Finds a node by name, id or id prefix. If several match, nodes that were not removed take precedence.
-pub(super) fn find_node(node: &Node, text: &str, shared_name: SharedName) -> Result<AdmittedNode, Problem> {
+pub(super) fn find_node(node: &Node, text: &str, shared_name: SharedName) -> Result<AdmittedNode, Rejection> {
     let begins = |id: NodeId| text.len() >= SHORTEST_ID && id.to_string().starts_with(text);
     let all = query::trust::rostered(node);
     let means = |known: &&AdmittedNode| known.name == text || begins(known.node);
@@ -46,7 +46,7 @@ pub(super) fn find_node(node: &Node, text: &str, shared_name: SharedName) -> Res
             names.sort_unstable();
             let more = if names.len() > MAX_NAMES { ", ..." } else { "" };
             let shown = names.get(..MAX_NAMES).unwrap_or(&names).join(", ");
-            Err(NodeProblem::NoSuchNode { text: text.into(), known: shown + more }.into())
+            Err(NodeRejection::NoSuchNode { text: text.into(), known: shown + more }.into())
         }
         ([], many) | (many, _) => {
             let describe = |known: &&AdmittedNode| match state(known) {
@@ -54,21 +54,21 @@ pub(super) fn find_node(node: &Node, text: &str, shared_name: SharedName) -> Res
                 None => known.node.to_string(),
             };
             let ids: Vec<String> = many.iter().map(describe).collect();
-            Err(RequestProblem::AmbiguousNode { text: text.into(), matches: ids }.into())
+            Err(RequestRejection::AmbiguousNode { text: text.into(), matches: ids }.into())
         }
     }
 }
 
 /// The service meant by `stack/service`, or by `service` alone where only one stack has it.
-pub(super) fn service(node: &Node, text: &str) -> Result<ServiceKey, Problem> {
+pub(super) fn service(node: &Node, text: &str) -> Result<ServiceKey, Rejection> {
     let means = |key: &&ServiceKey| key.to_string() == text || key.service.as_str() == text;
     let found: Vec<&ServiceKey> = node.view().services().keys().filter(means).collect();
     match found.as_slice() {
         [one] => Ok((*one).clone()),
-        [] => Err(ServiceProblem::NoSuchService { name: text.into() }.into()),
+        [] => Err(ServiceRejection::NoSuchService { name: text.into() }.into()),
         many => {
             let names: Vec<String> = many.iter().map(ToString::to_string).collect();
-            Err(RequestProblem::AmbiguousName { text: text.into(), matches: names }.into())
+            Err(RequestRejection::AmbiguousName { text: text.into(), matches: names }.into())
         }
     }
 }
@@ -77,7 +77,7 @@ pub(super) fn service(node: &Node, text: &str) -> Result<ServiceKey, Problem> {
 ///
 /// A name is a service or a stack. A trailing `/` selects the stack if a service has the same name. A stack stands for
 /// its long-running services: a job is rerun only if it is named.
-pub(super) fn services_to_restart(node: &Node, names: &[String]) -> Result<BTreeSet<ServiceKey>, Problem> {
+pub(super) fn services_to_restart(node: &Node, names: &[String]) -> Result<BTreeSet<ServiceKey>, Rejection> {
     let mut all = BTreeSet::new();
     for text in names {
         let stack = text.strip_suffix('/').unwrap_or(text);
@@ -86,7 +86,7 @@ pub(super) fn services_to_restart(node: &Node, names: &[String]) -> Result<BTree
         let stacked: BTreeSet<ServiceKey> = services.map(|(key, _)| key.clone()).collect();
         match service(node, text) {
             Ok(one) if stacked.iter().any(|other| *other != one) => {
-                return Err(RequestProblem::ServiceOrStack {
+                return Err(RequestRejection::ServiceOrStack {
                     text: text.to_string(),
                     service: one.to_string(),
                     stack: stack.to_string(),
@@ -96,10 +96,10 @@ pub(super) fn services_to_restart(node: &Node, names: &[String]) -> Result<BTree
             Ok(one) => {
                 all.insert(one);
             }
-            Err(problem) if stacked.is_empty() || problem.kind() != ProblemKind::NotFound => {
+            Err(rejection) if stacked.is_empty() || rejection.kind() != RejectionKind::NotFound => {
                 let of_replica = text.rsplit_once('.').and_then(|(name, _)| service(node, name).ok());
-                return Err(of_replica.map_or(problem, |service| {
-                    ServiceProblem::IsAReplica { text: text.to_string(), key: service }.into()
+                return Err(of_replica.map_or(rejection, |service| {
+                    ServiceRejection::IsAReplica { text: text.to_string(), key: service }.into()
                 }));
             }
             Err(_) => all.extend(stacked),
@@ -109,40 +109,40 @@ pub(super) fn services_to_restart(node: &Node, names: &[String]) -> Result<BTree
 }
 
 /// Resolves a revision id of a service, or a prefix of one.
-pub(super) fn revision(node: &Node, service: &ServiceKey, text: &str) -> Result<RevisionId, Problem> {
+pub(super) fn revision(node: &Node, service: &ServiceKey, text: &str) -> Result<RevisionId, Rejection> {
     let rows = query::rollouts(node).into_iter().find(|row| row.service == service.to_string());
     let all = rows.map(|row| row.revisions).unwrap_or_default();
     let meant: Vec<String> = all.into_iter().map(|row| row.revision).filter(|id| id.starts_with(text)).collect();
-    let unknown = || ServiceProblem::NoSuchRevision { key: service.clone(), text: text.into() }.into();
+    let unknown = || ServiceRejection::NoSuchRevision { key: service.clone(), text: text.into() }.into();
     match meant.as_slice() {
         [one] => RevisionId::parse(one).ok_or_else(unknown),
         [] => Err(unknown()),
-        many => Err(RequestProblem::AmbiguousRevision { text: text.into(), matches: many.to_vec() }.into()),
+        many => Err(RequestRejection::AmbiguousRevision { text: text.into(), matches: many.to_vec() }.into()),
     }
 }
 
 /// Resolves the name of a conflict to its register.
-pub(super) fn conflict(node: &Node, text: &str) -> Result<RecordId, Problem> {
+pub(super) fn conflict(node: &Node, text: &str) -> Result<RecordId, Rejection> {
     match query::conflict_named(node, text).as_slice() {
         [(_, register)] => Ok(register.clone()),
-        [] => Err(RequestProblem::NoSuchConflict { text: text.into() }.into()),
+        [] => Err(RequestRejection::NoSuchConflict { text: text.into() }.into()),
         many => {
             let names = many.iter().map(|(name, _)| name.clone()).collect();
-            Err(RequestProblem::AmbiguousName { text: text.into(), matches: names }.into())
+            Err(RequestRejection::AmbiguousName { text: text.into(), matches: names }.into())
         }
     }
 }
 
-pub(super) fn stack_name(text: &str) -> Result<StackName, Problem> {
+pub(super) fn stack_name(text: &str) -> Result<StackName, Rejection> {
     StackName::new(text)
-        .map_err(|e| RequestProblem::InvalidStackName { name: text.into(), error: e.to_string() }.into())
+        .map_err(|e| RequestRejection::InvalidStackName { name: text.into(), error: e.to_string() }.into())
 }
 
 /// Parses the name of a stack that is being deployed, and refuses names that DNS cannot serve. A stack that is being
 /// removed may have such a name.
-pub(super) fn deployable_stack(text: &str) -> Result<StackName, Problem> {
+pub(super) fn deployable_stack(text: &str) -> Result<StackName, Rejection> {
     let name = stack_name(text)?;
-    let refused = |why| RequestProblem::ReservedStackName { name: text.into(), why }.into();
+    let refused = |why| RequestRejection::ReservedStackName { name: text.into(), why }.into();
     stack_name_error(text).map_or(Ok(name), |why| Err(refused(why)))
 }
 

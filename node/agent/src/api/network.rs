@@ -1,7 +1,7 @@
 //! The service network and the cluster's DNS.
 
 use dunlin_api::{ExportZone, GetNetwork, ResolveName, ResolvedName, SetNetworkPool, WrittenBody};
-use dunlin_core::contract::{Problem, Request, RequestProblem};
+use dunlin_core::contract::{Rejection, Request, RequestRejection};
 use dunlin_core::query;
 
 use super::answer::{Answer, full_answer};
@@ -14,18 +14,18 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add_raw(export_zone);
 }
 
-async fn set_pool(call: ApiCall<SetNetworkPool>) -> Result<WrittenBody, Problem> {
+async fn set_pool(call: ApiCall<SetNetworkPool>) -> Result<WrittenBody, Rejection> {
     let text = &call.params.range;
-    let range = text.parse().map_err(|_| RequestProblem::NotARange { text: text.clone() })?;
+    let range = text.parse().map_err(|_| RequestRejection::NotARange { text: text.clone() })?;
     call.submit(Request::SetNetworkPool { range }).await
 }
 
-async fn resolve_name(call: ApiCall<ResolveName>) -> Result<ResolvedName, Problem> {
+async fn resolve_name(call: ApiCall<ResolveName>) -> Result<ResolvedName, Rejection> {
     let name = call.params.name;
     call.context.agent.run(move |agent| agent.names.explain(&agent.node, &name)).await
 }
 
-async fn export_zone(call: ApiCall<ExportZone>) -> Result<Answer, Problem> {
+async fn export_zone(call: ApiCall<ExportZone>) -> Result<Answer, Rejection> {
     let zone = call.context.handle.zone().await?;
     let lines: String = zone.export().iter().map(|record| format!("{record}\n")).collect();
     Ok(full_answer("text/dns", lines.into()))

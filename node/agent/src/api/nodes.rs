@@ -7,7 +7,7 @@ use dunlin_api::{
     AppointVoters, ExportCluster, ListNodes, OrderNode, OrderNodeBody, OrderWord, OrderedNode, Supposed, WhatIf,
     WhatIfBody, WrittenBody,
 };
-use dunlin_core::contract::{NodeProblem, OrderEdit, Problem, Request};
+use dunlin_core::contract::{NodeRejection, OrderEdit, Rejection, Request};
 use dunlin_core::query::{self, ask};
 use dunlin_gossip::model::{Taint, TaintEffect};
 
@@ -22,16 +22,16 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(order);
 }
 
-async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Problem> {
+async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let WhatIfBody { changes } = call.read_body().await?;
     call.context.handle.read(move |node| ask::suppose(node.view(), &node.voters().voters, &changes)).await?
 }
 
-async fn appoint_voters(call: ApiCall<AppointVoters>) -> Result<WrittenBody, Problem> {
+async fn appoint_voters(call: ApiCall<AppointVoters>) -> Result<WrittenBody, Rejection> {
     call.submit(Request::NewVoters { lost_are_off: call.params.lost_are_off }).await
 }
 
-async fn order(mut call: ApiCall<OrderNode>) -> Result<OrderedNode, Problem> {
+async fn order(mut call: ApiCall<OrderNode>) -> Result<OrderedNode, Rejection> {
     let body = call.read_body().await?;
     let edit = edit(&body)?;
     let OrderNodeBody { node, ack, timeout_ms, .. } = body;
@@ -41,14 +41,14 @@ async fn order(mut call: ApiCall<OrderNode>) -> Result<OrderedNode, Problem> {
     Ok(OrderedNode { id: target.node.to_string(), name: target.name, written })
 }
 
-fn edit(body: &OrderNodeBody) -> Result<OrderEdit, NodeProblem> {
+fn edit(body: &OrderNodeBody) -> Result<OrderEdit, NodeRejection> {
     let has_lists = !(body.set.is_empty() && body.remove.is_empty());
     let takes_lists = matches!(body.order, OrderWord::Label | OrderWord::Taint);
     if has_lists != takes_lists {
-        return Err(if takes_lists { NodeProblem::OrderNamesNothing } else { NodeProblem::OrderTakesNoLists });
+        return Err(if takes_lists { NodeRejection::OrderNamesNothing } else { NodeRejection::OrderTakesNoLists });
     }
     if body.deadline_ms.is_some() && body.order != OrderWord::Drain {
-        return Err(NodeProblem::DeadlineWithoutDrain);
+        return Err(NodeRejection::DeadlineWithoutDrain);
     }
     Ok(match body.order {
         OrderWord::Cordon => OrderEdit::Cordon,
@@ -58,7 +58,7 @@ fn edit(body: &OrderNodeBody) -> Result<OrderEdit, NodeProblem> {
         OrderWord::Label => {
             let pair = |text: &String| {
                 let pair = text.split_once('=').map(|(label, value)| (label.to_owned(), value.to_owned()));
-                pair.ok_or_else(|| NodeProblem::LabelWithoutValue { text: text.clone() })
+                pair.ok_or_else(|| NodeRejection::LabelWithoutValue { text: text.clone() })
             };
             let set: BTreeMap<String, String> = body.set.iter().map(pair).collect::<Result<_, _>>()?;
             OrderEdit::Label { set, remove: body.remove.clone() }
@@ -71,14 +71,14 @@ fn edit(body: &OrderNodeBody) -> Result<OrderEdit, NodeProblem> {
     })
 }
 
-fn taint(text: &str) -> Result<Taint, NodeProblem> {
-    Taint::parse(text).ok_or_else(|| NodeProblem::UnreadableTaint { text: text.into() })
+fn taint(text: &str) -> Result<Taint, NodeRejection> {
+    Taint::parse(text).ok_or_else(|| NodeRejection::UnreadableTaint { text: text.into() })
 }
 
 /// Parses a taint to remove: `KEY` for any effect, or `KEY:EFFECT`.
-fn parse_taint_removal(text: &str) -> Result<(String, Option<TaintEffect>), NodeProblem> {
+fn parse_taint_removal(text: &str) -> Result<(String, Option<TaintEffect>), NodeRejection> {
     let Some((key, effect)) = text.split_once(':') else { return Ok((text.to_owned(), None)) };
-    let effect = TaintEffect::parse(effect).ok_or_else(|| NodeProblem::UnknownTaintEffect { text: text.into() })?;
+    let effect = TaintEffect::parse(effect).ok_or_else(|| NodeRejection::UnknownTaintEffect { text: text.into() })?;
     Ok((key.to_owned(), Some(effect)))
 }
 
@@ -92,7 +92,7 @@ mod tests {
         deadline_ms: Option<u64>,
         set: &[&str],
         remove: &[&str],
-    ) -> Result<OrderEdit, NodeProblem> {
+    ) -> Result<OrderEdit, NodeRejection> {
         let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect();
         let set = list(set);
         let remove = list(remove);

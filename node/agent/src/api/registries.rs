@@ -1,7 +1,7 @@
 //! The routes under `/v1/registries`: logins and digest lookups.
 
 use dunlin_api::{AddLogin, ListRegistries, LookUpDigest, RegistryDigest, RegistryRow, RemoveLogin, WrittenBody};
-use dunlin_core::contract::{Problem, RegistryProblem, Request};
+use dunlin_core::contract::{RegistryRejection, Rejection, Request};
 use dunlin_core::images::Resolved;
 use dunlin_core::registries::{MAX_NAME, MAX_PASSWORD, parse_host};
 use dunlin_drivers::Login;
@@ -19,31 +19,31 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(look_up_digest);
 }
 
-async fn list(call: ApiCall<ListRegistries>) -> Result<Vec<RegistryRow>, Problem> {
+async fn list(call: ApiCall<ListRegistries>) -> Result<Vec<RegistryRow>, Rejection> {
     call.context.agent.run(|agent| agent.keyring.rows()).await
 }
 
 /// Checks a login through the container engine, then encrypts it and writes it to the replicated state.
-async fn login(mut call: ApiCall<AddLogin>) -> Result<WrittenBody, Problem> {
+async fn login(mut call: ApiCall<AddLogin>) -> Result<WrittenBody, Rejection> {
     let body = call.read_body().await?;
     let body = Login { registry: parse_host(&body.registry)?, username: body.username, password: body.password.0 };
     if !(1..=MAX_NAME).contains(&body.username.len()) || body.username.contains(char::is_control) {
-        return Err(RegistryProblem::InvalidUser.into());
+        return Err(RegistryRejection::InvalidUser.into());
     }
     if !(1..=MAX_PASSWORD).contains(&body.password.len()) {
-        return Err(RegistryProblem::InvalidPassword.into());
+        return Err(RegistryRejection::InvalidPassword.into());
     }
     call.context.drivers.check_login(&body).await?;
     let key = VaultKey::new(&call.context.net.credentials().authority);
-    let login = registries::seal(&key, &body, clock::wall()).ok_or(RegistryProblem::InvalidPassword)?;
+    let login = registries::seal(&key, &body, clock::wall()).ok_or(RegistryRejection::InvalidPassword)?;
     call.submit(Request::SetRegistryLogin { registry: body.registry, login: Some(login) }).await
 }
 
-async fn logout(call: ApiCall<RemoveLogin>) -> Result<WrittenBody, Problem> {
+async fn logout(call: ApiCall<RemoveLogin>) -> Result<WrittenBody, Rejection> {
     call.submit(Request::SetRegistryLogin { registry: call.params.id.clone(), login: None }).await
 }
 
-async fn look_up_digest(call: ApiCall<LookUpDigest>) -> Result<RegistryDigest, Problem> {
+async fn look_up_digest(call: ApiCall<LookUpDigest>) -> Result<RegistryDigest, Rejection> {
     let digest = match ask_registry(&call.context, &call.params.image).await? {
         Some(Resolved::Digest(digest)) => Some(digest),
         Some(Resolved::Built | Resolved::Failed { .. }) | None => None,

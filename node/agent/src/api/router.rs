@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_api::{Endpoint, Param, Params, Route, WrittenBody};
 use dunlin_core::Node;
-use dunlin_core::contract::{Problem, Request, RequestProblem};
+use dunlin_core::contract::{Rejection, Request, RequestRejection};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::Requester;
 use futures_util::future::BoxFuture;
@@ -37,7 +37,7 @@ pub(super) struct ApiCall<E> {
 
 impl<E: Endpoint> ApiCall<E> {
     /// Receives and parses the JSON body.
-    pub(super) async fn read_body(&mut self) -> Result<E::Body, Problem>
+    pub(super) async fn read_body(&mut self) -> Result<E::Body, Rejection>
     where
         E::Body: DeserializeOwned,
     {
@@ -45,12 +45,12 @@ impl<E: Endpoint> ApiCall<E> {
     }
 
     /// Submits a write to the core in the caller's name.
-    pub(super) async fn submit(&self, request: Request) -> Result<WrittenBody, Problem> {
+    pub(super) async fn submit(&self, request: Request) -> Result<WrittenBody, Rejection> {
         self.context.submit(&self.by, request).await
     }
 }
 
-type Handler = Box<dyn Fn(ApiCall<Params>) -> BoxFuture<'static, Result<Answer, Problem>> + Send + Sync>;
+type Handler = Box<dyn Fn(ApiCall<Params>) -> BoxFuture<'static, Result<Answer, Rejection>> + Send + Sync>;
 
 /// The routes with their handlers.
 #[derive(Default)]
@@ -63,7 +63,7 @@ impl Router {
     pub(super) fn add<E, F>(&mut self, handler: fn(ApiCall<E>) -> F)
     where
         E: Endpoint<Response: Serialize> + Send + 'static,
-        F: Future<Output = Result<E::Response, Problem>> + Send + 'static,
+        F: Future<Output = Result<E::Response, Rejection>> + Send + 'static,
     {
         self.add_raw(move |call| async move { answer::json(E::ROUTE.status, &handler(call).await?) });
     }
@@ -80,11 +80,11 @@ impl Router {
     pub(super) fn add_raw<E, F>(&mut self, handler: impl Fn(ApiCall<E>) -> F + Send + Sync + 'static)
     where
         E: Endpoint,
-        F: Future<Output = Result<Answer, Problem>> + Send + 'static,
+        F: Future<Output = Result<Answer, Rejection>> + Send + 'static,
     {
         let typed: Handler = Box::new(move |ApiCall { context, by, params, http }| match E::from_params(&params) {
             Ok(params) => Box::pin(handler(ApiCall { context, by, params, http })),
-            Err(problem) => Box::pin(std::future::ready(Err(problem))),
+            Err(rejection) => Box::pin(std::future::ready(Err(rejection))),
         });
         self.handlers.push((E::ROUTE, typed));
     }
@@ -109,22 +109,22 @@ impl Router {
             }
             handler(ApiCall { context, by, params, http }).await
         };
-        result.await.unwrap_or_else(|problem| answer::refuse(&problem))
+        result.await.unwrap_or_else(|rejection| answer::refuse(&rejection))
     }
 }
 
 /// Answers with a listing as JSON.
-pub(super) async fn list(context: Arc<Context>, listing: Listing) -> Result<Answer, Problem> {
+pub(super) async fn list(context: Arc<Context>, listing: Listing) -> Result<Answer, Rejection> {
     Ok(answer::document(200, context.handle.list(listing).await?))
 }
 
-async fn collect(body: &mut Incoming) -> Result<bytes::Bytes, Problem> {
+async fn collect(body: &mut Incoming) -> Result<bytes::Bytes, Rejection> {
     let read = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await;
-    let read = read.map_err(|_| RequestProblem::BodyTimedOut)?;
-    let collected = read.map_err(|e| RequestProblem::UnreadableBody { error: e.to_string(), limit: MAX_BODY })?;
+    let read = read.map_err(|_| RequestRejection::BodyTimedOut)?;
+    let collected = read.map_err(|e| RequestRejection::UnreadableBody { error: e.to_string(), limit: MAX_BODY })?;
     Ok(collected.to_bytes())
 }
 
-pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(body).map_err(|e| RequestProblem::InvalidJson { error: e.to_string() }.into())
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Rejection> {
+    serde_json::from_slice(body).map_err(|e| RequestRejection::InvalidJson { error: e.to_string() }.into())
 }

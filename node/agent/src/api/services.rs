@@ -6,7 +6,7 @@ use dunlin_api::{
     ResolveConflict, RestartBody, RestartServices, Restarted, RolloutBody, RolloutWord, ScaleBody, ScaleService,
     WrittenBody,
 };
-use dunlin_core::contract::{Problem, Request, RequestProblem, RolloutOrder};
+use dunlin_core::contract::{Rejection, Request, RequestRejection, RolloutOrder};
 use dunlin_core::query::{self, ask};
 use dunlin_gossip::model::{ServiceKey, ServiceName};
 
@@ -34,7 +34,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(resolve_conflict);
 }
 
-async fn list_allocations(call: ApiCall<ListAllocations>) -> Result<Answer, Problem> {
+async fn list_allocations(call: ApiCall<ListAllocations>) -> Result<Answer, Rejection> {
     let Some(service) = call.params.service else {
         return router::list(call.context, Listing::of::<ListAllocations>(query::allocations)).await;
     };
@@ -42,40 +42,40 @@ async fn list_allocations(call: ApiCall<ListAllocations>) -> Result<Answer, Prob
     call.context.handle.read(move |node| answer::json(200, &query::allocations_of(node, &service))).await?
 }
 
-async fn explain(call: ApiCall<ExplainReplica>) -> Result<Explained, Problem> {
+async fn explain(call: ApiCall<ExplainReplica>) -> Result<Explained, Rejection> {
     let replica = call.params.replica;
     call.context.handle.read(move |node| ask::explain_at(node, &replica)).await?
 }
 
 /// Adds a service and leaves the stack's other services alone.
-async fn add_service(mut call: ApiCall<AddService>) -> Result<WrittenBody, Problem> {
+async fn add_service(mut call: ApiCall<AddService>) -> Result<WrittenBody, Rejection> {
     let AddBody { stack, name, specification, ack, timeout_ms } = call.read_body().await?;
     let stack = lookup::deployable_stack(&stack)?;
     let service =
-        ServiceName::new(&name).map_err(|e| RequestProblem::InvalidServiceName { name, error: e.to_string() })?;
+        ServiceName::new(&name).map_err(|e| RequestRejection::InvalidServiceName { name, error: e.to_string() })?;
     let service = ServiceKey { stack, service };
     let specification = Box::new(specification);
     call.submit(Request::Add { service, specification, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
-async fn remove_service(mut call: ApiCall<RemoveService>) -> Result<WrittenBody, Problem> {
+async fn remove_service(mut call: ApiCall<RemoveService>) -> Result<WrittenBody, Rejection> {
     let DropBody { service, ack, timeout_ms } = call.read_body().await?;
     let service = call.context.find_service(service).await?;
     call.submit(Request::Drop { service, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
-async fn remove_stack(mut call: ApiCall<RemoveStack>) -> Result<WrittenBody, Problem> {
+async fn remove_stack(mut call: ApiCall<RemoveStack>) -> Result<WrittenBody, Rejection> {
     let RemoveBody { stack, ack, timeout_ms } = call.read_body().await?;
     call.submit(Request::Remove { stack: lookup::stack_name(&stack)?, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
-async fn scale(mut call: ApiCall<ScaleService>) -> Result<WrittenBody, Problem> {
+async fn scale(mut call: ApiCall<ScaleService>) -> Result<WrittenBody, Rejection> {
     let ScaleBody { service, replicas, ack, timeout_ms } = call.read_body().await?;
     let service = call.context.find_service(service).await?;
     call.submit(Request::Scale { service, replicas, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
-async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Problem> {
+async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Rejection> {
     let RestartBody { services, ack, timeout_ms } = call.read_body().await?;
     let services = call.context.handle.read(move |node| lookup::services_to_restart(node, &services)).await??;
     let names = services.iter().map(ToString::to_string).collect();
@@ -83,7 +83,7 @@ async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Proble
     Ok(Restarted { services: names, written })
 }
 
-async fn order_rollout(mut call: ApiCall<OrderRollout>) -> Result<WrittenBody, Problem> {
+async fn order_rollout(mut call: ApiCall<OrderRollout>) -> Result<WrittenBody, Rejection> {
     let RolloutBody { service, order, ack, timeout_ms } = call.read_body().await?;
     let service = call.context.find_service(service).await?;
     let order = match order {
@@ -100,9 +100,9 @@ async fn order_rollout(mut call: ApiCall<OrderRollout>) -> Result<WrittenBody, P
     call.submit(Request::Rollout { service, order, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
-async fn resolve_conflict(mut call: ApiCall<ResolveConflict>) -> Result<WrittenBody, Problem> {
+async fn resolve_conflict(mut call: ApiCall<ResolveConflict>) -> Result<WrittenBody, Rejection> {
     let ResolveBody { what, keep, ack, timeout_ms } = call.read_body().await?;
     let register = call.context.handle.read(move |node| lookup::conflict(node, &what)).await??;
-    let keep = u64::from_str_radix(&keep, 16).map_err(|_| RequestProblem::NotAVersion { text: keep.clone() })?;
+    let keep = u64::from_str_radix(&keep, 16).map_err(|_| RequestRejection::NotAVersion { text: keep.clone() })?;
     call.submit(Request::Resolve { register, keep, ack, timeout: write_timeout(timeout_ms) }).await
 }

@@ -12,7 +12,9 @@ use dunlin_api::{
     RevokeToken, RotateAuthority, Rotation, TokenBody, WrittenBody,
 };
 use dunlin_core::Node;
-use dunlin_core::contract::{AgentProblem, NodeProblem, Problem, ProblemKind, Request, RequestProblem, TokenProblem};
+use dunlin_core::contract::{
+    AgentRejection, NodeRejection, Rejection, RejectionKind, Request, RequestRejection, TokenRejection,
+};
 use dunlin_core::query;
 use dunlin_core::query::trust::{AdmittedNode, AdmittedRow};
 use dunlin_core::text::token_text;
@@ -56,7 +58,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(rotate);
 }
 
-async fn create_token(mut call: ApiCall<CreateToken>) -> Result<NewToken, Problem> {
+async fn create_token(mut call: ApiCall<CreateToken>) -> Result<NewToken, Rejection> {
     let TokenBody { label, ttl_s, uses } = call.read_body().await?;
     let context = &call.context;
     let credentials = context.net.credentials();
@@ -64,10 +66,10 @@ async fn create_token(mut call: ApiCall<CreateToken>) -> Result<NewToken, Proble
     let created = clock::wall();
     let expires = created.plus(Duration::from_secs(ttl_s));
     if ttl_s == 0 || label.len() > 200 {
-        return Err(TokenProblem::InvalidLifetimeOrLabel.into());
+        return Err(TokenRejection::InvalidLifetimeOrLabel.into());
     }
     let token = JoinToken::generate(credentials.cluster, credentials.authority.fingerprint(), me, expires)
-        .map_err(|e| AgentProblem::Internal { error: e.to_string() })?;
+        .map_err(|e| AgentRejection::Internal { error: e.to_string() })?;
     let secret_hash = token.secret_hash();
     let kept = Token { id: token.id, secret_hash, issuer: me, label, created, expires, uses };
     let written = call.submit(Request::CreateToken(kept)).await?;
@@ -77,41 +79,43 @@ async fn create_token(mut call: ApiCall<CreateToken>) -> Result<NewToken, Proble
     Ok(NewToken { id, token: text.to_string(), expires_ms: expires.0, join, written })
 }
 
-async fn revoke_token(call: ApiCall<RevokeToken>) -> Result<WrittenBody, Problem> {
+async fn revoke_token(call: ApiCall<RevokeToken>) -> Result<WrittenBody, Rejection> {
     let text = &call.params.id;
-    let id = u64::from_str_radix(text, 16).map_err(|_| RequestProblem::NotAToken { text: text.clone() })?;
+    let id = u64::from_str_radix(text, 16).map_err(|_| RequestRejection::NotAToken { text: text.clone() })?;
     call.submit(Request::RemoveTokens(vec![TokenId(id)])).await
 }
 
 /// Runs `work` on its own task, so that it completes even if the client disconnects.
 async fn run_detached<T: Send + 'static>(
-    work: impl Future<Output = Result<T, Problem>> + Send + 'static,
-) -> Result<T, Problem> {
-    tokio::spawn(work).await.unwrap_or_else(|ended| Err(AgentProblem::Interrupted { error: ended.to_string() }.into()))
+    work: impl Future<Output = Result<T, Rejection>> + Send + 'static,
+) -> Result<T, Rejection> {
+    tokio::spawn(work)
+        .await
+        .unwrap_or_else(|ended| Err(AgentRejection::Interrupted { error: ended.to_string() }.into()))
 }
 
-async fn remove_node(mut call: ApiCall<RemoveNode>) -> Result<RemovedNode, Problem> {
+async fn remove_node(mut call: ApiCall<RemoveNode>) -> Result<RemovedNode, Rejection> {
     let body = call.read_body().await?;
     run_detached(async move { remove(&call.context, &call.by, body).await }).await
 }
 
-fn find_target(node: &Node, text: &str) -> Result<Target, Problem> {
+fn find_target(node: &Node, text: &str) -> Result<Target, Rejection> {
     let known = lookup::find_node(node, text, SharedName::Refuse)?;
     let admitted = query::trust::admitted_by(node, known.node);
     let tokens = query::trust::tokens_of(node, known.node);
     Ok(Target { known, admitted, tokens })
 }
 
-async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Result<RemovedNode, Problem> {
+async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Result<RemovedNode, Rejection> {
     let RemoveNodeBody { node: text, compromised, ack, timeout_ms } = body;
     let target = context.handle.read(move |node| find_target(node, &text)).await??;
     let id = target.known.node;
     let name = target.known.name.clone();
     if id == context.me {
-        return Err(NodeProblem::IsTheAskedNode { name }.into());
+        return Err(NodeRejection::IsTheAskedNode { name }.into());
     }
     if target.known.removed && !compromised {
-        return Err(NodeProblem::AlreadyRemoved { name, node: id }.into());
+        return Err(NodeRejection::AlreadyRemoved { name, node: id }.into());
     }
     let request = Request::RemoveNode { node: id, ack, timeout: write_timeout(timeout_ms) };
     let mut written = context.submit(by, request).await?;
@@ -129,7 +133,7 @@ async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Resu
 ///
 /// A peer that removes the node drops its connection instead of replying. So the response only names the peers that
 /// were asked, and the event `self-removed` or the agent's exit confirms the removal.
-async fn leave(call: ApiCall<LeaveCluster>) -> Result<Vec<String>, Problem> {
+async fn leave(call: ApiCall<LeaveCluster>) -> Result<Vec<String>, Rejection> {
     let context = &call.context;
     let peers: Vec<NodeId> = context.net.quic_stats().rtt.into_keys().take(LEAVE_PEERS).collect();
     let names = context.handle.names(peers.clone()).await?;
@@ -141,7 +145,7 @@ async fn contain_compromise(
     context: &Context,
     by: &Requester,
     target: Target,
-) -> Result<(Aftermath, Option<WrittenBody>), Problem> {
+) -> Result<(Aftermath, Option<WrittenBody>), Rejection> {
     // Revoke the node's own tokens first: an attacker could join with them during the rotation.
     let (mut tokens_revoked, written) = revoke(context, by, target.tokens).await?;
     let authority = new_authority(context, by).await?;
@@ -151,13 +155,13 @@ async fn contain_compromise(
     Ok((Aftermath { admitted, tokens_revoked, authority }, written))
 }
 
-async fn rotate(call: ApiCall<RotateAuthority>) -> Result<Rotation, Problem> {
+async fn rotate(call: ApiCall<RotateAuthority>) -> Result<Rotation, Rejection> {
     run_detached(async move { new_authority(&call.context, &call.by).await }).await
 }
 
 /// Creates a new CA and revokes all join tokens. A token names the CA that a joining node trusts, so tokens of the old
 /// CA are useless.
-async fn new_authority(context: &Context, by: &Requester) -> Result<Rotation, Problem> {
+async fn new_authority(context: &Context, by: &Requester) -> Result<Rotation, Rejection> {
     let StartedRotation { from, to, tokens } = context.agent.run(|agent| agent.rotate_for_operator()).await??;
     let (tokens_revoked, written) = revoke(context, by, tokens).await?;
     Ok(Rotation { from, to, tokens_revoked, written })
@@ -168,15 +172,17 @@ async fn revoke(
     context: &Context,
     by: &Requester,
     tokens: Vec<TokenId>,
-) -> Result<(Vec<String>, Option<WrittenBody>), Problem> {
+) -> Result<(Vec<String>, Option<WrittenBody>), Rejection> {
     let end = Instant::now() + RETRY_TIMEOUT;
     loop {
         match context.submit(by, Request::RemoveTokens(tokens.clone())).await {
             Ok(written) => return Ok((tokens.into_iter().map(token_text).collect(), Some(written))),
             // There were no tokens, or another request has already revoked them.
-            Err(problem) if problem.kind() == ProblemKind::NotFound => return Ok((Vec::new(), None)),
-            Err(problem) if problem.kind() == ProblemKind::TooMany && Instant::now() < end => sleep(RETRY_PAUSE).await,
-            Err(problem) => return Err(problem),
+            Err(rejection) if rejection.kind() == RejectionKind::NotFound => return Ok((Vec::new(), None)),
+            Err(rejection) if rejection.kind() == RejectionKind::TooMany && Instant::now() < end => {
+                sleep(RETRY_PAUSE).await
+            }
+            Err(rejection) => return Err(rejection),
         }
     }
 }

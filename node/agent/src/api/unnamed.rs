@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{ListUnnamedVolumes, UnnamedVolumesRow};
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use dunlin_core::storage::{Cluster, Inquiry, Occasion, describe_unnamed};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceKey, ServiceName, StackName, Workload};
@@ -24,7 +24,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(list);
 }
 
-async fn list(call: ApiCall<ListUnnamedVolumes>) -> Result<Vec<UnnamedVolumesRow>, Problem> {
+async fn list(call: ApiCall<ListUnnamedVolumes>) -> Result<Vec<UnnamedVolumesRow>, Rejection> {
     let context = &call.context;
     let stack = deployable_stack(&call.params.stack)?;
     let cluster = context.read_storage(Some(stack.clone())).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_api::{
     FinishUpgrade, ListBinaries, LockUpgrade, NodeBinary, NodeRow, RunHolder, RunUpgradeStep, UploadBinary,
 };
-use dunlin_core::contract::{AgentProblem, Problem};
+use dunlin_core::contract::{AgentRejection, Rejection};
 use dunlin_core::query;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Requester;
@@ -39,11 +39,11 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(finish);
 }
 
-fn failed(error: impl ToString) -> Problem {
-    AgentProblem::RelayFailed { error: error.to_string() }.into()
+fn failed(error: impl ToString) -> Rejection {
+    AgentRejection::RelayFailed { error: error.to_string() }.into()
 }
 
-async fn survey(call: ApiCall<ListBinaries>) -> Result<Vec<NodeBinary>, Problem> {
+async fn survey(call: ApiCall<ListBinaries>) -> Result<Vec<NodeBinary>, Rejection> {
     let context = &call.context;
     let mut members = context.handle.read(query::nodes).await?;
     members.retain(|member| call.params.node.as_ref().is_none_or(|id| member.id == *id));
@@ -66,11 +66,11 @@ async fn describe(context: &Context, member: NodeRow, deadline: Instant) -> Node
     NodeBinary { node: name, id, me, alive: me || state == "alive", binary: answer.ok(), too_old, error }
 }
 
-async fn lock(call: ApiCall<LockUpgrade>) -> Result<RunHolder, Problem> {
+async fn lock(call: ApiCall<LockUpgrade>) -> Result<RunHolder, Rejection> {
     take_lock(&call.context, &call.by, &call.params.id).await
 }
 
-async fn take_lock(context: &Context, by: &Requester, run: &str) -> Result<RunHolder, Problem> {
+async fn take_lock(context: &Context, by: &Requester, run: &str) -> Result<RunHolder, Rejection> {
     let files = context.upgrader.files.clone();
     blocking(move || files.create_directory()).await.map_err(failed)?;
     context
@@ -81,13 +81,13 @@ async fn take_lock(context: &Context, by: &Requester, run: &str) -> Result<RunHo
         .map_err(|error| failed(format!("cannot write the lock: {error}")))
 }
 
-async fn require_lock(context: &Context, by: &Requester, run: &str) -> Result<(), Problem> {
+async fn require_lock(context: &Context, by: &Requester, run: &str) -> Result<(), Rejection> {
     let holder = take_lock(context, by, run).await?;
     if holder.id == run { Ok(()) } else { Err(failed(format!("another upgrade is running, started by {}", holder.by))) }
 }
 
 /// Stores the body as the file that nodes fetch, and returns its digest.
-async fn upload(call: ApiCall<UploadBinary>) -> Result<String, Problem> {
+async fn upload(call: ApiCall<UploadBinary>) -> Result<String, Rejection> {
     let ApiCall { context, by, params, http } = call;
     require_lock(&context, &by, &params.id).await?;
     let path = context.upgrader.files.upload();
@@ -107,7 +107,7 @@ async fn upload(call: ApiCall<UploadBinary>) -> Result<String, Problem> {
     blocking(move || files::digest(&path)).await.map(|digest| digest.to_string()).map_err(failed)
 }
 
-async fn step(mut call: ApiCall<RunUpgradeStep>) -> Result<(), Problem> {
+async fn step(mut call: ApiCall<RunUpgradeStep>) -> Result<(), Rejection> {
     let body = call.read_body().await?;
     let ApiCall { context, by, .. } = &call;
     require_lock(context, by, &body.run).await?;
@@ -119,7 +119,7 @@ async fn step(mut call: ApiCall<RunUpgradeStep>) -> Result<(), Problem> {
     done.map_err(|_| failed("the node did not finish the step in 10 minutes"))?.map_err(failed)
 }
 
-async fn finish(call: ApiCall<FinishUpgrade>) -> Result<(), Problem> {
+async fn finish(call: ApiCall<FinishUpgrade>) -> Result<(), Rejection> {
     let upgrader = &call.context.upgrader;
     if upgrader.lock.release(&call.params.id).await {
         let _absent = tokio::fs::remove_file(upgrader.files.upload()).await;

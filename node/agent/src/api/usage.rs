@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{ListUsage, UsageRow};
-use dunlin_core::contract::{Problem, RequestProblem};
+use dunlin_core::contract::{Rejection, RequestRejection};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_host::clock;
@@ -20,7 +20,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(list);
 }
 
-async fn list(call: ApiCall<ListUsage>) -> Result<Vec<UsageRow>, Problem> {
+async fn list(call: ApiCall<ListUsage>) -> Result<Vec<UsageRow>, Rejection> {
     let context = &call.context;
     let wanted = call.params.nodes.as_deref().map(parse_ids).transpose()?;
     let (mut rows, others) = context.agent.run(move |agent| select(agent, wanted.as_ref())).await?;
@@ -31,9 +31,9 @@ async fn list(call: ApiCall<ListUsage>) -> Result<Vec<UsageRow>, Problem> {
     Ok(rows)
 }
 
-fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, RequestProblem> {
+fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, RequestRejection> {
     let ids: Option<BTreeSet<NodeId>> = text.split(',').filter(|id| !id.is_empty()).map(NodeId::parse).collect();
-    ids.filter(|ids| ids.len() <= MAX_NODES).ok_or(RequestProblem::NotNodeIds { limit: MAX_NODES })
+    ids.filter(|ids| ids.len() <= MAX_NODES).ok_or(RequestRejection::NotNodeIds { limit: MAX_NODES })
 }
 
 /// Returns this node's own rows, and the other nodes to ask: the live ones with allocations, of `wanted` or of all.

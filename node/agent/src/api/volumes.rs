@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{ListVolumes, MoveVolume, RemoveVolume, WrittenBody};
-use dunlin_core::contract::{Ack, Problem, Request, VolumeProblem};
+use dunlin_core::contract::{Ack, Rejection, Request, VolumeRejection};
 use dunlin_core::query;
 use dunlin_core::storage::{Inquiry, Occasion, check_home, normalize};
 use dunlin_gossip::id::NodeId;
@@ -29,17 +29,18 @@ pub(super) fn add_routes(router: &mut Router) {
 ///
 /// With `forget`, only removes the record of a volume that no running replica uses, and leaves the data wherever it is.
 /// The data of a host folder always stays: only its home is forgotten.
-async fn remove(call: ApiCall<RemoveVolume>) -> Result<WrittenBody, Problem> {
+async fn remove(call: ApiCall<RemoveVolume>) -> Result<WrittenBody, Rejection> {
     let context = &call.context;
     let volume = volume_name(&call.params.id);
     if !call.params.forget {
         let unused = volume.clone();
         let home = context.handle.read(move |node| node.home_of_unused(&unused)).await??;
         if !volume.is_folder()
-            && let Err(problem) = relay::remove_volume(context.me, &context.net, &context.drivers, home, &volume).await
+            && let Err(rejection) =
+                relay::remove_volume(context.me, &context.net, &context.drivers, home, &volume).await
         {
-            let error = context.with_node_name(home, problem).await.to_string();
-            return Err(VolumeProblem::NotRemoved { volume, error }.into());
+            let error = context.with_node_name(home, rejection).await.to_string();
+            return Err(VolumeRejection::NotRemoved { volume, error }.into());
         }
     }
     call.submit(set_home(volume, None)).await
@@ -47,7 +48,7 @@ async fn remove(call: ApiCall<RemoveVolume>) -> Result<WrittenBody, Problem> {
 
 /// Records that a node has a volume's data. Warns if that node lacks the data, or if the data is being written.
 /// Unless `now` is set, the volume's services wait until the writing has ended.
-async fn move_home(call: ApiCall<MoveVolume>) -> Result<WrittenBody, Problem> {
+async fn move_home(call: ApiCall<MoveVolume>) -> Result<WrittenBody, Rejection> {
     let context = &call.context;
     let now = call.params.now;
     let volume = volume_name(&call.params.id);

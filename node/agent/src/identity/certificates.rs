@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_core::Node;
-use dunlin_core::contract::{AgentProblem, Input, Problem, TrustEvent};
+use dunlin_core::contract::{AgentRejection, Input, Rejection, TrustEvent};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{CertificateInfo, NodeHeader};
@@ -262,9 +262,9 @@ impl Agent {
     }
 
     /// Creates a new CA on an operator's request.
-    pub(crate) fn rotate_for_operator(&mut self) -> Result<StartedRotation, Problem> {
+    pub(crate) fn rotate_for_operator(&mut self) -> Result<StartedRotation, Rejection> {
         let from = fingerprint(&self.net.credentials());
-        let unavailable = |why: CertError| AgentProblem::Internal { error: why.to_string() };
+        let unavailable = |why: CertError| AgentRejection::Internal { error: why.to_string() };
         let rotated = self.certs.rotate().map_err(unavailable)?;
         self.keyring.switch_to(&rotated.authority);
         self.credentials_changed(TrustEvent::AuthorityCreated);

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::contract::{Problem, Reply, Request, TokenProblem};
+use dunlin_core::contract::{Rejection, Reply, Request, TokenRejection};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;
@@ -43,12 +43,12 @@ impl Newcomer {
                 attempt.accept(certificate, admission.records);
                 None
             }
-            (Self::Checking(attempt), Reply::Problem(problem)) => {
-                attempt.refuse(token_refusal(&problem));
+            (Self::Checking(attempt), Reply::Rejected(rejection)) => {
+                attempt.refuse(token_refusal(&rejection));
                 None
             }
-            (Self::Admitting { attempt, .. }, Reply::Problem(problem)) => {
-                attempt.refuse(JoinRefusal::Other(problem.to_string()));
+            (Self::Admitting { attempt, .. }, Reply::Rejected(rejection)) => {
+                attempt.refuse(JoinRefusal::Other(rejection.to_string()));
                 None
             }
             (Self::Checking(attempt) | Self::Admitting { attempt, .. }, other) => {
@@ -86,10 +86,10 @@ fn certify(attempt: JoinAttempt, by: &Certifier<'_>, wall: Wall) -> Option<(Newc
     }
 }
 
-fn token_refusal(problem: &Problem) -> JoinRefusal {
-    match problem {
-        Problem::Token(TokenProblem::Expired) => JoinRefusal::Expired,
-        Problem::Token(TokenProblem::Unknown | TokenProblem::WrongSecret) => JoinRefusal::WrongToken,
+fn token_refusal(rejection: &Rejection) -> JoinRefusal {
+    match rejection {
+        Rejection::Token(TokenRejection::Expired) => JoinRefusal::Expired,
+        Rejection::Token(TokenRejection::Unknown | TokenRejection::WrongSecret) => JoinRefusal::WrongToken,
         other => JoinRefusal::Other(other.to_string()),
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::contract::{ImageRejection, Rejection};
 use dunlin_core::images::cache::{CachePlan, split};
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_drivers::PullAnswer;
@@ -47,7 +47,7 @@ impl ImageStore {
     }
 
     /// Checks that the cache may write this many bytes.
-    pub(super) async fn check_cache_room(&self, bytes: u64) -> Result<(), ImageProblem> {
+    pub(super) async fn check_cache_room(&self, bytes: u64) -> Result<(), ImageRejection> {
         self.on_disk(move |disk| disk.check_space(bytes.saturating_add(HEADROOM))).await
     }
 
@@ -60,7 +60,7 @@ impl ImageStore {
         let Some(progress) = Digest::parse(digest).map(|digest| self.track(&digest)) else { return Ok(None) };
         let wanted = digest.to_owned();
         let plan = self.handle.read(move |node| CachePlan::new(node.view(), &wanted)).await;
-        let plan = plan.map_err(|problem| problem.to_string())?;
+        let plan = plan.map_err(|rejection| rejection.to_string())?;
         for puller in plan.pullers {
             lock(&progress).puller = Some(puller);
             let Some(copy) = self.wait_for_puller(puller, image).await? else { continue };
@@ -69,7 +69,7 @@ impl ImageStore {
                 self.check_cache_room(copy.bytes.saturating_mul(ROOM_FACTOR)).await?;
                 self.fetch_from(peers, Arc::clone(&progress), image, &copy.digest, push_times(&copy)).await
             };
-            return fetched.await.map(Some).map_err(|problem| problem.to_string());
+            return fetched.await.map(Some).map_err(|rejection| rejection.to_string());
         }
         Ok(None)
     }
@@ -103,7 +103,7 @@ impl ImageStore {
         image: &str,
         diff_ids: Vec<Digest>,
         pieces: impl Stream<Item = io::Result<Bytes>>,
-    ) -> Result<Entry, ImageProblem> {
+    ) -> Result<Entry, ImageRejection> {
         let (sender, queue) = mpsc::channel(QUEUED_PIECES);
         let forward = async move {
             let mut pieces = pin!(pieces);
@@ -126,8 +126,8 @@ impl ImageStore {
         let may_keep = self.is_cache_on && self.check_cache_room(0).await.is_ok();
         let now_ms = clock::wall().0;
         let removed = self.on_disk(move |disk| disk.remove_images(|entry| is_expired(entry, may_keep, now_ms))).await;
-        if let Err(problem) = removed {
-            tracing::warn!(why = %Problem::from(problem), "cached images were not deleted");
+        if let Err(rejection) = removed {
+            tracing::warn!(why = %Rejection::from(rejection), "cached images were not deleted");
         }
     }
 }

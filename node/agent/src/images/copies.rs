@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::contract::{ImageRejection, Rejection};
 use dunlin_core::images::stored::{StoreFacts, StoredImage};
 use dunlin_core::images::uploads::{PushTimes, Uploads};
 use dunlin_gossip::id::NodeId;
@@ -39,7 +39,7 @@ impl ImageStore {
         name: &str,
         digest: &Digest,
         is_by_hand: bool,
-    ) -> Result<Option<Result<String, String>>, Problem> {
+    ) -> Result<Option<Result<String, String>>, Rejection> {
         let facts = self.facts().await?;
         self.deployed.record(&self.disk.entries(), &facts.in_use);
         let inventories = self.inventories(facts.members.keys().copied().collect()).await;
@@ -57,14 +57,14 @@ impl ImageStore {
     }
 
     /// The entry that was pushed last under each name, on any live node.
-    pub(super) async fn current_entries(&self) -> Result<BTreeMap<String, Entry>, Problem> {
+    pub(super) async fn current_entries(&self) -> Result<BTreeMap<String, Entry>, Rejection> {
         let inventories = self.inventories(self.facts().await?.members.into_keys().collect()).await;
         let entries = current(inventories.values().flat_map(|inventory| &inventory.images));
         Ok(entries.into_iter().map(|(name, entry)| (name.to_owned(), entry.clone())).collect())
     }
 
     /// The images of all live nodes, by name.
-    pub(crate) async fn list_uploads(&self) -> Result<BTreeMap<String, Uploads>, Problem> {
+    pub(crate) async fn list_uploads(&self) -> Result<BTreeMap<String, Uploads>, Rejection> {
         let inventories = self.inventories(self.facts().await?.members.into_keys().collect()).await;
         let mut uploads: BTreeMap<String, Uploads> = BTreeMap::new();
         for entry in inventories.into_values().flat_map(|inventory| inventory.images) {
@@ -76,9 +76,9 @@ impl ImageStore {
     }
 
     /// Gets the current image of a name into this node's store.
-    pub(super) async fn fetch_current(&self, name: &str) -> Result<Entry, Problem> {
+    pub(super) async fn fetch_current(&self, name: &str) -> Result<Entry, Rejection> {
         let entry = self.current_entries().await?.remove(name);
-        let entry = entry.ok_or_else(|| ImageProblem::NoSuchImage { name: name.to_owned() })?;
+        let entry = entry.ok_or_else(|| ImageRejection::NoSuchImage { name: name.to_owned() })?;
         self.fetch(name, &entry.digest, push_times(&entry)).await
     }
 
@@ -133,8 +133,8 @@ impl ImageStore {
 
     async fn sweep(&self, facts: &StoreFacts) {
         let in_use: BTreeSet<Digest> = facts.in_use.iter().filter_map(|image| Digest::parse(&image.digest)).collect();
-        if let Err(problem) = self.on_disk(move |disk| disk.sweep(&in_use, clock::wall().0)).await {
-            tracing::warn!(why = %Problem::from(problem), "unused images were not deleted");
+        if let Err(rejection) = self.on_disk(move |disk| disk.sweep(&in_use, clock::wall().0)).await {
+            tracing::warn!(why = %Rejection::from(rejection), "unused images were not deleted");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, order_evictions};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_drivers::Drivers;
@@ -56,19 +56,19 @@ fn identify(entry: &Entry) -> StoredImage {
 
 impl ImageStore {
     /// The pressure on the store's disk once `bytes` more are written.
-    async fn measure_pressure(&self, bytes: u64) -> Result<Pressure, Problem> {
+    async fn measure_pressure(&self, bytes: u64) -> Result<Pressure, Rejection> {
         let space = self.on_disk(|disk| disk.measure_space()).await?;
         Ok(Pressure::of(space.free.saturating_sub(bytes), space.total))
     }
 
     /// Evicts images until the disk has room for `bytes` more, or until all that are left have to stay.
     pub(crate) async fn make_room(&self, bytes: u64) {
-        if let Err(problem) = self.evict(bytes).await {
-            tracing::warn!(why = %problem, "old images did not make room");
+        if let Err(rejection) = self.evict(bytes).await {
+            tracing::warn!(why = %rejection, "old images did not make room");
         }
     }
 
-    async fn evict(&self, bytes: u64) -> Result<(), Problem> {
+    async fn evict(&self, bytes: u64) -> Result<(), Rejection> {
         if self.measure_pressure(bytes).await? == Pressure::None {
             return Ok(());
         }
@@ -93,7 +93,7 @@ impl ImageStore {
         self.evict_in_order(late, bytes).await
     }
 
-    async fn evict_in_order(&self, order: Vec<(Pressure, StoredImage)>, bytes: u64) -> Result<(), Problem> {
+    async fn evict_in_order(&self, order: Vec<(Pressure, StoredImage)>, bytes: u64) -> Result<(), Rejection> {
         for (least, image) in order {
             if self.measure_pressure(bytes).await? < least {
                 break;

@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use dunlin_core::contract::{ImageProblem, NodeEvent, Problem};
+use dunlin_core::contract::{ImageRejection, NodeEvent, Rejection};
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::{Descriptor, Digest, Entry, MAX_MANIFEST, StoreError};
@@ -147,7 +147,7 @@ impl ImageStore {
     }
 
     /// Gets the blobs of an image that this node lacks, and adds the image to its catalog.
-    pub(crate) async fn fetch(&self, name: &str, image: &Digest, times: PushTimes) -> Result<Entry, Problem> {
+    pub(crate) async fn fetch(&self, name: &str, image: &Digest, times: PushTimes) -> Result<Entry, Rejection> {
         let is_same = |entry: &Entry| {
             entry.name == name
                 && entry.digest == *image
@@ -169,7 +169,7 @@ impl ImageStore {
         name: &str,
         image: &Digest,
         times: PushTimes,
-    ) -> Result<Entry, Problem> {
+    ) -> Result<Entry, Rejection> {
         self.make_room(0).await;
         let mut fetch = Fetch { store: self, image, peers, progress, done_bytes: 0 };
         let blobs = fetch.get_manifests().await?;
@@ -235,7 +235,7 @@ fn piece_size(left: u64) -> usize {
 
 impl Fetch<'_> {
     /// Gets the image's manifests, and returns the other blobs that they name, with their sizes.
-    async fn get_manifests(&mut self) -> Result<BTreeMap<Digest, u64>, ImageProblem> {
+    async fn get_manifests(&mut self) -> Result<BTreeMap<Digest, u64>, ImageRejection> {
         let mut blobs = BTreeMap::new();
         let mut seen = BTreeSet::new();
         let mut open = vec![self.image.clone()];
@@ -251,7 +251,7 @@ impl Fetch<'_> {
     }
 
     /// Asks the peers in turn until one sends the blob, unless the store has it.
-    async fn get_blob(&mut self, digest: &Digest, max_size: u64) -> Result<(), ImageProblem> {
+    async fn get_blob(&mut self, digest: &Digest, max_size: u64) -> Result<(), ImageRejection> {
         let fetcher = self.store.transfers.fetchers.get_or_insert(digest, tokio::sync::Mutex::default);
         let _only_fetcher = fetcher.lock().await;
         let wanted = digest.clone();
@@ -276,7 +276,7 @@ impl Fetch<'_> {
                 }
             }
             if !may_come {
-                return Err(ImageProblem::MissingBlob { digest: digest.to_string() });
+                return Err(ImageRejection::MissingBlob { digest: digest.to_string() });
             }
             sleep(RETRY).await;
         }
@@ -290,7 +290,7 @@ impl Fetch<'_> {
         max_size: u64,
         is_overdue: bool,
         broken: &mut BTreeSet<NodeId>,
-    ) -> Result<Outcome, ImageProblem> {
+    ) -> Result<Outcome, ImageRejection> {
         let asked = timeout(STALL, self.store.ask(peer, Request::Blob { digest: digest.clone(), is_overdue })).await;
         let Ok(Ok((offer, mut stream))) = asked else { return Ok(Outcome::Unusable) };
         let is_intact = match offer {
@@ -319,7 +319,7 @@ impl Fetch<'_> {
         digest: &Digest,
         size: u64,
         mut from: impl AsyncRead + Unpin,
-    ) -> Result<Option<bool>, ImageProblem> {
+    ) -> Result<Option<bool>, ImageRejection> {
         let created = self.store.on_disk(move |disk| {
             let writer = disk.create_blob(size)?;
             Ok((Arc::new(writer.share()?), writer))

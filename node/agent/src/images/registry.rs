@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dunlin_api::status_of;
-use dunlin_core::contract::{ImageProblem, Problem, ProblemKind};
+use dunlin_core::contract::{ImageRejection, Rejection, RejectionKind};
 use dunlin_core::images::stored::store_name;
 use dunlin_drivers::RegistryEndpoint;
 use dunlin_images::{BlobWriter, Digest, MAX_MANIFEST, Manifest, Password};
@@ -49,9 +49,9 @@ struct Registry {
 
 impl ImageStore {
     /// The API's endpoint. The first call opens it.
-    pub(crate) async fn endpoint(self: &Arc<Self>) -> Result<&RegistryEndpoint, Problem> {
+    pub(crate) async fn endpoint(self: &Arc<Self>) -> Result<&RegistryEndpoint, Rejection> {
         let opened = self.endpoint.get_or_try_init(|| open(Arc::clone(self))).await;
-        opened.map_err(|error| ImageProblem::StoreFailed { error: format!("no loopback port: {error}") }.into())
+        opened.map_err(|error| ImageRejection::StoreFailed { error: format!("no loopback port: {error}") }.into())
     }
 }
 
@@ -92,19 +92,19 @@ impl Registry {
             return refuse(head, "UNAUTHORIZED", "dunlin image endpoint prints the password");
         }
         let is_manifest = request.uri().path().rsplit('/').nth(1) == Some("manifests");
-        self.route(request).await.unwrap_or_else(|problem| {
-            let code = match (problem.kind(), is_manifest) {
-                (ProblemKind::NotFound, true) => "MANIFEST_UNKNOWN",
-                (ProblemKind::NotFound, false) => "BLOB_UNKNOWN",
-                (ProblemKind::BadRequest, true) => "MANIFEST_INVALID",
-                (ProblemKind::BadRequest, false) => "DIGEST_INVALID",
+        self.route(request).await.unwrap_or_else(|rejection| {
+            let code = match (rejection.kind(), is_manifest) {
+                (RejectionKind::NotFound, true) => "MANIFEST_UNKNOWN",
+                (RejectionKind::NotFound, false) => "BLOB_UNKNOWN",
+                (RejectionKind::BadRequest, true) => "MANIFEST_INVALID",
+                (RejectionKind::BadRequest, false) => "DIGEST_INVALID",
                 _ => "UNKNOWN",
             };
-            refuse(Response::builder().status(status_of(problem.kind())), code, &problem.to_string())
+            refuse(Response::builder().status(status_of(rejection.kind())), code, &rejection.to_string())
         })
     }
 
-    async fn route(&self, request: Request<Incoming>) -> Result<Answer, Problem> {
+    async fn route(&self, request: Request<Incoming>) -> Result<Answer, Rejection> {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path();
         if matches!(path, "/v2" | "/v2/") {
@@ -145,7 +145,7 @@ impl Registry {
     }
 
     /// Serves a manifest. A tag may name an image that only peers have, which is fetched first.
-    async fn get_manifest(&self, repository: &str, reference: &str) -> Result<Answer, Problem> {
+    async fn get_manifest(&self, repository: &str, reference: &str) -> Result<Answer, Rejection> {
         let digest = match Digest::parse(reference) {
             Some(digest) => digest,
             None => self.store.fetch_current(&store_name(&format!("{repository}:{reference}"))?).await?.digest,
@@ -161,10 +161,10 @@ impl Registry {
     }
 
     /// Stores a manifest. With a tag it becomes an image; with a digest it is part of an index that follows.
-    async fn put_manifest(&self, repository: &str, reference: &str, body: Incoming) -> Result<Answer, Problem> {
+    async fn put_manifest(&self, repository: &str, reference: &str, body: Incoming) -> Result<Answer, Rejection> {
         let read = timeout(STALL, Limited::new(body, usize::try_from(MAX_MANIFEST).unwrap_or(usize::MAX)).collect());
         let bytes = read.await.ok().and_then(Result::ok).map(|body| body.to_bytes());
-        let too_large = || ImageProblem::InvalidContent { error: "the manifest is too large or cut off".to_owned() };
+        let too_large = || ImageRejection::InvalidContent { error: "the manifest is too large or cut off".to_owned() };
         let bytes = bytes.ok_or_else(too_large)?;
         let expected = Digest::parse(reference);
         let name = expected.is_none().then(|| store_name(&format!("{repository}:{reference}"))).transpose()?;
@@ -183,14 +183,14 @@ impl Registry {
         Ok(created(&format!("/v2/{repository}/manifests/{digest}"), &digest))
     }
 
-    async fn get_blob(&self, digest: Digest) -> Result<Answer, Problem> {
+    async fn get_blob(&self, digest: Digest) -> Result<Answer, Rejection> {
         let head = head(StatusCode::OK).header(DIGEST_HEADER, digest.as_str());
         let (file, size) = self.store.on_disk(move |disk| disk.open_blob(&digest)).await?;
         let head = head.header(header::CONTENT_TYPE, "application/octet-stream").header(header::CONTENT_LENGTH, size);
         Ok(finish(head, UnsyncBoxBody::new(StreamBody::new(read_pieces(file).map_ok(Frame::data)))))
     }
 
-    async fn list_tags(&self, repository: &str) -> Result<Answer, Problem> {
+    async fn list_tags(&self, repository: &str) -> Result<Answer, Rejection> {
         let entries = self.store.current_entries().await?;
         let tags: Vec<&str> =
             entries.keys().filter_map(|name| name.strip_prefix(repository)?.strip_prefix(':')).collect();
@@ -206,7 +206,7 @@ impl Registry {
         writer: BlobWriter,
         digest: Option<Digest>,
         body: Incoming,
-    ) -> Result<Answer, Problem> {
+    ) -> Result<Answer, Rejection> {
         let writer = self.store.append_body(writer, body).await?;
         if let Some(digest) = digest {
             let digest = self.store.on_disk(move |_| writer.commit(Some(&digest))).await?.digest;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_drivers::{Archive, ImageSource, RegistryEndpoint};
 use dunlin_images::{Digest, Entry, Store, archive};
@@ -20,7 +20,7 @@ impl ImageSource for ImageStore {
         Box::new(Digest::parse(digest).map(|digest| self.track(&digest)))
     }
 
-    fn fetch_stored<'a>(&'a self, name: &'a str, digest: &'a str) -> BoxFuture<'a, Result<Entry, Problem>> {
+    fn fetch_stored<'a>(&'a self, name: &'a str, digest: &'a str) -> BoxFuture<'a, Result<Entry, Rejection>> {
         Box::pin(async move { self.fetch(name, &parse_digest(digest)?, PushTimes::default()).await })
     }
 
@@ -28,11 +28,11 @@ impl ImageSource for ImageStore {
         self.drop_if_damaged(image).boxed()
     }
 
-    fn open_registry(self: Arc<Self>) -> BoxFuture<'static, Result<RegistryEndpoint, Problem>> {
+    fn open_registry(self: Arc<Self>) -> BoxFuture<'static, Result<RegistryEndpoint, Rejection>> {
         Box::pin(async move { self.endpoint().await.cloned() })
     }
 
-    fn write_archive(&self, image: Digest, local_name: String) -> BoxFuture<'_, Result<Archive, Problem>> {
+    fn write_archive(&self, image: Digest, local_name: String) -> BoxFuture<'_, Result<Archive, Rejection>> {
         let written =
             self.on_disk(move |disk| archive::write(disk, &image, &dunlin_host::platform().arch, &local_name));
         Box::pin(async move { Ok(read_pieces(written.await?).boxed()) })
@@ -46,7 +46,7 @@ impl ImageSource for ImageStore {
         self.find_cached(image)
     }
 
-    fn check_cache_room(&self, bytes: u64) -> BoxFuture<'_, Result<(), Problem>> {
+    fn check_cache_room(&self, bytes: u64) -> BoxFuture<'_, Result<(), Rejection>> {
         self.check_cache_room(bytes).err_into().boxed()
     }
 
@@ -59,7 +59,7 @@ impl ImageSource for ImageStore {
         image: &'a str,
         diff_ids: Vec<Digest>,
         archive: Archive,
-    ) -> BoxFuture<'a, Result<Entry, Problem>> {
+    ) -> BoxFuture<'a, Result<Entry, Rejection>> {
         self.add_cached(image, diff_ids, archive).err_into().boxed()
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::contract::{ImageRejection, Rejection};
 use dunlin_core::images::cache;
 use dunlin_core::images::stored::StoreFacts;
 use dunlin_core::images::uploads::PushTimes;
@@ -66,7 +66,7 @@ impl ImageStore {
         })
     }
 
-    pub(crate) async fn facts(&self) -> Result<StoreFacts, Problem> {
+    pub(crate) async fn facts(&self) -> Result<StoreFacts, Rejection> {
         self.handle.read(|node| StoreFacts::new(node.view())).await
     }
 
@@ -74,13 +74,13 @@ impl ImageStore {
     pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, ImageProblem> {
+    ) -> Result<T, ImageRejection> {
         let disk = self.disk.clone();
         blocking(move || work(&disk)).await.map_err(to_problem)
     }
 
     /// Adds an image to the catalog. All of its blobs must be here.
-    pub(super) async fn add(&self, name: &str, digest: &Digest, times: PushTimes) -> Result<Entry, ImageProblem> {
+    pub(super) async fn add(&self, name: &str, digest: &Digest, times: PushTimes) -> Result<Entry, ImageRejection> {
         let name = name.to_owned();
         let digest = digest.clone();
         self.on_disk(move |disk| disk.add_image(&name, &digest, times.pushed_ms, times.by_hand_ms, clock::wall().0))
@@ -88,17 +88,17 @@ impl ImageStore {
     }
 
     /// Starts the upload of a blob.
-    pub(crate) async fn create_blob(&self) -> Result<BlobWriter, ImageProblem> {
+    pub(crate) async fn create_blob(&self) -> Result<BlobWriter, ImageRejection> {
         self.make_room(ROOM_STEP).await;
         self.on_disk(|disk| disk.create_blob(0)).await
     }
 
     /// Appends the body of a request to a blob.
-    pub(crate) async fn append_body<B>(&self, mut writer: BlobWriter, body: B) -> Result<BlobWriter, ImageProblem>
+    pub(crate) async fn append_body<B>(&self, mut writer: BlobWriter, body: B) -> Result<BlobWriter, ImageRejection>
     where
         B: Body<Data = Bytes>,
     {
-        let broke_off = || ImageProblem::InvalidContent { error: "the upload broke off".to_owned() };
+        let broke_off = || ImageRejection::InvalidContent { error: "the upload broke off".to_owned() };
         let mut body = pin!(body);
         let mut piece = Vec::new();
         loop {
@@ -138,8 +138,8 @@ pub(super) const fn push_times(entry: &Entry) -> PushTimes {
     PushTimes { pushed_ms: entry.pushed_ms, by_hand_ms: entry.by_hand_ms }
 }
 
-pub(crate) fn parse_digest(text: &str) -> Result<Digest, ImageProblem> {
-    Digest::parse(text).ok_or_else(|| ImageProblem::InvalidDigest { text: text.to_owned() })
+pub(crate) fn parse_digest(text: &str) -> Result<Digest, ImageRejection> {
+    Digest::parse(text).ok_or_else(|| ImageRejection::InvalidDigest { text: text.to_owned() })
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -153,20 +153,20 @@ pub(super) async fn blocking<T: Send + 'static, E: From<io::Error> + Send + 'sta
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-pub(super) fn to_problem(error: StoreError) -> ImageProblem {
+pub(super) fn to_problem(error: StoreError) -> ImageRejection {
     match error {
         StoreError::DiskFull { path, free, needed } => {
-            ImageProblem::DiskFull { path: path.display().to_string(), free, needed }
+            ImageRejection::DiskFull { path: path.display().to_string(), free, needed }
         }
-        StoreError::MissingBlob(digest) => ImageProblem::MissingBlob { digest: digest.to_string() },
+        StoreError::MissingBlob(digest) => ImageRejection::MissingBlob { digest: digest.to_string() },
         StoreError::WrongDigest { .. } | StoreError::Invalid(_) => {
-            ImageProblem::InvalidContent { error: error.to_string() }
+            ImageRejection::InvalidContent { error: error.to_string() }
         }
-        StoreError::Io(error) => ImageProblem::StoreFailed { error: error.to_string() },
+        StoreError::Io(error) => ImageRejection::StoreFailed { error: error.to_string() },
     }
 }
 
-pub(super) async fn append(mut writer: BlobWriter, piece: Vec<u8>) -> Result<BlobWriter, ImageProblem> {
+pub(super) async fn append(mut writer: BlobWriter, piece: Vec<u8>) -> Result<BlobWriter, ImageRejection> {
     blocking(move || writer.append(&piece).map(|()| writer)).await.map_err(to_problem)
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_api::Endpoint;
-use dunlin_core::contract::{AgentProblem, NodeEvent, Problem, Reply, Request};
+use dunlin_core::contract::{AgentRejection, NodeEvent, Rejection, Reply, Request};
 use dunlin_core::images::eviction::Needs;
 use dunlin_core::{Node, images};
 use dunlin_gossip::id::NodeId;
@@ -78,10 +78,10 @@ pub(crate) enum Call {
 pub(super) async fn ask<M, T>(
     to: &mpsc::Sender<M>,
     message: impl FnOnce(oneshot::Sender<T>) -> M,
-) -> Result<T, Problem> {
+) -> Result<T, Rejection> {
     let (back, answer) = oneshot::channel();
-    to.send(message(back)).await.map_err(|_| AgentProblem::Stopping)?;
-    Ok(answer.await.map_err(|_| AgentProblem::Stopping)?)
+    to.send(message(back)).await.map_err(|_| AgentRejection::Stopping)?;
+    Ok(answer.await.map_err(|_| AgentRejection::Stopping)?)
 }
 
 /// Sends a reply. A caller that has gone needs none.
@@ -106,27 +106,27 @@ impl LoopHandle {
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Node) -> T + Send + 'static,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, Rejection> {
         ask(&self.calls, |back| Call::Read(Box::new(|node| reply(back, read(node))))).await
     }
 
-    pub(crate) async fn request(&self, asker: Requester, request: Request) -> Result<Reply, Problem> {
+    pub(crate) async fn request(&self, asker: Requester, request: Request) -> Result<Reply, Rejection> {
         match ask(&self.calls, |back| Call::Request(asker, Box::new(request), back)).await? {
-            Reply::Problem(problem) => Err(problem),
+            Reply::Rejected(rejection) => Err(rejection),
             reply => Ok(reply),
         }
     }
 
-    pub(crate) async fn list(&self, listing: Listing) -> Result<Bytes, Problem> {
+    pub(crate) async fn list(&self, listing: Listing) -> Result<Bytes, Rejection> {
         ask(&self.calls, |back| Call::List(listing, vec![back])).await
     }
 
-    pub(crate) async fn zone(&self) -> Result<Arc<Zone>, Problem> {
+    pub(crate) async fn zone(&self) -> Result<Arc<Zone>, Rejection> {
         ask(&self.calls, Call::Zone).await
     }
 
     /// Returns the live member count and the addresses in `at` that are worth dialling. None if no member is missing.
-    pub(crate) async fn seed_search(&self, at: Vec<SocketAddr>) -> Result<Option<SeedSearch>, Problem> {
+    pub(crate) async fn seed_search(&self, at: Vec<SocketAddr>) -> Result<Option<SeedSearch>, Rejection> {
         ask(&self.calls, |back| Call::SeedSearch(at, back)).await
     }
 
@@ -134,17 +134,17 @@ impl LoopHandle {
         let _agent_stops = self.calls.send(Call::LogEvent(Box::new(event))).await;
     }
 
-    pub(crate) async fn changes(&self, since: Option<String>) -> Result<Subscription, Problem> {
+    pub(crate) async fn changes(&self, since: Option<String>) -> Result<Subscription, Rejection> {
         ask(&self.calls, |back| Call::Changes((since, back))).await
     }
 
     /// Looks up the names of nodes.
-    pub(crate) async fn names(&self, nodes: Vec<NodeId>) -> Result<Vec<String>, Problem> {
+    pub(crate) async fn names(&self, nodes: Vec<NodeId>) -> Result<Vec<String>, Rejection> {
         self.read(|node| nodes.into_iter().map(|id| read::name(node, id)).collect()).await
     }
 
     /// Lists the images that revisions name, and why each is needed.
-    pub(crate) async fn image_needs(&self) -> Result<Needs, Problem> {
+    pub(crate) async fn image_needs(&self) -> Result<Needs, Rejection> {
         self.read(|node| images::in_use(node.view())).await
     }
 }

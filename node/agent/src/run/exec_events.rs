@@ -2,7 +2,7 @@
 //! that runs the command log the event.
 
 use dunlin_api::session::ExecBody;
-use dunlin_core::contract::{AllocationEvent, Event, Problem, ServiceProblem};
+use dunlin_core::contract::{AllocationEvent, Event, Rejection, ServiceRejection};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester};
 use dunlin_host::clock;
@@ -34,13 +34,13 @@ impl ExecRequest {
 
 impl Agent {
     /// Logs the event, and returns the node that must run the command.
-    pub(crate) fn log_exec(&mut self, request: &ExecRequest) -> Result<NodeId, Problem> {
+    pub(crate) fn log_exec(&mut self, request: &ExecRequest) -> Result<NodeId, Rejection> {
         let ExecRequest { alloc, program, by, at } = request;
         let found = self.node.view().nodes().iter().find_map(|(node, known)| {
             let alloc = known.allocations.get(alloc)?;
             Some((*node, alloc.replica.clone()))
         });
-        let (node, replica) = found.ok_or(ServiceProblem::AllocationGone { id: *alloc })?;
+        let (node, replica) = found.ok_or(ServiceRejection::AllocationGone { id: *alloc })?;
         let exec = AllocationEvent::Exec { by: by.clone(), via: read::name(&self.node, *at), program: program.clone() };
         self.log(&Event { at: clock::wall(), ..Event::about_replica(node, &replica, exec) });
         Ok(node)

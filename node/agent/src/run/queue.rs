@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -37,7 +37,7 @@ impl AgentHandle {
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut Agent) -> T + Send + 'static,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, Rejection> {
         ask(&self.0, |back| -> Action { Box::new(|agent| reply(back, act(agent))) }).await
     }
 }

@@ -1,7 +1,7 @@
 //! The names of nodes and services, as events and answers show them.
 
 use dunlin_core::Node;
-use dunlin_core::contract::{Problem, RequestProblem};
+use dunlin_core::contract::{Rejection, RequestRejection};
 use dunlin_core::text::published_name;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ServiceKey, ServiceName, StackName};
@@ -18,10 +18,10 @@ pub(crate) fn known_name(node: &Node, id: NodeId) -> Option<String> {
 }
 
 /// Parses `stack/service`. The service need not exist.
-pub(crate) fn service_key(text: &str) -> Result<ServiceKey, Problem> {
+pub(crate) fn service_key(text: &str) -> Result<ServiceKey, Rejection> {
     let (stack, service) = text.split_once('/').unwrap_or_default();
     match (StackName::new(stack), ServiceName::new(service)) {
         (Ok(stack), Ok(service)) => Ok(ServiceKey { stack, service }),
-        _ => Err(RequestProblem::NotAServiceKey { text: text.into() }.into()),
+        _ => Err(RequestRejection::NotAServiceKey { text: text.into() }.into()),
     }
 }

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::time::Duration;
 
 use dunlin_api::{AddLogin, ListRegistries, LoginBody, Password, RegistryRow, RemoveLogin};
-use dunlin_core::contract::Problem;
+use dunlin_core::contract::Rejection;
 use dunlin_core::registries::{MAX_PASSWORD, parse_host};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
@@ -34,7 +34,7 @@ pub(super) fn run(client: &Client, args: &Registry) -> CommandResult {
 }
 
 fn host(typed: &str) -> Result<String, Failure> {
-    let message = |problem| Problem::from(problem).message();
+    let message = |rejection| Rejection::from(rejection).message();
     parse_host(typed).map_err(message).map_err(|message| Failure::usage(message.error, message.remedy))
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct Grant {
 
 /// Why a claim does not fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Rejection {
+pub(crate) enum AdmitError {
     /// An anti-affinity or the limit of replicas per node forbids it.
     Excluded,
     NoRoom,
@@ -51,13 +51,13 @@ pub(crate) enum Rejection {
 
 impl NewClaim<'_> {
     /// Admits the claim if it fits.
-    pub(crate) fn admit(self, cluster: Snapshot<'_>, wall: Wall) -> Result<Grant, Rejection> {
+    pub(crate) fn admit(self, cluster: Snapshot<'_>, wall: Wall) -> Result<Grant, AdmitError> {
         let Self { replica, force, replaces } = self;
         let Snapshot { me, config, view, .. } = cluster;
         config.at_hand.take(force.record);
         poison::panic_if_poisoned_for_tests(&force.service, "act");
         if self.is_excluded(cluster) {
-            return Err(Rejection::Excluded);
+            return Err(AdmitError::Excluded);
         }
         let spec = &force.service.spec;
         let mine = view.nodes().get(&me);
@@ -65,17 +65,17 @@ impl NewClaim<'_> {
         let freed = replaced().fold(Room::default(), |sum, alloc| sum.plus(&held(alloc)));
         let reserved = mine.map_or_else(Room::default, |known| known.reserved).minus(&freed);
         if !offered(&config.header).holds(&reserved.plus(&Room::needed(spec))) {
-            return Err(Rejection::NoRoom);
+            return Err(AdmitError::NoRoom);
         }
         let mut units = mine.map(|known| known.units().to_vec()).unwrap_or_default();
         replaced().filter_map(|alloc| alloc.held.as_ref()).for_each(|held| device::release(&mut units, &held.devices));
         let devices =
-            device::choose(&spec.placing.devices, &config.header.supply, &units).ok_or(Rejection::NoDevice)?;
+            device::choose(&spec.placing.devices, &config.header.supply, &units).ok_or(AdmitError::NoDevice)?;
         let others = cluster.owned.map.iter().filter(|(id, own)| !replaces.contains(id) && !has_ended(&own.record));
         let taken =
             others.flat_map(|(_, own)| own.record.ports.iter().map(|port| (port.protocol, port.outer))).collect();
         let ports = ports::choose(spec, replica, me, &config.port_range, &taken, &BTreeSet::new());
-        let ports = ports.map_err(|_| Rejection::NoPort)?;
+        let ports = ports.map_err(|_| AdmitError::NoPort)?;
         // A job's claim counts only if it is stamped after the deploy, and the deploying node's clock may be ahead.
         let deployed = force.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
         let hlc = cluster.gossip.state().clock().max(Hlc::from_wall(wall)).max(deployed);

@@ -7,8 +7,8 @@ mod driver;
 mod event;
 mod input;
 mod output;
-mod problem;
 mod problem_reason;
+mod rejection;
 mod request;
 mod wait;
 
@@ -23,11 +23,11 @@ pub use event::{
 };
 pub use input::{CurrentRecord, Input, NodeConfig, PathReport, RouteReport};
 pub use output::{Output, Outputs};
-pub use problem::{
-    AgentProblem, ImageProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind,
-    RegistryProblem, RequestProblem, ServiceProblem, StackProblem, TokenProblem, VolumeProblem,
-};
 pub use problem_reason::ProblemReason;
+pub use rejection::{
+    AgentRejection, ImageRejection, Message, NetworkRejection, NodeRejection, RegistryRejection, Rejection,
+    RejectionCode, RejectionKind, RequestRejection, ServiceRejection, StackRejection, TokenRejection, VolumeRejection,
+};
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,
 };

@@ -16,7 +16,7 @@ use dunlin_gossip::wire::RecordId;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::Problem;
+use super::Rejection;
 
 /// The prefix of the names that `dunlin run` generates, followed by eight hexadecimal digits. A stack keeps the last
 /// 100 ended jobs with such names.
@@ -182,7 +182,7 @@ pub enum Request {
     CreateToken(Token),
     /// Revokes join tokens. It fails only if none of them exists.
     RemoveTokens(Vec<TokenId>),
-    /// Checks whether a token may admit a node now. The reply is [`Reply::TokenGood`] or a problem.
+    /// Checks whether a token may admit a node now. The reply is [`Reply::TokenGood`] or a rejection.
     CheckToken {
         /// The token's id.
         id: TokenId,
@@ -302,7 +302,7 @@ pub enum Reply {
     /// This node has the write.
     Held,
     /// The request was refused, and nothing has changed.
-    Problem(Problem),
+    Rejected(Rejection),
 }
 
 /// The result of a write.

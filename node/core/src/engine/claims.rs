@@ -9,7 +9,7 @@ use dunlin_gossip::model::{AllocId, Epoch, Slot};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
-use crate::claims::admission::{NewClaim, Rejection};
+use crate::claims::admission::{AdmitError, NewClaim};
 use crate::claims::holddown;
 use crate::claims::judge::{CANNOT_REPLACE, Judgement};
 use crate::claims::rebalance::{self, Check, Move, Step};
@@ -82,7 +82,7 @@ impl Node {
         let replica = claim.replica;
         let spec = &claim.force.service.spec;
         let mut admitted = claim.admit(self.snapshot(), wall);
-        if matches!(admitted, Err(Rejection::NoRoom)) {
+        if matches!(admitted, Err(AdmitError::NoRoom)) {
             // Learnt reservations must not make a replica wait.
             self.release_learnt(now);
             admitted = claim.admit(self.snapshot(), wall);

@@ -7,7 +7,7 @@ use dunlin_gossip::model::{AllocId, ServiceKey, VolumeName};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
-use crate::contract::{DesiredEvent, DriverCommand, Output, Outputs, Problem, WrittenData};
+use crate::contract::{DesiredEvent, DriverCommand, Output, Outputs, Rejection, WrittenData};
 use crate::requests::volumes;
 use crate::snapshot::snapshot;
 use crate::storage::homes::{self, HomeUpdate, VolumeHomes};
@@ -18,7 +18,7 @@ impl Node {
     ///
     /// # Errors
     /// A service mounts the volume, or there is no such volume.
-    pub fn home_of_unused(&self, volume: &VolumeName) -> Result<NodeId, Problem> {
+    pub fn home_of_unused(&self, volume: &VolumeName) -> Result<NodeId, Rejection> {
         volumes::home_of_unused(&self.view, volume)
     }
 

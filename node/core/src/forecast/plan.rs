@@ -22,7 +22,7 @@ use super::turns::{StopFirstQueue, queue_kept, replace_in_place};
 use super::{
     Headroom, Move, QueuedReplica, empty_ledger, headroom, place_all, ports, refusals, take_leaseless, untaken, waiting,
 };
-use crate::contract::Problem;
+use crate::contract::Rejection;
 use crate::network;
 use crate::nodes::drain::max_parallel_moves;
 use crate::requests::validate;
@@ -54,14 +54,14 @@ pub struct Planned {
 /// for room by priority.
 ///
 /// # Errors
-/// The deploy would be refused. The problem lists every error, one per line.
+/// The deploy would be refused. The rejection lists every error, one per line.
 pub fn plan(
     view: &View,
     voters: &[NodeId],
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
-) -> Result<Planned, Problem> {
+) -> Result<Planned, Rejection> {
     validate::check(stack, services)?;
     let nodes = view.candidates();
     let mut warnings = Vec::new();
@@ -129,7 +129,7 @@ pub(crate) fn warnings_of(
     voters: &[NodeId],
     key: &ServiceKey,
     services: &BTreeMap<ServiceName, Service>,
-) -> Result<Vec<String>, Problem> {
+) -> Result<Vec<String>, Rejection> {
     let mut changes = plan(view, voters, &key.stack, services, &BTreeMap::new())?.changes;
     let Some(service) = services.get(&key.service) else { return Ok(Vec::new()) };
     let name = key.to_string();

@@ -24,7 +24,7 @@ use super::{
     take_leaseless, untaken, waiting,
 };
 use crate::claims::rebalance::plan_moves;
-use crate::contract::{Problem, RequestProblem};
+use crate::contract::{Rejection, RequestRejection};
 use crate::dns_names;
 use crate::nodes::drain::max_parallel_moves;
 use crate::text::{node_name, replica_text};
@@ -82,7 +82,7 @@ pub struct Supposed {
 ///
 /// # Errors
 /// A change names no valid nodes, or adds too many.
-pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Supposed, Problem> {
+pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Supposed, Rejection> {
     let mut after = view.clone();
     let mut gone = BTreeSet::new();
     let mut drained = BTreeSet::new();
@@ -265,9 +265,9 @@ fn end_leaving(after: &mut View) -> Vec<Claimed> {
 }
 
 /// Returns the nodes that `node=a,b` or `LABEL=value,...` selects. Fails if a value matches no node.
-fn select_nodes(view: &View, which: &str) -> Result<Vec<NodeId>, RequestProblem> {
+fn select_nodes(view: &View, which: &str) -> Result<Vec<NodeId>, RequestRejection> {
     let (label, values) =
-        which.split_once('=').ok_or_else(|| RequestProblem::InvalidSelector { text: which.into() })?;
+        which.split_once('=').ok_or_else(|| RequestRejection::InvalidSelector { text: which.into() })?;
     let mut found = Vec::new();
     for value in values.split(',').map(str::trim) {
         if label == "node" {
@@ -281,13 +281,13 @@ fn select_nodes(view: &View, which: &str) -> Result<Vec<NodeId>, RequestProblem>
         });
         found.extend(has.map(|(node, _)| *node));
         if found.len() == before {
-            return Err(RequestProblem::UnknownLabel { label: label.into(), value: value.into() });
+            return Err(RequestRejection::UnknownLabel { label: label.into(), value: value.into() });
         }
     }
     Ok(found)
 }
 
-fn node_named(view: &View, text: &str) -> Result<NodeId, RequestProblem> {
+fn node_named(view: &View, text: &str) -> Result<NodeId, RequestRejection> {
     let means = |(id, known): &(&NodeId, &crate::view::KnownNode)| {
         known.state != Some(MemberState::Left)
             && (id.to_string() == text || known.header.as_ref().is_some_and(|h| h.name.as_str() == text))
@@ -299,27 +299,27 @@ fn node_named(view: &View, text: &str) -> Result<NodeId, RequestProblem> {
     }
     match found.as_slice() {
         [one] => Ok(*one),
-        [] => Err(RequestProblem::UnknownNode { text: text.into() }),
-        [_, _, ..] => Err(RequestProblem::DuplicateNodeName { text: text.into() }),
+        [] => Err(RequestRejection::UnknownNode { text: text.into() }),
+        [_, _, ..] => Err(RequestRejection::DuplicateNodeName { text: text.into() }),
     }
 }
 
 /// Adds copies of the node `like`. Their names and ids derive from that node and from `before`, the number of nodes
 /// already added, so every node gives the same answer.
-fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<NodeId>, RequestProblem> {
+fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<NodeId>, RequestRejection> {
     let before = u32::try_from(before).unwrap_or(MAX_NEW);
     let all = before.saturating_add(count);
     if count == 0 || all > MAX_NEW {
-        return Err(RequestProblem::NodeCountOutOfRange { count, like: like.into(), limit: MAX_NEW });
+        return Err(RequestRejection::NodeCountOutOfRange { count, like: like.into(), limit: MAX_NEW });
     }
     let model = node_named(after, like)?;
     let header = after.nodes().get(&model).and_then(|known| known.header.clone());
-    let header = header.ok_or_else(|| RequestProblem::ResourcesUnknown { node: like.into() })?;
+    let header = header.ok_or_else(|| RequestRejection::ResourcesUnknown { node: like.into() })?;
     let mut added = Vec::new();
     for n in before + 1..=all {
         let text = alloc::format!("new-{n}");
         let mut header = (*header).clone();
-        header.name = NodeName::new(&text).map_err(|e| RequestProblem::InvalidName { error: e.to_string() })?;
+        header.name = NodeName::new(&text).map_err(|e| RequestRejection::InvalidName { error: e.to_string() })?;
         let seed = hash64(&model.0);
         let id = (u128::from(mix(seed, u64::from(n))) << 64) | u128::from(mix(seed, u64::from(n) + (1 << 32)));
         let id = NodeId(id.to_be_bytes());
@@ -331,12 +331,12 @@ fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<No
 }
 
 /// Sets a label on one node, or on all nodes that a selector such as `zone=z` matches.
-fn set_labels(after: &mut View, which: &str, label: &str, value: &str) -> Result<(), RequestProblem> {
+fn set_labels(after: &mut View, which: &str, label: &str, value: &str) -> Result<(), RequestRejection> {
     let nodes = if which.contains('=') { select_nodes(after, which)? } else { Vec::from([node_named(after, which)?]) };
     nodes.into_iter().try_for_each(|node| set_label(after, node, label, value))
 }
 
-fn set_label(after: &mut View, id: NodeId, label: &str, value: &str) -> Result<(), RequestProblem> {
+fn set_label(after: &mut View, id: NodeId, label: &str, value: &str) -> Result<(), RequestRejection> {
     let orders = after.orders_of(id);
     if orders.labels.contains_key(label) {
         // An operator's label overrides the agent's label. Removing the operator's label restores the agent's.
@@ -350,7 +350,7 @@ fn set_label(after: &mut View, id: NodeId, label: &str, value: &str) -> Result<(
         return Ok(());
     }
     let header = after.nodes().get(&id).and_then(|known| known.header.clone());
-    let mut header = (*header.ok_or_else(|| RequestProblem::LabelsUnknown { node: id.to_string() })?).clone();
+    let mut header = (*header.ok_or_else(|| RequestRejection::LabelsUnknown { node: id.to_string() })?).clone();
     if value.is_empty() {
         header.labels.remove(label);
     } else {

@@ -15,7 +15,7 @@ use dunlin_gossip::model::{DriverKind, Phase, Service, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::{PullPolicy, Reference, Resolved, cache, container, short_name, unpinned};
-use crate::contract::ImageProblem;
+use crate::contract::ImageRejection;
 use crate::text::{node_name, replica_text};
 use crate::view::View;
 
@@ -57,7 +57,7 @@ pub(super) fn split(reference: &str) -> Option<(&str, &str)> {
 ///
 /// # Errors
 /// The text is not an image name, or has a digest.
-pub fn store_name(written: &str) -> Result<String, ImageProblem> {
+pub fn store_name(written: &str) -> Result<String, ImageRejection> {
     let Reference { repository, tag, digest } = Reference::parse(written);
     let repository = short_name(repository).replace(':', "_");
     let tag = tag.unwrap_or("latest");
@@ -67,7 +67,7 @@ pub fn store_name(written: &str) -> Result<String, ImageProblem> {
     };
     let name = format!("{}:{tag}", repository.to_ascii_lowercase());
     let is_valid = digest.is_none() && repository.split('/').all(is_word) && is_word(tag) && name.len() <= MAX_NAME;
-    if is_valid { Ok(name) } else { Err(ImageProblem::InvalidName { text: written.to_string() }) }
+    if is_valid { Ok(name) } else { Err(ImageRejection::InvalidName { text: written.to_string() }) }
 }
 
 /// The name of the image that carries a file or folder: `files/LAST-PART:HASH-OF-THE-PATH`.
@@ -204,13 +204,13 @@ impl StoreFacts {
     ///
     /// # Errors
     /// All engines have other architectures.
-    pub fn check_architecture(&self, name: &str, architecture: &str) -> Result<(), ImageProblem> {
+    pub fn check_architecture(&self, name: &str, architecture: &str) -> Result<(), ImageRejection> {
         let offered: BTreeSet<&str> = self.members.values().filter_map(|member| member.engine.as_deref()).collect_set();
         if architecture.is_empty() || offered.is_empty() || offered.contains(architecture) {
             return Ok(());
         }
         let offered = offered.into_iter().collect::<Vec<_>>().join(", ");
-        Err(ImageProblem::WrongArchitecture { name: name.to_string(), built_for: architecture.to_string(), offered })
+        Err(ImageRejection::WrongArchitecture { name: name.to_string(), built_for: architecture.to_string(), offered })
     }
 
     /// True if an image whose engine does not know its origin counts as built. `answers` are the registry's, one for

@@ -8,22 +8,22 @@ use alloc::vec::Vec;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, Prefer, Service, ServiceKey, ServiceName, StackName, VoterList};
 
-use crate::contract::{Problem, StackProblem};
+use crate::contract::{Rejection, StackRejection};
 use crate::engine::Node;
 
 /// Checks the services that have `partition: majority`.
-pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
+pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Rejection> {
     let mut errors = Vec::new();
     for (name, service) in services.iter().filter(|(_, service)| service.spec.prefer == Prefer::Majority) {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
         if service.mode.job().is_some() {
-            errors.push(StackProblem::JobWithMajority { key: key.clone() });
+            errors.push(StackRejection::JobWithMajority { key: key.clone() });
         }
         if service.mode == Mode::Global {
-            errors.push(StackProblem::GlobalWithMajority { key });
+            errors.push(StackRejection::GlobalWithMajority { key });
         }
     }
-    Problem::check(errors)
+    Rejection::check(errors)
 }
 
 impl Node {

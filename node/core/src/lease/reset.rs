@@ -15,7 +15,7 @@ use dunlin_gossip::model::VoterList;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{AgentProblem, NodeProblem, Reply};
+use crate::contract::{AgentRejection, NodeRejection, Reply};
 use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
@@ -36,19 +36,19 @@ impl Node {
     /// The batch that makes this node the only voter, as in a new cluster. Other voters are then added automatically.
     pub(crate) fn new_voters(&self, lost_are_off: bool, wall: Wall) -> Result<Batch, Reply> {
         if !self.has_come_up() {
-            return Err(AgentProblem::Starting.into());
+            return Err(AgentRejection::Starting.into());
         }
         let list = self.voters();
         if let Some(first) = self.gossip.roster().founder().filter(|_| list.version == 0) {
-            return Err(NodeProblem::FounderNotLost { founder: node_name(&self.view, first) }.into());
+            return Err(NodeRejection::FounderNotLost { founder: node_name(&self.view, first) }.into());
         }
         let left = self.count_left(&list.voters, None);
         let of = list.voters.len();
         if left >= VoterList::majority(of) {
-            return Err(NodeProblem::MajorityNotLost { left, of }.into());
+            return Err(NodeRejection::MajorityNotLost { left, of }.into());
         }
         if !lost_are_off {
-            return Err(NodeProblem::LostMayRun { nodes: self.name_unreachable() }.into());
+            return Err(NodeRejection::LostMayRun { nodes: self.name_unreachable() }.into());
         }
         let clock = self.gossip.state().clock().max(Hlc::from_wall(wall));
         let next = VoterList::reset(self.me, clock.wall().0.max(list.version.saturating_add(1)));

@@ -16,7 +16,7 @@ use ipnet::Ipv4Net;
 
 use super::{Attachment, Container, Context, Effect, Namespace, Network, Placement, map, registers};
 use crate::allocation::OwnAllocation;
-use crate::contract::{Adopted, DriverCommand, NetworkProblem, Output, Outputs, PathReport, Reply};
+use crate::contract::{Adopted, DriverCommand, NetworkRejection, Output, Outputs, PathReport, Reply};
 use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::view::network::subnet_claims;
@@ -279,9 +279,9 @@ impl Node {
 
     /// Builds the batch that moves the network to another address range.
     pub(crate) fn pool_change(&self, range: Ipv4Net, wall: Wall) -> Result<Batch, Reply> {
-        let pools = Pools::within(range).map_err(|error| NetworkProblem::InvalidPool { error })?;
+        let pools = Pools::within(range).map_err(|error| NetworkRejection::InvalidPool { error })?;
         if let Some(route) = pools.overlapping_route(&super::with_member_addresses(self.network.routes(), &self.view)) {
-            return Err(NetworkProblem::PoolOverlapsRoute { range, route }.into());
+            return Err(NetworkRejection::PoolOverlapsRoute { range, route }.into());
         }
         Ok(Vec::from([(RecordId::network_pools(), Some(codec::encode(&pools.to_choice(wall, true))))]))
     }

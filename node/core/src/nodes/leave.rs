@@ -13,7 +13,7 @@ use dunlin_gossip::model::{Removal, RemovalKind, RosterEntry};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{AgentProblem, NodeProblem, Output, Outputs, Reply, RequestId, TrustEvent};
+use crate::contract::{AgentRejection, NodeRejection, Output, Outputs, Reply, RequestId, TrustEvent};
 use crate::engine::Node;
 use crate::requests::ack::{AckPolicy, Acks, WriteWait};
 use crate::requests::volumes;
@@ -51,7 +51,7 @@ impl Node {
     /// Handles a request to leave the cluster.
     pub(crate) fn leave(&mut self, id: RequestId, now: Instant) -> Result<(), Reply> {
         if self.leaving.is_some() {
-            return Err(NodeProblem::AlreadyLeaving.into());
+            return Err(NodeRejection::AlreadyLeaving.into());
         }
         self.leaving =
             Some(Leaving { why: Cause::Requested(id), deadline: now + self.longest_linger() + LEAVE_TIMEOUT });
@@ -69,14 +69,14 @@ impl Node {
         wall: Wall,
     ) -> Result<(), Reply> {
         if node == self.me {
-            return Err(NodeProblem::RemovesItself.into());
+            return Err(NodeRejection::RemovesItself.into());
         }
         if self.leaving.is_some() {
-            return Err(AgentProblem::Leaving.into());
+            return Err(AgentRejection::Leaving.into());
         }
         let facts = [RecordId::roster(node), RecordId::removal(node)];
         if facts.iter().all(|id| self.gossip.state().siblings(id).is_empty()) {
-            return Err(NodeProblem::NeverAdmitted { node }.into());
+            return Err(NodeRejection::NeverAdmitted { node }.into());
         }
         let token = self.token_of(node);
         let removal = Removal { node, kind: RemovalKind::Revoked, by: self.me, at: wall, token };

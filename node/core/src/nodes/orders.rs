@@ -18,7 +18,7 @@ use dunlin_gossip::model::{Drain, NodeOrders, RosterEntry, Taint, TaintEffect};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Coverage, Kind, RecordId, codec};
 
-use crate::contract::{DesiredEvent, NodeProblem, OrderEdit, Outputs, Reply};
+use crate::contract::{DesiredEvent, NodeRejection, OrderEdit, Outputs, Reply};
 use crate::engine::Node;
 use crate::snapshot::snapshot;
 use crate::snapshot::{Batch, Snapshot};
@@ -135,34 +135,38 @@ fn is_valid_word(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'/'))
 }
 
-fn label(orders: &mut NodeOrders, set: &BTreeMap<String, String>, remove: &[String]) -> Result<(), NodeProblem> {
+fn label(orders: &mut NodeOrders, set: &BTreeMap<String, String>, remove: &[String]) -> Result<(), NodeRejection> {
     // A merge after a partition can exceed the limit. Operators must still be able to remove labels one by one.
     let most = MAX_EACH.max(orders.labels.len());
     for (label, value) in set {
         if !is_valid_word(label) || value.len() > MAX_TEXT || value.chars().any(char::is_control) {
-            return Err(NodeProblem::InvalidLabel { label: label.clone(), value: value.clone() });
+            return Err(NodeRejection::InvalidLabel { label: label.clone(), value: value.clone() });
         }
         if let Some(remedy) = dunlin_names::unreadable_label(label, value) {
-            return Err(NodeProblem::InvalidLabelValue { label: label.clone(), value: value.clone(), remedy });
+            return Err(NodeRejection::InvalidLabelValue { label: label.clone(), value: value.clone(), remedy });
         }
         orders.labels.insert(label.clone(), value.clone());
     }
     for label in remove {
         if orders.labels.remove(label).is_none() {
-            return Err(NodeProblem::NoSuchLabel { label: label.clone() });
+            return Err(NodeRejection::NoSuchLabel { label: label.clone() });
         }
     }
     if orders.labels.len() > most {
-        return Err(NodeProblem::TooManyLabels { count: orders.labels.len(), limit: MAX_EACH });
+        return Err(NodeRejection::TooManyLabels { count: orders.labels.len(), limit: MAX_EACH });
     }
     Ok(())
 }
 
-fn taint(orders: &mut NodeOrders, set: &[Taint], remove: &[(String, Option<TaintEffect>)]) -> Result<(), NodeProblem> {
+fn taint(
+    orders: &mut NodeOrders,
+    set: &[Taint],
+    remove: &[(String, Option<TaintEffect>)],
+) -> Result<(), NodeRejection> {
     let most = MAX_EACH.max(orders.taints.len());
     for taint in set {
         if !is_valid_word(&taint.key) || !(taint.value.is_empty() || is_valid_word(&taint.value)) {
-            return Err(NodeProblem::InvalidTaint { text: taint.to_string() });
+            return Err(NodeRejection::InvalidTaint { text: taint.to_string() });
         }
         orders.taints.retain(|known| (&known.key, known.effect) != (&taint.key, taint.effect));
         orders.taints.push(taint.clone());
@@ -171,12 +175,12 @@ fn taint(orders: &mut NodeOrders, set: &[Taint], remove: &[(String, Option<Taint
         let before = orders.taints.len();
         orders.taints.retain(|taint| taint.key != *key || effect.is_some_and(|effect| effect != taint.effect));
         if orders.taints.len() == before {
-            return Err(NodeProblem::NoSuchTaint { key: key.clone() });
+            return Err(NodeRejection::NoSuchTaint { key: key.clone() });
         }
     }
     orders.taints.sort();
     if orders.taints.len() > most {
-        return Err(NodeProblem::TooManyTaints { count: orders.taints.len(), limit: MAX_EACH });
+        return Err(NodeRejection::TooManyTaints { count: orders.taints.len(), limit: MAX_EACH });
     }
     Ok(())
 }
@@ -185,6 +189,6 @@ impl Snapshot<'_> {
     /// The roster entry of a current member, or else an error reply.
     pub(crate) fn require_member(self, node: NodeId) -> Result<RosterEntry, Reply> {
         let admission = self.admission_of(node).filter(|_| !self.gossip.roster().is_removed(node));
-        admission.ok_or_else(|| NodeProblem::NotAMember { node }.into())
+        admission.ok_or_else(|| NodeRejection::NotAMember { node }.into())
     }
 }

@@ -15,7 +15,7 @@ use dunlin_gossip::model::{Removal, Requester, RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId};
 
-use crate::contract::{Reply, TokenProblem, TrustEvent};
+use crate::contract::{Reply, TokenRejection, TrustEvent};
 use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::text::{listed, token_text};
@@ -55,8 +55,8 @@ impl Tokens {
 /// Checks that this version can enforce a token's limit on uses.
 pub(crate) fn check_limit(token: &Token) -> Result<(), Reply> {
     match token.uses {
-        Some(0) => Err(TokenProblem::NoUses.into()),
-        Some(_) if token.created.plus(MAX_LIMITED) < token.expires => Err(TokenProblem::LimitedForTooLong.into()),
+        Some(0) => Err(TokenRejection::NoUses.into()),
+        Some(_) if token.created.plus(MAX_LIMITED) < token.expires => Err(TokenRejection::LimitedForTooLong.into()),
         Some(_) | None => Ok(()),
     }
 }
@@ -82,15 +82,15 @@ impl Node {
         wall: Wall,
     ) -> Result<(), Reply> {
         let Some(token) = self.view.tokens().get(&id) else {
-            return Err(TokenProblem::Unknown.into());
+            return Err(TokenRejection::Unknown.into());
         };
         // Compare in constant time.
         let differing = token.secret_hash.iter().zip(secret_hash).fold(0, |sum, (a, b)| sum | (a ^ b));
         if differing != 0 {
-            return Err(TokenProblem::WrongSecret.into());
+            return Err(TokenRejection::WrongSecret.into());
         }
         if token.expires <= wall {
-            return Err(TokenProblem::Expired.into());
+            return Err(TokenRejection::Expired.into());
         }
         self.has_uses_left(token, Some(node))
     }
@@ -102,7 +102,7 @@ impl Node {
         let batch: Batch = held.map(|token| (RecordId::token(token), None)).collect();
         if batch.is_empty() {
             let names = tokens.iter().copied().map(token_text).collect();
-            return Err(TokenProblem::NoSuchToken { names: listed(names) }.into());
+            return Err(TokenRejection::NoSuchToken { names: listed(names) }.into());
         }
         Ok(batch)
     }
@@ -115,7 +115,7 @@ impl Node {
             return Ok(());
         }
 
-        Err(TokenProblem::UsedUp { limit }.into())
+        Err(TokenRejection::UsedUp { limit }.into())
     }
 
     /// The nodes that a token is known to have admitted, including removed ones, sorted by id.

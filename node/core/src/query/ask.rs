@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ModelObject;
 use crate::allocation::learn::{initial_reservation, is_learnable};
-use crate::contract::{Problem, ServiceProblem};
+use crate::contract::{Rejection, ServiceRejection};
 use crate::engine::Node;
 use crate::forecast::misses::{describe_data_home, describe_misfit};
 pub use crate::forecast::{Change, Headroom, Move, Planned, Supposed, plan, suppose};
@@ -96,7 +96,7 @@ pub struct CandidateRow {
 ///
 /// # Errors
 /// The name matches no replica, or several.
-pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
+pub fn explain(view: &View, text: &str) -> Result<Explained, Rejection> {
     let (replica, force) = named(view, text)?;
     let standing = |(node, _, alloc): &(NodeId, AllocId, &dunlin_gossip::model::Allocation)| {
         alloc.phase.is_live() && view.is_up(*node)
@@ -174,7 +174,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
 ///
 /// # Errors
 /// The name matches no replica, or several.
-pub fn explain_at(node: &Node, text: &str) -> Result<Explained, Problem> {
+pub fn explain_at(node: &Node, text: &str) -> Result<Explained, Rejection> {
     let mut found = explain(node.view(), text)?;
     let (_, force) = named(node.view(), text)?;
     if found.on.is_empty() && found.waits.is_none() && force.service.spec.prefer == Prefer::Majority {
@@ -292,23 +292,23 @@ fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<St
     words
 }
 
-/// The problem for a name that matches no replica. A cron service has no replicas between its runs.
-fn no_replica(view: &View, text: &str) -> ServiceProblem {
+/// The rejection of a name that matches no replica. A cron service has no replicas between its runs.
+fn no_replica(view: &View, text: &str) -> ServiceRejection {
     let is_meant = |key: &ServiceKey| key.service.as_str() == text || key.to_string() == text;
     let meant = view.services().iter().find(|(key, force)| is_meant(key) && force.service.mode.cron().is_some());
     match meant.and_then(|(key, force)| Some((key, force.service.mode.cron()?))) {
-        Some((key, cron)) => ServiceProblem::NoRunWaits {
+        Some((key, cron)) => ServiceRejection::NoRunWaits {
             key: key.clone(),
             calendar: cron.calendar.to_string(),
             zone: cron.zone.to_string(),
         },
-        None if view.services().keys().any(is_meant) => ServiceProblem::IsAService { text: text.into() },
-        None => ServiceProblem::NoSuchReplica { text: text.into() },
+        None if view.services().keys().any(is_meant) => ServiceRejection::IsAService { text: text.into() },
+        None => ServiceRejection::NoSuchReplica { text: text.into() },
     }
 }
 
 /// Finds a running or waiting replica by its name.
-fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), ServiceProblem> {
+fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), ServiceRejection> {
     let means = |replica: &ReplicaKey| {
         let full = replica_text(view, replica);
         full == text || full.split_once('/').is_some_and(|(_, rest)| rest == text)
@@ -328,7 +328,7 @@ fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), ServiceProble
         [] => Err(no_replica(view, text)),
         many => {
             let names: Vec<String> = many.iter().map(|(replica, _)| replica.to_string()).collect();
-            Err(ServiceProblem::AmbiguousReplica { text: text.into(), matches: names })
+            Err(ServiceRejection::AmbiguousReplica { text: text.into(), matches: names })
         }
     }
 }

@@ -16,7 +16,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant};
 
-use crate::contract::{Ack, Admission, AgentProblem, Reply, RequestId, Written};
+use crate::contract::{Ack, Admission, AgentRejection, Reply, RequestId, Written};
 
 /// The maximum number of pending requests.
 const MAX_PENDING: usize = 1_024;
@@ -190,15 +190,15 @@ impl Acks {
                         written.warnings.extend(lacking);
                         Some(Reply::Written(written))
                     }
-                    (false, _) if late => Some(AgentProblem::WriteUnconfirmed.into()),
+                    (false, _) if late => Some(AgentRejection::WriteUnconfirmed.into()),
                     (true | false, _) => None,
                 },
                 Wait::Admit { seq } if durable.is_some_and(|d| *seq <= d) => {
                     Some(Reply::Admitted(Admission { records: roster() }))
                 }
-                Wait::Admit { .. } => late.then(|| AgentProblem::AdmissionUnconfirmed.into()),
+                Wait::Admit { .. } => late.then(|| AgentRejection::AdmissionUnconfirmed.into()),
                 Wait::Held { hlc } if holds(*hlc) => Some(Reply::Held),
-                Wait::Held { .. } => late.then(|| AgentProblem::NotReplicated.into()),
+                Wait::Held { .. } => late.then(|| AgentRejection::NotReplicated.into()),
             };
             let stays = reply.is_none();
             out.extend(reply.map(|reply| (pending.request, reply)));
@@ -209,14 +209,14 @@ impl Acks {
 
     /// Fails all pending requests with this cause.
     pub(crate) fn give_up(&mut self, cause: &str) -> Vec<(RequestId, Reply)> {
-        let failed = || AgentProblem::Failed { cause: cause.into() }.into();
+        let failed = || AgentRejection::Failed { cause: cause.into() }.into();
         self.list.drain(..).map(|pending| (pending.request, failed())).collect()
     }
 
     /// Fails the writes that wait for this node's stalled disk.
     pub(crate) fn give_up_stalled(&mut self, stall: DiskStall) -> Vec<(RequestId, Reply)> {
         let waits = |pending: &mut Pending| matches!(&pending.wait, Wait::Write(write) if !write.durable);
-        let stalled = || AgentProblem::WriteStalled { error: WriteError::DiskStalled(stall) }.into();
+        let stalled = || AgentRejection::WriteStalled { error: WriteError::DiskStalled(stall) }.into();
         self.list.extract_if(.., waits).map(|pending| (pending.request, stalled())).collect()
     }
 
@@ -255,6 +255,7 @@ pub(crate) const fn is_there(state: MemberState) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::contract::RejectionKind;
 
     const ME: NodeId = NodeId([1; 16]);
     const OTHER: NodeId = NodeId([2; 16]);
@@ -313,8 +314,8 @@ mod tests {
     #[test]
     fn unconfirmed_write_has_remedy() {
         let late = answers(&mut acks(2), 100);
-        let [(_, Reply::Problem(problem))] = late.as_slice() else { panic!("{late:?}") };
-        assert_eq!(problem.message().remedy, "check whether it took effect before you retry");
+        let [(_, Reply::Rejected(rejection))] = late.as_slice() else { panic!("{late:?}") };
+        assert_eq!(rejection.message().remedy, "check whether it took effect before you retry");
     }
 
     #[test]
@@ -330,8 +331,6 @@ mod tests {
         let mut acks = acks(1);
         acks.durable(PersistSeq(2));
         let replies = answers(&mut acks, 100);
-        assert!(
-            matches!(replies.as_slice(), [(_, Reply::Problem(p))] if p.kind() == crate::contract::ProblemKind::TimedOut)
-        );
+        assert!(matches!(replies.as_slice(), [(_, Reply::Rejected(p))] if p.kind() == RejectionKind::TimedOut));
     }
 }

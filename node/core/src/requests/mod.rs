@@ -29,8 +29,8 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::{
-    Ack, AgentProblem, DeployOptions, NodeProblem, Output, Outputs, Reply, Request, RequestId, StackProblem,
-    TokenProblem, Written,
+    Ack, AgentRejection, DeployOptions, NodeRejection, Output, Outputs, Reply, Request, RequestId, StackRejection,
+    TokenRejection, Written,
 };
 use crate::engine::Node;
 use crate::forecast;
@@ -158,10 +158,10 @@ impl Node {
 
     fn check_accepting(&self) -> Result<(), Reply> {
         if self.failed {
-            return Err(AgentProblem::DiskFailed.into());
+            return Err(AgentRejection::DiskFailed.into());
         }
         if self.acks.is_full() {
-            return Err(AgentProblem::Busy.into());
+            return Err(AgentRejection::Busy.into());
         }
         Ok(())
     }
@@ -201,11 +201,11 @@ impl Node {
         wall: Wall,
     ) -> Result<(), Reply> {
         if self.leaving.is_some() {
-            return Err(AgentProblem::Leaving.into());
+            return Err(AgentRejection::Leaving.into());
         }
         let revisions = self.revisions_of(&batch);
         let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gossip_out);
-        let (hlc, seq) = written.map_err(AgentProblem::from)?;
+        let (hlc, seq) = written.map_err(AgentRejection::from)?;
         let wait = WriteWait { hlc, seq, wanted: self.wanted_copies(keep.ack), warnings: asked.warnings, revisions };
         self.acks.write(asked.id, Acks::deadline(now, keep.timeout), wait);
         self.note_ack(keep.ack);
@@ -340,8 +340,8 @@ impl Node {
             let called_so = self.view.services().keys().find(|key| key.service.as_str() == stack.as_str());
             let stack = stack.clone();
             return Err(match called_so {
-                Some(service) => StackProblem::IsAService { stack, service: service.clone() }.into(),
-                None => StackProblem::NoSuchStack { stack }.into(),
+                Some(service) => StackRejection::IsAService { stack, service: service.clone() }.into(),
+                None => StackRejection::NoSuchStack { stack }.into(),
             });
         }
         // Also remove services that this node cannot decode.
@@ -359,11 +359,11 @@ impl Node {
         let state = self.gossip.state();
         let removal = state.value(&RecordId::removal(entry.node)).and_then(|r| r.read_as::<Removal>());
         if removal.is_some_and(|r| r.kind == RemovalKind::Revoked) {
-            return Err(NodeProblem::Revoked.into());
+            return Err(NodeRejection::Revoked.into());
         }
         if let Some(token) = entry.token {
             let Some(token) = self.view.tokens().get(&token) else {
-                return Err(TokenProblem::RemovedMeanwhile.into());
+                return Err(TokenRejection::RemovedMeanwhile.into());
             };
             self.has_uses_left(token, Some(entry.node))?;
         }
@@ -374,7 +374,7 @@ impl Node {
             other.name == entry.name.as_str() && other.node != entry.node && (stands || other.node == self.me)
         });
         if let Some(other) = namesake {
-            return Err(NodeProblem::NameTaken { node: other.node, name: other.name }.into());
+            return Err(NodeRejection::NameTaken { node: other.node, name: other.name }.into());
         }
         let record = RecordId::roster(entry.node);
         let (_, seq) = self.gossip.write_fact(now, wall, record, codec::encode(entry), &mut self.gossip_out);

@@ -11,7 +11,7 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::{Coverage, Record, RecordId};
 
-use crate::contract::{AgentProblem, Reply};
+use crate::contract::{AgentRejection, Reply};
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::register_text;
 
@@ -30,9 +30,9 @@ impl Snapshot<'_> {
         Ok(())
     }
 
-    fn newer_fields(self, id: &RecordId, record: &Record) -> AgentProblem {
+    fn newer_fields(self, id: &RecordId, record: &Record) -> AgentRejection {
         let ordered = |node| alloc::format!("the orders record of node {}", self.name_and_version(node).0);
-        AgentProblem::NewerFields {
+        AgentRejection::NewerFields {
             record: id.orders_node().map_or_else(|| register_text(id), ordered),
             version: self.config.header.version.clone(),
             newer: self.newer(record).map(|node| self.name_and_version(node)),

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{Job, Mode, Service, ServiceKey, ServiceName, StackMan
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{Reply, ServiceProblem, StackProblem, UNNAMED_RUN};
+use crate::contract::{Reply, ServiceRejection, StackRejection, UNNAMED_RUN};
 use crate::engine::Node;
 use crate::forecast;
 use crate::lease;
@@ -42,7 +42,7 @@ impl Node {
         let upcoming = self.gossip.state().upcoming_value(&RecordId::service(key)).map(|_| &key.service);
         if let Some(held) = held.or(upcoming) {
             return Err(
-                ServiceProblem::Exists { key: ServiceKey { stack: stack.clone(), service: held.clone() } }.into()
+                ServiceRejection::Exists { key: ServiceKey { stack: stack.clone(), service: held.clone() } }.into()
             );
         }
         let old = self.old_runs(stack);
@@ -50,7 +50,7 @@ impl Node {
             all.remove(&run.service);
         }
         if all.len() >= MAX_SERVICES {
-            return Err(StackProblem::Full { stack: stack.clone(), count: all.len() }.into());
+            return Err(StackRejection::Full { stack: stack.clone(), count: all.len() }.into());
         }
         all.insert(key.service.clone(), service.clone());
         let warnings = forecast::warnings_of(&self.view, &self.voters().voters, key, &all)?;
@@ -79,7 +79,7 @@ impl Node {
         let mut batch = Batch::new();
         let is_held = self.view.held(stack).any(|(held, ..)| held == key);
         if !self.delete_service(key, &mut manifest, &mut batch) && !is_held {
-            return Err(ServiceProblem::NoSuchService { name: key.to_string() }.into());
+            return Err(ServiceRejection::NoSuchService { name: key.to_string() }.into());
         }
         let is_last = manifest.services.is_empty();
         batch.push((RecordId::stack(stack), (!is_last).then(|| codec::encode(&manifest))));

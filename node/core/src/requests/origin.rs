@@ -11,7 +11,7 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{Origin, Service, ServiceName, StackName};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{DeployOptions, Problem, StackProblem};
+use crate::contract::{DeployOptions, Rejection, StackRejection};
 use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
@@ -29,9 +29,9 @@ impl Node {
         stack: &StackName,
         services: &BTreeMap<ServiceName, Service>,
         options: &DeployOptions,
-    ) -> Result<Vec<String>, Problem> {
+    ) -> Result<Vec<String>, Rejection> {
         if options.folder.as_ref().is_some_and(|folder| folder.len() > MAX_FOLDER) {
-            return Err(StackProblem::ProjectPathTooLong { limit: MAX_FOLDER }.into());
+            return Err(StackRejection::ProjectPathTooLong { limit: MAX_FOLDER }.into());
         }
         let mut running: BTreeSet<ServiceName> = self.snapshot().manifest(stack).services.into_keys().collect_set();
         running.extend(self.view.wave(stack).into_iter().flat_map(|wave| wave.services.keys().cloned()));
@@ -48,7 +48,7 @@ impl Node {
             let last = place(last);
             let new = place(new);
             if removes_all && !options.replace {
-                return Err(StackProblem::OtherProject { stack: stack.clone(), last, new, services: names }.into());
+                return Err(StackRejection::OtherProject { stack: stack.clone(), last, new, services: names }.into());
             }
             warnings.push(format!("stack {stack} was last deployed from {last}"));
         }

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{ServiceKey, ServiceName, StackManifest, StackName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
-use crate::contract::{AgentProblem, Reply, RequestProblem};
+use crate::contract::{AgentRejection, Reply, RequestRejection};
 use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::view;
@@ -24,18 +24,18 @@ impl Node {
         // Include writes that are not on disk yet. The user has not seen them, and must not undo them.
         let siblings = self.gossip.state().upcoming(register);
         let Some(kept) = siblings.iter().find(|record| record.hash() == keep) else {
-            return Err(RequestProblem::NoSuchVersion.into());
+            return Err(RequestRejection::NoSuchVersion.into());
         };
         let value = kept.payload().map(Vec::from);
         let key = core::str::from_utf8(&register.key).unwrap_or_default();
         match (register.class, register.kind, key.split_once('/')) {
             (Class::ManyWriters, Kind::STACK, None) => {
-                let stack = StackName::new(key).map_err(|e| RequestProblem::InvalidName { error: e.to_string() })?;
+                let stack = StackName::new(key).map_err(|e| RequestRejection::InvalidName { error: e.to_string() })?;
                 self.plan_resolve_stack(&stack, &siblings, kept, wall)
             }
             (Class::ManyWriters, Kind::SERVICE, Some((stack, service))) => {
                 let names = StackName::new(stack).and_then(|stack| Ok((stack, ServiceName::new(service)?)));
-                let (stack, service) = names.map_err(|e| RequestProblem::InvalidName { error: e.to_string() })?;
+                let (stack, service) = names.map_err(|e| RequestRejection::InvalidName { error: e.to_string() })?;
                 let stamp = self.snapshot().stamp(wall);
                 let mut manifest = self.snapshot().manifest(&stack);
                 let mut batch = Batch::new();
@@ -59,7 +59,7 @@ impl Node {
                 Ok(batch)
             }
             (Class::ManyWriters, ..) => Ok(Vec::from([(register.clone(), value)])),
-            (Class::OneWriter | Class::GrowOnly, ..) => Err(RequestProblem::CannotConflict.into()),
+            (Class::OneWriter | Class::GrowOnly, ..) => Err(RequestRejection::CannotConflict.into()),
         }
     }
 
@@ -71,7 +71,7 @@ impl Node {
         kept: &Record,
         wall: Wall,
     ) -> Result<Batch, Reply> {
-        let unreadable = || Reply::from(AgentProblem::NewerRecord);
+        let unreadable = || Reply::from(AgentRejection::NewerRecord);
         if kept.payload().is_none() {
             return self.removal(stack);
         }

@@ -14,7 +14,7 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::conflicts;
-use crate::contract::{DeployOptions, Reply, ServiceProblem, StackProblem};
+use crate::contract::{DeployOptions, Reply, ServiceRejection, StackRejection};
 use crate::engine::Node;
 use crate::requests::contradictions::find_contradictions;
 use crate::requests::merge::specification;
@@ -81,7 +81,7 @@ impl Node {
         let force = self.view.services().get(key).ok_or_else(|| unknown(key))?;
         let asked = held.read_as().unwrap_or_else(|| (*force.service).clone());
         let Some(mut mode) = asked.mode.with_count(replicas) else {
-            return Err(ServiceProblem::ScalesGlobal { key: key.clone() }.into());
+            return Err(ServiceRejection::ScalesGlobal { key: key.clone() }.into());
         };
         if mode.cron().is_some()
             && let Some(job) = mode.job_mut()
@@ -98,7 +98,7 @@ impl Node {
             .iter()
             .find(|contradiction| contradiction.service == key.service)
         {
-            return Err(StackProblem::Contradiction {
+            return Err(StackRejection::Contradiction {
                 key: key.clone(),
                 what: contradiction.what.clone(),
                 remedy: contradiction.remedy,
@@ -113,5 +113,5 @@ impl Node {
 }
 
 fn unknown(key: &ServiceKey) -> Reply {
-    ServiceProblem::NoSuchService { name: key.to_string() }.into()
+    ServiceRejection::NoSuchService { name: key.to_string() }.into()
 }

@@ -18,21 +18,21 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Duration;
 use dunlin_placement::{self as placement, Candidate, Misfit, WaitingReplica, device};
 
-use crate::contract::{Problem, StackProblem};
+use crate::contract::{Rejection, StackRejection};
 use crate::jobs::cron::{Dates, is_ever_due};
 use crate::network;
 use crate::text::{bytes, cpus};
 use crate::view;
 
 /// Finds all errors of a stack that do not depend on the nodes.
-pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
+pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Rejection> {
     let mut errors = Vec::new();
     if services.len() > MAX_SERVICES {
-        errors.push(StackProblem::TooManyServices { count: services.len() });
+        errors.push(StackRejection::TooManyServices { count: services.len() });
     }
     for found in crate::requests::contradictions::find_contradictions(Some(stack), services) {
         let key = key_of(stack, &found.service);
-        errors.push(StackProblem::Contradiction { key, what: found.what, remedy: found.remedy });
+        errors.push(StackRejection::Contradiction { key, what: found.what, remedy: found.remedy });
     }
     for (name, service) in services {
         let key = key_of(stack, name);
@@ -40,7 +40,7 @@ pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>
         check_command_and_ports(&key, &service.spec, &mut errors);
         job(&key, service, &mut errors);
     }
-    Problem::check(errors)
+    Rejection::check(errors)
 }
 
 /// The warnings about a valid service: why it may not run on these nodes, or not as its author expects.
@@ -68,15 +68,15 @@ pub(crate) fn rollouts(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
-) -> Result<Vec<String>, Problem> {
+) -> Result<Vec<String>, Rejection> {
     let canaries = |(name, policy): (&ServiceName, &RolloutPolicy)| {
         let key = key_of(stack, name);
         let count = policy.canary.map(|canary| canary.count)?;
         match services.get(name).map(|service| service.mode) {
-            None => Some(StackProblem::PolicyWithoutService { key }),
-            Some(Mode::Global) => Some(StackProblem::GlobalWithCanaries { key }),
-            Some(Mode::Job(_) | Mode::GlobalJob(_) | Mode::Cron(_)) => Some(StackProblem::JobWithCanaries { key }),
-            Some(Mode::Replicated(n)) if count > n => Some(StackProblem::TooManyCanaries { key, count, replicas: n }),
+            None => Some(StackRejection::PolicyWithoutService { key }),
+            Some(Mode::Global) => Some(StackRejection::GlobalWithCanaries { key }),
+            Some(Mode::Job(_) | Mode::GlobalJob(_) | Mode::Cron(_)) => Some(StackRejection::JobWithCanaries { key }),
+            Some(Mode::Replicated(n)) if count > n => Some(StackRejection::TooManyCanaries { key, count, replicas: n }),
             Some(Mode::Replicated(_)) => None,
         }
     };
@@ -86,9 +86,9 @@ pub(crate) fn rollouts(
         let is_held = services.get(name).is_some_and(|service| {
             service.mode == Mode::Global && service.spec.ports.iter().any(|port| port.published.is_some())
         });
-        (starts_first(policy) && is_held).then(|| StackProblem::GlobalStartsFirst { key: key_of(stack, name) })
+        (starts_first(policy) && is_held).then(|| StackRejection::GlobalStartsFirst { key: key_of(stack, name) })
     };
-    Problem::check(policies.iter().filter_map(canaries).chain(policies.iter().filter_map(orders)))?;
+    Rejection::check(policies.iter().filter_map(canaries).chain(policies.iter().filter_map(orders)))?;
     let has_data = |name: &ServiceName| services.get(name).is_some_and(|s| s.spec.data(stack).next().is_some());
     let stop_first = policies.iter().filter(|(name, policy)| starts_first(policy) && has_data(name));
     let warning = |(name, _): (&ServiceName, &RolloutPolicy)| {
@@ -98,40 +98,41 @@ pub(crate) fn rollouts(
 }
 
 /// Checks a number of replicas.
-pub(crate) fn replicas(key: &ServiceKey, mode: Mode) -> Result<(), StackProblem> {
+pub(crate) fn replicas(key: &ServiceKey, mode: Mode) -> Result<(), StackRejection> {
     match mode.count() {
-        Some(n) if n > MAX_REPLICAS => Err(StackProblem::TooManyReplicas { key: key.clone(), count: n }),
+        Some(n) if n > MAX_REPLICAS => Err(StackRejection::TooManyReplicas { key: key.clone(), count: n }),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Validates a job or a cron service.
-fn job(key: &ServiceKey, service: &Service, errors: &mut Vec<StackProblem>) {
+fn job(key: &ServiceKey, service: &Service, errors: &mut Vec<StackRejection>) {
     let Some(job) = service.mode.job() else { return };
     if service.spec.restart.condition == RestartCondition::Any {
-        errors.push(StackProblem::JobRestartsAlways { key: key.clone() });
+        errors.push(StackRejection::JobRestartsAlways { key: key.clone() });
     }
     if job.timeout == Some(Duration::ZERO) {
-        errors.push(StackProblem::ZeroTimeout { key: key.clone() });
+        errors.push(StackRejection::ZeroTimeout { key: key.clone() });
     }
     if service.mode.is_global() && job.parallelism > 0 {
-        errors.push(StackProblem::GlobalJobWithParallelism { key: key.clone() });
+        errors.push(StackRejection::GlobalJobWithParallelism { key: key.clone() });
     }
 
     let Some(cron) = service.mode.cron() else { return };
     if Dates::of(cron).is_none() {
-        errors.push(StackProblem::UnknownTimeZone { key: key.clone(), zone: cron.zone.to_string() });
+        errors.push(StackRejection::UnknownTimeZone { key: key.clone(), zone: cron.zone.to_string() });
     } else if !is_ever_due(&cron.calendar) {
-        errors.push(StackProblem::NeverDue { key: key.clone(), calendar: cron.calendar.to_string() });
+        errors.push(StackRejection::NeverDue { key: key.clone(), calendar: cron.calendar.to_string() });
     }
 }
 
 /// Validates the DNS TTLs of new services. Older nodes accept longer TTLs, and existing services keep theirs.
-pub(crate) fn naming(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
+pub(crate) fn naming(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Rejection> {
     let ttls = services.iter().map(|(name, service)| (name, service.spec.naming.ttl));
     let longer = ttls.filter(|(_, ttl)| *ttl > DnsPolicy::MAX_TTL);
-    let error = |(name, ttl): (&ServiceName, u32)| StackProblem::TtlTooLong { key: key_of(stack, name), seconds: ttl };
-    Problem::check(longer.map(error))
+    let error =
+        |(name, ttl): (&ServiceName, u32)| StackRejection::TtlTooLong { key: key_of(stack, name), seconds: ttl };
+    Rejection::check(longer.map(error))
 }
 
 /// Validates the `depends_on` of a stack's new services. A dependency that can never be met would block forever.
@@ -139,7 +140,7 @@ pub(crate) fn order(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
     is_new: impl Fn(&ServiceName) -> bool,
-) -> Result<(), Problem> {
+) -> Result<(), Rejection> {
     let mut errors = Vec::new();
     for (name, service) in services.iter().filter(|(name, _)| is_new(name)) {
         for Dependency { service: first, until, .. } in &service.spec.depends_on {
@@ -147,18 +148,18 @@ pub(crate) fn order(
             let key = key_of(stack, name);
             let first = first.clone();
             errors.push(match mode {
-                _ if first == *name => StackProblem::DependsOnItself { key },
-                None => StackProblem::DependsOnUnknown { key, first },
-                Some(Mode::Cron(_)) => StackProblem::DependsOnCron { key, first },
+                _ if first == *name => StackRejection::DependsOnItself { key },
+                None => StackRejection::DependsOnUnknown { key, first },
+                Some(Mode::Cron(_)) => StackRejection::DependsOnCron { key, first },
                 Some(Mode::Replicated(_) | Mode::Global) if *until == StartCondition::Finished => {
-                    StackProblem::DependsOnEndOfService { key, first }
+                    StackRejection::DependsOnEndOfService { key, first }
                 }
-                Some(_) if needs(stack, services, &first, name) => StackProblem::DependencyCycle { key, first },
+                Some(_) if needs(stack, services, &first, name) => StackRejection::DependencyCycle { key, first },
                 Some(_) => continue,
             });
         }
     }
-    Problem::check(errors)
+    Rejection::check(errors)
 }
 
 /// True if a service cannot start before another, because of a chain of dependencies and hard affinities.
@@ -184,9 +185,9 @@ fn needs(
 }
 
 /// Validates a deploy that has a first wave.
-pub(crate) fn staged(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
+pub(crate) fn staged(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Rejection> {
     let jobs = services.iter().filter(|(_, service)| service.mode.job().is_some());
-    Problem::check(jobs.map(|(name, _)| StackProblem::JobInWave { key: key_of(stack, name) }))
+    Rejection::check(jobs.map(|(name, _)| StackRejection::JobInWave { key: key_of(stack, name) }))
 }
 
 /// The warning that a first wave ignores `depends_on`.
@@ -195,11 +196,11 @@ pub(crate) fn unordered(services: &BTreeMap<ServiceName, Service>) -> Option<Str
     has_order.then(|| "the nodes of the first wave ignore 'depends_on' and start all services at once".to_string())
 }
 
-fn check_command_and_ports(key: &ServiceKey, spec: &ServiceSpec, errors: &mut Vec<StackProblem>) {
+fn check_command_and_ports(key: &ServiceKey, spec: &ServiceSpec, errors: &mut Vec<StackRejection>) {
     if let Workload::Exec(exec) = &spec.workload
         && exec.argv.is_empty()
     {
-        errors.push(StackProblem::EmptyCommand { key: key.clone() });
+        errors.push(StackRejection::EmptyCommand { key: key.clone() });
     }
     let mut fixed = BTreeSet::new();
     let mut names = BTreeSet::new();
@@ -207,10 +208,10 @@ fn check_command_and_ports(key: &ServiceKey, spec: &ServiceSpec, errors: &mut Ve
         if let Some(number) = port.published
             && !fixed.insert((port.protocol, number))
         {
-            errors.push(StackProblem::DuplicatePort { key: key.clone(), number, protocol: port.protocol });
+            errors.push(StackRejection::DuplicatePort { key: key.clone(), number, protocol: port.protocol });
         }
         if !names.insert(port.name.as_str()) {
-            errors.push(StackProblem::DuplicatePortName { key: key.clone(), name: port.name.to_string() });
+            errors.push(StackRejection::DuplicatePortName { key: key.clone(), name: port.name.to_string() });
         }
     }
 }

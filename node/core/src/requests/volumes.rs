@@ -8,7 +8,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DataOwner, Home, ImplicitData, ReplicaKey, ServiceKey, StackName, VolumeName};
 use dunlin_gossip::time::Wall;
 
-use crate::contract::{Problem, Reply, VolumeProblem};
+use crate::contract::{Rejection, Reply, VolumeRejection};
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage::homes::{batch_of, home_stamp};
 use crate::storage::implicit::set_superseded;
@@ -17,9 +17,9 @@ use crate::view::View;
 use crate::view::implicit::is_superseded;
 
 /// The node that has the data of a volume that no service mounts.
-pub(crate) fn home_of_unused(view: &View, volume: &VolumeName) -> Result<NodeId, Problem> {
+pub(crate) fn home_of_unused(view: &View, volume: &VolumeName) -> Result<NodeId, Rejection> {
     if let Some((service, ..)) = view.mounts().find(|(.., volumes)| volumes.contains(volume)) {
-        return Err(VolumeProblem::RemovesUsed { volume: volume.clone(), service: service.clone() }.into());
+        return Err(VolumeRejection::RemovesUsed { volume: volume.clone(), service: service.clone() }.into());
     }
     // Implicit data cannot be taken out of a Compose file, so it can be removed while its replicas are not wanted.
     let home = home_of(view, volume)?;
@@ -40,14 +40,14 @@ fn is_current(view: &View, volume: &VolumeName) -> bool {
 }
 
 /// The refusal for a volume that a running service mounts. A service without a number of replicas cannot be scaled.
-fn in_use(view: &View, volume: &VolumeName, service: &ServiceKey) -> Problem {
+fn in_use(view: &View, volume: &VolumeName, service: &ServiceKey) -> Rejection {
     let can_scale = view.services().get(service).is_some_and(|force| force.service.mode.count().is_some());
     let volume = volume.clone();
     let service = service.clone();
     if can_scale {
-        VolumeProblem::MovesUsed { volume, service }
+        VolumeRejection::MovesUsed { volume, service }
     } else {
-        VolumeProblem::RemovesUsed { volume, service }
+        VolumeRejection::RemovesUsed { volume, service }
     }
     .into()
 }
@@ -61,7 +61,7 @@ fn slot_owning(home: &Home) -> Option<&ReplicaKey> {
 }
 
 /// Refuses while a replica runs with a volume. Waiting replicas do not count.
-fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Problem> {
+fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Rejection> {
     let runs = |service: &&ServiceKey| {
         view.of_service(service).any(|(node, _, alloc)| {
             let has_started = node == home.node && alloc.holds_resources() && alloc.endpoint.is_some();
@@ -75,8 +75,8 @@ fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Probl
     }
 }
 
-fn home_of<'a>(view: &'a View, volume: &VolumeName) -> Result<&'a Home, Problem> {
-    view.volumes().get(volume).ok_or_else(|| VolumeProblem::NoSuchVolume { volume: volume.clone() }.into())
+fn home_of<'a>(view: &'a View, volume: &VolumeName) -> Result<&'a Home, Rejection> {
+    view.volumes().get(volume).ok_or_else(|| VolumeRejection::NoSuchVolume { volume: volume.clone() }.into())
 }
 
 /// The batch that moves a volume's home to a node, or deletes the home. Refused while a replica runs with the volume;
@@ -91,11 +91,11 @@ pub(crate) fn set_home(
 ) -> Result<Batch, Reply> {
     let view = cluster.view;
     let before = match home_of(view, volume) {
-        Err(unknown) if to.is_none() => return Err(Reply::Problem(unknown)),
+        Err(unknown) if to.is_none() => return Err(Reply::Rejected(unknown)),
         before => before.ok(),
     };
     if !volume.is_valid() {
-        return Err(VolumeProblem::InvalidName { volume: volume.clone() }.into());
+        return Err(VolumeRejection::InvalidName { volume: volume.clone() }.into());
     }
     if let Some(before) = before {
         check_idle(view, volume, before)?;
@@ -129,12 +129,12 @@ pub(crate) fn set_home(
 
 /// The batch that detaches implicit data, and all other data of its owner. The next start then gets a new volume or
 /// the shipped file.
-pub(crate) fn detach(view: &View, volume: &VolumeName) -> Result<Batch, Problem> {
+pub(crate) fn detach(view: &View, volume: &VolumeName) -> Result<Batch, Rejection> {
     let all = home_of(view, volume)?.implicit.iter().flat_map(|implicit| view.data_of(&implicit.owner));
     let homes: Vec<_> =
         all.map(|(volume, home)| (volume.clone(), Some(Home { implicit: None, ..home.clone() }))).collect();
     if homes.is_empty() {
-        return Err(VolumeProblem::NoSuchVolume { volume: volume.clone() }.into());
+        return Err(VolumeRejection::NoSuchVolume { volume: volume.clone() }.into());
     }
     Ok(batch_of(&homes))
 }

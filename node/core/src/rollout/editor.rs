@@ -17,7 +17,7 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 
 use super::turns;
-use crate::contract::{Reply, RolloutOrder, ServiceProblem};
+use crate::contract::{Reply, RolloutOrder, ServiceRejection};
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage;
 use crate::view::{View, merged_rollout};
@@ -260,7 +260,7 @@ impl<'a> RolloutEditor<'a> {
         let Some((asked, _)) =
             self.cluster.view.last_written(key).filter(|_| self.cluster.view.services().contains_key(key))
         else {
-            return Err(ServiceProblem::NoSuchService { name: key.to_string() }.into());
+            return Err(ServiceRejection::NoSuchService { name: key.to_string() }.into());
         };
         let stamp = self.cluster.stamp(wall);
         // The revision that the order refers to may not be on disk yet.
@@ -271,17 +271,17 @@ impl<'a> RolloutEditor<'a> {
         let force = self.cluster.view.services().get(key).map_or(asked, |force| force.revision);
         let has_failed = self.cluster.view.is_rolled_back(key) || self.cluster.view.has_failed(key, force, &policy);
         let next = match order {
-            RolloutOrder::Pause if held.paused => return Err(ServiceProblem::AlreadyPaused.into()),
+            RolloutOrder::Pause if held.paused => return Err(ServiceRejection::AlreadyPaused.into()),
             RolloutOrder::Pause => Rollout { paused: true, ..held },
             RolloutOrder::Resume if !held.paused && !has_failed => {
-                return Err(ServiceProblem::NotPaused.into());
+                return Err(ServiceRejection::NotPaused.into());
             }
             RolloutOrder::Resume => {
                 let attempt = if has_failed { stamp } else { held.attempt };
                 Rollout { paused: false, attempt, ..held }
             }
             RolloutOrder::Promote if held.policy.canary.is_none() || held.promoted || held.of != newest => {
-                return Err(ServiceProblem::NoCanaries.into());
+                return Err(ServiceRejection::NoCanaries.into());
             }
             RolloutOrder::Promote => Rollout { promoted: true, ..held },
             RolloutOrder::Undo { to } => return self.undo(key, *to, has_failed, wall),
@@ -295,7 +295,7 @@ impl<'a> RolloutEditor<'a> {
     /// The batch that returns to a kept revision, by default the previous one. A restart counts as a revision only if
     /// it failed.
     fn undo(self, key: &ServiceKey, to: Option<RevisionId>, has_failed: bool, wall: Wall) -> Result<Batch, Reply> {
-        let unknown = || ServiceProblem::NoSuchService { name: key.to_string() };
+        let unknown = || ServiceRejection::NoSuchService { name: key.to_string() };
         let (on_disk, service) = self.cluster.view.last_written(key).ok_or_else(unknown)?;
         self.refuse_during_wave(&key.stack, "deploy the old file again")?;
         // The latest revision may not be on disk yet. The undo then returns to the revision that is on disk.
@@ -310,14 +310,14 @@ impl<'a> RolloutEditor<'a> {
             others.max_by_key(|(_, kept)| kept.hlc).map(|(revision, _)| revision)
         };
         let Some(to) = to.or(last).or(replaced).or_else(newest) else {
-            return Err(ServiceProblem::NoEarlierRevision { key: key.clone() }.into());
+            return Err(ServiceRejection::NoEarlierRevision { key: key.clone() }.into());
         };
         if to == asked {
-            return Err(ServiceProblem::AlreadyAtRevision { key: key.clone(), revision: to }.into());
+            return Err(ServiceRejection::AlreadyAtRevision { key: key.clone(), revision: to }.into());
         }
         let kept = self.cluster.gossip.state().upcoming_value(&RecordId::revision(key, to));
         let Some(specification) = kept.as_ref().and_then(|record| wire::specification(record.payload()?)) else {
-            return Err(ServiceProblem::RevisionNotKept { key: key.clone(), revision: to }.into());
+            return Err(ServiceRejection::RevisionNotKept { key: key.clone(), revision: to }.into());
         };
         // Keep the latest number of replicas.
         let stamp = self.cluster.stamp(wall);

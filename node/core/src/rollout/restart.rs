@@ -17,7 +17,7 @@ use dunlin_gossip::wire::{self, RecordId, codec};
 
 use super::editor::RolloutEditor;
 use super::turns;
-use crate::contract::{Reply, ServiceProblem};
+use crate::contract::{Reply, ServiceRejection};
 use crate::snapshot::Batch;
 use crate::view::View;
 
@@ -29,7 +29,7 @@ impl RolloutEditor<'_> {
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
         if services.is_empty() {
-            return Err(ServiceProblem::NoneNamed.into());
+            return Err(ServiceRejection::NoneNamed.into());
         }
         let stamp = self.cluster.stamp(wall);
         let mut batch = Batch::new();
@@ -51,13 +51,13 @@ impl RolloutEditor<'_> {
         manifest: &mut StackManifest,
         warnings: &mut Vec<String>,
     ) -> Result<Batch, Reply> {
-        let unknown = || ServiceProblem::NoSuchService { name: key.to_string() };
+        let unknown = || ServiceRejection::NoSuchService { name: key.to_string() };
         let force = self.cluster.view.services().get(key).ok_or_else(unknown)?;
         self.refuse_during_wave(&key.stack, "deploy with --activate")?;
         let (asked, held) = self.latest_service(key).ok_or_else(unknown)?;
         let mut service = held.read_as().unwrap_or_else(|| (*force.service).clone());
         if service.mode.cron().is_some() {
-            return Err(ServiceProblem::RestartsCron { key: key.clone() }.into());
+            return Err(ServiceRejection::RestartsCron { key: key.clone() }.into());
         }
         if let Some(job) = service.mode.job_mut() {
             let begun = self.cluster.stamp_after_claims(key, stamp);

@@ -16,7 +16,7 @@ use dunlin_gossip::wire::{Record, RecordId, codec};
 use dunlin_placement::{self as placement, Candidate, WaitingReplica};
 
 use super::editor::RolloutEditor;
-use crate::contract::{Reply, StackProblem};
+use crate::contract::{Reply, StackRejection};
 use crate::snapshot::Batch;
 use crate::view;
 
@@ -39,7 +39,7 @@ impl RolloutEditor<'_> {
             return Ok(None);
         }
         if first > MAX_FIRST {
-            return Err(StackProblem::WaveTooLarge { nodes: first, limit: MAX_FIRST }.into());
+            return Err(StackRejection::WaveTooLarge { nodes: first, limit: MAX_FIRST }.into());
         }
         let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
         let mut batch: Batch = services
@@ -96,7 +96,7 @@ impl RolloutEditor<'_> {
         if self.cluster.view.wave(stack).is_none() && self.cluster.upcoming_wave(stack).is_none() {
             return Ok(());
         }
-        Err(StackProblem::WaveInProgress { stack: stack.clone(), instead }.into())
+        Err(StackRejection::WaveInProgress { stack: stack.clone(), instead }.into())
     }
 
     /// The batch that deletes a stack's staged deploy, on disk or not.

@@ -19,7 +19,7 @@ use super::last_deploy::LastDeploy;
 use super::layout::Stack;
 use super::mounts::{binds, is_cache, mount_at, mounts_implicitly, shipped_files};
 use super::{Deploy, Note, Obstacle};
-use crate::contract::{DeployOptions, Problem};
+use crate::contract::{DeployOptions, Rejection};
 use crate::view::View;
 
 impl Deploy {
@@ -413,7 +413,7 @@ impl<'a> Continuity<'a> {
 }
 
 /// Refuses to roll a service back to a specification that mounts other data in place of the data that it has now.
-pub(crate) fn check_rollback(view: &View, key: &ServiceKey, earlier: Service) -> Result<(), Problem> {
+pub(crate) fn check_rollback(view: &View, key: &ServiceKey, earlier: Service) -> Result<(), Rejection> {
     let cluster = Cluster::of(view, Some(&key.stack));
     let mut services: BTreeMap<ServiceName, Service> =
         cluster.in_force.iter().map(|(name, service)| (name.clone(), Service::clone(service))).collect_map();
@@ -427,7 +427,7 @@ pub(crate) fn check_rollback(view: &View, key: &ServiceKey, earlier: Service) ->
     };
     match continuity.replaced_mounts().into_iter().find(is_swap) {
         Some(Replaced { service, target, old, .. }) => {
-            Err(Problem::from(&Obstacle::RollsBackData { service: continuity.key(service), target, old }))
+            Err(Rejection::from(&Obstacle::RollsBackData { service: continuity.key(service), target, old }))
         }
         None => Ok(()),
     }

@@ -10,7 +10,7 @@ use dunlin_gossip::model::{ServiceKey, VolumeName};
 
 use super::facts::{Cluster, Survey};
 use super::notes::{ComposeProject, place, quoted};
-use crate::contract::{Message, Problem, VolumeProblem};
+use crate::contract::{Message, Rejection, VolumeRejection};
 use crate::images::stored::MAX_STORED_FILES;
 use crate::text::listed;
 
@@ -105,8 +105,8 @@ impl fmt::Display for Obstacle {
     }
 }
 
-impl From<&Obstacle> for Problem {
+impl From<&Obstacle> for Rejection {
     fn from(obstacle: &Obstacle) -> Self {
-        VolumeProblem::Obstacle { message: obstacle.message() }.into()
+        VolumeRejection::Obstacle { message: obstacle.message() }.into()
     }
 }

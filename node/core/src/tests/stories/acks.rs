@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use std::collections::BTreeMap;
 
-use crate::contract::{Ack, Exit, OrderEdit, ProblemKind, Reply, Request, RequestId, Written};
+use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Reply, Request, RequestId, Written};
 use crate::query;
 use dunlin_gossip::contract::{MemberState, NoticeLevel};
 use dunlin_gossip::hlc::Hlc;
@@ -181,7 +181,7 @@ fn node_with_clock_ahead_does_not_confirm_write_that_it_lacks() {
     cluster.cut.extend([(0, 3), (1, 3), (2, 3)]);
     let hlc = Hlc(deploy(&mut cluster, 0, Ack::Nodes(3), Duration::from_secs(5)).hlc);
     let request = cluster.request(3, Request::AtLeast { hlc, timeout: Duration::from_millis(300) });
-    assert_eq!(refused(&cluster.reply(request)).0, ProblemKind::TimedOut);
+    assert_eq!(refused(&cluster.reply(request)).0, RejectionKind::TimedOut);
 }
 
 #[test]

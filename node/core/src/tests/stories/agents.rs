@@ -379,7 +379,7 @@ fn node_with_failed_disk_refuses_writes() {
     let mut cluster = Cluster::new(2);
     cluster.enqueue(0, Duration::ZERO, Input::Gossip(GossipInput::PersistFailed("no space left".to_string())));
     let (kind, text) = refused(&cluster.deploy(0, &[("web", service(1))]));
-    assert_eq!(kind, ProblemKind::Unavailable);
+    assert_eq!(kind, RejectionKind::Unavailable);
     assert!(text.contains("disk failed"), "{text}");
     assert!(matches!(cluster.deploy(1, &[("web", service(2))]), Reply::Written(_)));
     cluster.run(Duration::from_secs(3));
@@ -440,7 +440,7 @@ fn admission_returns_roster_and_refuses_duplicate_name() {
     let same_name = RosterEntry { node: cluster::id(6), ..cluster::entry(1) };
     let id = cluster.request(0, Request::Admit(same_name));
     let (kind, text) = refused(&cluster.reply(id));
-    assert_eq!(kind, ProblemKind::Denied);
+    assert_eq!(kind, RejectionKind::Denied);
     assert!(text.contains("is named n1 already; choose another with --name"), "{text}");
 }
 

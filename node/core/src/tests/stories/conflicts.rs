@@ -274,8 +274,8 @@ fn later_deploy_ends_conflict_and_stale_resolve_is_refused() {
     let keep = u64::from_str_radix(&rows[1].versions[1].version, 16).expect("a version");
     let register = named[0].1.clone();
     let id = cluster.request(0, Request::Resolve { register, keep, ack: Ack::Default, timeout: TIMEOUT });
-    let Reply::Problem(problem) = cluster.reply(id) else { panic!("a stale resolve must be refused") };
-    assert!(problem.to_string().contains("dunlin conflicts"), "{problem}");
+    let Reply::Rejected(rejection) = cluster.reply(id) else { panic!("a stale resolve must be refused") };
+    assert!(rejection.to_string().contains("dunlin conflicts"), "{rejection}");
 }
 
 /// The new write is not on disk yet when the resolve request chooses an earlier version.

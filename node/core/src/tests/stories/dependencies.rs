@@ -1,6 +1,6 @@
 //! Dependencies between services: they order the first start, and a condition that was met once never blocks again.
 
-use crate::contract::{Ack, Exit, OrderEdit, ProblemKind, Request, RolloutOrder, StartSpec};
+use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Request, RolloutOrder, StartSpec};
 use crate::query::{self, ask};
 use dunlin_gossip::model::{
     Dependency, HealthCheck, Job, Mode, Probe, Resources, RestartCondition, RolloutPolicy, Service, ServiceName,
@@ -301,6 +301,6 @@ fn unsatisfiable_dependency_is_refused() {
         (vec![("web", on_its_end), ("db", db())], "shop/web waits for db to finish, which is not a job"),
     ] {
         let (kind, text) = refused(&cluster.deploy(0, &services));
-        assert!(kind == ProblemKind::BadRequest && text.contains(words), "{text}");
+        assert!(kind == RejectionKind::BadRequest && text.contains(words), "{text}");
     }
 }

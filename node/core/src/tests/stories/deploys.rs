@@ -36,7 +36,7 @@ fn nothing_starts_before_its_claim_is_on_disk() {
         0,
         Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
     );
-    assert_eq!(refused(&cluster.reply(id)).0, ProblemKind::TimedOut);
+    assert_eq!(refused(&cluster.reply(id)).0, RejectionKind::TimedOut);
     cluster.run(Duration::from_secs(5));
     assert!(cluster.hosts[0].starts.is_empty());
 }
@@ -224,5 +224,5 @@ fn at_least_reads_own_write_on_another_node() {
     assert_eq!(cluster.reply(id), Reply::Held);
     let future = dunlin_gossip::hlc::Hlc(hlc.0 + (1 << 30));
     let id = cluster.request(1, Request::AtLeast { hlc: future, timeout: Duration::from_secs(1) });
-    assert_eq!(refused(&cluster.reply(id)).0, ProblemKind::TimedOut);
+    assert_eq!(refused(&cluster.reply(id)).0, RejectionKind::TimedOut);
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::contract::{Ack, OrderEdit, ProblemKind, Request};
+use crate::contract::{Ack, OrderEdit, RejectionKind, Request};
 use crate::query;
 use dunlin_gossip::model::{
     Canary, ContainerOption, DriverKind, HealthCheck, Image, Mode, Probe, Promotion, Protocol, RolloutPolicy, Service,
@@ -42,7 +42,7 @@ fn service_name_that_differs_only_in_case_is_refused() {
     let add = Request::Add { service: key("WEB"), specification: Box::new(service(1)), ack: Ack::Default, timeout };
     let request = cluster.request(0, add);
     let (kind, text) = refused(&cluster.reply(request));
-    assert!(kind == ProblemKind::BadRequest && text.contains("there is a service shop/web already"), "{text}");
+    assert!(kind == RejectionKind::BadRequest && text.contains("there is a service shop/web already"), "{text}");
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn invalid_dns_weight_label_is_refused() {
     let timeout = Duration::from_secs(5);
     let request = cluster.request(0, Request::Order { node: id(0), edit, ack: Ack::Default, timeout });
     let (kind, text) = refused(&cluster.reply(request));
-    assert!(kind == ProblemKind::BadRequest && text.contains("write a number from 0 to 65535"), "{text}");
+    assert!(kind == RejectionKind::BadRequest && text.contains("write a number from 0 to 65535"), "{text}");
 }
 
 #[test]

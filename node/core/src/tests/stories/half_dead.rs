@@ -171,7 +171,7 @@ fn node_with_a_full_disk_refuses_writes_and_its_peer_does_not_wait_for_it() {
     let mut cluster = Cluster::new(2);
     fill_disk(&mut cluster, 1);
     cluster.until("both know", 2, |f| all_list(f, &["disk-full n1"]));
-    let Reply::Problem(refusal) = cluster.deploy(1, &[("web", service(1))]) else { panic!("a write was accepted") };
+    let Reply::Rejected(refusal) = cluster.deploy(1, &[("web", service(1))]) else { panic!("a write was accepted") };
     assert_eq!(refusal.message().error, "this node's disk is full");
     let Reply::Written(written) = cluster.deploy(0, &[("web", service(2))]) else { panic!("a write was refused") };
     assert_eq!((written.wanted, written.durable_on), (1, vec![id(0)]));

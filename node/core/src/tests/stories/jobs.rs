@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::contract::{Ack, Exit, OrderEdit, ProblemKind, Reply, Request, StartSpec};
+use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Reply, Request, StartSpec};
 use crate::query::{self, AllocationRow, ServiceRow, ask};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};
@@ -401,7 +401,7 @@ fn invalid_job_is_refused() {
     let mut again = job(Job::default());
     again.spec.restart.condition = RestartCondition::Any;
     let (kind, text) = refused(&cluster.deploy(0, &[("sum", again)]));
-    assert_eq!(kind, ProblemKind::BadRequest);
+    assert_eq!(kind, RejectionKind::BadRequest);
     assert!(text.contains("shop/sum: a job cannot restart after it succeeds"), "{text}");
     let services = [(dunlin_gossip::model::ServiceName::new("sum"), job(Job::default()))];
     let services = services.into_iter().filter_map(|(name, s)| Some((name.ok()?, s))).collect();

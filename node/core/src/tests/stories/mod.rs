@@ -40,7 +40,7 @@ mod workloads;
 
 use std::collections::BTreeMap;
 
-use crate::contract::{Ack, Exit, Input, OrderEdit, ProblemKind, Reply, Request};
+use crate::contract::{Ack, Exit, Input, OrderEdit, RejectionKind, Reply, Request};
 use cluster::{Cluster, id, key, service, stack};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::model::{
@@ -55,9 +55,9 @@ fn written(reply: &Reply) -> &crate::contract::Written {
     }
 }
 
-fn refused(reply: &Reply) -> (ProblemKind, String) {
+fn refused(reply: &Reply) -> (RejectionKind, String) {
     match reply {
-        Reply::Problem(problem) => (problem.kind(), problem.to_string()),
+        Reply::Rejected(rejection) => (rejection.kind(), rejection.to_string()),
         other => panic!("{other:?}"),
     }
 }

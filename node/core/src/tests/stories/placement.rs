@@ -265,7 +265,7 @@ fn deploy_with_contradictory_constraints_is_refused_whole() {
     let mut torn = service(1);
     torn.spec.constraints = vec![zone(ConstraintOp::Equal, "mars"), zone(ConstraintOp::NotEqual, "mars")];
     let (kind, text) = refused(&cluster.deploy(0, &[("web", service(1)), ("torn", torn)]));
-    assert_eq!(kind, ProblemKind::BadRequest);
+    assert_eq!(kind, RejectionKind::BadRequest);
     let expected =
         "shop/torn: no node can meet these constraints together: node.labels.zone==mars, node.labels.zone!=mars";
     assert!(text.contains(expected), "{text}");
@@ -423,7 +423,7 @@ fn more_canaries_than_replicas_are_refused_whole() {
     let canary = Some(Canary { count: 3, promotion: Promotion::ByHand });
     let policy = RolloutPolicy { canary, ..RolloutPolicy::default() };
     let (kind, text) = refused(&cluster.deploy_with(0, &[("web", service(2))], policy));
-    assert_eq!(kind, ProblemKind::BadRequest);
+    assert_eq!(kind, RejectionKind::BadRequest);
     assert!(text.contains("shop/web: 3 canaries of 2 replicas; use fewer canaries or more replicas"), "{text}");
     cluster.run(Duration::from_secs(2));
     assert!(cluster.ps(0).is_empty(), "nothing half applied");

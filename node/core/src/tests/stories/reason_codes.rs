@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::contract::{EventReason, Problem, ProblemReason, WaitReason};
+use crate::contract::{EventReason, ProblemReason, Rejection, WaitReason};
 
 const PAGE: &str = include_str!("../../../../../docs/src/reference/reasons.md");
 
@@ -27,7 +27,7 @@ fn event_rows() -> Vec<Row> {
 }
 
 fn error_rows() -> Vec<Row> {
-    let codes = Problem::CODES.iter().copied().flatten();
+    let codes = Rejection::CODES.iter().copied().flatten();
     codes.map(|entry| (entry.code, format!("`{}` | {}", entry.kind.as_str(), entry.meaning.trim()))).collect()
 }
 

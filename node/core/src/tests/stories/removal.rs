@@ -1,7 +1,7 @@
 //! Node removal: the node's replicas move, its agent stops its workloads and exits, and it cannot rejoin. Also changes
 //! of the voter list.
 
-use crate::contract::{Ack, ProblemKind, Reply, Request};
+use crate::contract::{Ack, RejectionKind, Reply, Request};
 use crate::query;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
@@ -97,9 +97,9 @@ fn node_removed_while_down_exits_when_it_returns() {
 fn removing_self_or_unknown_node_is_refused_and_repeat_is_accepted() {
     let mut cluster = Cluster::new(3);
     let (kind, text) = refused(&remove(&mut cluster, 0, 0));
-    assert!(kind == ProblemKind::BadRequest && text.contains("ask another node"), "{text}");
+    assert!(kind == RejectionKind::BadRequest && text.contains("ask another node"), "{text}");
     let (kind, text) = refused(&remove(&mut cluster, 0, 9));
-    assert!(kind == ProblemKind::NotFound && text.contains("never admitted"), "{text}");
+    assert!(kind == RejectionKind::NotFound && text.contains("never admitted"), "{text}");
     assert!(matches!(remove(&mut cluster, 0, 2), Reply::Written(_)));
     assert!(matches!(remove(&mut cluster, 1, 2), Reply::Written(_)));
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::contract::{Ack, DeployOptions, ProblemKind, Reply, Request};
+use crate::contract::{Ack, DeployOptions, RejectionKind, Reply, Request};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 
@@ -41,7 +41,7 @@ fn project_from_another_folder_or_host_without_a_common_service_is_refused() {
     let mut cluster = billing();
     for (n, folder) in [(0, "/blog"), (1, "/billing")] {
         let (kind, text) = refused(&deploy(&mut cluster, n, &["web"], from(folder)));
-        assert_eq!(kind, ProblemKind::BadRequest);
+        assert_eq!(kind, RejectionKind::BadRequest);
         for part in ["/billing on n0", &format!("{folder} on n{n}"), "db, invoices", "--stack NAME", "--replace"] {
             assert!(text.contains(part), "{part}: {text}");
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::contract::{Ack, Exit, ProblemKind, Reply, Request, RolloutOrder};
+use crate::contract::{Ack, Exit, RejectionKind, Reply, Request, RolloutOrder};
 use crate::jobs::cron::parse;
 use crate::query::{self, RolloutRow, ask};
 use dunlin_gossip::model::{
@@ -259,8 +259,8 @@ fn restart_reruns_job_and_is_refused_for_cron() {
     let calendar = parse("0 0 1 1 *").expect("a calendar");
     cluster.deploy(0, &[("sum", work(Mode::Cron(Cron::of(calendar, Job::default()))))]);
     let (kind, text) = refused(&restart(&mut cluster, 0, "sum"));
-    assert!(kind == ProblemKind::BadRequest && text.contains("runs on a schedule"), "{text}");
-    assert_eq!(refused(&restart(&mut cluster, 0, "none")).0, ProblemKind::NotFound);
+    assert!(kind == RejectionKind::BadRequest && text.contains("runs on a schedule"), "{text}");
+    assert_eq!(refused(&restart(&mut cluster, 0, "none")).0, RejectionKind::NotFound);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::contract::{Ack, Exit, Input, OrderEdit, ProblemKind, Reply, Request, RequestId, RolloutOrder};
+use crate::contract::{Ack, Exit, Input, OrderEdit, RejectionKind, Reply, Request, RequestId, RolloutOrder};
 use crate::query::{self, RolloutRow, ask};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::hlc::Hlc;
@@ -266,7 +266,7 @@ fn canary_waits_for_promotion_and_failover_keeps_old_version() {
     written(&order_rollout(&mut cluster, observer, RolloutOrder::Promote));
     cluster.until("all follow", 20, |f| running(f, "2") == 6 && row(f, observer).state == "done");
     let (kind, text) = refused(&order_rollout(&mut cluster, observer, RolloutOrder::Promote));
-    assert_eq!((kind, text.contains("no canaries wait")), (ProblemKind::BadRequest, true), "{text}");
+    assert_eq!((kind, text.contains("no canaries wait")), (RejectionKind::BadRequest, true), "{text}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Join tokens. Every node counts the uses of a token from the admissions in its roster.
 
-use crate::contract::{Ack, ProblemKind, Reply, Request};
+use crate::contract::{Ack, RejectionKind, Reply, Request};
 use crate::query;
 use dunlin_gossip::model::{RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Wall};
@@ -58,7 +58,7 @@ fn admit(cluster: &mut Cluster, at: usize, who: usize) -> Reply {
 
 fn assert_used_up(reply: &Reply) {
     let (kind, text) = refused(reply);
-    assert_eq!(kind, ProblemKind::TooMany);
+    assert_eq!(kind, RejectionKind::TooMany);
     assert!(text.contains("which is its limit; make one with `dunlin token create`"), "{text}");
 }
 
@@ -190,7 +190,7 @@ fn many_tokens_are_removed_in_one_request() {
     cluster.until("both know", 5, |f| f.hosts.iter().all(|h| rows_of(h).is_empty()));
     let id = cluster.request(0, Request::RemoveTokens(tokens));
     let (kind, text) = refused(&cluster.reply(id));
-    assert_eq!(kind, ProblemKind::NotFound);
+    assert_eq!(kind, RejectionKind::NotFound);
     assert!(text.contains("0000000000000000, ") && text.ends_with("and 196 more"), "{text}");
 }
 
@@ -220,11 +220,11 @@ fn token_is_valid_until_expired_or_removed() {
     assert_eq!(check(1, 7), Reply::TokenGood);
     for (reply, word) in [(check(1, 8), "secret"), (check(2, 7), "expired"), (check(3, 7), "unknown")] {
         let (kind, text) = refused(&reply);
-        assert_eq!(kind, ProblemKind::Denied);
+        assert_eq!(kind, RejectionKind::Denied);
         assert!(text.contains(word), "{text}");
     }
     let id = cluster.request(1, Request::RemoveTokens(vec![TokenId(1)]));
     written(&cluster.reply(id));
     let id = cluster.request(1, Request::CheckToken { id: TokenId(1), secret_hash: [7; 32], node: cluster::id(9) });
-    assert_eq!(refused(&cluster.reply(id)).0, ProblemKind::Denied);
+    assert_eq!(refused(&cluster.reply(id)).0, RejectionKind::Denied);
 }

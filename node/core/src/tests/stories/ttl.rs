@@ -1,6 +1,6 @@
 //! A stopping replica keeps running for its service's DNS TTL, because clients can have its address cached.
 
-use crate::contract::{Ack, OrderEdit, ProblemKind, Request};
+use crate::contract::{Ack, OrderEdit, RejectionKind, Request};
 use dunlin_gossip::model::{Constraint, ConstraintOp, DnsPolicy, Mode, Prefer, Service};
 use dunlin_gossip::time::Duration;
 
@@ -141,5 +141,5 @@ fn lingering_leased_replica_stops_before_lease_expires() {
 #[test]
 fn ttl_above_maximum_is_refused() {
     let (kind, text) = refused(&Cluster::new(1).deploy(0, &[("web", with_ttl(1, 59))]));
-    assert!(kind == ProblemKind::BadRequest && text.contains("shop/web: a TTL of 59 s"), "{text}");
+    assert!(kind == RejectionKind::BadRequest && text.contains("shop/web: a TTL of 59 s"), "{text}");
 }

@@ -1,7 +1,7 @@
 //! Clusters with two wire versions. A node reads the fields that it knows and keeps the rest. It refuses edits that
 //! would drop fields, and names a node that can make them.
 
-use crate::contract::{Ack, OrderEdit, ProblemKind, Reply, Request};
+use crate::contract::{Ack, OrderEdit, RejectionKind, Reply, Request};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::time::Duration;
@@ -74,7 +74,7 @@ fn edit_that_would_drop_fields_is_refused_and_names_newer_node() {
     written(&cluster.deploy(1, &[("web", service(2))]));
     cluster.until("it runs", 20, |f| f.is_up("web", 2));
     let (kind, text) = refused(&scale(&mut cluster, 0, 3));
-    assert_eq!(kind, ProblemKind::Unavailable);
+    assert_eq!(kind, RejectionKind::Unavailable);
     assert!(text.contains("service shop/web") && text.contains("ask node n1, which runs dunlin 2.0.0"), "{text}");
     written(&scale(&mut cluster, 1, 3));
     cluster.until("the newer node has scaled it", 20, |f| f.is_up("web", 3));

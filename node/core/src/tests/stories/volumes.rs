@@ -166,13 +166,13 @@ fn home_is_released_after_failed_start_and_cannot_be_forgotten_in_use() {
     cluster.until("it is up", 10, |f| f.is_up("db", 1));
     let on = db_host(&cluster);
     let (kind, text) = refused(&forget(&mut cluster, 0));
-    assert!(kind == ProblemKind::BadRequest && text.contains("in use by service shop/db"), "{text}");
+    assert!(kind == RejectionKind::BadRequest && text.contains("in use by service shop/db"), "{text}");
     let removal = Request::Remove { stack: stack(), ack: Ack::All, timeout: TIMEOUT };
     assert!(matches!(call(&mut cluster, 0, removal), Reply::Written(_)));
     cluster.until("it has ended", 10, |f| f.placed("db").is_empty());
     assert_eq!(home(&cluster, 0), Some(id(on)), "its data is still there");
     assert!(matches!(forget(&mut cluster, 0), Reply::Written(_)));
-    assert_eq!(refused(&forget(&mut cluster, 0)).0, ProblemKind::NotFound);
+    assert_eq!(refused(&forget(&mut cluster, 0)).0, RejectionKind::NotFound);
 
     cluster.hosts[on].fails_starts = true;
     cluster.deploy(0, &[("db", with_data(1))]);
@@ -349,7 +349,7 @@ fn stack_exists_until_its_volumes_are_removed() {
     let removal = || Request::Remove { stack: stack(), ack: Ack::All, timeout: TIMEOUT };
     assert!(matches!(call(&mut cluster, 0, removal()), Reply::Written(_)), "the stack still has a volume");
     assert!(matches!(forget(&mut cluster, 0), Reply::Written(_)));
-    assert_eq!(refused(&call(&mut cluster, 0, removal())).0, ProblemKind::NotFound);
+    assert_eq!(refused(&call(&mut cluster, 0, removal())).0, RejectionKind::NotFound);
 }
 
 #[test]
@@ -374,14 +374,14 @@ fn replica_waits_for_removed_home_until_new_home_is_set() {
     cluster.run(Duration::from_secs(60));
     assert!(cluster.placed("db").is_empty(), "{}", cluster.describe());
 
-    assert_eq!(refused(&set_home(&mut cluster, others[0], Some(id(on)))).0, ProblemKind::NotFound);
+    assert_eq!(refused(&set_home(&mut cluster, others[0], Some(id(on)))).0, RejectionKind::NotFound);
     assert!(matches!(set_home(&mut cluster, others[0], Some(id(others[1]))), Reply::Written(_)));
     cluster.until("it runs on the new home", 60, |f| f.is_up("db", 1));
     assert_eq!(db_host(&cluster), others[1]);
     let started = cluster.hosts[others[1]].starts.last().expect("it was started");
     assert!(started.data.iter().eq([&data()]), "the start requires the volume: {:?}", started.data);
     let (kind, text) = refused(&set_home(&mut cluster, others[0], Some(id(others[0]))));
-    assert!(kind == ProblemKind::BadRequest && text.contains("in use by service shop/db"), "{text}");
+    assert!(kind == RejectionKind::BadRequest && text.contains("in use by service shop/db"), "{text}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bollard::Docker;
 use bollard::auth::DockerCredentials;
-use dunlin_core::contract::RegistryProblem;
+use dunlin_core::contract::RegistryRejection;
 use dunlin_core::registries::{TOKEN_USER, host_of, server_address};
 use hyper::Method;
 use hyper::header::HeaderValue;
@@ -93,12 +93,12 @@ impl Drivers {
     }
 
     /// Asks the engine to verify a login with its registry. The engine does not store it.
-    pub async fn check_login(&self, login: &Login) -> Result<(), RegistryProblem> {
+    pub async fn check_login(&self, login: &Login) -> Result<(), RegistryRejection> {
         let engine = &self.shared.engine;
-        let docker = engine.client().map_err(|_| RegistryProblem::NoEngine)?;
+        let docker = engine.client().map_err(|_| RegistryRejection::NoEngine)?;
         let ask =
             async { engine.request(&docker, Method::POST, "auth", serde_json::to_string(&credentials(login))?).await };
-        call(ask).await.map(drop).map_err(|error| RegistryProblem::LoginFailed {
+        call(ask).await.map(drop).map_err(|error| RegistryRejection::LoginFailed {
             registry: login.registry.clone(),
             // The text comes from the registry.
             error: text(&error).replace(&login.password, "(hidden)"),

@@ -13,7 +13,7 @@ use bollard::errors::Error;
 use bollard::query_parameters::{
     CreateImageOptionsBuilder, ImportImageOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
 };
-use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::contract::{ImageRejection, Rejection};
 use dunlin_core::images::Reference;
 use dunlin_core::images::stored::StoredImage;
 use dunlin_images::{Digest, Entry, Password};
@@ -49,8 +49,8 @@ pub(super) async fn has_image(docker: &Docker, image: &str) -> Option<bool> {
 }
 
 impl Engine {
-    pub(crate) fn image_store(&self) -> Result<Arc<dyn ImageSource>, Problem> {
-        let absent = || ImageProblem::StoreFailed { error: "these drivers have no store".to_owned() }.into();
+    pub(crate) fn image_store(&self) -> Result<Arc<dyn ImageSource>, Rejection> {
+        let absent = || ImageRejection::StoreFailed { error: "these drivers have no store".to_owned() }.into();
         self.pulls.store.get().cloned().ok_or_else(absent)
     }
 
@@ -68,7 +68,7 @@ pub(super) async fn install(
     local_name: String,
 ) -> Result<(), String> {
     let _in_transfer = store.mark_in_transfer(&image.digest);
-    let entry = store.fetch_stored(&image.name, &image.digest).await.map_err(|problem| problem.to_string())?;
+    let entry = store.fetch_stored(&image.name, &image.digest).await.map_err(|rejection| rejection.to_string())?;
     check_architecture(&image.name, &entry)?;
     give_to_engine(&store, &docker, &entry, local_name).await
 }
@@ -77,8 +77,8 @@ pub(super) async fn install(
 pub(super) fn check_architecture(name: &str, image: &Entry) -> Result<(), String> {
     let offered = dunlin_host::platform().arch;
     if let Some(built_for) = image.architecture.clone().filter(|built_for| *built_for != offered) {
-        let problem = ImageProblem::WrongArchitecture { name: name.to_owned(), built_for, offered };
-        return Err(Problem::from(problem).to_string());
+        let rejection = ImageRejection::WrongArchitecture { name: name.to_owned(), built_for, offered };
+        return Err(Rejection::from(rejection).to_string());
     }
     Ok(())
 }
@@ -93,16 +93,16 @@ pub(super) async fn give_to_engine(
     let digest = image.digest.clone();
     let Err(why) = pull(store, docker, &digest, &local_name).await else { return Ok(()) };
     if store.drop_if_damaged(&digest).await {
-        store.fetch_stored(&image.name, digest.as_str()).await.map_err(|problem| problem.to_string())?;
+        store.fetch_stored(&image.name, digest.as_str()).await.map_err(|rejection| rejection.to_string())?;
     }
     tracing::info!(image = image.name, why, "the engine did not pull from the store, so it gets a whole archive");
-    let pieces = store.write_archive(digest, local_name).await.map_err(|problem| problem.to_string())?;
+    let pieces = store.write_archive(digest, local_name).await.map_err(|rejection| rejection.to_string())?;
     let options = ImportImageOptionsBuilder::default().quiet(false).build();
     await_end(docker.import_image(options, bollard::body_try_stream(pieces), None)).await
 }
 
 async fn pull(store: &Arc<dyn ImageSource>, docker: &Docker, digest: &Digest, local_name: &str) -> Result<(), String> {
-    let endpoint = Arc::clone(store).open_registry().await.map_err(|problem| problem.to_string())?;
+    let endpoint = Arc::clone(store).open_registry().await.map_err(|rejection| rejection.to_string())?;
     let source = format!("{}/pull-{}@{digest}", endpoint.address, PULLS.fetch_add(1, Ordering::Relaxed));
     let credentials = DockerCredentials {
         username: Some(Password::USER.to_owned()),

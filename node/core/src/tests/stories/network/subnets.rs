@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::contract::{Ack, NetworkEvent, ProblemKind, Request};
+use crate::contract::{Ack, NetworkEvent, RejectionKind, Request};
 use crate::query;
 use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hash::hash64;
@@ -178,7 +178,7 @@ fn pool_change_to_a_public_or_routed_range_is_refused() {
     report_routes(&mut cluster, 0, &["192.168.1.0/24"]);
     for (range, why) in [("8.8.0.0/16", "is not private"), ("192.168.0.0/16", "overlaps this host's route")] {
         let (kind, text) = refused(&call(&mut cluster, 0, Request::SetNetworkPool { range: cidr(range) }));
-        assert_eq!(kind, ProblemKind::BadRequest);
+        assert_eq!(kind, RejectionKind::BadRequest);
         assert!(text.contains(why), "{text}");
     }
 }

@@ -1,15 +1,15 @@
-//! Problems with one service: scaling, restarts, rollouts and its replicas.
+//! Rejections with one service: scaling, restarts, rollouts and its replicas.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{AllocId, RevisionId, ServiceKey};
 
-use super::table::problems;
+use super::table::rejections;
 
-problems! {
+rejections! {
     /// A request about a service, its rollout or a replica fails.
-    pub enum ServiceProblem {
+    pub enum ServiceRejection {
         /// The service does not exist.
         "no-such-service" (NotFound) {
             NoSuchService { name: String } =>

@@ -1,4 +1,4 @@
-//! Problems with volumes and with the data that a deploy mounts.
+//! Rejections with volumes and with the data that a deploy mounts.
 
 use alloc::string::String;
 
@@ -6,11 +6,11 @@ use dunlin_gossip::model::{ServiceKey, VolumeName};
 
 use super::table::Message;
 
-use super::table::problems;
+use super::table::rejections;
 
-problems! {
+rejections! {
     /// A request about a volume fails.
-    pub enum VolumeProblem {
+    pub enum VolumeRejection {
         /// The volume does not exist.
         "no-such-volume" (NotFound) {
             NoSuchVolume { volume: VolumeName } =>

@@ -1,11 +1,11 @@
-//! The macro that declares a table of problems, and the types of its columns.
+//! The macro that declares a table of rejections, and the types of its columns.
 
 use alloc::string::String;
 use core::fmt;
 
-/// The class of a problem, which decides the HTTP status and the exit code.
+/// The class of a rejection, which decides the HTTP status and the exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProblemKind {
+pub enum RejectionKind {
     /// The request itself is wrong.
     BadRequest,
     /// The request names something that does not exist.
@@ -22,7 +22,7 @@ pub enum ProblemKind {
     TimedOut,
 }
 
-impl ProblemKind {
+impl RejectionKind {
     /// The stable name, which JSON shows as `kind`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -38,18 +38,18 @@ impl ProblemKind {
     }
 }
 
-/// A stable code of problems.
+/// A stable code of rejections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ProblemCode {
+pub struct RejectionCode {
     /// The code, which JSON shows as `reason`.
     pub code: &'static str,
-    /// The kind of all problems with this code.
-    pub kind: ProblemKind,
+    /// The kind of all rejections with this code.
+    pub kind: RejectionKind,
     /// The meaning, as the reference page states it.
     pub meaning: &'static str,
 }
 
-/// The texts of a problem. It displays as `error; remedy`.
+/// The texts of a rejection. It displays as `error; remedy`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Message {
     /// The description of the error.
@@ -65,7 +65,7 @@ impl fmt::Display for Message {
     }
 }
 
-/// Declares an enum of problems, in groups that share a code:
+/// Declares an enum of rejections, in groups that share a code:
 ///
 /// ```text
 /// /// The meaning of the code, in one line.
@@ -73,7 +73,7 @@ impl fmt::Display for Message {
 ///     Variant { field: Type } => error("format {field}") remedy("optional format"),
 /// }
 /// ```
-macro_rules! problems {
+macro_rules! rejections {
     (
         $(#[$meta:meta])*
         pub enum $name:ident {$(
@@ -92,16 +92,16 @@ macro_rules! problems {
         )+)+}
 
         const _: () = {
-            use $crate::contract::problem::table::{Message, ProblemCode, ProblemKind};
+            use $crate::contract::rejection::table::{Message, RejectionCode, RejectionKind};
 
             impl $name {
-                pub(super) const CODES: &[ProblemCode] =
-                    &[$(ProblemCode { code: $code, kind: ProblemKind::$kind, meaning: $meaning }),+];
+                pub(super) const CODES: &[RejectionCode] =
+                    &[$(RejectionCode { code: $code, kind: RejectionKind::$kind, meaning: $meaning }),+];
 
-                pub(super) const fn entry(&self) -> ProblemCode {
+                pub(super) const fn entry(&self) -> RejectionCode {
                     match self {$(
                         $(Self::$variant { .. })|+ => {
-                            ProblemCode { code: $code, kind: ProblemKind::$kind, meaning: $meaning }
+                            RejectionCode { code: $code, kind: RejectionKind::$kind, meaning: $meaning }
                         }
                     )+}
                 }
@@ -110,7 +110,7 @@ macro_rules! problems {
                     match self {$($(
                         Self::$variant $({ $($field),+ })? => Message {
                             error: alloc::format!($($error)+),
-                            remedy: problems!(@optional $($($remedy)+)?),
+                            remedy: rejections!(@optional $($($remedy)+)?),
                         },
                     )+)+}
                 }
@@ -121,4 +121,4 @@ macro_rules! problems {
     (@optional $($format:tt)+) => { alloc::format!($($format)+) };
 }
 
-pub(super) use problems;
+pub(super) use rejections;

@@ -1,13 +1,13 @@
-//! Problems with the images in the nodes' stores.
+//! Rejections with the images in the nodes' stores.
 
 use alloc::string::String;
 
-use super::table::problems;
+use super::table::rejections;
 use crate::text::bytes;
 
-problems! {
+rejections! {
     /// A request about a stored image fails.
-    pub enum ImageProblem {
+    pub enum ImageRejection {
         /// The name, the digest or the content of an image is malformed.
         "invalid-image" (BadRequest) {
             InvalidName { text: String } => error("{text} is not an image name") remedy("write NAME or NAME:TAG"),

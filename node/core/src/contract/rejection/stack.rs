@@ -1,15 +1,15 @@
-//! Problems with a stack as a whole, and the errors that the checks before a deploy find.
+//! Rejections with a stack as a whole, and the errors that the checks before a deploy find.
 
 use alloc::string::String;
 
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
 use dunlin_gossip::model::{DnsPolicy, Protocol, ServiceKey, ServiceName, StackName};
 
-use super::table::problems;
+use super::table::rejections;
 
-problems! {
+rejections! {
     /// A stack cannot be deployed or removed.
-    pub enum StackProblem {
+    pub enum StackRejection {
         /// A service's definition can never work.
         "invalid-service" (BadRequest) {
             Contradiction { key: ServiceKey, what: String, remedy: &'static str } =>

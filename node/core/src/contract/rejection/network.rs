@@ -1,13 +1,13 @@
-//! Problems with the service network.
+//! Rejections with the service network.
 
 use dunlin_network::PoolError;
 use ipnet::Ipv4Net;
 
-use super::table::problems;
+use super::table::rejections;
 
-problems! {
+rejections! {
     /// A request about the service network fails.
-    pub enum NetworkProblem {
+    pub enum NetworkRejection {
         /// The range cannot hold the pools of the service network.
         "invalid-pool" (BadRequest) {
             InvalidPool { error: PoolError } => error("{}", error.cause()) remedy("{}", error.remedy()),

@@ -1,14 +1,14 @@
-//! Problems of the agent that got the request. The same request may work later, or on another node.
+//! Rejections of the agent that got the request. The same request may work later, or on another node.
 
 use alloc::string::String;
 
 use dunlin_gossip::engine::WriteError;
 
-use super::table::problems;
+use super::table::rejections;
 
-problems! {
+rejections! {
     /// The agent cannot serve the request now.
-    pub enum AgentProblem {
+    pub enum AgentRejection {
         /// The agent has not caught up with the cluster yet.
         "starting" (Unavailable) {
             Starting => error("this node has not synced with the cluster yet") remedy("retry in a few seconds"),
@@ -89,7 +89,7 @@ problems! {
     }
 }
 
-impl From<WriteError> for AgentProblem {
+impl From<WriteError> for AgentRejection {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::DiskFailed => Self::WriteToFailedDisk { error },

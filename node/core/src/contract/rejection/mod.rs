@@ -1,7 +1,7 @@
-//! Problems: why a request fails, and what to do about it.
+//! Rejections: why a request fails, and what to do about it.
 //!
-//! Each subject has one file here. To add a problem, add a row to the table of its subject, under an existing code if
-//! one fits. Code that reacts to a problem matches on the variant or its kind and never on the text.
+//! Each subject has one file here. To add a rejection, add a row to the table of its subject, under an existing code if
+//! one fits. Code that reacts to a rejection matches on the variant or its kind and never on the text.
 
 mod agent;
 mod image;
@@ -21,37 +21,37 @@ use core::fmt;
 
 use super::Reply;
 
-pub use agent::AgentProblem;
-pub use image::ImageProblem;
-pub use network::NetworkProblem;
-pub use node::NodeProblem;
-pub use registry::RegistryProblem;
-pub use request::RequestProblem;
-pub use service::ServiceProblem;
-pub use stack::StackProblem;
-pub use table::{Message, ProblemCode, ProblemKind};
-pub use token::TokenProblem;
-pub use volume::VolumeProblem;
+pub use agent::AgentRejection;
+pub use image::ImageRejection;
+pub use network::NetworkRejection;
+pub use node::NodeRejection;
+pub use registry::RegistryRejection;
+pub use request::RequestRejection;
+pub use service::ServiceRejection;
+pub use stack::StackRejection;
+pub use table::{Message, RejectionCode, RejectionKind};
+pub use token::TokenRejection;
+pub use volume::VolumeRejection;
 
-/// Declares [`Problem`] with one variant for each subject, and forwards its methods to the enum of that subject.
-macro_rules! problem_subjects {
+/// Declares [`Rejection`] with one variant for each subject, and forwards its methods to the enum of that subject.
+macro_rules! rejection_subjects {
     ($($(#[$doc:meta])+ $variant:ident($type:ty),)+) => {
         /// Why a request fails. It displays as `error; remedy`.
         #[derive(Clone, PartialEq, Eq, Debug)]
-        pub enum Problem {
+        pub enum Rejection {
             $($(#[$doc])+ $variant($type),)+
             /// All errors that a check found, one line each. The first gives the code and the last the remedy.
-            Several(Vec<Problem>),
+            Several(Vec<Rejection>),
         }
 
-        impl Problem {
+        impl Rejection {
             /// The codes of each subject.
-            pub const CODES: &[&[ProblemCode]] = &[$(<$type>::CODES),+];
+            pub const CODES: &[&[RejectionCode]] = &[$(<$type>::CODES),+];
 
-            fn entry(&self) -> ProblemCode {
+            fn entry(&self) -> RejectionCode {
                 match self {
-                    $(Self::$variant(problem) => problem.entry(),)+
-                    Self::Several(all) => all.first().map_or(StackProblem::CODES[0], Self::entry),
+                    $(Self::$variant(rejection) => rejection.entry(),)+
+                    Self::Several(all) => all.first().map_or(StackRejection::CODES[0], Self::entry),
                 }
             }
 
@@ -59,53 +59,53 @@ macro_rules! problem_subjects {
             #[must_use]
             pub fn message(&self) -> Message {
                 match self {
-                    $(Self::$variant(problem) => problem.message(),)+
+                    $(Self::$variant(rejection) => rejection.message(),)+
                     Self::Several(all) => join_lines(all),
                 }
             }
         }
 
-        $(impl From<$type> for Problem {
-            fn from(problem: $type) -> Self {
-                Self::$variant(problem)
+        $(impl From<$type> for Rejection {
+            fn from(rejection: $type) -> Self {
+                Self::$variant(rejection)
             }
         }
 
         impl From<$type> for Reply {
-            fn from(problem: $type) -> Self {
-                Self::Problem(problem.into())
+            fn from(rejection: $type) -> Self {
+                Self::Rejected(rejection.into())
             }
         })+
     };
 }
 
-problem_subjects! {
+rejection_subjects! {
     /// The request is malformed or ambiguous.
-    Request(RequestProblem),
+    Request(RequestRejection),
     /// The agent cannot serve the request now.
-    Agent(AgentProblem),
+    Agent(AgentRejection),
     /// A stack cannot be deployed or removed.
-    Stack(StackProblem),
+    Stack(StackRejection),
     /// A service, its rollout or one of its replicas.
-    Service(ServiceProblem),
+    Service(ServiceRejection),
     /// A node, its orders or the voters.
-    Node(NodeProblem),
+    Node(NodeRejection),
     /// A join token.
-    Token(TokenProblem),
+    Token(TokenRejection),
     /// A login at an image registry.
-    Registry(RegistryProblem),
+    Registry(RegistryRejection),
     /// A volume.
-    Volume(VolumeProblem),
+    Volume(VolumeRejection),
     /// The service network.
-    Network(NetworkProblem),
+    Network(NetworkRejection),
     /// An image in the nodes' stores.
-    Image(ImageProblem),
+    Image(ImageRejection),
 }
 
-impl Problem {
+impl Rejection {
     /// The kind, which decides the HTTP status and the exit code.
     #[must_use]
-    pub fn kind(&self) -> ProblemKind {
+    pub fn kind(&self) -> RejectionKind {
         self.entry().kind
     }
 
@@ -126,26 +126,26 @@ impl Problem {
     }
 }
 
-fn join_lines(all: &[Problem]) -> Message {
+fn join_lines(all: &[Rejection]) -> Message {
     let Some((last, others)) = all.split_last() else { return Message::default() };
     let Message { error, remedy } = last.message();
     let lines: Vec<String> = others.iter().map(ToString::to_string).chain([error]).collect();
     Message { error: lines.join("\n"), remedy }
 }
 
-impl From<Problem> for Reply {
-    fn from(problem: Problem) -> Self {
-        Self::Problem(problem)
+impl From<Rejection> for Reply {
+    fn from(rejection: Rejection) -> Self {
+        Self::Rejected(rejection)
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.message().fmt(f)
     }
 }
 
-impl core::error::Error for Problem {}
+impl core::error::Error for Rejection {}
 
 #[cfg(test)]
 mod tests {
@@ -153,17 +153,17 @@ mod tests {
 
     #[test]
     fn semicolon_in_the_input_does_not_move_the_remedy() {
-        let problem = Problem::from(RequestProblem::NotANumber { key: "tail".into(), text: "1; 2".into() });
-        assert_eq!(problem.message(), Message { error: "tail=1; 2 is not a number".into(), remedy: String::new() });
+        let rejection = Rejection::from(RequestRejection::NotANumber { key: "tail".into(), text: "1; 2".into() });
+        assert_eq!(rejection.message(), Message { error: "tail=1; 2 is not a number".into(), remedy: String::new() });
     }
 
     #[test]
     fn several_errors_have_the_first_code_and_the_last_remedy() {
-        let errors = [TokenProblem::NoUses, TokenProblem::WrongSecret];
-        let problem = Problem::check(errors).expect_err("two errors");
-        assert_eq!(problem.code(), "invalid-token-request");
-        assert_eq!(problem.kind(), ProblemKind::BadRequest);
-        let Message { error, remedy } = problem.message();
+        let errors = [TokenRejection::NoUses, TokenRejection::WrongSecret];
+        let rejection = Rejection::check(errors).expect_err("two errors");
+        assert_eq!(rejection.code(), "invalid-token-request");
+        assert_eq!(rejection.kind(), RejectionKind::BadRequest);
+        let Message { error, remedy } = rejection.message();
         assert_eq!(error, "a token with 0 uses admits no node; give at least 1\nthe token's secret is wrong");
         assert_eq!(remedy, "copy the whole token");
     }

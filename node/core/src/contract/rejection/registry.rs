@@ -1,13 +1,13 @@
-//! Problems with logins at image registries. None repeats a password, or text that may hold one.
+//! Rejections with logins at image registries. None repeats a password, or text that may hold one.
 
 use alloc::string::String;
 
-use super::table::problems;
+use super::table::rejections;
 use crate::registries::{MAX_NAME, MAX_PASSWORD};
 
-problems! {
+rejections! {
     /// A login cannot be made or removed.
-    pub enum RegistryProblem {
+    pub enum RegistryRejection {
         /// The registry's host, the user's name or the password is malformed.
         "invalid-login" (BadRequest) {
             InvalidHost => error("the registry host is invalid") remedy("write HOST or HOST:PORT, as in ghcr.io"),

@@ -1,14 +1,14 @@
-//! Problems with a node: its admission, orders and removal, and the voters.
+//! Rejections with a node: its admission, orders and removal, and the voters.
 
 use alloc::string::String;
 
 use dunlin_gossip::id::NodeId;
 
-use super::table::problems;
+use super::table::rejections;
 
-problems! {
+rejections! {
     /// A request about a node or the voters fails.
-    pub enum NodeProblem {
+    pub enum NodeRejection {
         /// The node does not belong to the cluster.
         "no-such-node" (NotFound) {
             NoSuchNode { text: String, known: String } =>

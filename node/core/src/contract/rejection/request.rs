@@ -1,13 +1,13 @@
-//! Problems with the form of a request: its path, query, body and names.
+//! Rejections with the form of a request: its path, query, body and names.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::table::problems;
+use super::table::rejections;
 
-problems! {
+rejections! {
     /// The request is malformed or ambiguous.
-    pub enum RequestProblem {
+    pub enum RequestRejection {
         /// The API has no such path.
         "no-such-route" (NotFound) {
             NoSuchRoute { method: String, path: String } =>

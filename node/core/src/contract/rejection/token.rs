@@ -1,12 +1,12 @@
-//! Problems with join tokens.
+//! Rejections with join tokens.
 
 use alloc::string::String;
 
-use super::table::problems;
+use super::table::rejections;
 
-problems! {
+rejections! {
     /// A token cannot be created, used or removed.
-    pub enum TokenProblem {
+    pub enum TokenRejection {
         /// The lifetime, label or number of uses is not allowed.
         "invalid-token-request" (BadRequest) {
             NoUses => error("a token with 0 uses admits no node") remedy("give at least 1"),
