@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ReplicaKey, Resources, Service, ServiceKey, ServiceName, Slot, VoterList};
 
@@ -109,7 +110,7 @@ fn preemptible_on(world: &World, host: &Host, priority: i32) -> Resources {
         line.priority < priority && bound.is_none_or(|bound| bound.by(priority))
     };
     let lines = world.scenario.services.iter().filter(gives_way);
-    let lesser: BTreeSet<ServiceName> = lines.filter_map(|line| ServiceName::new(&line.name).ok()).collect();
+    let lesser: BTreeSet<ServiceName> = lines.filter_map(|line| ServiceName::new(&line.name).ok()).collect_set();
     if lesser.is_empty() {
         return Resources::default();
     }

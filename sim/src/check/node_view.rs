@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dunlin_core::contract::{RolloutOrder, WaitReason};
 use dunlin_core::view::KnownNode;
 use dunlin_core::{Node, query};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::{Actor, Generation, NodeId};
 use dunlin_gossip::model::{
@@ -64,7 +65,7 @@ pub(crate) fn refuses(node: &Node, me: NodeId, replica: &ReplicaKey, now: Instan
 pub(crate) fn waiting(node: &Node) -> BTreeMap<String, String> {
     let rows = query::allocations(node).into_iter();
     let waiting = rows.filter(|row| row.reason.as_deref().is_some_and(WaitReason::is_blocking));
-    waiting.map(|row| (row.replica, row.detail)).collect()
+    waiting.map(|row| (row.replica, row.detail)).collect_map()
 }
 
 /// The node's view of another node, if it knows that node.
@@ -108,7 +109,7 @@ pub(crate) fn ready<'a>(node: &'a Node, service: &ServiceKey) -> impl Iterator<I
 /// The members that are down or have left, in the node's view.
 pub(crate) fn gone(node: &Node) -> BTreeSet<NodeId> {
     let is_gone = |state| matches!(state, Some(MemberState::Down | MemberState::Left));
-    node.view().nodes().iter().filter(|(_, known)| is_gone(known.state)).map(|(id, _)| *id).collect()
+    node.view().nodes().iter().filter(|(_, known)| is_gone(known.state)).map(|(id, _)| *id).collect_set()
 }
 
 /// Counts the node's leftover records: tombstones, results of jobs that are no longer wanted, and records about nodes
@@ -134,7 +135,7 @@ pub(crate) fn is_cordoned(node: &Node, about: NodeId) -> bool {
 
 /// The keys of the taints of `about`, in the node's view.
 pub(crate) fn taints(node: &Node, about: NodeId) -> BTreeSet<String> {
-    node.view().orders_of(about).taints.iter().map(|taint| taint.key.clone()).collect()
+    node.view().orders_of(about).taints.iter().map(|taint| taint.key.clone()).collect_set()
 }
 
 /// True if the node sees labels or taints that operators gave to `about`.
@@ -214,7 +215,7 @@ pub(crate) fn has_failed(node: &Node, service: &ServiceKey) -> bool {
 pub(crate) fn open_slots(node: &Node, service: &ServiceKey) -> BTreeSet<Slot> {
     let view = node.view();
     let Some(force) = view.services().get(service) else { return BTreeSet::new() };
-    let done: BTreeSet<Slot> = view.finished(service).map(|end| end.replica.slot).collect();
+    let done: BTreeSet<Slot> = view.finished(service).map(|end| end.replica.slot).collect_set();
     let is_open = |slot: &Slot| !done.contains(slot);
     let replica = |slot| ReplicaKey { service: service.clone(), slot };
     match force.service.mode {
@@ -222,7 +223,7 @@ pub(crate) fn open_slots(node: &Node, service: &ServiceKey) -> BTreeSet<Slot> {
         Mode::Job(_) if has_failed(node, service) => BTreeSet::new(),
         Mode::Job(job) => {
             let at_once = if job.parallelism == 0 { job.completions } else { job.parallelism };
-            (1..=job.completions).map(Slot::Number).filter(is_open).take(at_once as usize).collect()
+            (1..=job.completions).map(Slot::Number).filter(is_open).take(at_once as usize).collect_set()
         }
         Mode::GlobalJob(_) => {
             let mut candidates = view.candidates();
@@ -231,9 +232,9 @@ pub(crate) fn open_slots(node: &Node, service: &ServiceKey) -> BTreeSet<Slot> {
                 let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
                 placement::misfit(&waiting, candidate).is_none_or(|misfit| !misfit.is_permanent())
             });
-            candidates.iter().map(|candidate| Slot::Node(candidate.node)).filter(is_open).collect()
+            candidates.iter().map(|candidate| Slot::Node(candidate.node)).filter(is_open).collect_set()
         }
-        Mode::Cron(_) => view.open_runs(service).filter(|slot| wants(node, &replica(*slot))).collect(),
+        Mode::Cron(_) => view.open_runs(service).filter(|slot| wants(node, &replica(*slot))).collect_set(),
     }
 }
 
@@ -265,7 +266,7 @@ pub(crate) fn suits(node: &Node, replica: &ReplicaKey, spec: &ServiceSpec) -> BT
     let mix = node.view().mix();
     let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let misfits = ledger.misfits(&WaitingReplica { replica, spec, refused_by: &[] });
-    candidates.iter().zip(misfits).filter(|(_, misfit)| misfit.is_none()).map(|(c, _)| c.node).collect()
+    candidates.iter().zip(misfits).filter(|(_, misfit)| misfit.is_none()).map(|(c, _)| c.node).collect_set()
 }
 
 /// Any service that is in force on the node.

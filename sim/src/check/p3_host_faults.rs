@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_core::query;
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::ReplicaKey;
 
 use super::Broken;
@@ -22,13 +23,16 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     }
     // Whether a slow disk hangs is a matter of degree.
     let slow = world.hosts.iter().filter(|host| host.disk.slower >= 10 * SECOND);
-    let may_hang: BTreeSet<String> = slow.map(|host| format!("disk-hung:{}", host.id)).collect();
+    let may_hang: BTreeSet<String> = slow.map(|host| format!("disk-hung:{}", host.id)).collect_set();
     for host in world.checked_hosts() {
         let Some(node) = host.node.as_deref() else { continue };
         let problems = query::host_problems(node);
         let name = |key: &str, reason| format!("{reason}:{}", key.rsplit(':').next().unwrap_or_default());
-        let listed: BTreeSet<String> =
-            problems.iter().map(|row| name(&row.key, &row.reason)).filter(|fault| !may_hang.contains(fault)).collect();
+        let listed: BTreeSet<String> = problems
+            .iter()
+            .map(|row| name(&row.key, &row.reason))
+            .filter(|fault| !may_hang.contains(fault))
+            .collect_set();
         if listed != faults {
             let detail = format!("host {} lists the faults {listed:?}, and the true ones are {faults:?}", host.no);
             return Err(Broken { invariant: "p3-host-faults", about: Subjects::of_hosts([host.no]), detail });

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{Mode, ReplicaKey, RestartCondition, Service, ServiceKey, Slot};
 
 use super::{Broken, p3_dependencies, p5_jobs, p5_rollouts};
@@ -23,17 +24,17 @@ fn wanted_at_end(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
 
 /// The services and lost replicas that are still wanted at the end of a run. Cron runs have their own limit.
 pub(super) fn still_wanted(world: &World) -> Wanted {
-    let services: BTreeMap<_, _> = wanted_at_end(world).into_iter().collect();
+    let services: BTreeMap<_, _> = wanted_at_end(world).into_iter().collect_map();
     let is_wanted = |replica: &&ReplicaKey| {
         services.get(&replica.service).is_some_and(|service| {
             let is_run = expected::is_cron(service.mode);
             !is_run && expected::is_wanted(service.mode, replica.slot) && !p5_jobs::is_done(world, replica, service)
         })
     };
-    let replicas = world.truth.lost().filter(is_wanted).cloned().collect();
+    let replicas = world.truth.lost().filter(is_wanted).cloned().collect_set();
     let has_any = |(_, service): &(ServiceKey, Arc<Service>)| service.mode.count() != Some(0);
     let at_version = |(key, service): (ServiceKey, Arc<Service>)| (key, Behaviour::of(&service.spec.workload).version);
-    Wanted { replicas, services: services.into_iter().filter(has_any).map(at_version).collect() }
+    Wanted { replicas, services: services.into_iter().filter(has_any).map(at_version).collect_map() }
 }
 
 /// Checks that every wanted replica is ready at its version, unless no host has room for it.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{ReplicaKey, ServiceSpec, WHOLE_DEVICE};
 use dunlin_placement::Room;
 
@@ -92,7 +93,7 @@ fn find_excess_replicas(world: &World, no: HostNo, replica: &ReplicaKey) -> Opti
     let mine = running(world, no).find(|process| process.replica == *replica)?;
     let most = specification(world, mine)?.placing.max_per_node?;
     let all = running(world, no).map(|process| &process.replica).filter(|other| other.service == replica.service);
-    let kept: BTreeSet<&ReplicaKey> = all.filter(|other| node_view::owns(node, other, host.id)).collect();
+    let kept: BTreeSet<&ReplicaKey> = all.filter(|other| node_view::owns(node, other, host.id)).collect_set();
     let text = || format!("room to {} replicas of {}, but {most} per node is the limit", kept.len(), replica.service);
     (kept.len() > most as usize).then(text)
 }

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, Slot};
 
 use super::{Broken, p5_jobs, p5_rollouts, p7_share};
@@ -25,7 +26,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let version = Behaviour::of(&service.spec.workload).version;
         (key, (service, version))
     };
-    let wanted: BTreeMap<_, _> = expected::wanted(world).into_iter().map(versioned).collect();
+    let wanted: BTreeMap<_, _> = expected::wanted(world).into_iter().map(versioned).collect_map();
     let blocked_rollouts = p5_rollouts::blocked_rollouts(world);
     for (replica, all) in &world.truth.runs {
         let runs: Vec<_> = all.iter().filter(|run| world.is_managed(run.host)).collect();

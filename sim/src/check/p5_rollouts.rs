@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use dunlin_core::Node;
 use dunlin_core::query::{self, RolloutRow};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{FailureAction, Mode, Promotion, ReplicaKey, Service, ServiceKey, Slot, UpdateOrder};
 
 use super::{Broken, p3_dependencies};
@@ -48,12 +49,12 @@ pub(super) fn blocked_rollouts(world: &World) -> BTreeSet<ServiceKey> {
     let has_rollout = |service: &ServiceKey| node.is_some_and(|node| node.view().rollout(service).is_some());
     let rows = node.filter(|_| wanted.iter().any(|(service, _)| has_rollout(service))).map(query::rollouts);
     let waiting = rows.into_iter().flatten().filter(|row| BLOCKED.contains(&row.state.as_str()));
-    let waiting: BTreeSet<String> = waiting.map(|row| row.service).collect();
+    let waiting: BTreeSet<String> = waiting.map(|row| row.service).collect_set();
     let is_blocked = |(service, wanted): &(ServiceKey, Arc<Service>)| {
         let waits = has_rollout(service) && waiting.contains(&service.to_string());
         waits || Behaviour::of(&wanted.spec.workload).is_bad() || p3_dependencies::waits(world, service, wanted)
     };
-    wanted.into_iter().filter(is_blocked).map(|(service, _)| service).collect()
+    wanted.into_iter().filter(is_blocked).map(|(service, _)| service).collect_set()
 }
 
 /// True if a slot of a blocked rollout may have these processes.

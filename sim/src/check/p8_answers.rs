@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Answer, Data, Fqdn, QueryType, Zone};
@@ -59,7 +60,7 @@ fn answered(zone: &Zone, service: &ServiceKey) -> BTreeSet<IpAddr> {
     match zone.answer(&name, QueryType::A, &mut Seed(0).rng()) {
         Answer::Found { answers, .. } => {
             let address = |data| if let Data::Address(address) = data { Some(address) } else { None };
-            answers.into_iter().filter_map(|record| address(record.data)).collect()
+            answers.into_iter().filter_map(|record| address(record.data)).collect_set()
         }
         Answer::NoData(_) | Answer::NoName(_) | Answer::NotOurs => BTreeSet::new(),
     }

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, ReplicaKey, Slot};
 use dunlin_gossip::rng::Rng;
@@ -156,9 +157,9 @@ impl World {
         let newcomers: BTreeSet<HostNo> =
             hosts.iter().copied().filter(|no| !self.hosts[*no as usize].is_admitted).collect();
         hosts.retain(|no| !newcomers.contains(no));
-        let ids: BTreeMap<HostNo, NodeId> = hosts.iter().map(|no| (*no, self.hosts[*no as usize].id)).collect();
+        let ids: BTreeMap<HostNo, NodeId> = hosts.iter().map(|no| (*no, self.hosts[*no as usize].id)).collect_map();
         let knows: BTreeMap<HostNo, BTreeSet<NodeId>> =
-            hosts.iter().map(|no| (*no, self.hosts[*no as usize].disk.image.roster())).collect();
+            hosts.iter().map(|no| (*no, self.hosts[*no as usize].disk.image.roster())).collect_map();
         let are_connected = |a: &HostNo, b: &HostNo| knows[a].contains(&ids[b]) || knows[b].contains(&ids[a]);
         let mut largest = BTreeSet::new();
         while let Some(first) = hosts.pop_first() {
@@ -181,7 +182,7 @@ impl World {
     /// Starts the calm phase. All faults in the core end, and all other hosts are cut off and paused forever. The core
     /// must then converge without help, as in TigerBeetle's liveness mode.
     pub(super) fn calm(&mut self, core: Vec<HostNo>) {
-        let core = self.connected_by_roster(core.into_iter().collect());
+        let core = self.connected_by_roster(core.into_iter().collect_set());
         let rest: Vec<HostNo> = self.hosts.iter().map(|host| host.no).filter(|no| !core.contains(no)).collect();
         self.net.heal();
         self.net.conditions = crate::world::net::Conditions::default();

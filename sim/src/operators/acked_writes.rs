@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::{RecordId, WireVersion};
 
@@ -45,7 +46,7 @@ impl World {
             let detail = format!("host {by} acknowledges a write that is not on its own disk: {durable_on:?}");
             self.violation("p2-durability", Subjects::of_hosts([by]), detail);
         }
-        let distinct: BTreeSet<&NodeId> = durable_on.iter().collect();
+        let distinct: BTreeSet<&NodeId> = durable_on.iter().collect_set();
         if distinct.len() != durable_on.len() {
             let detail = format!("host {by} lists a node twice among the disks of a write: {durable_on:?}");
             self.violation("p2-durability", Subjects::of_hosts([by]), detail);
@@ -74,7 +75,7 @@ impl World {
     pub(crate) fn count_holders(&mut self) {
         let Self { hosts, operator, .. } = self;
         for write in &mut operator.acked_writes {
-            write.holders = hosts.iter_mut().filter_map(|host| write.is_on(host).then_some(host.no)).collect();
+            write.holders = hosts.iter_mut().filter_map(|host| write.is_on(host).then_some(host.no)).collect_set();
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{
     Cron, HealthCheck, Job, Mode, PortSpec, Prefer, Probe, Protocol, Resources, RestartCondition, RestartPolicy,
     RolloutPolicy, Service, ServiceKey, ServiceName, ServiceSpec, StackName, StopPolicy,
@@ -100,5 +101,5 @@ pub(crate) fn file(
 pub(crate) fn policies(lines: &[ServiceLine], hosts: u32) -> BTreeMap<ServiceName, RolloutPolicy> {
     let policies = lines.iter().map(|line| (line, line.rollout_among(hosts)));
     let stated = policies.filter(|(_, policy)| *policy != RolloutPolicy::default());
-    stated.filter_map(|(line, policy)| Some((service_key(&line.name)?.service, policy))).collect()
+    stated.filter_map(|(line, policy)| Some((service_key(&line.name)?.service, policy))).collect_map()
 }

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use dunlin_gossip::collect::CollectOrdered;
 use serde::{Deserialize, Serialize};
 
 use super::ReportInput;
@@ -204,7 +205,7 @@ pub(super) fn text(input: &ReportInput<'_>) -> serde_json::Result<String> {
     };
     let document = Document {
         runs: Cow::Borrowed(input.outcomes),
-        distributions: input.distributions.iter().map(times).collect(),
+        distributions: input.distributions.iter().map(times).collect_map(),
         shown_seed: input.shown.seed,
         command: input.command(input.shown.seed),
         quiet_from_s: seconds(recording.quiet_from),

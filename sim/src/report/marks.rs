@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_gossip::collect::CollectOrdered;
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Action, Crash, HostFault, Step, Target};
@@ -145,7 +146,7 @@ fn undoes(next: &Action, action: &Action) -> bool {
 fn share_a_host(some: &Target, others: &Target) -> bool {
     let named = |target: &Target| -> BTreeSet<HostNo> {
         match target {
-            Target::Hosts(hosts) => hosts.iter().copied().collect(),
+            Target::Hosts(hosts) => hosts.iter().copied().collect_set(),
             Target::Count(_) | Target::Zone(_) => BTreeSet::new(),
         }
     };

@@ -1,5 +1,5 @@
-//! The actions of a timeline: deploy, scale, remove, crash, restart, cut, heal, host faults, calm and others. An action only
-//! describes what happens. `timeline` has its notation, and the `fault` and `operators` modules carry it out.
+//! The actions of a timeline: deploy, scale, remove, crash, restart, cut, heal, host faults, calm and others. An
+//! action only describes what happens. `timeline` has its notation, and `fault` and `operators` carry it out.
 
 use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::Ratio;
@@ -33,6 +33,13 @@ pub struct Step {
     pub at: Nanos,
     /// The action to run.
     pub action: Action,
+}
+
+impl Step {
+    /// Sorts steps by time. Steps at the same time keep their order.
+    pub(crate) fn sort(steps: &mut [Self]) {
+        steps.sort_by_key(|step| step.at);
+    }
 }
 
 /// A fault or an operator's request.

@@ -156,7 +156,7 @@ impl Scenario {
         let mut scenario = self.clone();
         if let Some(churn) = scenario.churn.take() {
             scenario.timeline.extend(churn.steps(scenario.hosts, &host_names(&scenario.nodes), seed));
-            scenario.timeline.sort_by_key(|step| step.at);
+            Step::sort(&mut scenario.timeline);
         }
         scenario
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use dunlin_compose::{ParseOptions, Project, Source};
 use dunlin_core::storage::{Cluster, Deploy, LocalPath, Survey};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::Waves;
 
 use super::model::line;
@@ -69,7 +70,7 @@ fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Pr
     let deploy = Deploy::new(
         crate::operators::stack(),
         project.services.clone(),
-        paths.collect(),
+        paths.collect_map(),
         &Default::default(),
         &cluster,
     );

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{Mode, RolloutPolicy, Service, ServiceSpec, Strategy};
 
 use super::churn::FASTER;
@@ -54,7 +55,7 @@ pub(super) fn nodes(value: &Value<'_>) -> Result<Vec<NodeLine>, String> {
 
 /// Numbers the zones that a list names. If only some nodes have a zone, the others form one more zone.
 fn zones(file: &str, places: &[list::Place]) -> Result<BTreeMap<String, u32>, String> {
-    let names: BTreeSet<String> = places.iter().map(|place| place.zone.clone()).collect();
+    let names: BTreeSet<String> = places.iter().map(|place| place.zone.clone()).collect_set();
     if names.iter().all(String::is_empty) {
         return Ok(BTreeMap::new());
     }

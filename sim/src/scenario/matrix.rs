@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_gossip::collect::CollectOrdered;
+
 use super::decimal::parse_scaled;
 use crate::world::queue::Nanos;
 
@@ -170,7 +172,7 @@ fn fill_missing(round_trips: &[Option<Nanos>], size: usize) -> Option<(Vec<Nanos
 /// Maps each host to the first recorded machine with the same name. Returns `None` if no name matches.
 pub(super) fn by_name(hosts: &[Option<String>], machines: &[impl AsRef<str>]) -> Option<Vec<Option<usize>>> {
     let numbers: BTreeMap<&str, usize> =
-        machines.iter().enumerate().rev().map(|(number, name)| (name.as_ref(), number)).collect();
+        machines.iter().enumerate().rev().map(|(number, name)| (name.as_ref(), number)).collect_map();
     let found: Vec<Option<usize>> = hosts.iter().map(|name| numbers.get(name.as_deref()?).copied()).collect();
     found.iter().any(Option::is_some).then_some(found)
 }

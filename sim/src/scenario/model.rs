@@ -145,7 +145,9 @@ fn difference(base: &Json, value: Json) -> Option<Json> {
         (base, value) if *base == value => None,
         (Json::Object(base), Json::Object(fields)) if fields.keys().eq(base.keys()) => {
             let differing = |(key, value)| Some((String::clone(&key), difference(&base[&key], value)?));
-            Some(Json::Object(fields.into_iter().filter_map(differing).collect()))
+            let mut patch = Object::new();
+            patch.extend(fields.into_iter().filter_map(differing));
+            Some(Json::Object(patch))
         }
         (_, value) => Some(value),
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{DeviceGroup, ExtraCapacity, NodeName, Resources, Taint};
 
 use super::notation::{BOOLEAN, BYTES, MAX_ZONES, QUOTED, U32, U64, quoted, zone_letter, zone_number};
@@ -161,8 +162,8 @@ pub(super) fn set_nodes(scenario: &mut Scenario, mut nodes: Vec<NodeLine>, list:
 fn assign_zones(nodes: &mut [NodeLine], list: &Value<'_>) -> Result<(), String> {
     let mut zones = zone_names(nodes);
     let unplaced = nodes.iter().filter(|line| line.zone.is_none()).filter_map(|line| line.labels.get(ZONE));
-    let names: BTreeSet<String> = unplaced.filter(|name| !zones.contains_key(*name)).cloned().collect();
-    let taken = nodes.iter().filter_map(|line| line.zone).collect();
+    let names: BTreeSet<String> = unplaced.filter(|name| !zones.contains_key(*name)).cloned().collect_set();
+    let taken = nodes.iter().filter_map(|line| line.zone).collect_set();
     let others = number_zones_except(&names, taken);
     zones.extend(others.ok_or_else(|| list.error(&format!("must have at most {MAX_ZONES} zones")))?);
     for line in nodes {
@@ -180,7 +181,7 @@ fn assign_zones(nodes: &mut [NodeLine], list: &Value<'_>) -> Result<(), String> 
 /// Returns the numbers of the zones that have a name other than their letter.
 pub(super) fn zone_names(nodes: &[NodeLine]) -> BTreeMap<String, u32> {
     let named = nodes.iter().filter_map(|line| Some((line.labels.get(ZONE)?.clone(), line.zone?)));
-    named.filter(|(name, _)| zone_number(name).is_none()).collect()
+    named.filter(|(name, _)| zone_number(name).is_none()).collect_map()
 }
 
 /// Returns the name of each listed host, in order. An unnamed host is `None`.

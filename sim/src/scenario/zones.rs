@@ -99,7 +99,11 @@ pub fn number_zones(names: &BTreeSet<String>) -> Option<BTreeMap<String, u32>> {
 pub(super) fn number_zones_except(names: &BTreeSet<String>, mut taken: BTreeSet<u32>) -> Option<BTreeMap<String, u32>> {
     taken.extend(names.iter().filter_map(|name| zone_number(name)));
     let mut left = (0..MAX_ZONES).filter(|zone| !taken.contains(zone));
-    names.iter().map(|name| Some((name.clone(), zone_number(name).or_else(|| left.next())?))).collect()
+    let mut zones = BTreeMap::new();
+    for name in names {
+        zones.insert(name.clone(), zone_number(name).or_else(|| left.next())?);
+    }
+    Some(zones)
 }
 
 #[cfg(test)]

@@ -141,7 +141,7 @@ impl Draw {
         self.push(calm, Action::Calm { core: fixed(core) });
         let mut timeline = std::mem::take(&mut self.steps);
         timeline.retain(|step| step.at <= calm);
-        timeline.sort_by_key(|step| step.at);
+        Step::sort(&mut timeline);
         Scenario {
             name: "swarm".to_owned(),
             about: format!("drawn by seed {seed}"),

@@ -1,5 +1,5 @@
-//! Simulates joins. As in real agents (`gossip/transport/src/limits.rs` and `join.rs`), a seed serves a few newcomers at a
-//! time while the others wait, and its reply takes longer the more members there are.
+//! Simulates joins. As in real agents (`gossip/transport/src/limits.rs` and `join.rs`), a seed serves a few newcomers
+//! at a time while the others wait, and its reply takes longer the more members there are.
 //!
 //! The core decides who is admitted. Real agents reject a newcomer after the join timeout. This module does not,
 //! because the newcomer would retry at once. A newcomer changes seeds only if its seed exits or pauses that long.

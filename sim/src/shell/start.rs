@@ -34,7 +34,7 @@ use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::past::Past;
 use crate::world::past_records::{
-    DEPLOYED, anonymous_actor, before, close_hours, generation, header, home, roster, voters,
+    DEPLOYED, anonymous_actor, before, by_slot, close_hours, generation, header, home, roster, voters,
 };
 use crate::world::workload::{Effect, ProcessStep};
 
@@ -59,7 +59,7 @@ pub(super) fn build_past(world: &mut World) -> Past {
     }
     orders.into_iter().for_each(|record| held.restore(record));
     close_hours(&world.hosts, &mut held);
-    let records = held.snapshot().records().map(|record| (record.slot(), record.clone())).collect();
+    let records = by_slot(held.snapshot().records().cloned().collect());
     let base = base(&world.hosts, held);
     Past::new(records, base, deployed)
 }

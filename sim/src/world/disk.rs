@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{Boot, PersistOp, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::rng::Rng;
@@ -38,8 +39,7 @@ impl Image {
 
     /// Parses records and indexes them by slot.
     pub(crate) fn base_of(records: &[Vec<u8>]) -> BTreeMap<Vec<u8>, Record> {
-        let records = records.iter().filter_map(|bytes| Record::read(bytes).ok());
-        records.map(|record| (record.slot(), record)).collect()
+        records.iter().filter_map(|bytes| Record::read(bytes).ok()).map(|record| (record.slot(), record)).collect_map()
     }
 
     fn apply(&mut self, op: PersistOp) {
@@ -91,8 +91,8 @@ impl Image {
                 all.iter().filter(move |record| record.id().class == Class::GrowOnly && record.id().kind == kind);
             records.filter_map(|record| record.id().key.first_chunk::<16>().map(|key| NodeId(*key)))
         };
-        let removed: BTreeSet<NodeId> = of(Kind::REMOVAL).collect();
-        of(Kind::ROSTER).filter(|node| !removed.contains(node)).collect()
+        let removed: BTreeSet<NodeId> = of(Kind::REMOVAL).collect_set();
+        of(Kind::ROSTER).filter(|node| !removed.contains(node)).collect_set()
     }
 
     /// Persists a new generation and returns what the next boot starts from.

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_gossip::collect::CollectOrdered;
 use serde::{Deserialize, Serialize};
 
 use crate::world::host::Host;
@@ -22,7 +23,7 @@ pub(crate) struct HostNames {
 impl HostNames {
     pub(crate) fn new(hosts: &[Host]) -> Self {
         let names = distinct(hosts.iter().map(|host| host.first_name().to_string()));
-        Self { names, ids: hosts.iter().map(|host| (format!("{:?}", host.id), host.no)).collect() }
+        Self { names, ids: hosts.iter().map(|host| (format!("{:?}", host.id), host.no)).collect_map() }
     }
 
     /// The number of hosts.

@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 
 use dunlin_core::Node;
 use dunlin_core::contract::RouteReport;
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeHeader, NodeNetwork, ServiceKey, TunnelInfo, TunnelKind};
 use dunlin_network::HostPlan;
@@ -35,7 +36,7 @@ impl Rules {
         let routes =
             plan.peers.iter().flat_map(|peer| peer.subnets.iter().map(|subnet| (*subnet, peer.node))).collect();
         let names = map.services.iter().filter_map(|(key, service)| Some((key.clone(), service.virtual_address?)));
-        Some(Self { routes, names: names.collect(), plan })
+        Some(Self { routes, names: names.collect_map(), plan })
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use dunlin_core::contract::{NodeConfig, Outputs};
 use dunlin_core::{Base, Node};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::Boot;
 use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
@@ -38,7 +39,7 @@ impl Past {
             NameChange::Service { service, instances, .. } => Some((service.clone(), Reported::of(instances))),
             _ => None,
         });
-        let reported = reported.collect();
+        let reported = reported.collect_map();
         Self { records: Arc::new(records), base, common: OnceLock::new(), deployed, reported }
     }
 

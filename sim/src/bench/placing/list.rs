@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -110,7 +111,7 @@ fn place(row: &Row<'_>) -> Result<Place, String> {
     Ok(Place {
         name: named.map(name).transpose()?,
         zone: row.text("zone").unwrap_or_default().to_owned(),
-        labels: labels.collect(),
+        labels: labels.collect_map(),
     })
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{
     Affinity, Constraint, ConstraintOp, DeviceGroup, DeviceRequest, ExtraCapacity, FailureAction, Job, Mode, PortRange,
     Preemptible, Prefer, Resources, RolloutPolicy, ServiceName, Skew, Strategy, TaintEffect, WHOLE_DEVICE,
@@ -44,7 +45,7 @@ pub(super) fn vary_hosts(scenario: &mut Scenario, mut rng: Rng) {
         name: None,
         capacity,
         supply: ExtraCapacity::default(),
-        labels: labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+        labels: labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect_map(),
         zone: None,
         ordered: InitialOrders::default(),
     };
@@ -196,7 +197,7 @@ pub(super) fn add_taints_and_labels(scenario: &mut Scenario, mut rng: Rng) {
         }
     }
     // The calm phase must remain the last step.
-    scenario.timeline.sort_by_key(|step| step.at);
+    Step::sort(&mut scenario.timeline);
 }
 
 /// Gives half of the services that have canaries two or three canaries, up to their replica count.
@@ -258,7 +259,7 @@ pub(super) fn add_undo(scenario: &mut Scenario, mut rng: Rng) {
         scenario.timeline.push(Step { at, action });
     }
     // The calm phase must remain the last step.
-    scenario.timeline.sort_by_key(|step| step.at);
+    Step::sort(&mut scenario.timeline);
 }
 
 #[cfg(test)]

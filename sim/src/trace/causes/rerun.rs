@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dunlin_core::contract::Output;
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, Slot};
@@ -58,8 +59,12 @@ impl World {
         let mut tracker = CauseTracker {
             since: scopes.iter().map(|scope| scope.since).min().unwrap_or(0),
             names: HostNames::new(&self.hosts),
-            replicas: scopes.iter().flat_map(|of| &of.replicas).map(|of| (of.clone(), History::default())).collect(),
-            hosts: scopes.iter().flat_map(|of| &of.hosts).map(|of| (*of, History::default())).collect(),
+            replicas: scopes
+                .iter()
+                .flat_map(|of| &of.replicas)
+                .map(|of| (of.clone(), History::default()))
+                .collect_map(),
+            hosts: scopes.iter().flat_map(|of| &of.hosts).map(|of| (*of, History::default())).collect_map(),
             ..CauseTracker::default()
         };
         tracker.record_locations(self.now, &self.truth);
@@ -167,11 +172,11 @@ fn changed_answers(answers: &Answers, by: HostNo, replica: &ReplicaKey, change: 
     let has_others = instances.iter().any(|of| !of.is_suspect)
         || answers.by(by, service, ..).any(|place| places.is_some_and(|told| !told.contains(place)));
     let answered = instances.iter().filter(|of| of.slot == replica.slot && !(of.is_suspect && has_others));
-    let now: BTreeSet<NodeId> = answered.map(|of| of.node).collect();
+    let now: BTreeSet<NodeId> = answered.map(|of| of.node).collect_set();
     let of_slot = |(slot, node): &(Slot, NodeId)| (*slot == replica.slot).then_some(*node);
     let mut nodes: BTreeSet<NodeId> = match places {
-        Some(places) => places.iter().filter_map(of_slot).collect(),
-        None => answers.by(by, service, ..).filter_map(of_slot).collect(),
+        Some(places) => places.iter().filter_map(of_slot).collect_set(),
+        None => answers.by(by, service, ..).filter_map(of_slot).collect_set(),
     };
     nodes.extend(&now);
     let told = nodes.into_iter().map(|node| (node, now.contains(&node)));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::Node;
 use dunlin_core::contract::{Event as CoreEvent, EventReason};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ReplicaKey, ServiceKey, Slot};
@@ -154,7 +155,7 @@ impl World {
 
     fn sample_replicas(&self, series: &mut Series) {
         let services: BTreeMap<ServiceKey, Mode> =
-            expected::wanted(self).into_iter().map(|(key, service)| (key, service.mode)).collect();
+            expected::wanted(self).into_iter().map(|(key, service)| (key, service.mode)).collect_map();
         let mut due = self.due(&services);
         let mut running = 0;
         let mut ready = 0;
@@ -188,7 +189,7 @@ impl World {
         let commonest = self.states().into_values().max_by_key(|(nodes, _)| *nodes);
         let Some((_, node)) = commonest else { return BTreeMap::new() };
         let jobs = services.iter().filter(|(_, mode)| mode.job().is_some());
-        jobs.map(|(service, _)| (service.clone(), node_view::open_slots(node, service))).collect()
+        jobs.map(|(service, _)| (service.clone(), node_view::open_slots(node, service))).collect_map()
     }
 
     /// Maps each state hash to the number of nodes that hold it and one of those nodes.
