@@ -1,5 +1,7 @@
 //! `dunlin agent`: merges the command line and the configuration file into settings, and runs the agent.
 
+mod logging;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
@@ -69,14 +71,7 @@ struct ConfigFile {
 
 pub(super) fn run(args: &Agent, data_dir: &Path) -> CommandResult {
     let settings = settings(args, data_dir)?;
-    tracing_subscriber::fmt()
-        .with_env_filter(
-            tracing_subscriber::EnvFilter::try_from_env("DUNLIN_LOG")
-                .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info,hickory_proto=error")),
-        )
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
-        .init();
+    logging::start();
     dunlin_agent::run(settings).map_err(|error| match &error {
         dunlin_agent::AgentError::Setup(setup) => setup_failure(setup),
         other => Failure::failed(other.to_string()),
