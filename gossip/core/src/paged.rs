@@ -193,8 +193,8 @@ impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
                 self.firsts.insert(page + 1, rest[0].0.clone());
                 self.pages.insert(page + 1, Arc::new(rest));
                 if place > full / 2 {
-                    page = page + 1;
-                    place = place - full / 2;
+                    page += 1;
+                    place -= full / 2;
                 }
             }
             Some(_) | None => {}

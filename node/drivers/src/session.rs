@@ -419,7 +419,7 @@ mod tests {
             match receiver.recv().await.unwrap() {
                 ExecOutput::Stdout(piece) => heard += piece.len(),
                 ExecOutput::Ended { code, .. } => break code,
-                other => panic!("{other:?}"),
+                ExecOutput::Stderr(piece) => panic!("on standard error: {piece:?}"),
             }
         };
         assert_eq!((heard, code), (60_000, 3));

@@ -167,8 +167,8 @@ async fn packets_pass_while_twenty_megabytes_flow() {
             if open >= MAX_FRAME as u64 {
                 let content: Vec<u8> = vec![u8::try_from(sent).unwrap(); MAX_FRAME];
                 a.net.send_frame(link, content.into(), FrameClass::Sync);
-                open = open - MAX_FRAME as u64;
-                sent = sent + 1;
+                open -= MAX_FRAME as u64;
+                sent += 1;
                 net.send_packet(to, vec![1; 60]);
             } else {
                 let credit = |e| if let NetEvent::Credit { bytes, .. } = e { Some(bytes) } else { None };

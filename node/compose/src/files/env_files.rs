@@ -81,11 +81,11 @@ impl Files<'_> {
         self.charge(Cost::of_text(&text), named, log)?;
         let file = log.register_file(path);
         let Some(format) = get("format") else {
-            dotenv::read(&*text, file, given, &mut self.expansion_budget, found, log);
+            dotenv::read(&text, file, given, &mut self.expansion_budget, found, log);
             return Some(());
         };
         match format.text(log, FORMAT)? {
-            "raw" => dotenv::read_raw(&*text, file, given, found, log),
+            "raw" => dotenv::read_raw(&text, file, given, found, log),
             other => format.error(log, format!("{} is not a supported format", quoted(other)), FORMAT),
         }
         Some(())

@@ -105,14 +105,7 @@ impl Files<'_> {
         let mut found = VariableMap::new();
         for (text, path) in texts {
             self.charge(Cost::of_text(&text), at, log)?;
-            dotenv::read(
-                &*text,
-                log.register_file(&path),
-                scope.variables,
-                &mut self.expansion_budget,
-                &mut found,
-                log,
-            );
+            dotenv::read(&text, log.register_file(&path), scope.variables, &mut self.expansion_budget, &mut found, log);
         }
         Some(found)
     }

@@ -12,7 +12,7 @@ fn garbage_packets_and_frames_change_nothing() {
         let mut bytes: Vec<u8> = (0..length).map(|_| rng.next_u64().to_le_bytes()[0]).collect();
         if let [version, flags, ..] = &mut bytes[..] {
             *version = 1;
-            *flags = *flags & 7;
+            *flags &= 7;
         }
         let link = world.gossip(1).links().next().map_or(LinkId(0), |(link, _)| link);
         world.input(Duration::ZERO, 1, GossipInput::Packet { from: node(2), bytes: bytes.clone() });
