@@ -38,8 +38,8 @@ raw_content! {
 
 /// The outcome of a check of `GET /v1/doctor`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase", from = "String")]
-#[schemars(!from)]
+#[serde(rename_all = "lowercase", from = "String", into = "String")]
+#[schemars(!from, !into)]
 pub enum Verdict {
     /// Nothing is wrong.
     Ok,
@@ -48,7 +48,6 @@ pub enum Verdict {
     /// Something does not work.
     Fail,
     /// A verdict of a newer agent.
-    #[serde(untagged)]
     #[schemars(skip)]
     Other(String),
 }
@@ -63,6 +62,12 @@ impl Verdict {
             Self::Fail => "fail",
             Self::Other(text) => text,
         }
+    }
+}
+
+impl From<Verdict> for String {
+    fn from(verdict: Verdict) -> Self {
+        verdict.as_str().to_owned()
     }
 }
 

@@ -100,6 +100,12 @@ mod tests {
     }
 
     #[test]
+    fn schema_of_a_verdict_has_only_the_known_ones() {
+        let document = openapi_document();
+        assert_eq!(document["components"]["schemas"]["Verdict"]["oneOf"].as_array().map(Vec::len), Some(3));
+    }
+
+    #[test]
     fn event_stream_has_the_schema_of_its_events() {
         let document = openapi_document();
         let stream = &document["paths"]["/v1/events"]["get"]["responses"]["200"]["content"]["text/event-stream"];

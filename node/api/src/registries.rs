@@ -16,17 +16,17 @@ routes! {
     /// Check a login at an image registry, and give it to all nodes
     POST "/v1/registries" AddLogin(LoginBody) -> WrittenBody, Write("dunlin registry ls");
 
-    /// Remove the login at a registry; the id is its host
-    DELETE "/v1/registries/{id}" RemoveLogin {
-        /// The registry's host.
-        id: String,
-    } -> WrittenBody, Write("dunlin registry ls");
-
     /// The digest of an image in its registry
     GET "/v1/registries/digest" LookUpDigest {
         /// The image's reference.
         image: String = RegistryRejection::MissingImage,
     } -> RegistryDigest, Read;
+
+    /// Remove the login at a registry; the id is its host
+    DELETE "/v1/registries/{id}" RemoveLogin {
+        /// The registry's host.
+        id: String,
+    } -> WrittenBody, Write("dunlin registry ls");
 }
 
 /// A password or an access token. Responses never contain one.
