@@ -2,7 +2,7 @@
 //! queries for a service, without EDNS or with an empty OPT record.
 //!
 //! Any unusual query goes to the full path. A differential test over random packets checks that the two paths agree
-//! (`dns/server/src/tests.rs`).
+//! (`dns/server/src/tests/paths.rs`).
 
 use dunlin_gossip::rng::Rng;
 

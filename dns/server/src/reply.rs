@@ -1,6 +1,6 @@
 //! The full path: answers any message, using hickory's types.
 //!
-//! It covers the cases of RFC 8906 section 8, which `tests/server/rfc8906.rs` checks.
+//! It covers the cases of RFC 8906 section 8, which `tests/rfc8906.rs` checks.
 
 use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;

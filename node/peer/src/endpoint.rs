@@ -76,7 +76,8 @@ async fn open(
     Stream::await_acceptance(node, send, recv, accept_timeout).await
 }
 
-/// Splits a header into the endpoint's name and the request's JSON.
+/// Splits a header into the endpoint's name and the request's JSON. Every release writes compact JSON with one key, and
+/// no other form is accepted.
 pub(crate) fn split_header(header: &[u8]) -> Option<(&str, &str)> {
     let header = str::from_utf8(header).ok()?;
     match header.strip_prefix("{\"") {

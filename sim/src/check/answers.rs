@@ -185,7 +185,8 @@ impl OfService {
     }
 
     fn begin(&mut self, host: HostNo, service: &ServiceKey, place: Place, digest: &mut u64) {
-        let new = || Answered { by: HostSet::default(), weight: weigh(service, place.0, place.1) };
+        let (slot, node) = place;
+        let new = || Answered { by: HostSet::default(), weight: weigh(service, slot, node) };
         self.places.entry(place).or_insert_with(new).begin(host, digest);
     }
 

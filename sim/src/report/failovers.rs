@@ -223,7 +223,8 @@ fn bars(page: &mut Markup, all: &[Failover], names: &HostNames, end: Nanos) {
         bar(page, &x, of, names, y);
         if of.ready.is_none() {
             let since = steps(of).last().map_or(of.lost, |(.., to)| *to);
-            part(page, &x, of, y, WAITING.0, WAITING.1, since..end);
+            let (name, class) = WAITING;
+            part(page, &x, of, y, name, class, since..end);
         }
         lines(page, of, names, y + ROW);
         y += row_height(of);

@@ -164,6 +164,7 @@ impl State {
 
     /// The live values of a known kind, ordered by key.
     pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&RecordId, &Record)> {
+        debug_assert!(kind.class().is_some(), "{kind:?} is not a known kind");
         let class = kind.class().unwrap_or(Class::ManyWriters);
         self.starting_at(&RecordId::new(class, kind, &[]))
             .take_while(move |r| r.id().class == class && r.id().kind == kind)

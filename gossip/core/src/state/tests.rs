@@ -251,8 +251,8 @@ proptest! {
                 for op in persist {
                     match op {
                         PersistOp::Put { slot, bytes } => {
-disk.insert(slot, bytes);
-}
+                            disk.insert(slot, bytes);
+                        }
                         PersistOp::Delete { slot } => prop_assert!(disk.remove(&slot).is_some(), "deleted slot is missing"),
                     }
                 }

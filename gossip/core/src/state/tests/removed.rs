@@ -28,11 +28,11 @@ proptest! {
                 for op in persist {
                     match op {
                         PersistOp::Put { slot, bytes } => {
-on_disk.insert(slot, Record::read(&bytes).unwrap());
-}
+                            on_disk.insert(slot, Record::read(&bytes).unwrap());
+                        }
                         PersistOp::Delete { slot } => {
-on_disk.remove(&slot);
-}
+                            on_disk.remove(&slot);
+                        }
                     }
                 }
             }

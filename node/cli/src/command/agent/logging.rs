@@ -29,22 +29,22 @@ pub(super) fn start() {
 /// Extends a filter, so that one written for an earlier release selects the same messages. The additions come first,
 /// because the last directive for a target wins.
 fn add_moved_targets(filter: &str) -> String {
-    let mut directives = Vec::new();
+    let mut general = Vec::new();
+    let mut specific = Vec::new();
     for directive in filter.split(',') {
         let (target, rest) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
         if target == "dunlin_agent" {
-            directives.extend(AGENT_PARTS.map(|part| format!("{part}{rest}")));
+            general.extend(AGENT_PARTS.map(|part| format!("{part}{rest}")));
         }
         for (old, new) in MOVED_TARGETS {
             if let Some(module) = target.strip_prefix(old)
                 && (module.is_empty() || module.starts_with("::"))
             {
-                directives.push(format!("{new}{module}{rest}"));
+                specific.push(format!("{new}{module}{rest}"));
             }
         }
     }
-    directives.push(filter.to_owned());
-    directives.join(",")
+    [general, specific, vec![filter.to_owned()]].concat().join(",")
 }
 
 #[cfg(test)]
@@ -58,6 +58,10 @@ mod tests {
             ("dunlin_net::link", "dunlin_transport::link,"),
             ("dunlin_agent::driver::probe=debug", "dunlin_drivers::probe=debug,"),
             ("dunlin_agent=off", "dunlin_drivers=off,dunlin_host=off,dunlin_peer=off,"),
+            (
+                "dunlin_agent::driver=info,dunlin_agent=off",
+                "dunlin_drivers=off,dunlin_host=off,dunlin_peer=off,dunlin_drivers=info,",
+            ),
             ("debug,dunlin_network=trace,dunlin_agent::run=warn", ""),
         ] {
             assert_eq!(add_moved_targets(filter), format!("{added}{filter}"));

@@ -257,6 +257,19 @@ fn container_is_internal_only_if_all_of_its_networks_are() {
     cluster.membership("shop/db", "shop_back").is_internal = true;
     cluster.membership("shop/web", "shop_back").is_internal = true;
     assert_eq!(Vec::from_iter(HostPlan::new(&cluster.0, TWO).internal), [DB]);
+    let names = cluster.names(TWO);
+    assert!(names.is_internal(names.container(DB).unwrap()));
+    assert!(!names.is_internal(names.container(WEB_2).unwrap()));
+}
+
+#[test]
+fn pools_hold_containers_gateways_and_virtual_addresses() {
+    let names = Cluster::new().names(ONE);
+    let gateway = Ipv4Addr::new(10, 176, 1, 1);
+    let outside = Ipv4Addr::new(192, 0, 2, 7);
+    let addresses = [WEB_1, gateway, stable(1), outside];
+    assert_eq!(addresses.map(|address| names.is_in_pools(address)), [true, true, true, false]);
+    assert_eq!(addresses.map(|address| names.is_container_address(address)), [true, false, false, false]);
 }
 
 #[test]
