@@ -1,5 +1,5 @@
-//! Runs a scenario and prints its report as JSON: `run SCENARIO [NODES [FIRST_SEED [LAST_SEED [JOBS]]]]`. In a build with
-//! planted bugs, `DUNLIN_CANARY=NAME` plants one.
+//! Runs a scenario and prints its report as JSON: `run SCENARIO [NODES [FIRST_SEED [LAST_SEED [JOBS]]]]`. In a build
+//! with planted bugs, `DUNLIN_CANARY=NAME` plants one.
 
 use dunlin_sim::cli::{RunOptions, run};
 

@@ -192,8 +192,8 @@ pub fn run_scenario(scenario: Scenario, options: &RunOptions) -> Result<Vec<Outc
     Ok(runs.into_iter().map(|(outcome, _)| outcome).collect())
 }
 
-/// Runs a scenario until just before its end, and passes the first running node and its wall clock to `read`. None if no
-/// agent runs then.
+/// Runs a scenario until just before its end, and passes the first running node and its wall clock to `read`. None if
+/// no agent runs then.
 pub fn read_node<T>(scenario: Scenario, seed: u64, read: impl FnOnce(&Node, Wall) -> T) -> Option<T> {
     let time = scenario.end.saturating_sub(1);
     let mut world = World::new(Arc::new(scenario), Seed(seed));

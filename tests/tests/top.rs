@@ -29,8 +29,8 @@ const CRASHING: &str = "
 struct Terminal(TempDir);
 
 impl Terminal {
-    /// Runs `dunlin top` against the agent with this data directory. Afterwards the pane prints the exit code, and whether the terminal's
-    /// modes are as before.
+    /// Runs `dunlin top` against the agent with this data directory. Afterwards the pane prints the exit code, and
+    /// whether the terminal's modes are as before.
     fn start(data_dir: &Path, environment: &str) -> Self {
         let terminal = Self(TempDir::with_prefix("dunlin-top-").expect("a folder"));
         let script = format!(

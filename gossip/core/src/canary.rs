@@ -1,8 +1,8 @@
 //! Planted bugs: realistic mistakes that can be enabled one at a time, to prove that the simulator finds them.
 //!
 //! Code that a bug changes reads `if planted(Bug::X) { wrong } else { right }`. In a release build,
-//! [`planted`] is a constant and the wrong branch is compiled out. In a build with debug assertions, the bug is selected
-//! at run time for the whole process, so one build can try all bugs.
+//! [`planted`] is a constant and the wrong branch is compiled out. In a build with debug assertions, the bug is
+//! selected at run time for the whole process, so one build can try all bugs.
 //!
 //! A planted bug must do more than slow things down, and it affects all nodes alike. Only tests enable one.
 

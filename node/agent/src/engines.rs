@@ -12,14 +12,14 @@ use tokio::time::timeout;
 use crate::run::call::LoopHandle;
 
 /// How long the engines get to answer. A deploy goes on without the answers of the others.
-pub(crate) const SURVEY: Duration = Duration::from_secs(3);
+pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The features of a deploy that a node's engine lacks.
-pub(crate) const ENGINE: Query<Inquiry, Report> = Query::new("engine", 64 << 10, SURVEY);
+pub(crate) const ENGINE: Query<Inquiry, Report> = Query::new("engine", 64 << 10, SURVEY_TIMEOUT);
 
 /// The doctor's check of whether the engine enforces limits. None without an engine that answers.
 pub(crate) async fn check_limits(drivers: &Drivers) -> Option<CheckRow> {
-    Some(judge_limits(&timeout(SURVEY, drivers.list_unenforced_limits()).await.ok()??))
+    Some(judge_limits(&timeout(SURVEY_TIMEOUT, drivers.list_unenforced_limits()).await.ok()??))
 }
 
 fn judge_limits(unenforced: &[Limit]) -> CheckRow {

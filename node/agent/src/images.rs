@@ -18,7 +18,7 @@ use dunlin_core::images::eviction::Need;
 use dunlin_drivers::Drivers;
 use tokio::time::sleep;
 
-pub(crate) use peers::{Request, SURVEY};
+pub(crate) use peers::{Request, SURVEY_TIMEOUT};
 pub(crate) use store::{ImageStore, current, parse_digest};
 
 use crate::run::call::LoopHandle;

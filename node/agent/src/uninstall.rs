@@ -17,7 +17,8 @@ use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::SetupError;
 use crate::network::{self, RemovalError};
 
-/// The files and folders of a data directory that never hold a workload's data. `node/packaging/debian/postrm` repeats them.
+/// The files and folders of a data directory that never hold a workload's data. `node/packaging/debian/postrm` repeats
+/// them.
 pub const STATE_FILES: &[&str] = &[
     "keys",
     "state.redb",

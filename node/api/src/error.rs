@@ -92,7 +92,7 @@ pub struct ErrorBody {
     pub remedy: String,
 }
 
-/// The HTTP status for a kind of problem.
+/// The HTTP status for a kind of rejection.
 #[must_use]
 pub const fn status_of(kind: RejectionKind) -> u16 {
     match kind {

@@ -173,7 +173,7 @@ pub(crate) fn declarations() -> impl Iterator<Item = &'static Declared> {
 /// ```
 ///
 /// Parameters, body and options may be left out. An option is a method of [`Route`]. A `String` parameter is required,
-/// and `= PROBLEM` after its type is the error for a request without it. Otherwise a missing one is empty.
+/// and `= REJECTION` after its type is the error for a request without it. Otherwise a missing one is empty.
 macro_rules! routes {
     ($(
         #[doc = $summary:literal]

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 pub use dunlin_core::query::{MemberCounts, StatusRow};
+use dunlin_gossip::contract::MemberState;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -179,6 +180,14 @@ pub struct PeerSnapshot {
     pub flaps: u64,
     /// Its agent's version.
     pub version: String,
+}
+
+impl PeerSnapshot {
+    /// True if the peer is in this state. The field is text, because a newer agent may know more states.
+    #[must_use]
+    pub fn is(&self, state: MemberState) -> bool {
+        self.state == state.to_string()
+    }
 }
 
 /// Frames of one class in one direction.

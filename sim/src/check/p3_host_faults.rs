@@ -1,5 +1,6 @@
-//! P3, half-dead hosts: every node names exactly the hosts whose engine is stopped or whose disk is full, and no replica
-//! with a volume ever starts beside another run of it. [`p3_drain`](super::p3_drain) checks that other replicas leave.
+//! P3, half-dead hosts: every node names exactly the hosts whose engine is stopped or whose disk is full, and no
+//! replica with a volume ever starts beside another run of it. [`p3_drain`](super::p3_drain) checks that other replicas
+//! leave.
 
 use std::collections::BTreeSet;
 

@@ -52,7 +52,7 @@ pub(super) fn stream_answer(
     answer
 }
 
-/// Answers with the status and the error document of a problem.
+/// Answers with the status and the error document of a rejection.
 pub(super) fn refuse(rejection: &Rejection) -> Answer {
     let Message { error, remedy } = rejection.message();
     let kind = rejection.kind();

@@ -18,7 +18,7 @@ use super::context::{Context, write_timeout};
 use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
 use super::{digests, unnamed};
-use crate::engines::{ENGINE, SURVEY};
+use crate::engines::{ENGINE, SURVEY_TIMEOUT};
 use crate::storage::survey;
 
 /// How long a deploy waits for all nodes to store a volume's home. A slower node may get the services first.
@@ -114,7 +114,7 @@ async fn survey_engines(
     };
     let engines = context.handle.read(|node| images::engines(node.view())).await?;
     let answers = stream::iter(engines).map(ask).buffer_unordered(AT_A_TIME);
-    let answers: Vec<_> = answers.take_until(sleep(SURVEY)).collect().await;
+    let answers: Vec<_> = answers.take_until(sleep(SURVEY_TIMEOUT)).collect().await;
     let (nodes, reports): (Vec<NodeId>, Vec<Report>) = answers.into_iter().flatten().unzip();
     let mut reports: Vec<(String, Report)> = context.handle.names(nodes).await?.into_iter().zip(reports).collect();
     reports.sort_by(|a, b| a.0.cmp(&b.0));

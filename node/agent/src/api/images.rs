@@ -21,7 +21,7 @@ use futures_util::future::try_join_all;
 
 use super::digests::ask_registry;
 use super::router::{ApiCall, Router};
-use crate::images::{Request, SURVEY, current, parse_digest};
+use crate::images::{Request, SURVEY_TIMEOUT, current, parse_digest};
 
 /// How long all nodes together get to delete an image.
 const REMOVAL: Duration = Duration::from_secs(30);
@@ -124,7 +124,7 @@ async fn advise(mut call: ApiCall<CheckImage>) -> Result<PushAdvice, Rejection> 
         return Ok(PushAdvice { push: false, built: Some(false) });
     }
     let mut answers: BTreeMap<NodeId, Option<Presence>> =
-        store.ask_all(facts.members.keys().copied().collect(), &request, SURVEY).await;
+        store.ask_all(facts.members.keys().copied().collect(), &request, SURVEY_TIMEOUT).await;
     answers.insert(context.me, store.presence(&context.drivers, &image.name).await);
     let answers = answers.into_iter().filter_map(|(node, answer)| Some((node, answer?))).collect();
     Ok(PushAdvice { push: facts.should_push(&image.architecture, &answers), built: Some(true) })

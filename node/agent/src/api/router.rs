@@ -95,7 +95,7 @@ impl Router {
         of_method.find_map(|(route, handler)| Some((handler, route.match_path(path)?)))
     }
 
-    /// Answers one request. Every problem becomes an error document.
+    /// Answers one request. Every rejection becomes an error document.
     pub(super) async fn answer(&self, context: Arc<Context>, by: Requester, http: hyper::Request<Incoming>) -> Answer {
         let uri = http.uri().clone();
         let Some((handler, id)) = self.find(http.method().as_str(), uri.path()) else {

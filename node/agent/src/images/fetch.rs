@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::peers::{Request, SURVEY};
+use super::peers::{Request, SURVEY_TIMEOUT};
 use super::store::{ImageStore, PIECE, STALL, append, blocking, lock, to_problem};
 
 /// The most peers to which a node sends one large blob at a time.
@@ -309,7 +309,7 @@ impl Fetch<'_> {
         self.store.handle.log_event(NodeEvent::WrongDigest { peer: name, digest: digest.to_string() }).await;
         // The peer continues to verify its copy even after this timeout.
         let _dropped =
-            timeout(SURVEY, self.store.ask::<bool>(peer, Request::Verify { digest: self.image.clone() })).await;
+            timeout(SURVEY_TIMEOUT, self.store.ask::<bool>(peer, Request::Verify { digest: self.image.clone() })).await;
         Ok(Outcome::Unusable)
     }
 

@@ -25,7 +25,7 @@ const MAX_LINE: u64 = 4 << 20;
 /// Nodes that are asked at a time.
 const AT_A_TIME: usize = 32;
 /// Timeout for querying all nodes. Each deploy does that, so a node that has just died delays a deploy this long.
-pub(crate) const SURVEY: Duration = Duration::from_secs(3);
+pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Has a node's engine look up the digest of an image.
 pub(crate) const RESOLVE_IMAGE: Query<Lookup, Option<Resolved>> =
@@ -94,7 +94,7 @@ impl ImageStore {
 
     /// The inventories of these nodes, and of this one.
     pub(crate) async fn inventories(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Inventory> {
-        let mut all = self.ask_all(nodes, &Request::Inventory, SURVEY).await;
+        let mut all = self.ask_all(nodes, &Request::Inventory, SURVEY_TIMEOUT).await;
         all.insert(self.me, self.inventory());
         all
     }

@@ -1,8 +1,8 @@
 //! The footprint of the service network on a host, and its files in the data directory.
 //!
-//! The names of devices and rules include a tag that is derived from the data directory's path, not from the node's id. So a host that is
-//! wiped and joins again replaces the devices and rules of its previous node, and a removal can find them without any
-//! file.
+//! The names of devices and rules include a tag that is derived from the data directory's path, not from the node's id.
+//! So a host that is wiped and joins again replaces the devices and rules of its previous node, and a removal can find
+//! them without any file.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

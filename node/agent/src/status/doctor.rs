@@ -15,7 +15,7 @@ use dunlin_api::status::StatusSnapshot;
 use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::query::{self, AllocationRow, NodeRow};
 use dunlin_core::text::register_text;
-use dunlin_gossip::contract::DiskStall;
+use dunlin_gossip::contract::{DiskStall, MemberState};
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 
@@ -80,7 +80,7 @@ impl Agent {
         let (listens, zone) = self.names.served();
         let cluster = self.names.cluster().to_owned();
         let nodes = query::nodes(&self.node);
-        let alive = snapshot.peers.iter().filter(|peer| peer.state == "alive");
+        let alive = snapshot.peers.iter().filter(|peer| peer.is(MemberState::Alive));
         let offsets: Vec<(&str, i64)> =
             alive.filter_map(|peer| Some((peer.node.as_str(), peer.clock_offset_ms?))).collect();
         let mut checks = vec![
@@ -178,9 +178,9 @@ fn doubted(renewed: Option<Instant>, now: Instant) -> Option<u64> {
 
 /// Checks whether peers reach this node's port, judging by the packets that arrive.
 fn port(snapshot: &StatusSnapshot, doubted: Option<u64>) -> CheckRow {
-    let alive = || snapshot.peers.iter().filter(|peer| peer.state == "alive");
+    let alive = || snapshot.peers.iter().filter(|peer| peer.is(MemberState::Alive));
     let newest = alive().filter_map(|peer| peer.view_age_ms).min();
-    let there = snapshot.peers.iter().filter(|peer| peer.state != "left");
+    let there = snapshot.peers.iter().filter(|peer| !peer.is(MemberState::Left));
     let ages: Vec<Option<u64>> = there.map(|peer| peer.view_age_ms).collect();
     if snapshot.peers.is_empty() {
         return check(PORT, Verdict::Ok, "there are no other members", "");
@@ -240,7 +240,7 @@ fn certificate(until_ms: u64, lifetime: Duration) -> CheckRow {
 /// Checks for absent members. `without_agent` has the ids of down nodes whose hosts still answer.
 fn members(snapshot: &StatusSnapshot, without_agent: &BTreeSet<String>) -> CheckRow {
     let mut gone = Vec::new();
-    for peer in snapshot.peers.iter().filter(|peer| matches!(peer.state.as_str(), "down" | "suspect")) {
+    for peer in snapshot.peers.iter().filter(|peer| peer.is(MemberState::Down) || peer.is(MemberState::Suspect)) {
         let since = match peer.since_ms {
             Some(since) => format!("for {} s", clock::wall().0.saturating_sub(since) / 1_000),
             None => "since before this agent started".to_owned(),

@@ -10,6 +10,7 @@ use dunlin_api::status::{Counted, FrameCount, PeerSnapshot, ServiceNetworkStatus
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::ProblemRow;
 use dunlin_dns::{AnswerTimes, DnsAnswers};
+use dunlin_gossip::contract::MemberState;
 
 use crate::network::{TunnelPeerStatus, TunnelStatus};
 
@@ -315,7 +316,7 @@ fn members(family: &str, s: &StatusSnapshot) -> Vec<Sample> {
             by("state", "down", counts.down),
             by("state", "left", counts.left),
         ],
-        "member_alive" => each(|peer| Some(u64::from(peer.state == "alive").to_string())),
+        "member_alive" => each(|peer| Some(u64::from(peer.is(MemberState::Alive)).to_string())),
         "member_view_age_seconds" => each(|peer| Some(millis(i64::try_from(peer.view_age_ms?).ok()?))),
         "member_clock_offset_seconds" => each(|peer| peer.clock_offset_ms.map(millis)),
         "member_rtt_seconds" => each(|peer| peer.rtt_us.map(micros)),

@@ -22,8 +22,8 @@ use crate::failure::Failure;
 use crate::render;
 use crate::render::table::cell;
 
-/// How often the job's row is checked. If that takes a request to an older agent, the interval doubles up to the maximum
-/// while nothing changes. The end of the output cuts it short.
+/// How often the job's row is checked. If that takes a request to an older agent, the interval doubles up to the
+/// maximum while nothing changes. The end of the output cuts it short.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After the job has finished, a pause this long means that no more output is in transit.
@@ -81,7 +81,8 @@ pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
     })
 }
 
-/// Refuses `dunlin run SERVICE`. Docker Compose runs that service, and dunlin would run the host's program of that name.
+/// Refuses `dunlin run SERVICE`. Docker Compose runs that service, and dunlin would run the host's program of that
+/// name.
 fn reject_service_name(client: &Client, args: &Run) -> Result<(), Failure> {
     let Some(first) = args.command.first().filter(|_| args.image.is_none()) else { return Ok(()) };
     let follows_dashes = std::env::args_os().rev().nth(args.command.len()).is_some_and(|word| word == "--");

@@ -21,7 +21,8 @@ pub enum Output {
     Driver(DriverCommand),
     /// For the name table of this node's DNS server.
     Names(Box<NameChange>),
-    /// [`Node::network_map`](crate::Node::network_map) has changed. This comes once a call at most, as its first output.
+    /// [`Node::network_map`](crate::Node::network_map) has changed. This comes once a call at most, as its first
+    /// output.
     NetworkChanged,
     /// For `dunlin events` and the log.
     Event(Box<Event>),

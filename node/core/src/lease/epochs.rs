@@ -104,7 +104,8 @@ impl Node {
         }
     }
 
-    /// The epoch that the voters have to grant for a replica: that of its newest own claim, or else of a claim made now.
+    /// The epoch that the voters have to grant for a replica: that of its newest own claim, or else of a claim made
+    /// now.
     pub(super) fn wanted_epoch(&self, replica: &ReplicaKey, wall: Wall) -> u64 {
         self.own_epoch(replica).map_or_else(|| self.snapshot().stamp(wall).0, |epoch| epoch.0)
     }

@@ -346,8 +346,8 @@ impl<'a> Continuity<'a> {
         }
     }
 
-    /// Pairs each relative path of an added service with data of the stack that has the same last component, and that no service mounts.
-    /// That data is left over if the service was removed, and is now deployed from another checkout.
+    /// Pairs each relative path of an added service with data of the stack that has the same last component, and that
+    /// no service mounts. That data is left over if the service was removed, and is now deployed from another checkout.
     fn other_checkouts(&self) -> Vec<(String, VolumeName)> {
         let running = self.cluster.in_force.values().map(|service| &service.spec);
         let mounted_now: BTreeSet<String> = running.flat_map(binds).map(|(path, ..)| path).collect_set();

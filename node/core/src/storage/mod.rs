@@ -6,10 +6,10 @@
 //!
 //! A folder with a home is a volume whose name is its path, so [`dunlin_placement`] treats both alike.
 //!
-//! Reading order: `facts`, `mounts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity` (services keep
-//! their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the changed
-//! specifications), `notes`, `unnamed` and `obstacles` (the messages). `homes` and `implicit` maintain the homes once
-//! replicas run.
+//! Reading order: `facts`, `mounts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
+//! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
+//! changed specifications), `notes`, `unnamed` and `obstacles` (the messages). `homes` and `implicit` maintain the
+//! homes once replicas run.
 
 pub(crate) mod apply;
 mod continuity;

@@ -39,12 +39,12 @@ pub(super) fn hold(
             work(run, nodes, report)
         })
     });
-    let _expires_anyway = client.get(FinishUpgrade { id: run.to_owned() });
+    let _expires_anyway = client.call(FinishUpgrade { id: run.to_owned() }, Duration::ZERO);
     result
 }
 
 fn take(client: &Client, run: &str) -> Result<RunHolder, Failure> {
-    client.get(LockUpgrade { id: run.to_owned() })
+    client.call(LockUpgrade { id: run.to_owned() }, Duration::ZERO)
 }
 
 /// Takes the lease, and returns all nodes once none has a lease of another run.
@@ -69,7 +69,7 @@ fn acquire(client: &Client, run: &str, report: &Report) -> Result<Vec<NodeBinary
         }
         if is_ours {
             // A waiting run must not look like a live one to a third run.
-            client.get(FinishUpgrade { id: run.to_owned() })?;
+            client.call(FinishUpgrade { id: run.to_owned() }, Duration::ZERO)?;
         }
         thread::sleep(POLL);
     }

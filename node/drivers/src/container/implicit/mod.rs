@@ -1,8 +1,8 @@
 //! Provides the mounts that become data when a container writes to them: unnamed volumes, and shipped files.
 //!
-//! The driver keeps each such volume or file on its [`watchlist`] until the core has recorded a home for it. One that no
-//! container has written to is removed with the last container that mounts it. So an update gets the new image's files,
-//! or the new deploy's content. [`holders`] protect recorded volumes from `docker volume prune`.
+//! The driver keeps each such volume or file on its [`watchlist`] until the core has recorded a home for it. One that
+//! no container has written to is removed with the last container that mounts it. So an update gets the new image's
+//! files, or the new deploy's content. [`holders`] protect recorded volumes from `docker volume prune`.
 
 mod copies;
 mod earlier;

@@ -41,8 +41,8 @@ pub(crate) struct UnnamedMounts {
 }
 
 impl Engine {
-    /// Adds the unnamed volumes to the request that creates a container. Pass the result to [`Self::watch_volumes`] once
-    /// the container exists.
+    /// Adds the unnamed volumes to the request that creates a container. Pass the result to [`Self::watch_volumes`]
+    /// once the container exists.
     pub(crate) async fn mount_unnamed(
         &self,
         docker: &Docker,

@@ -2,7 +2,8 @@
 //!
 //! A peer is *remote* if a router, and so possibly a NAT, lies between it and this host. While any peer is remote, this
 //! host offers a relay, registers at a few other relays, and sends keepalives. A cluster on one subnet uses relays
-//! only while some path in it is broken. To *call* a peer is to send it a keepalive, which starts a handshake if there is no session.
+//! only while some path in it is broken. To *call* a peer is to send it a keepalive, which starts a handshake if there
+//! is no session.
 
 mod path;
 #[cfg(test)]
