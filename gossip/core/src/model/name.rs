@@ -1,6 +1,6 @@
 //! Names of stacks, services, nodes and replicas. Each is validated once, when it is created.
 
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use core::cmp::Ordering;
 use core::fmt;
@@ -157,6 +157,13 @@ pub struct ServiceKey {
 }
 
 impl ServiceKey {
+    /// Parses `stack/service`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (stack, service) = text.split_once('/')?;
+        Some(Self { stack: StackName::new(stack).ok()?, service: ServiceName::new(service).ok()? })
+    }
+
     /// A key that sorts before all services of a stack and names none of them. Use it as a range bound.
     #[must_use]
     pub fn before_all(stack: &StackName) -> Self {
@@ -206,6 +213,20 @@ pub struct ReplicaKey {
     pub slot: Slot,
 }
 
+impl ReplicaKey {
+    /// Parses `stack/service.slot` of a replica on `node`. The text has only the start of a global slot's node id.
+    #[must_use]
+    pub fn parse_on(node: NodeId, text: &str) -> Option<Self> {
+        let (service, slot) = text.rsplit_once('.')?;
+        let slot = match slot.split_once('-') {
+            _ if slot == Slot::Node(node).to_string() => Slot::Node(node),
+            Some((due, number)) => Slot::Run(due.parse().ok()?, number.parse().ok()?),
+            None => Slot::Number(slot.parse().ok()?),
+        };
+        Some(Self { service: ServiceKey::parse(service)?, slot })
+    }
+}
+
 impl fmt::Display for ReplicaKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.service, self.slot)
@@ -235,5 +256,17 @@ mod tests {
     fn requester_is_sanitized_and_truncated() {
         assert_eq!(Requester::new("ann\u{1b}[31m b\n").as_str(), "ann?[31m?b?");
         assert_eq!(Requester::new(&"é".repeat(100)).as_str().chars().count(), MAX_NAME);
+    }
+
+    #[test]
+    fn every_kind_of_slot_parses_back() {
+        // The short form of this id consists of digits.
+        let me = NodeId([0x12; 16]);
+        let service = ServiceKey::parse("shop/web.v2").unwrap();
+        for slot in [Slot::Number(3), Slot::Node(me), Slot::Run(1_700_000_000, 2)] {
+            let replica = ReplicaKey { service: service.clone(), slot };
+            assert_eq!(ReplicaKey::parse_on(me, &replica.to_string()), Some(replica));
+        }
+        assert_eq!(ReplicaKey::parse_on(me, "lost+found"), None);
     }
 }

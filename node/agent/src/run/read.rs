@@ -4,7 +4,7 @@ use dunlin_core::Node;
 use dunlin_core::contract::{Rejection, RequestRejection};
 use dunlin_core::text::published_name;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ServiceKey, ServiceName, StackName};
+use dunlin_gossip::model::ServiceKey;
 
 /// A node's name: the one that it publishes, else the one in its admission, else its id.
 pub(crate) fn name(node: &Node, id: NodeId) -> String {
@@ -19,9 +19,5 @@ pub(crate) fn known_name(node: &Node, id: NodeId) -> Option<String> {
 
 /// Parses `stack/service`. The service need not exist.
 pub(crate) fn service_key(text: &str) -> Result<ServiceKey, Rejection> {
-    let (stack, service) = text.split_once('/').unwrap_or_default();
-    match (StackName::new(stack), ServiceName::new(service)) {
-        (Ok(stack), Ok(service)) => Ok(ServiceKey { stack, service }),
-        _ => Err(RequestRejection::NotAServiceKey { text: text.into() }.into()),
-    }
+    ServiceKey::parse(text).ok_or_else(|| RequestRejection::NotAServiceKey { text: text.into() }.into())
 }

@@ -456,6 +456,5 @@ pub(crate) fn manifests(siblings: &[Record]) -> Option<Vec<(&Record, StackManife
 
 /// The service that a register's key names.
 pub(crate) fn service_key(key: &[u8]) -> Option<ServiceKey> {
-    let (stack, service) = core::str::from_utf8(key).ok()?.split_once('/')?;
-    Some(ServiceKey { stack: StackName::new(stack).ok()?, service: ServiceName::new(service).ok()? })
+    ServiceKey::parse(core::str::from_utf8(key).ok()?)
 }

@@ -10,7 +10,7 @@ use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, MountPoint};
 use dunlin_core::contract::DataOrigin;
 use dunlin_core::storage::normalize;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, DataOwner, ReplicaKey, ServiceKey, ServiceName, Slot, StackName, VolumeName};
+use dunlin_gossip::model::{AllocId, DataOwner, ReplicaKey, Slot, VolumeName};
 use dunlin_gossip::time::Wall;
 
 use super::unnamed::find_content;
@@ -164,11 +164,7 @@ fn label<'a>(container: &'a ContainerSummary, name: &str) -> Option<&'a str> {
 
 /// Parses the label `stack/service.slot` of a container on `node`. `None` for the run of a scheduled job.
 fn parse_replica(node: NodeId, text: &str) -> Option<ReplicaKey> {
-    let (stack, rest) = text.split_once('/')?;
-    let (service, slot) = rest.rsplit_once('.')?;
-    let slot = if slot == Slot::Node(node).to_string() { Slot::Node(node) } else { Slot::Number(slot.parse().ok()?) };
-    let service = ServiceKey { stack: StackName::new(stack).ok()?, service: ServiceName::new(service).ok()? };
-    Some(ReplicaKey { service, slot })
+    ReplicaKey::parse_on(node, text).filter(|replica| !matches!(replica.slot, Slot::Run(..)))
 }
 
 #[cfg(test)]
