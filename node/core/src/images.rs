@@ -140,7 +140,7 @@ impl Pinning {
         let in_force = view.services_of(stack).map(|(key, force)| (key, &force.service));
         let running = in_force
             .chain(view.all_staged().filter(|(key, _)| key.stack == *stack))
-            .filter_map(|(key, service)| Some((key.service.clone(), container(&service.spec)?.image.clone())));
+            .filter_map(|(key, service)| Some((key.service.clone(), service.spec.workload.image()?.image.clone())));
         let last_deploy = view.stacks().get(stack).map(|(_, manifest)| manifest.deployed.wall()).unwrap_or_default();
         Self { engines: engines(view), running: running.collect(), last_deploy, now }
     }
@@ -257,16 +257,9 @@ pub fn engines(view: &View) -> Vec<NodeId> {
     engines
 }
 
-fn container(spec: &ServiceSpec) -> Option<&Image> {
-    match &spec.workload {
-        Workload::Docker(image) => Some(image),
-        Workload::Exec(_) => None,
-    }
-}
-
 /// The image of a specification, unless it has a digest already or is never pulled.
 fn unpinned(spec: &ServiceSpec) -> Option<&str> {
-    let image = container(spec).filter(|image| image.may_pull())?;
+    let image = spec.workload.image().filter(|image| image.may_pull())?;
     Some(image.image.as_str()).filter(|image| Reference::parse(image).digest.is_none())
 }
 
@@ -280,7 +273,7 @@ pub fn as_written<'a>(spec: &'a ServiceSpec, image: &'a Image) -> &'a str {
 /// The digest of a specification's image, if it has one.
 #[must_use]
 pub fn digest(spec: &ServiceSpec) -> Option<&str> {
-    Reference::parse(&container(spec)?.image).digest
+    Reference::parse(&spec.workload.image()?.image).digest
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeHeader, NodeOrders, Slot};
 
 use super::affinity::{self, AntiAffinities};
-use super::filter::{Candidate, driver_of, misfit, orders_misfit};
+use super::filter::{Candidate, misfit, orders_misfit};
 use super::rank::{pair_hash, rank_of, replica_hash};
 use super::room::Room;
 use super::{K, Plan, WaitingReplica};
@@ -72,7 +72,7 @@ impl<'a> NodeWithRoom<'a> {
 
     /// True if [`misfit`] would accept this node for a replica that passes `is_plain`.
     fn accepts(&self, waiting: &WaitingReplica<'_>) -> bool {
-        self.header.drivers.contains(&driver_of(waiting.spec))
+        self.header.drivers.contains(&waiting.spec.workload.driver())
             && self.header.fault_for(&waiting.spec.workload).is_none()
             && orders_misfit(waiting.spec, self.orders).is_none()
             && waiting.refused_by.binary_search(&self.node).is_err()

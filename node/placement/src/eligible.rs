@@ -11,7 +11,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Constraint, DriverKind, ServiceSpec, TaintEffect, Toleration};
 
 use super::constraints::ConstraintSet;
-use super::filter::{Candidate, Misfit, driver_of, eligibility_misfit};
+use super::filter::{Candidate, Misfit, eligibility_misfit};
 use super::rank::{PREFIX_BITS, Rank, first_below, hash_prefix, pair_hash, prefix_parts, rank_of};
 
 /// How many of the highest hashes a search tries first. If most nodes can take the replica, this guess finds fewer than
@@ -36,7 +36,7 @@ pub(super) struct NodeRequirements<'a> {
 
 impl<'a> NodeRequirements<'a> {
     pub(super) fn of(spec: &'a ServiceSpec) -> Self {
-        Self { driver: driver_of(spec), constraints: &spec.constraints, tolerated: &spec.placing.tolerations }
+        Self { driver: spec.workload.driver(), constraints: &spec.constraints, tolerated: &spec.placing.tolerations }
     }
 }
 

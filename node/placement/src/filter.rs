@@ -8,7 +8,7 @@ use core::fmt;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DeviceRequest, DriverKind, HostFault, NodeHeader, NodeOrders, PortRange, Protocol, Resources, ServiceKey,
-    ServiceSpec, Slot, VolumeName, WHOLE_DEVICE, Workload,
+    ServiceSpec, Slot, VolumeName, WHOLE_DEVICE,
 };
 
 use super::WaitingReplica;
@@ -283,21 +283,13 @@ pub(super) fn replica_misfit(waiting: &WaitingReplica<'_>, candidate: &Candidate
     waiting.refused_by.binary_search(&candidate.node).is_ok().then_some(Misfit::Refused)
 }
 
-/// The driver that a specification needs.
-pub(super) const fn driver_of(spec: &ServiceSpec) -> DriverKind {
-    match spec.workload {
-        Workload::Exec(_) => DriverKind::Exec,
-        Workload::Docker(_) => DriverKind::Docker,
-    }
-}
-
 /// The checks that depend only on the specification and on the node's header and orders.
 pub(super) fn eligibility_misfit(
     terms: &ConstraintSet<'_>,
     spec: &ServiceSpec,
     candidate: &Candidate<'_>,
 ) -> Option<Misfit> {
-    let driver = driver_of(spec);
+    let driver = spec.workload.driver();
     let fault = candidate.header.fault_for(&spec.workload);
     if !candidate.header.drivers.contains(&driver) && fault != Some(HostFault::EngineDown) {
         return Some(Misfit::NoDriver(driver));

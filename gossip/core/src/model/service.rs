@@ -8,8 +8,8 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ContainerOption, Cron, Dependency, DnsPolicy, HostIps, Job, PlacementRules, PortRange, Resources, ServiceName,
-    ServiceNetworks,
+    ContainerOption, Cron, Dependency, DnsPolicy, DriverKind, HostIps, Job, PlacementRules, PortRange, Resources,
+    ServiceName, ServiceNetworks,
 };
 use crate::hlc::Hlc;
 use crate::time::Duration;
@@ -170,6 +170,24 @@ impl Workload {
     #[must_use]
     pub fn program(name: &str) -> Self {
         Self::Exec(Exec { argv: Vec::from([name.to_string()]), working_dir: None, user: None })
+    }
+
+    /// The image of a container. A process has none.
+    #[must_use]
+    pub const fn image(&self) -> Option<&Image> {
+        match self {
+            Self::Docker(image) => Some(image),
+            Self::Exec(_) => None,
+        }
+    }
+
+    /// The driver that runs this workload.
+    #[must_use]
+    pub const fn driver(&self) -> DriverKind {
+        match self {
+            Self::Exec(_) => DriverKind::Exec,
+            Self::Docker(_) => DriverKind::Docker,
+        }
     }
 }
 

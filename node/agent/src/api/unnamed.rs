@@ -7,7 +7,7 @@ use dunlin_api::{ListUnnamedVolumes, UnnamedVolumesRow};
 use dunlin_core::contract::Rejection;
 use dunlin_core::storage::{Cluster, Inquiry, Occasion, describe_unnamed};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Service, ServiceKey, ServiceName, StackName, Workload};
+use dunlin_gossip::model::{Service, ServiceKey, ServiceName, StackName};
 use tokio::time::Instant;
 
 use super::context::Context;
@@ -82,8 +82,5 @@ pub(super) async fn describe(
 }
 
 fn image_of(service: &Service) -> Option<&str> {
-    match &service.spec.workload {
-        Workload::Docker(image) => Some(&image.image),
-        Workload::Exec(_) => None,
-    }
+    Some(&service.spec.workload.image()?.image)
 }

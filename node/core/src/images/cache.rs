@@ -10,7 +10,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DriverKind, Mode, Service};
 use dunlin_placement::{Candidate, ConstraintSet, orders_misfit};
 
-use super::{container, stored};
+use super::stored;
 use crate::view::View;
 
 /// The most nodes that this node requests a pull from before it pulls the image itself.
@@ -25,7 +25,7 @@ pub fn split(reference: &str) -> Option<(&str, &str)> {
 
 /// The name and the digest of a service's image, if the service may get it from a registry.
 pub(super) fn pinned_image(service: &Service) -> Option<(&str, &str)> {
-    split(&container(&service.spec).filter(|image| image.may_pull())?.image)
+    split(&service.spec.workload.image().filter(|image| image.may_pull())?.image)
 }
 
 /// True if the services with these modes may run on several nodes together.

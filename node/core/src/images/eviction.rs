@@ -8,7 +8,7 @@ use dunlin_gossip::model::Service;
 use dunlin_gossip::time::Duration;
 
 use super::stored::{StoredImage, files_of};
-use super::{Reference, cache, container};
+use super::{Reference, cache};
 use crate::view::View;
 
 /// How long an image that no revision names is safe, because its deploy may still be under way. A guess.
@@ -36,7 +36,7 @@ pub fn in_use(view: &View) -> Needs {
     let mut needs = Needs::new();
     // Later entries replace earlier ones, so the strongest need comes last.
     let mut insert = |service: &Service, need: Need| {
-        let own = container(&service.spec).map(|container| container.image.clone());
+        let own = service.spec.workload.image().map(|container| container.image.clone());
         let files = files_of(&service.spec.workload).map(|files| files.to_string());
         needs.extend(own.into_iter().chain(files).map(|image| (image, need)));
     };

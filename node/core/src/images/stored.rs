@@ -14,7 +14,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DriverKind, Phase, Service, Workload};
 use serde::{Deserialize, Serialize};
 
-use super::{PullPolicy, Reference, Resolved, cache, container, short_name, unpinned};
+use super::{PullPolicy, Reference, Resolved, cache, short_name, unpinned};
 use crate::contract::ImageRejection;
 use crate::text::{node_name, replica_text};
 use crate::view::View;
@@ -86,7 +86,7 @@ pub fn files_of(workload: &Workload) -> impl Iterator<Item = StoredImage> {
 
 /// All stored images that a service needs: its own, and those that carry its files.
 fn needed_by(service: &Service) -> impl Iterator<Item = StoredImage> {
-    let own = container(&service.spec).and_then(|container| StoredImage::parse(&container.image));
+    let own = service.spec.workload.image().and_then(|container| StoredImage::parse(&container.image));
     own.into_iter().chain(files_of(&service.spec.workload))
 }
 

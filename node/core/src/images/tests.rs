@@ -37,7 +37,7 @@ fn deploy(
 fn pin(pinning: &Pinning, image: &str, policy: Option<PullPolicy>, answer: Option<Resolved>) -> (String, Vec<String>) {
     let mut services = BTreeMap::from([(name("web"), service(image))]);
     let warnings = deploy(pinning, &mut services, policy, answer);
-    (container(&services[&name("web")].spec).expect("a container").image.clone(), warnings)
+    (services[&name("web")].spec.workload.image().expect("a container").image.clone(), warnings)
 }
 
 fn answer(digest: &str) -> Option<Resolved> {

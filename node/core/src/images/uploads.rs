@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{Service, ServiceName, Workload};
 
 use super::stored::{StoredImage, name_to_look_up, store_name};
-use super::{Pinning, PullPolicy, Reference, container};
+use super::{Pinning, PullPolicy, Reference};
 use crate::text::listed;
 
 /// When an image was pushed under a name, in milliseconds since 1970. Zero means never, or unknown.
@@ -38,7 +38,7 @@ pub fn name_to_choose_from(
     reused: &BTreeSet<ServiceName>,
 ) -> Option<String> {
     if reused.contains(name) {
-        return Some(StoredImage::parse(&container(&service.spec)?.image)?.name);
+        return Some(StoredImage::parse(&service.spec.workload.image()?.image)?.name);
     }
     name_to_look_up(service, policies.get(name))
 }
@@ -133,7 +133,7 @@ mod tests {
         let uploads = uploads.iter().map(|(digest, times)| (digest.to_string(), *times)).collect();
         let uploads = BTreeMap::from([("app:latest".to_string(), uploads)]);
         let warnings = running(current).choose_uploads(&mut services, &BTreeMap::new(), &reused, &uploads);
-        (container(&services[&name(key)].spec).expect("a container").image.clone(), warnings.len())
+        (services[&name(key)].spec.workload.image().expect("a container").image.clone(), warnings.len())
     }
 
     #[test]

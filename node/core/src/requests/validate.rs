@@ -257,10 +257,7 @@ fn warn_if_unplaceable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<
             warnings.push(format!("{key}: no node meets the constraint {constraint}; {}", offered(constraint, nodes)));
         }
     }
-    let driver = match spec.workload {
-        Workload::Exec(_) => DriverKind::Exec,
-        Workload::Docker(_) => DriverKind::Docker,
-    };
+    let driver = spec.workload.driver();
     if !nodes.iter().any(|n| n.header.drivers.contains(&driver)) {
         warnings.push(format!("{key}: {}; its replicas wait until some node has one", Misfit::NoDriver(driver)));
     } else if !nodes.iter().any(|n| fits_empty(key, spec, n)) && warnings.len() == known {
