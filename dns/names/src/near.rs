@@ -8,6 +8,7 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::time::millis;
 
 /// The highest class, which has no upper bound. Class 0 is below 1 ms, class 1 below 2 ms, and so on, doubling.
 const LAST: u16 = 13;
@@ -39,7 +40,7 @@ impl Classes {
 }
 
 fn class_of(rtt: Duration) -> u16 {
-    let ms = u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX);
+    let ms = millis(rtt);
     u16::try_from(u64::BITS - ms.leading_zeros()).map_or(LAST, |class| class.min(LAST))
 }
 

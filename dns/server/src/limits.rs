@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use dunlin_gossip::hash::hash64_with;
+use dunlin_gossip::time::millis;
 
 /// Buckets per thread. A secret hash seed decides which clients share one.
 const BUCKETS: usize = 4_096;
@@ -190,7 +191,7 @@ impl Buckets {
             IpAddr::V4(v4) => hash64_with(&v4.octets(), self.seed),
             IpAddr::V6(v6) => hash64_with(&v6.octets(), self.seed),
         };
-        let now = u64::try_from(now.saturating_duration_since(self.start).as_millis()).unwrap_or(u64::MAX);
+        let now = millis(now.saturating_duration_since(self.start));
         let at = usize::try_from(hash % BUCKETS as u64).unwrap_or(0);
         let bucket = &mut self.table[at];
         bucket.spent = bucket.spent.saturating_sub(now.saturating_sub(bucket.at).saturating_mul(rate));

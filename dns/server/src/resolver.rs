@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use dunlin_gossip::time::millis;
 use dunlin_names::{Fqdn, MAX_PAYLOAD};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::Name;
@@ -118,7 +119,7 @@ impl Resolver {
     }
 
     fn millis(&self, now: Instant) -> u64 {
-        u64::try_from(now.saturating_duration_since(self.start).as_millis()).unwrap_or(u64::MAX)
+        millis(now.saturating_duration_since(self.start))
     }
 
     pub(crate) fn is_healthy(&self, now: Instant) -> bool {

@@ -78,6 +78,12 @@ impl fmt::Debug for Instant {
     }
 }
 
+/// A duration in whole milliseconds; saturates.
+#[must_use]
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Wall-clock milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Wall(pub u64);
@@ -86,7 +92,7 @@ impl Wall {
     /// This moment plus a duration; saturates.
     #[must_use]
     pub fn plus(self, d: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(d.as_millis()).unwrap_or(u64::MAX)))
+        Self(self.0.saturating_add(millis(d)))
     }
 
     /// The absolute difference between two moments.

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dunlin_gossip::id::{ClusterId, NodeId, hex};
 use dunlin_gossip::model::CertificateInfo;
-use dunlin_gossip::time::Wall;
+use dunlin_gossip::time::{Wall, millis};
 use dunlin_gossip::wire::codec;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -123,7 +123,7 @@ fn now() -> Duration {
 
 /// The local wall-clock time plus `time`.
 fn after(time: Duration) -> Wall {
-    Wall(u64::try_from(now().as_millis()).unwrap_or(u64::MAX)).plus(time)
+    Wall(millis(now())).plus(time)
 }
 
 fn params(common_name: &str, until: Wall) -> CertificateParams {

@@ -4,7 +4,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dunlin_gossip::time::{Instant, Wall};
+use dunlin_gossip::time::{Instant, Wall, millis};
 
 /// Nanoseconds since the host's boot, sleep included.
 #[must_use]
@@ -21,7 +21,7 @@ pub fn now() -> Instant {
 #[must_use]
 pub fn wall() -> Wall {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Wall(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    Wall(millis(since))
 }
 
 #[cfg(test)]

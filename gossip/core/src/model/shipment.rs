@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{ContainerOption, Workload};
 use crate::hash::{hash64, mix};
+use crate::id::hex;
 
 /// The content of one path of the deploying host.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -136,9 +137,7 @@ impl Serialize for FileBytes {
         if !serializer.is_human_readable() {
             return self.0.serialize(serializer);
         }
-        let nibbles = self.0.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-        let digits: String = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16)).collect();
-        serializer.serialize_str(&digits)
+        serializer.serialize_str(&hex(&self.0))
     }
 }
 

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::limits::{MAX_PACKET, MAX_RIDER};
-use crate::time::{Duration, Instant};
+use crate::time::{Duration, Instant, millis};
 use crate::wire::{Class, Kind, Record};
 
 /// The most records in each queue. Beyond that the oldest is dropped; links and syncs still deliver it.
@@ -59,7 +59,7 @@ impl Riders {
 
     /// Appends riders as `{length, bytes}`, newest first, up to `room` bytes.
     pub(crate) fn fill(&mut self, now: Instant, room: usize, buffer: &mut Vec<u8>) {
-        let elapsed = u64::try_from(now.since(self.filled).as_millis()).unwrap_or(u64::MAX);
+        let elapsed = millis(now.since(self.filled));
         self.filled = now;
         self.budget = self.budget.saturating_add(elapsed.saturating_mul(self.rate) / 1_000).min(2 * self.rate);
         for queue in &mut self.waiting {

@@ -8,6 +8,7 @@ use dunlin_api::status::{
 };
 use dunlin_core::query;
 use dunlin_gossip::model::Phase;
+use dunlin_gossip::time::millis;
 use dunlin_host::clock;
 use dunlin_transport::{NetStats, Traffic};
 
@@ -48,10 +49,7 @@ impl Agent {
             started_ms: counters.started.0,
             conflicts: query::conflicts(node).len(),
             clock_offset_ms: node.gossip().clock_offset(),
-            differs_ms: node
-                .gossip()
-                .differs_since()
-                .map(|at| u64::try_from(clock::now().since(at).as_millis()).unwrap_or(u64::MAX)),
+            differs_ms: node.gossip().differs_since().map(|at| millis(clock::now().since(at))),
             renewals: node.gossip().renewals(),
             unreadable: node.gossip().unreadable(),
             queues: Queues {
@@ -153,7 +151,7 @@ impl Agent {
                 id: id.to_string(),
                 state: state.to_string(),
                 since_ms: seen.changed.map(|(at, _)| at.0),
-                view_age_ms: seen.heard.map(|at| u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX)),
+                view_age_ms: seen.heard.map(|at| millis(now.since(at))),
                 clock_offset_ms: gossip.peer_clock_offset(id),
                 rtt_us: rtt.get(&id).map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
                 suspicions: seen.suspicions,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use dunlin_api::{AllocationRow, ListNodes, NodeRow, OrderNode, OrderNodeBody, OrderWord, OrderedNode, Topic};
 use dunlin_core::amount::{Dialect, parse_duration};
 use dunlin_gossip::model::Taint;
+use dunlin_gossip::time::millis;
 
 use super::output::get_with_retry;
 use super::watch::{TICK, Watch};
@@ -42,7 +43,7 @@ pub(super) fn drain(
 ) -> CommandResult {
     let deadline = deadline.map(parse_deadline).transpose()?;
     let mut body = body(node, OrderWord::Drain, options)?;
-    body.deadline_ms = deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
+    body.deadline_ms = deadline.map(millis);
     let started = Instant::now();
     let ordered = send(client, body, options)?;
     let code = report(&ordered, "is draining: its replicas move to other nodes", options.json)?;

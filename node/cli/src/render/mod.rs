@@ -50,8 +50,7 @@ pub(crate) fn until(at_ms: u64, past: &str) -> String {
 
 /// Milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
-    u64::try_from(now).unwrap_or(u64::MAX)
+    dunlin_host::clock::wall().0
 }
 
 /// Formats a number of seconds in its largest whole unit: `3s`, `5m`, `2h`, `4d`.

@@ -11,7 +11,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Ballot, VoterList};
-use dunlin_gossip::time::{Duration, Instant};
+use dunlin_gossip::time::{Duration, Instant, millis};
 
 use super::message::{Key, RefuseReason};
 use super::terms::{HELD, RENEW, REQUEST_TIMEOUT, STOP_AHEAD};
@@ -259,7 +259,7 @@ impl Lease {
 }
 
 fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1)
+    millis(time).max(1)
 }
 
 #[cfg(test)]

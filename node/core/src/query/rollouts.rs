@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{
     Allocation, Canary, Failure, FailureAction, Phase, Promotion, ReplicaKey, RevisionId, ServiceKey, Slot, UpdateOrder,
 };
-use dunlin_gossip::time::Duration;
+use dunlin_gossip::time::{Duration, millis};
 use dunlin_gossip::wire::RecordId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -171,7 +171,7 @@ pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow 
         parallelism: policy.parallelism,
         order: policy.order.as_str().into(),
         on_failure: policy.on_failure.as_str().into(),
-        monitor_ms: u64::try_from(monitor.as_millis()).unwrap_or(u64::MAX),
+        monitor_ms: millis(monitor),
         ready_since_ms: (state == "done" && !monitor.is_zero()).then(|| ready_since(node, key, force)).flatten(),
         canaries: register.and_then(|rollout| rollout.policy.canary).map_or(0, |canary| canary.count),
         detail,

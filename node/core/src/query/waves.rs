@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Outcome, ReplicaKey, StackName};
+use dunlin_gossip::time::millis;
 
 use super::rows::{WaveNodeRow, WaveRow};
 use crate::contract::{WaitReason, outcome_text};
@@ -40,7 +41,7 @@ pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
     }
     let end = if stays { "; the others keep the previous deploy until you deploy again or use --activate" } else { "" };
     let text = alloc::format!("first wave of stack {stack} on {}{end}", words.join(", "));
-    let wait_ms = u64::try_from(wave.wait.as_millis()).unwrap_or(u64::MAX);
+    let wait_ms = millis(wave.wait);
     Some(WaveRow { deployed: wave.deployed.0, wait_ms, nodes, stays, text })
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use dunlin_core::contract::{DriverEvent, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{StackName, Workload};
-use dunlin_gossip::time::Instant;
+use dunlin_gossip::time::{Instant, millis};
 use dunlin_host::open_files;
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -177,7 +177,7 @@ impl ProcessDriver {
             cgroups_required: limited && !cgroups.is_empty(),
             cgroups,
             stop_signal,
-            stop_grace_ms: u64::try_from(spec.stop.grace.as_millis()).unwrap_or(u64::MAX),
+            stop_grace_ms: millis(spec.stop.grace),
             lease: spec.lease.map(Instant::as_nanos),
             user,
             open_files: open_files::original(),

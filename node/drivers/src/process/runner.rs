@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::{DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::AllocId;
+use dunlin_gossip::time::millis;
 use nix::sys::signal::Signal;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -225,7 +226,7 @@ impl Runner {
             TaskCommand::Start(spec) => self.start(*spec).await,
             TaskCommand::Stop(policy) => {
                 let grace = policy.grace;
-                let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
+                let grace_ms = millis(grace);
                 let signal = signal::number(&policy.signal).unwrap_or(libc::SIGTERM);
                 self.stop(Request::Stop { signal, grace_ms }, grace).await;
             }
