@@ -329,8 +329,7 @@ fn sysctls(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, Stri
 
 /// Reads name-value pairs that only the engine interprets. Returns `None` if there are none.
 fn texts(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, String>> {
-    let mut found = BTreeMap::new();
-    labels::each(value, log, |name, text, _, _, _| drop(found.insert(name.to_string(), text.to_string())));
+    let found = labels::pairs(value, log);
     (!found.is_empty()).then_some(found)
 }
 

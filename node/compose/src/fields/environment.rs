@@ -6,13 +6,12 @@ use alloc::string::{String, ToString};
 
 use dunlin_gossip::model::{ContainerOption, PortSpec, Workload};
 
+use super::labels::{self, FORMS};
 use super::ports::Port;
 use crate::diagnostic::{Log, Mark};
 use crate::interpolate::Variables;
-use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
-const FORMS: &str = "write 'NAME: value' lines, or '- NAME=value' items";
 /// Prefix of the variables that a node sets itself.
 const RESERVED: &str = "DUNLIN_";
 
@@ -33,7 +32,7 @@ pub(crate) fn environment(
 ) -> BTreeMap<String, String> {
     let mut found: BTreeMap<String, String> = BTreeMap::new();
     let mut named = BTreeSet::new();
-    let mut add = |name: &str, text: Option<&str>, at: &Value<'_>, mark: Mark, log: &mut Log<'_>| {
+    labels::each_optional(value, log, |name, text, at, mark, log| {
         if !check_name(name, at, mark, log) {
             return;
         }
@@ -48,29 +47,7 @@ pub(crate) fn environment(
             }
             found.insert(name.into(), text);
         }
-    };
-    match &value.node.kind {
-        Kind::Map(_) => {
-            for member in value.map(log, FORMS).unwrap_or_default() {
-                let at = &member.value;
-                if at.is_null() {
-                    add(member.name, None, at, member.mark, log);
-                } else if let Some(text) = at.scalar(log, "a string or number", FORMS) {
-                    add(member.name, Some(text), at, member.mark, log);
-                }
-            }
-        }
-        Kind::List(items) => {
-            for item in value.items(items) {
-                let Some(text) = item.text(log, FORMS) else { continue };
-                match text.split_once('=') {
-                    Some((name, text)) => add(name, Some(text), &item, item.mark(), log),
-                    None => add(text, None, &item, item.mark(), log),
-                }
-            }
-        }
-        Kind::Scalar(_) => value.type_error(log, "a mapping or a list", FORMS),
-    }
+    });
     named.retain(|name| !found.contains_key(name));
     if let Some(Workload::Docker(image)) = workload.filter(|_| !named.is_empty()) {
         image.options.push(ContainerOption::UnsetVariables(named.into_iter().collect()));

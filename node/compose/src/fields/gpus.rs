@@ -4,7 +4,6 @@
 //! (`all`, `device_ids`, `options`, other capabilities) goes to the engine as written, and shares its devices as under
 //! Docker Compose. For placement such a request only needs a node that has GPUs.
 
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -107,10 +106,7 @@ fn request(fields: &Fields<'_>, item: &Value<'_>, implies_gpu: bool, log: &mut L
     }
     let ids = texts(fields.get("device_ids"), "write a list, as in ['0', '2']", log);
     let driver = fields.get("driver").and_then(|value| value.text(log, "write a driver's name, as in nvidia"));
-    let mut options = BTreeMap::new();
-    if let Some(value) = fields.get("options") {
-        labels::each(value, log, |name, text, _, _, _| drop(options.insert(name.to_string(), text.to_string())));
-    }
+    let options = fields.get("options").map(|value| labels::pairs(value, log)).unwrap_or_default();
     let count = match fields.get("count") {
         Some(at) if !ids.is_empty() => {
             at.error(log, "'count' and 'device_ids' exclude each other", "keep one of the two");

@@ -12,7 +12,7 @@ use crate::diagnostic::{Log, Mark};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
-const FORMS: &str = "write 'NAME: value' lines, or '- NAME=value' items";
+pub(super) const FORMS: &str = "write 'NAME: value' lines, or '- NAME=value' items";
 /// Prefix of the labels that a node sets itself.
 const RESERVED: &str = "dunlin.";
 /// The label that lists, for DNS, the HTTPS ports that are not named `https`.
@@ -41,27 +41,48 @@ pub(crate) fn labels(
     labels
 }
 
-/// Calls `take` with each name and value of a mapping or of a list of `NAME=value`.
+/// Reads a mapping or a list of `NAME=value`, without checking the names.
+pub(super) fn pairs(value: &Value<'_>, log: &mut Log<'_>) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    each(value, log, |name, text, _, _, _| {
+        found.insert(name.to_string(), text.to_string());
+    });
+    found
+}
+
+/// Calls `take` with each name and value of a mapping or of a list of `NAME=value`. A missing value is empty.
 pub(super) fn each(
     value: &Value<'_>,
     log: &mut Log<'_>,
     mut take: impl FnMut(&str, &str, &Value<'_>, Mark, &mut Log<'_>),
 ) {
+    each_optional(value, log, |name, text, at, mark, log| take(name, text.unwrap_or_default(), at, mark, log));
+}
+
+/// Calls `take` with each name of a mapping or of a list of `NAME[=value]`, and with its value if it has one.
+pub(super) fn each_optional(
+    value: &Value<'_>,
+    log: &mut Log<'_>,
+    mut take: impl FnMut(&str, Option<&str>, &Value<'_>, Mark, &mut Log<'_>),
+) {
     match &value.node.kind {
         Kind::Map(_) => {
             for member in value.map(log, FORMS).unwrap_or_default() {
                 let at = &member.value;
-                let text = if at.is_null() { Some("") } else { at.scalar(log, "a string or number", FORMS) };
-                if let Some(text) = text {
-                    take(member.name, text, at, member.mark, log);
+                if at.is_null() {
+                    take(member.name, None, at, member.mark, log);
+                } else if let Some(text) = at.scalar(log, "a string or number", FORMS) {
+                    take(member.name, Some(text), at, member.mark, log);
                 }
             }
         }
         Kind::List(items) => {
             for item in value.items(items) {
                 let Some(text) = item.text(log, FORMS) else { continue };
-                let (name, text) = text.split_once('=').unwrap_or((text, ""));
-                take(name, text, &item, item.mark(), log);
+                match text.split_once('=') {
+                    Some((name, text)) => take(name, Some(text), &item, item.mark(), log),
+                    None => take(text, None, &item, item.mark(), log),
+                }
             }
         }
         Kind::Scalar(_) => value.type_error(log, "a mapping or a list", FORMS),

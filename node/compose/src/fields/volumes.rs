@@ -133,11 +133,7 @@ fn declaration(member: &Member<'_>, log: &mut Log<'_>) -> Option<Declaration> {
 
 /// The pairs of `labels` or `driver_opts`.
 fn texts(value: Option<&Value<'_>>, log: &mut Log<'_>) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
-    if let Some(value) = value {
-        labels::each(value, log, |name, text, _, _, _| drop(found.insert(name.to_string(), text.to_string())));
-    }
-    found
+    value.map(|value| labels::pairs(value, log)).unwrap_or_default()
 }
 
 /// True for a volume name that engines accept.
