@@ -11,7 +11,7 @@ use crate::cli::{RunOptions, check, run_watched};
 use crate::report::json::{DurationSamples, Outcome};
 use crate::report::sweep::{page, svg};
 use crate::scenario::MAX_HOSTS;
-use crate::trace::measure::{Quantiles, Sample};
+use crate::trace::measure::{Quantiles, Sample, nearest_rank};
 use crate::trace::progress::ProgressCounters;
 
 /// The maximum number of sizes. More would not improve the curves.
@@ -200,7 +200,7 @@ fn row(nodes: u32, outcomes: &[Outcome]) -> SizeRow {
     let times = |of: fn(&DurationSamples) -> &Vec<Sample>| {
         let mut all: Vec<f64> = outcomes.iter().flat_map(|o| of(&o.samples)).map(|sample| sample.value_s).collect();
         all.sort_by(f64::total_cmp);
-        let at = |percent: usize| all.get((all.len() * percent).div_ceil(100).max(1) - 1).copied();
+        let at = |percent| nearest_rank(&all, percent, 100);
         Quantiles { p50: at(50), p90: at(90), p99: at(99), max: at(100) }
     };
     let middle = |of: fn(&Outcome) -> u64| {

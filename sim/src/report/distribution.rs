@@ -2,6 +2,7 @@
 
 use super::markup::{Markup, px};
 use super::scale::{Scale, count, grouped, round_step, time};
+use crate::trace::measure::nearest_rank;
 
 const WIDTH: f64 = 460.0;
 const LEFT: f64 = 46.0;
@@ -24,8 +25,7 @@ pub(super) struct Distribution {
 impl Distribution {
     /// Returns a percentile by the nearest-rank method.
     pub(super) fn quantile(&self, percent: usize) -> Option<f64> {
-        let rank = (self.sorted.len() * percent).div_ceil(100).max(1);
-        self.sorted.get(rank - 1).copied()
+        nearest_rank(&self.sorted, percent, 100)
     }
 
     fn axis(&self) -> Option<(Scale, f64)> {

@@ -2,7 +2,7 @@
 
 use super::marks::ellipsize;
 use super::markup::{Markup, px};
-use super::time_axis::{Axis, LEFT, RIGHT, TOP, width};
+use super::time_axis::{Axis, LEFT, TOP, legend};
 use crate::trace::recording::{HeatMap, Recording};
 
 /// The maximum height of all rows together, and of one row.
@@ -26,7 +26,7 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, recording: &Recording) {
     let which = if all > shown { format!(": of {all}, the {shown} that differed longest") } else { String::new() };
     let about = "One row per node: it holds the most common state, holds another state, or is down.";
     axis.begin(page, &format!("Convergence by node{which}"), about, size * rows);
-    legend(page);
+    legend(page, &[("agrees", "most common state"), ("differs", "another"), ("absent", "does not run")]);
     let merge_factor = merge_factor(heat);
     for (index, (host, letters)) in heat.hosts.iter().zip(&heat.letters).enumerate() {
         #[allow(clippy::cast_precision_loss, reason = "at most some dozens")]
@@ -97,16 +97,6 @@ fn draw_row(page: &mut Markup, axis: &Axis, at: &[f64], size: usize, row: Row<'_
     for (from, to, letter) in pieces(letters, size) {
         let (class, what) = if letter == 'x' { ("differs", "holds another state") } else { ("absent", "does not run") };
         piece(moment(from), moment(to), class, what);
-    }
-}
-
-fn legend(page: &mut Markup) {
-    let entries = [("agrees", "most common state"), ("differs", "another"), ("absent", "does not run")];
-    let mut x = RIGHT - entries.iter().map(|(_, text)| width(text) + 34.0).sum::<f64>();
-    for (class, text) in entries {
-        page.shape("rect", &[("x", &px(x)), ("y", &5), ("width", &14), ("height", &9), ("class", &class)]);
-        page.leaf("text", &[("x", &px(x + 18.0)), ("y", &14)], text);
-        x += width(text) + 34.0;
     }
 }
 

@@ -5,7 +5,7 @@ use dunlin_gossip::model::ReplicaKey;
 
 use super::marks::ellipsize;
 use super::markup::{Markup, px};
-use super::time_axis::{Axis, LEFT, RIGHT, TOP, width};
+use super::time_axis::{Axis, LEFT, TOP, legend, width};
 use crate::trace::measure::seconds;
 use crate::trace::recording::Recording;
 use crate::trace::stays::Stay;
@@ -46,7 +46,13 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, recording: &Recording, rows: 
     let height = (rows.len() as f64).max(1.0) * ROW + 4.0;
     let about = format!("{} of {} replicas, and on which node each ran when.", rows.len(), recording.stays.of.len());
     axis.begin(page, "Placements", &about, height);
-    legend(page);
+    let entries = [
+        ("starting", "not ready yet"),
+        ("home", "ready, where it ran first"),
+        ("moved", "ready elsewhere"),
+        ("second", "a second process at that time"),
+    ];
+    legend(page, &entries);
     let mut left = MAX_ALL_BARS;
     for (index, (name, stays)) in rows.iter().enumerate() {
         #[allow(clippy::cast_precision_loss, reason = "at most MAX_ROWS")]
@@ -71,21 +77,6 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, recording: &Recording, rows: 
         }
     }
     page.close();
-}
-
-fn legend(page: &mut Markup) {
-    let entries = [
-        ("starting", "not ready yet"),
-        ("home", "ready, where it ran first"),
-        ("moved", "ready elsewhere"),
-        ("second", "a second process at that time"),
-    ];
-    let mut x = RIGHT - entries.iter().map(|(_, text)| width(text) + 34.0).sum::<f64>();
-    for (class, text) in entries {
-        page.shape("rect", &[("x", &px(x)), ("y", &5), ("width", &14), ("height", &9), ("class", &class)]);
-        page.leaf("text", &[("x", &px(x + 18.0)), ("y", &14)], text);
-        x += width(text) + 34.0;
-    }
 }
 
 /// A process, with the earlier processes of the same replica.

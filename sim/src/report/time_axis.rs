@@ -23,6 +23,16 @@ pub(super) fn width(text: &str) -> f64 {
     text.chars().count() as f64 * LETTER
 }
 
+/// Draws a legend above a plot, aligned to its right edge. Each entry is a CSS class and its meaning.
+pub(super) fn legend(page: &mut Markup, entries: &[(&str, &str)]) {
+    let mut x = RIGHT - entries.iter().map(|(_, text)| width(text) + 34.0).sum::<f64>();
+    for (class, text) in entries {
+        page.shape("rect", &[("x", &px(x)), ("y", &5), ("width", &14), ("height", &9), ("class", &class)]);
+        page.leaf("text", &[("x", &px(x + 18.0)), ("y", &14)], text);
+        x += width(text) + 34.0;
+    }
+}
+
 /// The maximum number of vertical event lines. More would hide the data.
 const MAX_LINES: usize = 80;
 

@@ -169,8 +169,7 @@ impl Draw {
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        let index = usize::try_from(self.rng.below(from.len() as u64)).unwrap_or(0);
-        from[index]
+        features::pick(&mut self.rng, from)
     }
 
     fn push(&mut self, at: Nanos, action: Action) {

@@ -19,10 +19,9 @@ impl Samples {
     }
 
     /// Returns the `num`/`den` quantile by the nearest-rank method, or `None` if there are no samples.
-    pub(crate) fn quantile(&mut self, num: u64, den: u64) -> Option<u64> {
+    pub(crate) fn quantile(&mut self, num: usize, den: usize) -> Option<u64> {
         self.0.sort_unstable_by_key(|(_, value)| *value);
-        let rank = (self.0.len() as u64 * num).div_ceil(den).max(1);
-        self.0.get(usize::try_from(rank - 1).unwrap_or(usize::MAX)).map(|(_, value)| *value)
+        nearest_rank(&self.0, num, den).map(|(_, value)| value)
     }
 
     /// Returns the quantiles in seconds, for the report.
@@ -36,6 +35,12 @@ impl Samples {
         let mut at = |num| self.quantile(num, 100).unwrap_or(0);
         Spread { p50: at(50), p99: at(99), max: at(100) }
     }
+}
+
+/// Returns the `num`/`den` quantile of sorted values by the nearest-rank method, or `None` if there are no values.
+pub(crate) fn nearest_rank<T: Copy>(sorted: &[T], num: usize, den: usize) -> Option<T> {
+    let rank = (sorted.len() * num).div_ceil(den).max(1);
+    sorted.get(rank - 1).copied()
 }
 
 /// Converts nanoseconds to seconds. Use it only for output.
@@ -88,12 +93,12 @@ mod tests {
         for len in 0..60_u64 {
             let values: Vec<u64> = (0..len).map(|_| rng.below(20)).collect();
             let mut samples = Samples(values.iter().map(|value| (0, *value)).collect());
-            for num in 1..=100 {
+            for num in 1..=100_usize {
                 // By definition: the least value v of the sample such that at least num % of the samples are <= v.
                 let brute = values
                     .iter()
                     .copied()
-                    .filter(|v| values.iter().filter(|w| *w <= v).count() as u64 * 100 >= len * num);
+                    .filter(|v| values.iter().filter(|w| *w <= v).count() as u64 * 100 >= len * num as u64);
                 assert_eq!(samples.quantile(num, 100), brute.min());
             }
         }

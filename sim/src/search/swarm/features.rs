@@ -22,7 +22,7 @@ use crate::world::workload::Behaviour;
 /// The time from the first deploy until claims reserve their learnt usage.
 const LEARNS: Nanos = 340 * SECOND;
 
-fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
+pub(super) fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
     from[usize::try_from(rng.below(from.len() as u64)).unwrap_or(0)]
 }
 

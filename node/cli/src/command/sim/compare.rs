@@ -160,24 +160,31 @@ fn value(runs: &[Value], field: &str, part: &str, is_as_many: bool) -> Option<f6
 fn table(rows: &[Row]) -> Table {
     let mut table = Table::new(&["FIGURE", "A", "B", "CHANGE", ""]);
     for row in rows {
-        let change = match (row.a, row.b, row.change_pct) {
-            (Some(a), Some(b), _) if a.total_cmp(&b).is_eq() => "same".to_owned(),
-            (_, _, Some(pct)) => format!("{pct:+.1} %"),
-            (Some(_), Some(_), None) => "from 0".to_owned(),
-            (None, ..) => "new".to_owned(),
-            (_, None, _) => "gone".to_owned(),
-        };
+        let change = format_change(row.a, row.b);
         let mark = if row.worse { "WORSE" } else { "" };
-        table.row(vec![row.figure.clone(), number(row.a), number(row.b), change, mark.to_owned()]);
+        table.row(vec![row.figure.clone(), format_figure(row.a, 3), format_figure(row.b, 3), change, mark.to_owned()]);
     }
     table
 }
 
-fn number(value: Option<f64>) -> String {
+/// Formats a figure. A whole number gets no decimals.
+pub(super) fn format_figure(value: Option<f64>, decimals: usize) -> String {
     match value {
         None => "-".to_owned(),
         Some(whole) if whole.fract() == 0.0 => format!("{whole:.0}"),
-        Some(value) => format!("{value:.3}"),
+        Some(value) => format!("{value:.decimals$}"),
+    }
+}
+
+/// Formats the change of a figure between two results.
+pub(super) fn format_change(was: Option<f64>, now: Option<f64>) -> String {
+    match (was, now) {
+        (Some(was), Some(now)) if now.total_cmp(&was).is_eq() => "same".to_owned(),
+        (Some(was), Some(now)) if was != 0.0 => format!("{:+.1} %", (now - was) / was * 100.0),
+        (Some(_), Some(_)) => "from 0".to_owned(),
+        (None, Some(_)) => "new".to_owned(),
+        (Some(_), None) => "gone".to_owned(),
+        (None, None) => "-".to_owned(),
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Instant;
 use dunlin_sim::bench::figures::{Figure, SavedFigures, measure, stored};
 use dunlin_sim::cli::ProgressCounters;
 
+use super::compare::{format_change, format_figure};
 use super::large_pages;
 use crate::command::{CommandResult, sim};
 use crate::failure::{Failure, Kind};
@@ -78,36 +79,20 @@ fn table(figures: &[Figure], is_compared: bool) -> Table {
     head.push("WHAT");
     let mut table = Table::new(&head);
     for figure in figures {
-        let mut cells =
-            vec![figure.row.to_owned(), figure.figure.to_owned(), number(figure.value), number(figure.goal)];
+        let mut cells = vec![
+            figure.row.to_owned(),
+            figure.figure.to_owned(),
+            format_figure(figure.value, 2),
+            format_figure(figure.goal, 2),
+        ];
         if is_compared {
-            cells.extend([number(figure.baseline), change(figure)]);
+            cells.extend([format_figure(figure.baseline, 2), format_change(figure.baseline, figure.value)]);
         }
         let broken = if figure.broken == 0 { String::new() } else { format!(" ({} broken promises)", figure.broken) };
         cells.push(format!("{}{broken}", figure.about));
         table.row(cells);
     }
     table
-}
-
-fn number(value: Option<f64>) -> String {
-    match value {
-        None => "-".to_owned(),
-        Some(whole) if whole.fract() == 0.0 => format!("{whole:.0}"),
-        Some(value) => format!("{value:.2}"),
-    }
-}
-
-/// Formats the change of a figure since the baseline.
-fn change(figure: &Figure) -> String {
-    match (figure.value, figure.baseline) {
-        (Some(now), Some(was)) if now.total_cmp(&was).is_eq() => "same".to_owned(),
-        (Some(now), Some(was)) if was != 0.0 => format!("{:+.1} %", (now - was) / was * 100.0),
-        (Some(_), Some(_)) => "from 0".to_owned(),
-        (Some(_), None) => "new".to_owned(),
-        (None, Some(_)) => "gone".to_owned(),
-        (None, None) => "-".to_owned(),
-    }
 }
 
 #[cfg(test)]
@@ -133,7 +118,11 @@ mod tests {
         std::fs::remove_dir_all(&dir).expect("cleanup");
         assert_eq!(again.len(), 2, "{again:?}");
         for figure in &again {
-            assert_eq!((change(figure).as_str(), figure.broken), ("same", 0), "{figure:?}");
+            assert_eq!(
+                (format_change(figure.baseline, figure.value).as_str(), figure.broken),
+                ("same", 0),
+                "{figure:?}"
+            );
         }
     }
 
