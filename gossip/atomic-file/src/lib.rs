@@ -1,9 +1,21 @@
 //! Replaces a file in one step: a reader sees the old content or the new one, never a part.
+//! Also removes a file that may be missing.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+
+/// Turns the error of a removal into success if there was nothing to remove.
+///
+/// # Errors
+/// Any other error of the removal.
+pub fn ignore_missing(removal: io::Result<()>) -> io::Result<()> {
+    match removal {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
 
 /// The state of a file after a power loss that follows its write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::AllocId;
 
@@ -125,10 +126,7 @@ impl AllocDirs {
         for number in self.attempts(alloc) {
             fs::remove_dir_all(self.attempt(alloc, number))?;
         }
-        match fs::remove_dir_all(self.work(alloc)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        ignore_missing(fs::remove_dir_all(self.work(alloc)))?;
         // Lock only now: removing a process's files may take minutes.
         let _lock = self.lock_changes();
         self.prune(KEPT_LOGS)

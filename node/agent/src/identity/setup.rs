@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
@@ -309,11 +310,7 @@ fn keys(data: &Path) -> Result<NodeKeys, SetupError> {
 /// Deletes the state file of an interrupted init or join: one that is empty or has no credentials beside it.
 fn clear_leftovers(data: &Path) -> Result<(), SetupError> {
     let path = disk::file(data);
-    match fs::remove_file(&path) {
-        Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(SetupError::Leftover { path, source }),
-    }
+    ignore_missing(fs::remove_file(&path)).map_err(|source| SetupError::Leftover { path, source })
 }
 
 #[cfg(test)]

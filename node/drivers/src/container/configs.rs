@@ -5,11 +5,12 @@
 //! volume mounted above it.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 
 use bollard::models::{ContainerCreateBody, Mount};
+use dunlin_atomic_file::ignore_missing;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::ContainerFile;
 
@@ -51,10 +52,7 @@ impl Engine {
 
 /// Writes one file, replacing the previous attempt's, and returns its mount.
 fn write(path: &Path, file: &ContainerFile) -> io::Result<Mount> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    ignore_missing(fs::remove_file(path))?;
     let mut new = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     new.write_all(file.content.0.as_bytes())?;
     set_selinux_label(path)?;

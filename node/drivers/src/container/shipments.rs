@@ -9,6 +9,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, lchown, symlin
 use std::path::{Component, Path};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use dunlin_atomic_file::ignore_missing;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_core::images::stored::{StoredImage, files_of};
 use dunlin_core::storage::{is_cache, normalize};
@@ -177,8 +178,5 @@ fn set_owner_and_mode(path: &Path, uid: u32, gid: u32, mode: u32) -> io::Result<
 }
 
 fn remove_tree(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    ignore_missing(fs::remove_dir_all(path))
 }

@@ -3,6 +3,8 @@
 use std::io::{self, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 
+use dunlin_atomic_file::ignore_missing;
+
 use super::proto::{Decoder, Message, Reply, Request};
 use super::record::CONTROL;
 
@@ -27,10 +29,7 @@ pub(super) struct Client {
 impl Control {
     /// Listens in the current directory. The path is relative, since the full one may not fit into a socket address.
     pub(super) fn open() -> io::Result<Self> {
-        match std::fs::remove_file(CONTROL) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        ignore_missing(std::fs::remove_file(CONTROL))?;
         let listener = UnixListener::bind(CONTROL)?;
         listener.set_nonblocking(true)?;
         Ok(Self { listener, clients: Vec::new() })

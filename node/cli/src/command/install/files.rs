@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use clap_complete::Shell;
-use dunlin_atomic_file::{AtomicFile, Durability};
+use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
 use crate::failure::Failure;
@@ -156,10 +156,7 @@ pub(super) fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result
 
 /// Removes a file, if it exists.
 pub(super) fn remove_file(path: &Path) -> Result<(), Failure> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(io_failure("remove", path)),
-    }
+    ignore_missing(fs::remove_file(path)).map_err(io_failure("remove", path))
 }
 
 pub(super) fn io_failure(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use dunlin_atomic_file::ignore_missing;
 use dunlin_core::contract::{DataOrigin, WrittenData};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::limits::MAX_SPEC;
@@ -146,10 +147,7 @@ impl Watchlist {
             if volume.is_folder() {
                 copies::forget_earlier_copy(volume.0.as_ref())?;
             }
-            match fs::remove_file(self.dirs.watched().join(file_name(volume))) {
-                Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            }
+            ignore_missing(fs::remove_file(self.dirs.watched().join(file_name(volume))))
         })
     }
 
