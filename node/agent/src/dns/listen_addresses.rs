@@ -1,8 +1,8 @@
-//! Decides which addresses a list of listen addresses covers.
+//! Removes the redundant addresses from a list of listen addresses.
 
 use std::net::SocketAddr;
 
-pub(crate) use dunlin_dns::covers;
+use dunlin_dns::covers;
 
 /// Removes the addresses that another one covers, because a port of an address can be bound only once.
 pub(crate) fn without_covered(mut listens: Vec<SocketAddr>) -> Vec<SocketAddr> {

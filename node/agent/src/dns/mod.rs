@@ -13,7 +13,7 @@ use std::time::Duration;
 use dunlin_api::ResolvedName;
 use dunlin_core::Node;
 use dunlin_core::query;
-use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Upstream};
+use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Upstream, covers};
 use dunlin_drivers::keeper;
 use dunlin_drivers::resolv_conf::PORT;
 use dunlin_drivers::resolvers::Resolvers;
@@ -148,7 +148,7 @@ impl NameServer {
         // Try only once: a port that another program holds is unlikely to become free.
         self.workloads = WorkloadDns::At(ip);
         let at = SocketAddr::new(ip, PORT);
-        let is_early = self.resolvers.is_bridge_expected() && !listen_addresses::covers(self.server.addresses(), at);
+        let is_early = self.resolvers.is_bridge_expected() && !covers(self.server.addresses(), at);
         if let Err(error) = if is_early { self.server.listen_early(at) } else { self.listen(ip) } {
             tracing::info!(%error, "cannot serve DNS to containers; set --workload-dns to another address, or to off");
             return;
@@ -174,7 +174,7 @@ impl NameServer {
     /// True if the server listens on port 53 of this pool address, which the host may not have yet.
     fn listen_in_pool(&mut self, ip: IpAddr) -> bool {
         let at = SocketAddr::new(ip, PORT);
-        if !listen_addresses::covers(self.server.addresses(), at)
+        if !covers(self.server.addresses(), at)
             && let Err(error) = self.server.listen_early(at)
         {
             tracing::warn!(%error, "cannot serve DNS to containers in the service network");
@@ -189,7 +189,7 @@ impl NameServer {
     /// Listens on port 53 of `ip`, unless the server already does.
     fn listen(&mut self, ip: IpAddr) -> Result<(), DnsError> {
         let at = SocketAddr::new(ip, PORT);
-        if listen_addresses::covers(self.server.addresses(), at) { Ok(()) } else { self.server.listen(at) }
+        if covers(self.server.addresses(), at) { Ok(()) } else { self.server.listen(at) }
     }
 
     /// Makes `ip` the name server of containers.
@@ -263,7 +263,7 @@ impl NameServer {
     /// probe.
     fn answering(&self) -> BTreeSet<IpAddr> {
         let zone = self.server.zone();
-        let listens = |ip: &IpAddr| listen_addresses::covers(self.server.addresses(), SocketAddr::new(*ip, PORT));
+        let listens = |ip: &IpAddr| covers(self.server.addresses(), SocketAddr::new(*ip, PORT));
         zone.own_addresses().filter(listens).chain(self.resolvers.answering()).collect()
     }
 

@@ -171,8 +171,9 @@ fn writes(summary: &ContainerSummary, name: &VolumeName) -> bool {
     summary.mounts.iter().flatten().any(|mount| mount.rw == Some(true) && is_it(mount))
 }
 
-fn label<'a>(summary: &'a ContainerSummary, name: &str) -> Option<&'a str> {
-    summary.labels.as_ref()?.get(name).map(String::as_str)
+/// The value of a container's label.
+pub(super) fn label<'a>(container: &'a ContainerSummary, name: &str) -> Option<&'a str> {
+    container.labels.as_ref()?.get(name).map(String::as_str)
 }
 
 fn container_name(summary: &ContainerSummary) -> String {

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use dunlin_api::{CheckRow, Verdict};
+use dunlin_dns::covers;
 use dunlin_drivers::resolv_conf;
 use dunlin_drivers::resolvers::is_ours;
 use tokio::net::UdpSocket;
 
 use super::check;
 use crate::dns::host_resolver::STUBS;
-use crate::dns::listen_addresses;
 
 /// Timeout for a DNS query.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -136,7 +136,7 @@ fn resolver_remedy(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, 
         ));
     }
     let at_own = SocketAddr::new(own, resolv_conf::PORT);
-    if listen_addresses::covers(listens, at_own) {
+    if covers(listens, at_own) {
         let named = format!("sed -i '1i nameserver {own}' /etc/resolv.conf");
         return Some(format!("{named}; or have the server there forward {zone} to {at_own}"));
     }

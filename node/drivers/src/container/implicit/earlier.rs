@@ -17,6 +17,7 @@ use super::unnamed::find_content;
 use super::watchlist::{EMPTY, Entry, fingerprint, walk_files};
 use crate::container::calls::{call, status};
 use crate::container::engine::Engine;
+use crate::container::report::label;
 
 /// The label of a container whose unnamed volumes have got names. Containers of earlier versions lack it.
 pub(super) const NAMES_VOLUMES: &str = "dunlin.names-volumes";
@@ -156,10 +157,6 @@ fn is_running(container: &ContainerSummary) -> bool {
 
 fn alloc_of(container: &ContainerSummary) -> Option<AllocId> {
     AllocId::parse(label(container, "dunlin.alloc")?)
-}
-
-fn label<'a>(container: &'a ContainerSummary, name: &str) -> Option<&'a str> {
-    container.labels.as_ref()?.get(name).map(String::as_str)
 }
 
 /// Parses the label `stack/service.slot` of a container on `node`. `None` for the run of a scheduled job.
