@@ -3,12 +3,15 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query};
+use hickory_proto::rr::{Name, RData, RecordType};
+
 /// The timeout for a response.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// Type SRV (RFC 2782).
-const SRV: u16 = 33;
-/// Type A.
-const A: u16 = 1;
+/// The id of every query. Each query has its own socket.
+const ID: u16 = 0x6475;
+/// The size of the largest response, in bytes.
+const MAX_RESPONSE: u16 = 4_096;
 
 /// The addresses and ports in one DNS response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +27,7 @@ pub(super) struct Found {
 /// # Errors
 /// A one-line message if the query fails.
 pub(super) fn srv(server: SocketAddr, name: &str) -> Result<Found, String> {
-    resolve(server, name, SRV)
+    resolve(server, name, RecordType::SRV)
 }
 
 /// Queries the A records of a name.
@@ -32,66 +35,42 @@ pub(super) fn srv(server: SocketAddr, name: &str) -> Result<Found, String> {
 /// # Errors
 /// A one-line message if the query fails.
 pub(super) fn a(server: SocketAddr, name: &str) -> Result<Found, String> {
-    resolve(server, name, A)
+    resolve(server, name, RecordType::A)
 }
 
-fn resolve(server: SocketAddr, name: &str, kind: u16) -> Result<Found, String> {
+fn resolve(server: SocketAddr, name: &str, kind: RecordType) -> Result<Found, String> {
     let describe = |e: std::io::Error| format!("DNS at {server}: {e}");
     let local: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
     let socket = UdpSocket::bind(local).map_err(describe)?;
     socket.set_read_timeout(Some(TIMEOUT)).map_err(describe)?;
     socket.connect(server).map_err(describe)?;
-    socket.send(&query(name, kind)).map_err(describe)?;
-    let mut buffer = [0; 4096];
+    let query = query(name, kind).ok_or_else(|| format!("{name} is not a DNS name"))?;
+    socket.send(&query).map_err(describe)?;
+    let mut buffer = [0; MAX_RESPONSE as usize];
     let n = socket.recv(&mut buffer).map_err(describe)?;
     parse(buffer.get(..n).unwrap_or_default()).ok_or_else(|| format!("DNS at {server}: malformed response"))
 }
 
-fn query(name: &str, kind: u16) -> Vec<u8> {
-    let mut out = vec![0x64, 0x75, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1];
-    for label in name.split('.').filter(|l| !l.is_empty()) {
-        out.push(u8::try_from(label.len()).unwrap_or(0));
-        out.extend_from_slice(label.as_bytes());
-    }
-    out.push(0);
-    out.extend_from_slice(&kind.to_be_bytes());
-    out.extend_from_slice(&[0, 1]);
-    // An OPT record (RFC 6891) that allows responses of 4,096 bytes.
-    out.extend_from_slice(&[0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0]);
-    out
+fn query(name: &str, kind: RecordType) -> Option<Vec<u8>> {
+    let mut message = Message::new(ID, MessageType::Query, OpCode::Query);
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(Name::from_ascii(name).ok()?, kind));
+    let mut edns = Edns::new();
+    edns.set_max_payload(MAX_RESPONSE);
+    message.set_edns(edns);
+    message.to_vec().ok()
 }
 
 fn parse(reply: &[u8]) -> Option<Found> {
-    let word = |at: usize| Some(u16::from_be_bytes([*reply.get(at)?, *reply.get(at + 1)?]));
-    let records = word(6)? + word(8)? + word(10)?;
-    let mut at = skip_name(reply, 12)? + 4;
     let mut found = Found::default();
-    for _ in 0..records {
-        at = skip_name(reply, at)?;
-        let kind = word(at)?;
-        let length = usize::from(word(at + 8)?);
-        let data = at + 10;
-        match kind {
-            A => {
-                let octets: [u8; 4] = reply.get(data..data + 4)?.try_into().ok()?;
-                found.addresses.push(IpAddr::from(octets));
-            }
-            SRV => found.ports.push(word(data + 4)?),
+    for record in Message::from_vec(reply).ok()?.all_sections() {
+        match &record.data {
+            RData::A(address) => found.addresses.push(address.0.into()),
+            RData::SRV(srv) => found.ports.push(srv.port),
             _ => {}
         }
-        at = data + length;
     }
     Some(found)
-}
-
-fn skip_name(reply: &[u8], mut at: usize) -> Option<usize> {
-    loop {
-        match *reply.get(at)? {
-            0 => return Some(at + 1),
-            pointer if pointer & 0xc0 == 0xc0 => return Some(at + 2),
-            length => at += usize::from(length) + 1,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -99,8 +78,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn query_asks_for_recursion_and_large_responses() {
+        let header = [0x64, 0x75, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1];
+        let opt = [0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0];
+        let expected = [&header[..], b"\x05_http\x03web\0\0\x21\0\x01", &opt].concat();
+        assert_eq!(query("_http.web", RecordType::SRV), Some(expected));
+    }
+
+    #[test]
     fn truncated_response_is_rejected_at_every_length() {
-        let mut reply = query("web.shop.dunlin.internal", A);
+        let mut reply = query("web.shop.dunlin.internal", RecordType::A).expect("a name");
         reply[7] = 1;
         reply[11] = 0;
         reply.truncate(reply.len() - 11);
