@@ -7,11 +7,12 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dunlin_core::lenient;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::{Effect, Endpoint, Error, ErrorBody, Loss, NoBody, Param, Route, lenient};
+use crate::{Effect, Endpoint, Error, ErrorBody, Loss, NoBody, Param, Route};
 pub use http::{Closer, RequestBody, ResponseBody};
 
 /// The name of the agent's socket in its data directory.

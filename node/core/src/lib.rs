@@ -36,6 +36,7 @@ pub mod images;
 pub mod jobs;
 mod journal;
 pub mod lease;
+pub mod lenient;
 mod network;
 mod nodes;
 mod poison;

@@ -233,3 +233,34 @@ pub(super) fn text(input: &ReportInput<'_>) -> serde_json::Result<String> {
     };
     serde_json::to_string(&document)
 }
+
+#[cfg(test)]
+mod tests {
+    use dunlin_core::lenient::try_read;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::cli::{RunOptions, run_reported};
+    use crate::trace::progress::ProgressCounters;
+
+    #[test]
+    fn missing_or_mistyped_fields_read_as_empty() {
+        let odd = json!({"runs": [{"seed": 7, "nodes": -1, "scenario": 3}], "timeline": 7, "unknown": true});
+        let document: Document<'_> = try_read(&odd).expect("it never fails");
+        let run = &document.runs[0];
+        assert_eq!((run.seed, run.nodes, run.scenario.as_str()), (7, 0, ""));
+        assert!(document.timeline.is_empty() && document.slowest.is_none());
+    }
+
+    #[test]
+    fn report_reads_back_as_written() -> Result<(), Box<dyn std::error::Error>> {
+        let options = RunOptions { scenario: "kill-one".to_owned(), nodes: Some(5), seeds: 1..=1, jobs: 1, json: true };
+        let written: Value = serde_json::from_str(&run_reported(&options, &ProgressCounters::default())?.1.json)?;
+        let read = serde_json::to_value(try_read::<Document<'_>>(&written)?)?;
+        for (key, value) in written.as_object().into_iter().flatten().filter(|(key, _)| *key != "runs") {
+            assert_eq!(&read[key], value, "{key}");
+        }
+        assert_eq!(read["runs"][0]["failover_s"], written["runs"][0]["failover_s"]);
+        Ok(())
+    }
+}

@@ -10,7 +10,6 @@ mod heat;
 mod html;
 pub(crate) mod json;
 mod lamport;
-mod lenient;
 mod marks;
 mod markup;
 mod placements;

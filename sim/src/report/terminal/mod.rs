@@ -4,12 +4,11 @@
 mod events;
 mod plots;
 
-use serde::Deserialize as _;
+use dunlin_core::lenient::try_read;
 use serde_json::Value;
 
 use super::document::Document;
 use super::json::Outcome;
-use super::lenient::Lenient;
 use crate::world::net::HostNo;
 
 /// The width of the view in columns.
@@ -22,8 +21,7 @@ const MAX_VIOLATIONS: usize = 3;
 /// Draws the content of a `report.json` as text. `format_bytes` formats a size.
 #[must_use]
 pub fn view(report: &Value, has_colour: bool, format_bytes: fn(u64) -> String) -> String {
-    let report =
-        Document::deserialize(Lenient(report)).unwrap_or_else(|e| unreachable!("every value is accepted: {e}"));
+    let report: Document<'_> = try_read(report).unwrap_or_else(|e| unreachable!("every value is accepted: {e}"));
     let shown = report.runs.iter().find(|run| run.seed == report.shown_seed).or_else(|| report.runs.first());
     let end = shown.map_or(1.0, |run| run.simulated_s.max(1e-3));
     let mut page = Page { report: &report, shown, end, text: String::new(), has_colour };
