@@ -11,17 +11,16 @@ use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::Wall;
 
 pub use crate::check::state::Violation;
+use crate::report;
 pub use crate::report::Report;
 pub use crate::report::json::{DurationSamples, Outcome};
 pub use crate::report::terminal::view;
+use crate::scenario::{MAX_HOSTS, Recorded, Scenario, ServiceLine, names, parse, parse_with, text};
 pub use crate::search::shrink::{Progress, Shrunk};
 pub use crate::search::story::tell;
-pub use crate::trace::progress::ProgressCounters;
-
-use crate::report;
-use crate::scenario::{MAX_HOSTS, Recorded, Scenario, ServiceLine, names, parse, parse_with, text};
 use crate::search::swarm;
 use crate::trace::causes::rerun::find_causes;
+pub use crate::trace::progress::ProgressCounters;
 use crate::trace::recording::Recording;
 use crate::world::World;
 use crate::world::queue::SECOND;

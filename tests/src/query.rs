@@ -7,8 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::Cluster;
 use serde_json::Value;
+
+use crate::cluster::Cluster;
 
 /// The timeout of one query.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,7 +9,6 @@ use dunlin_tests::env::{dunlin, is_root, skip_test};
 use dunlin_tests::wait::until;
 use redb::{ReadableDatabase as _, ReadableTable as _};
 use serde_json::Value;
-
 use tempfile::TempDir;
 
 fn run(data: &Path, args: &[&str]) -> Output {

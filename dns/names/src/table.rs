@@ -118,9 +118,11 @@ impl<V: Clone + Keyed> Table<V> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::collections::BTreeMap;
+
     use dunlin_gossip::rng::Seed;
+
+    use super::*;
 
     type Entry = ([u8; 8], u32);
 

@@ -150,10 +150,11 @@ fn lifetime(message: &Message) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hickory_proto::op::{MessageType, OpCode};
     use hickory_proto::rr::Record;
     use hickory_proto::rr::rdata::{A, CNAME, SOA};
+
+    use super::*;
 
     fn key(name: &str) -> Key {
         let name = Name::from_ascii(name).unwrap();

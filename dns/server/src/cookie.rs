@@ -93,8 +93,9 @@ fn now() -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::rng::Seed;
+
+    use super::*;
 
     #[test]
     fn cookie_is_valid_only_for_the_address_it_was_issued_to() {

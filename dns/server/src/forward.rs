@@ -491,13 +491,15 @@ async fn watch_for_loops(forwarder: Weak<Forwarder>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::reply::{Client, Reply, Shared, reply};
+    use std::net::SocketAddr;
+
     use dunlin_names::Zone;
     use hickory_proto::op::{Message, MessageType, OpCode, Query};
     use hickory_proto::rr::{RData, rdata};
-    use std::net::SocketAddr;
     use tokio::sync::{Semaphore, mpsc};
+
+    use super::*;
+    use crate::reply::{Client, Reply, Shared, reply};
 
     fn key(name: &str) -> Key {
         let name = Name::from_ascii(name).unwrap();

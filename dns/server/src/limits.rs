@@ -207,8 +207,9 @@ impl Buckets {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::time::Duration;
+
+    use super::*;
 
     #[test]
     fn network_contains_addresses_with_its_prefix() {

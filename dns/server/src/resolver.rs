@@ -262,8 +262,9 @@ fn is_same(a: &Name, b: &Name) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hickory_proto::rr::RecordType;
+
+    use super::*;
 
     #[test]
     fn response_without_question_matches_only_if_it_is_an_error() {

@@ -47,8 +47,6 @@ use walks::ActiveWalk;
 pub use writes::WriteError;
 use writes::{AfterPersist, WallClock};
 
-pub use crate::spread::rate_limit::ThrottleStats;
-
 use crate::contract::{
     Boot, DiskStall, GossipEvent, GossipInput, GossipOutputs, LinkId, MemberState, Notice, NoticeLevel, PersistOp,
     PersistSeq,
@@ -59,6 +57,7 @@ use crate::rng::{Rng, Seed};
 use crate::spread::fresh::FreshRecords;
 use crate::spread::links::Links;
 use crate::spread::rate_limit::RateLimiter;
+pub use crate::spread::rate_limit::ThrottleStats;
 use crate::spread::riders::Riders;
 use crate::spread::tree::Tree;
 use crate::state::walk::Part;

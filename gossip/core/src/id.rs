@@ -167,9 +167,11 @@ fn parse_hex16(text: &str) -> Option<[u8; 16]> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::string::ToString;
+
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

@@ -278,9 +278,10 @@ pub(crate) fn read<const N: usize>(
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
     use crate::authority::Credentials;
-    use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
     fn keys_round_trip_through_disk_with_owner_only_mode() {

@@ -287,8 +287,9 @@ fn word(bytes: &[u8], at: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::id::hex;
+
+    use super::*;
 
     const CLUSTER: ClusterId = ClusterId([7; 16]);
 

@@ -16,10 +16,9 @@ use std::time::Duration;
 
 use dunlin_core::images::eviction::Need;
 use dunlin_drivers::Drivers;
-use tokio::time::sleep;
-
 pub(crate) use peers::{Request, SURVEY_TIMEOUT};
 pub(crate) use store::{ImageStore, current, parse_digest};
+use tokio::time::sleep;
 
 use crate::run::call::LoopHandle;
 

@@ -19,6 +19,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use call::{Call, Listing, Rows};
+use changes::Hub;
 use dunlin_core::contract::{
     CurrentRecord, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
 };
@@ -30,15 +32,12 @@ use dunlin_gossip::model::Requester;
 use dunlin_host::clock;
 use dunlin_peer::Incoming;
 use dunlin_transport::{Net, NetEvent};
-use tokio::sync::oneshot;
-
-use call::{Call, Listing, Rows};
-use changes::Hub;
 pub(crate) use queue::{AgentHandle, CallQueue};
 use queue::{Work, answer_listing};
 use samples::Samples;
 use sources::Wake;
 pub(crate) use sources::{Sources, StopSignals};
+use tokio::sync::oneshot;
 
 use crate::disk::{Disk, Progress};
 use crate::dns::NameServer;

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dunlin_core::lenient;
+pub use http::{Closer, RequestBody, ResponseBody};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::{Effect, Endpoint, Error, ErrorBody, Loss, NoBody, Param, Route};
-pub use http::{Closer, RequestBody, ResponseBody};
 
 /// The name of the agent's socket in its data directory.
 pub const SOCKET_NAME: &str = "dunlin.sock";

@@ -31,9 +31,8 @@ mod volume;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
-
 pub(crate) use agent::Agent;
+use clap::{Args, Parser, Subcommand};
 pub(crate) use compose_hints::add_hint;
 pub(crate) use conflicts::{ConflictCommand, Conflicts, Resolve};
 pub(crate) use context::{Context, RemoteOptions};

@@ -13,7 +13,6 @@ mod hosts;
 use divan::Bencher;
 use divan::counter::ItemsCount;
 use dunlin_core::query::ask::{Change, suppose};
-
 use hosts::{Decide, Unplaced, before_deploy, running};
 
 fn main() {

@@ -36,15 +36,6 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec};
-use dunlin_core::lease::terms::LEASE;
-use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy};
-use dunlin_host::gpus::Gpu;
-use futures_util::StreamExt;
-use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc, watch};
-
 use container::adopt::find_containers;
 pub use container::bridge::EngineSurvey;
 use container::engine::Engine;
@@ -54,19 +45,26 @@ use container::guard::Guards;
 pub use container::network::{AppliedMap, EngineObstacle, NameTag};
 pub use container::network::{NetworkLink, remove_docker_networks};
 use container::task::ContainerTask;
+use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec};
+use dunlin_core::lease::terms::LEASE;
+use dunlin_gossip::id::{ClusterId, NodeId};
+use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy};
+use dunlin_host::gpus::Gpu;
 use files::AllocDirs;
+use futures_util::StreamExt;
 pub use images::{Archive, ImageSource, PullAnswer, RegistryEndpoint};
+use keeper::mounts;
 pub use ports::PublishOn;
 pub use ports::{Publisher, listen_address};
 use process::ProcessDriver;
 use process::runner::{AdoptedProcess, Runner};
 pub use process::terminal::TerminalSize;
+use resolvers::Resolvers;
 pub use session::{ExecCommand, ExecOutput, RunningCommand};
 use tasks::{NewTask, TaskTable};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc, watch};
 use usage::Meter;
-
-use keeper::mounts;
-use resolvers::Resolvers;
 
 /// The maximum number of concurrent command probes. HTTP and TCP probes cost only a socket and are not limited.
 const MAX_PROBES: usize = 64;

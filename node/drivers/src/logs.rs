@@ -181,8 +181,9 @@ fn seek_last_lines(file: &mut File, wanted: usize) -> io::Result<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::fs;
+
+    use super::*;
 
     fn all(cursor: &mut Cursor) -> String {
         let mut text = Vec::new();

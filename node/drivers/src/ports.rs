@@ -13,9 +13,8 @@ use std::sync::LazyLock;
 use dunlin_core::contract::{AddressReport, DriverEvent, StartFailure, StartSpec};
 use dunlin_dns::Network;
 use dunlin_gossip::model::{Protocol, PublishedPort, Reach};
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, setsockopt, socket, sockopt};
-
 pub(crate) use holder::name_holder;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, setsockopt, socket, sockopt};
 pub use publish::PublishOn;
 pub use publish::Publisher;
 

@@ -258,10 +258,11 @@ pub(crate) fn one_line(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::model::Protocol;
     use dunlin_test_host::wait::until_true;
     use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(10);
 

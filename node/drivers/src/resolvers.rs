@@ -22,11 +22,11 @@ use dunlin_dns::{ClientUpstreams, covers};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName, Workload};
 use dunlin_network::NetworkMap;
+use pool::PoolServers;
 use tokio::sync::{Notify, OnceCell, watch};
 use tokio::time::timeout;
 
 use crate::resolv_conf::{ResolvConf, search, servers};
-use pool::PoolServers;
 
 /// How long the start of a workload waits for the first probe.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_millis(500);

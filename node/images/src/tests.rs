@@ -5,9 +5,10 @@ use std::fs;
 use std::io::Read as _;
 use std::time::{Duration, UNIX_EPOCH};
 
+use tempfile::TempDir;
+
 use crate::files::{self, Packed};
 use crate::{Digest, KEEP_LOOSE_BLOBS, KEEP_UNUSED_IMAGES, Manifest, Password, Store, StoreError, archive};
-use tempfile::TempDir;
 
 const CONFIG: &[u8] = br#"{"architecture":"arm64"}"#;
 

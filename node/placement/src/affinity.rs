@@ -11,9 +11,9 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{PlacementRules, ServiceKey, Slot};
+use preference::Preferences;
 
 use super::filter::{Candidate, Misfit};
-use preference::Preferences;
 
 /// A service with a required anti-affinity, and the label that defines the rule's domains.
 type AntiAffinityRule = (ServiceKey, Option<String>);

@@ -91,10 +91,12 @@ fn suiting<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::string::ToString;
     use alloc::vec;
+
     use dunlin_gossip::model::DeviceGroup;
+
+    use super::*;
 
     fn supply() -> ExtraCapacity {
         let group = |model: &str, count| DeviceGroup { kind: "gpu".to_string(), model: model.to_string(), count };

@@ -388,9 +388,11 @@ impl RankIndex {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::collections::BTreeSet;
+
     use dunlin_gossip::rng::{Rng, Seed};
+
+    use super::*;
 
     /// Builds an index of random nodes with these weights. The returned nodes are sorted by weight.
     fn rows(weights: &[u64], rng: &mut Rng) -> (RankIndex, Vec<(NodeId, u64, u64)>) {

@@ -130,9 +130,10 @@ impl Homes {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_gossip::model::Constraint;
+
     use super::super::tests::{service_key, spec};
     use super::*;
-    use dunlin_gossip::model::Constraint;
 
     #[test]
     fn volumes_mounted_together_share_one_home() {

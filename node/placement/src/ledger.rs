@@ -15,6 +15,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DeviceHold, Resources, ServiceKey, Slot};
+use ports::Assignments;
+use summary::NodeSummary;
 
 use super::affinity::{self, AffinityState, Penalty};
 use super::demand::Demands;
@@ -27,8 +29,6 @@ use super::mix::{self as mixture, WorkloadMix};
 use super::rank::{Rank, rank, replica_hash};
 use super::room::Room;
 use super::{K, WaitingReplica};
-use ports::Assignments;
-use summary::NodeSummary;
 
 /// The input of placement.
 #[derive(Clone, Copy, Debug)]

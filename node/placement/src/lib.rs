@@ -31,11 +31,10 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::{Ordering, Reverse};
 
-use dunlin_gossip::id::NodeId;
-
 pub use affinity::{AntiAffinities, has_hard_rules, must_avoid, must_be_near};
 pub use bystander::bystander_plan;
 pub use constraints::{ConstraintSet, attribute, find_contradiction, value_error, values};
+use dunlin_gossip::id::NodeId;
 pub use filter::{Candidate, Misfit, misfit, orders_misfit, request_text};
 pub use fit::{Score, ScoredCandidate};
 pub use home::{Homes, elsewhere, first_home_elsewhere, required_volumes};

@@ -324,12 +324,14 @@ fn cheapest_first(mut offers: Vec<Offer>) -> Vec<(usize, VictimSet)> {
 
 #[cfg(test)]
 mod tests {
+    use alloc::format;
+
+    use dunlin_gossip::model::{NodeHeader, PortRange, Preemptible, Protocol, Resources};
+    use dunlin_gossip::rng::{Rng, Seed};
+
     use super::super::tests::{header_of, port_of, service_key, spec};
     use super::super::{PlanInput, rank};
     use super::*;
-    use alloc::format;
-    use dunlin_gossip::model::{NodeHeader, PortRange, Preemptible, Protocol, Resources};
-    use dunlin_gossip::rng::{Rng, Seed};
 
     fn candidate(header: &NodeHeader) -> Candidate<'_> {
         static FREE: BTreeSet<(Protocol, u16)> = BTreeSet::new();

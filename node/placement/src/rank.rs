@@ -191,10 +191,12 @@ fn neg_log2(hash: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::vec::Vec;
+
     use dunlin_gossip::model::{ServiceName, Slot, StackName};
     use dunlin_gossip::rng::Seed;
+
+    use super::*;
 
     #[test]
     fn neg_log2_matches_known_values() {

@@ -1,4 +1,3 @@
-use super::*;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec;
@@ -8,6 +7,8 @@ use dunlin_gossip::model::{
     Affinity, Constraint, ConstraintOp, DriverKind, NodeHeader, NodeName, Platform, PortRange, PortSpec, Protocol,
     ReplicaKey, Resources, ServiceKey, ServiceName, ServiceSpec, Slot, StackName, Workload,
 };
+
+use super::*;
 
 struct Host {
     node: NodeId,

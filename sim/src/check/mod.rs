@@ -38,6 +38,9 @@ pub(crate) mod state;
 pub(crate) mod subjects;
 pub(crate) mod truth;
 
+use state::Violation;
+use subjects::Subjects;
+
 use crate::trace::measure::seconds;
 use crate::trace::scope::{TimeSpan, ViolationScope};
 use crate::world::World;
@@ -46,8 +49,6 @@ use crate::world::host::Host;
 use crate::world::host_names::HostNames;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
-use state::Violation;
-use subjects::Subjects;
 
 /// The interval between checks while a change spreads, and the delay before the first of them.
 const BUSY_PAUSE: Nanos = 50 * MS;

@@ -59,11 +59,11 @@ fn is_excepted(host: &Host, alloc: AllocId, now: Nanos) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use dunlin_gossip::model::VoterList;
     use dunlin_gossip::rng::Seed;
 
     use super::*;
     use crate::scenario::parse;
-    use dunlin_gossip::model::VoterList;
 
     #[test]
     fn suspended_host_is_exempt_until_it_learns_of_lost_lease() -> Result<(), String> {

@@ -4,11 +4,11 @@
 pub(crate) mod state;
 
 use dunlin_gossip::model::{AllocId, ReplicaKey};
+use state::Start;
 
 use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::net::HostNo;
-use state::Start;
 
 /// Checks the epoch of a process that has just started.
 pub(crate) fn check(world: &mut World, host: HostNo, replica: &ReplicaKey, alloc: AllocId, attempt: u32) {

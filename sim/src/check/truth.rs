@@ -474,8 +474,9 @@ impl Truth {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::model::{ServiceName, StackName};
+
+    use super::*;
 
     fn replica() -> Result<ReplicaKey, dunlin_gossip::model::NameError> {
         let service = ServiceKey { stack: StackName::new("s")?, service: ServiceName::new("web")? };

@@ -2,9 +2,8 @@
 //!
 //! A table summarizes all failovers. Bars show the unfinished ones and then the slowest, each with its notes.
 
-use std::ops::Range;
-
 use std::borrow::Cow;
+use std::ops::Range;
 
 use super::ReportInput;
 use super::json::Outcome;

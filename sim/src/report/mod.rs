@@ -20,10 +20,11 @@ pub(crate) mod terminal;
 mod time_axis;
 mod timeline;
 
-use crate::cli::RunOptions;
-use crate::trace::recording::Recording;
 use distribution::Distribution;
 use json::{DurationSamples, Outcome};
+
+use crate::cli::RunOptions;
+use crate::trace::recording::Recording;
 
 /// A report of one run or many.
 #[derive(Clone, Debug)]
@@ -141,6 +142,11 @@ fn distributions(outcomes: &[Outcome]) -> Vec<Distribution> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use dunlin_gossip::model::{AllocId, ReplicaKey, ServiceKey, ServiceName, Slot};
+    use dunlin_gossip::rng::Seed;
+
     use super::*;
     use crate::check::state::Violation;
     use crate::operators::stack;
@@ -154,9 +160,6 @@ mod tests {
     use crate::world::host_names::HostNames;
     use crate::world::net::Conditions;
     use crate::world::queue::SECOND;
-    use dunlin_gossip::model::{AllocId, ReplicaKey, ServiceKey, ServiceName, Slot};
-    use dunlin_gossip::rng::Seed;
-    use std::sync::Arc;
 
     const HOSTS: u32 = 1_000;
 

@@ -148,8 +148,9 @@ fn draw_host_label(page: &mut Markup, axis: &Axis, bar: &Bar<'_>, y: f64) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::model::AllocId;
+
+    use super::*;
 
     #[test]
     fn process_is_drawn_as_second_only_while_the_first_runs() {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_gossip::model::ReplicaKey;
+
 use super::ReportInput;
 use super::json::Outcome;
 use super::marks::ellipsize;
@@ -9,7 +11,6 @@ use super::markup::Markup;
 use super::scale::{bytes, count, grouped, rounded, time};
 use crate::trace::measure::seconds;
 use crate::trace::stays::Stay;
-use dunlin_gossip::model::ReplicaKey;
 
 /// The maximum number of seeds listed. `report.json` has all of them.
 const MAX_SEEDS: usize = 300;

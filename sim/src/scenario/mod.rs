@@ -31,11 +31,10 @@ mod zones;
 use core::time::Duration;
 use std::sync::Arc;
 
-use dunlin_gossip::engine::Timing;
-use dunlin_gossip::model::{Cron, Resources, RolloutPolicy, Service, UpdatePolicy};
-
 pub use action::{Action, Crash, Cut, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
 pub use churn::{Churn, Source};
+use dunlin_gossip::engine::Timing;
+use dunlin_gossip::model::{Cron, Resources, RolloutPolicy, Service, UpdatePolicy};
 pub use file::{is_compose, parse, parse_with};
 pub(crate) use latency::{conditions_text, read_conditions};
 pub use lifetime::Lifetime;

@@ -169,10 +169,11 @@ fn apply_patch(base: Json, patch: Json) -> Json {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{read_service, service_line};
-    use super::*;
     use dunlin_core::jobs::cron::parse as calendar;
     use dunlin_gossip::model::{Affinity, Constraint, ConstraintOp, Job, PortSpec, Protocol, ServiceName};
+
+    use super::super::{read_service, service_line};
+    use super::*;
 
     fn customized_service() -> Service {
         let mut service = default_service();

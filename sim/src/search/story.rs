@@ -12,12 +12,11 @@ pub use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::{Ratio, Seed};
 pub use dunlin_gossip::wire::WireVersion;
 
-pub use crate::scenario::{Crash, Cut, DiskState, HostFault, Order, PoisonStage, RolloutCommand, Start, Target};
-
 use crate::scenario::{
     Action, Count, Files, Limits, Recorded, Scenario, Step, Zones, conditions_text, read_conditions, read_limits,
     read_node, read_service, read_time, read_waves, read_zones, service_line, time,
 };
+pub use crate::scenario::{Crash, Cut, DiskState, HostFault, Order, PoisonStage, RolloutCommand, Start, Target};
 use crate::world::World;
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::{MS, Nanos, SECOND};

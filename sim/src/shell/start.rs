@@ -370,10 +370,11 @@ fn base(hosts: &[Host], held: State) -> Base {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_gossip::rng::Seed;
+
     use super::*;
     use crate::check::node_view;
     use crate::scenario::parse;
-    use dunlin_gossip::rng::Seed;
 
     const STILL: &str = "name: still\nabout: nothing happens\nhosts: 30\nstart: running\nskew: 300ms\ndrift-ppm: 100\n\
                          services:\n  - {name: web, replicas: 2/host, cpu-milli: 200, memory: 64MiB, ready: 100ms}\n  \

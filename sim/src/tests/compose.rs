@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
+
 use crate::cli::{Outcome, RunOptions, run_reported, run_scenario};
 use crate::scenario::{Scenario, parse, parse_with};
-use serde_json::Value;
 
 const COMPOSE: &str = r#"
 name: shop

@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::cli::{RunOptions, Violation, list, load, run};
 use dunlin_gossip::canary::{Bug, plant};
+
+use crate::cli::{RunOptions, Violation, list, load, run};
 
 /// The gate's sweep runs every built-in scenario with this many hosts and seeds.
 const HOSTS: u32 = 20;

@@ -4,10 +4,11 @@
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use dunlin_gossip::model::Strategy;
+
 use crate::bench::placing::{PlaceOptions, PlacementResult, Ranking, place};
 use crate::cli::{Outcome, RunOptions, run_scenario};
 use crate::scenario::{Scenario, Source, parse_with};
-use dunlin_gossip::model::Strategy;
 
 const REST: &str = "name: recorded\nabout: a cluster replays a recording\nhosts: 6\nstart: running\n\
                     services: [{name: web, replicas: 2/host}]\nsettle: 60s\nend: 150s\n";

@@ -1,7 +1,8 @@
 //! Tests the report: recording does not change a run, the page is well-formed and complete, and all text is escaped.
 
-use crate::cli::{ProgressCounters, Report, RunOptions, run, run_reported};
 use serde_json::Value;
+
+use crate::cli::{ProgressCounters, Report, RunOptions, run, run_reported};
 
 /// A scenario that always fails, because `kill-processes` runs before any process exists. Its texts contain markup.
 const BROKEN: &str = r#"

@@ -271,13 +271,14 @@ mod tests {
     use std::ops::Range;
     use std::sync::Arc;
 
+    use dunlin_gossip::model::{ServiceKey, ServiceName, Slot};
+    use dunlin_gossip::rng::Seed;
+
     use super::*;
     use crate::operators::stack;
     use crate::scenario::parse;
     use crate::world::World;
     use crate::world::queue::MS;
-    use dunlin_gossip::model::{ServiceKey, ServiceName, Slot};
-    use dunlin_gossip::rng::Seed;
 
     #[test]
     fn causes_of_a_claim_follow_the_messages_that_reported_the_crash() {

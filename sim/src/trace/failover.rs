@@ -434,12 +434,13 @@ impl Failovers {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_core::contract::RefusalEvent;
     use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::id::NodeId;
     use dunlin_gossip::model::{Epoch, RefusalReason, ServiceName};
     use dunlin_gossip::time::Duration;
+
+    use super::*;
 
     fn replica() -> ReplicaKey {
         let service =

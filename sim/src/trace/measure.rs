@@ -84,8 +84,9 @@ pub struct Spread {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::rng::Seed;
+
+    use super::*;
 
     #[test]
     fn quantiles_equal_brute_force() {

@@ -228,11 +228,11 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::hlc::Hlc;
-
     use dunlin_gossip::rng::Seed;
     use dunlin_gossip::wire::{RecordId, Stamp};
+
+    use super::*;
 
     fn put(n: u8) -> PersistOp {
         let stamp = Stamp::Sequence { generation: Generation(1), sequence: 1 };

@@ -498,8 +498,9 @@ impl Net {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::rng::Seed;
+
+    use super::*;
 
     fn net(conditions: Conditions) -> Net {
         Net::new(conditions, Zones::default(), vec![0; 4], Seed(7).rng())

@@ -12,14 +12,13 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use serde_json::Value;
-use tempfile::TempDir;
-
 pub use container::Container;
 pub(crate) use container::output_of;
 pub use host::Host;
 pub(crate) use host::list_cgroups;
 pub use images::write_random;
+use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::cluster::{TIMEOUT, text};
 use crate::env::{has_namespaces, has_program, skip_test};

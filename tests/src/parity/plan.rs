@@ -127,8 +127,9 @@ fn operators(target: &Target, hosts: usize) -> Result<Vec<usize>, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_sim::cli::load;
+
+    use super::*;
 
     #[test]
     fn targets_skip_first_host_and_writers_span_both_sides() {

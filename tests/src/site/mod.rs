@@ -14,9 +14,8 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use tempfile::TempDir;
-
 pub use machine::Machine;
+use tempfile::TempDir;
 
 use crate::cluster::TIMEOUT;
 use crate::env::{dunlin, has_program, skip_test};

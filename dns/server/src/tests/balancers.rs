@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use crate::DnsServer;
 use dunlin_gossip::id::NodeId;
 use dunlin_names::{Instance, NameChange, ServiceInfo};
 use dunlin_test_host::skip_test;
 
+use crate::DnsServer;
 use crate::tests::clients::{Daemon, Folder, PORT, block, free_port, has, run, until};
 use crate::tests::wire::*;
 

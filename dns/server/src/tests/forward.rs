@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
-use crate::{DnsConfig, DnsServer, Upstream};
 use dunlin_test_host::wait::until_true;
 use hickory_proto::op::{Message, MessageType, ResponseCode};
 use hickory_proto::rr::rdata::{A as Address, SOA as Soa};
@@ -14,6 +13,7 @@ use hickory_proto::rr::{Name, RData, Record};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::tests::wire::*;
+use crate::{DnsConfig, DnsServer, Upstream};
 
 /// A fake UDP and TCP resolver that answers through a callback and counts its queries, except loop probes.
 ///

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::{DnsServer, Network, Upstream};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::NodeName;
 use dunlin_gossip::rng::Seed;
@@ -12,6 +11,7 @@ use dunlin_names::{Fqdn, NameChange};
 use dunlin_test_host::wait::until_true;
 
 use crate::tests::wire::*;
+use crate::{DnsServer, Network, Upstream};
 
 #[tokio::test]
 async fn server_survives_malformed_packets() {

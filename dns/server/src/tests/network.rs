@@ -2,12 +2,12 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::{DnsConfig, DnsServer};
 use dunlin_gossip::id::NodeId;
 use dunlin_names::{Asker, MemberNames, Resolved};
 use tokio::net::{TcpSocket, UdpSocket};
 
 use crate::tests::wire::*;
+use crate::{DnsConfig, DnsServer};
 
 const NODE: NodeId = NodeId([1; 16]);
 const WEB_REPLICA: Ipv4Addr = Ipv4Addr::new(127, 16, 1, 2);

@@ -22,7 +22,6 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::DnsServer;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DnsPolicy, NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceKind, ServiceName, Slot,
@@ -34,6 +33,7 @@ use dunlin_test_host::wait::until_async;
 use hickory_proto::rr::{RData, Record};
 use tokio::net::UdpSocket;
 
+use crate::DnsServer;
 use crate::tests::clients::{Daemon, Folder, free_port, has};
 use crate::tests::wire::*;
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::{DnsConfig, DnsServer};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceName, Slot, StackName,
@@ -14,6 +13,8 @@ use dunlin_names::{Instance, NameChange, ServiceInfo};
 use hickory_proto::op::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
+
+use crate::{DnsConfig, DnsServer};
 
 pub(crate) const A: u16 = 1;
 pub(crate) const SOA: u16 = 6;

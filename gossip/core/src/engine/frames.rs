@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::writes::AfterPersist;
 use super::{CatchUp, Gossip, Origin, copy_marker};
 use crate::canary::{Bug, planted};
 use crate::contract::{Frame, FrameClass, GossipEvent, GossipOutputs, LinkId, NoticeLevel, PersistOp, REMOVED};
@@ -13,8 +14,6 @@ use crate::time::{Duration, Wall};
 use crate::wire::codec::DecodeError;
 use crate::wire::message::{Head, Hello, MEMBERS_PART, frame, open, record_at, with_records};
 use crate::wire::{Kind, Record, RecordError, RecordId, WireVersion};
-
-use super::writes::AfterPersist;
 
 /// The most records that one call merges.
 const SLICE: usize = 256;

@@ -135,8 +135,9 @@ impl Timers {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::vec::Vec;
+
+    use super::*;
 
     #[test]
     fn timers_due_together_fire_in_insertion_order() {

@@ -7,6 +7,9 @@ use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
 use crate::engine::copy_marker;
 use crate::hlc::Hlc;
 use crate::id::{Actor, Generation, NodeId, hex};
@@ -15,8 +18,6 @@ use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
 use crate::time::Wall;
 use crate::wire::{Context, Coverage, DeclaredVersion, Record, RecordId, Stamp, WireVersion, codec, rehearsal};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 /// Asserts that the value encodes to these bytes, and that the bytes decode to the value.
 fn golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, expected: &str) {

@@ -12,6 +12,7 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use declare::declare_kinds;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,6 @@ use crate::model::{
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
 use crate::time::Wall;
-use declare::declare_kinds;
 
 /// The kind of a record. It is a number, so that a node can store and forward kinds that it does not know.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

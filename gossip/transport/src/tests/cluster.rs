@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::{CERTIFICATE_LIFETIME, Credentials, Net, NetConfig, NetEvent, NodeKeys};
 use dunlin_gossip::contract::{FrameClass, LinkId, PeerChange};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;
 use tokio::sync::mpsc;
+
+use crate::{CERTIFICATE_LIFETIME, Credentials, Net, NetConfig, NetEvent, NodeKeys};
 
 /// The timeout of every wait. Only a failing test reaches it.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);

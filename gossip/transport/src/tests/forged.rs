@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
-use crate::NetEvent;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::quic::Version;
 use rustls::{Side, Tls13CipherSuite};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
+use crate::NetEvent;
 use crate::tests::cluster::{DEADLINE, admitted, loopback, start_cluster, two};
 
 async fn receive(socket: &UdpSocket) -> (Vec<u8>, SocketAddr) {

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::tests::cluster::{DEADLINE, Node, admitted, enrol, founder, loopback, start, start_cluster, two};
-use crate::{
-    CERTIFICATE_LIFETIME, Credentials, JoinAttempt, JoinError, JoinRefusal, JoinToken, NetEvent, NodeKeys, join,
-};
 use dunlin_gossip::contract::PeerChange;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, Stamp, codec};
 use tokio::task::JoinSet;
+
+use crate::tests::cluster::{DEADLINE, Node, admitted, enrol, founder, loopback, start, start_cluster, two};
+use crate::{
+    CERTIFICATE_LIFETIME, Credentials, JoinAttempt, JoinError, JoinRefusal, JoinToken, NetEvent, NodeKeys, join,
+};
 
 fn token(of: &Node) -> JoinToken {
     JoinToken::generate(of.credentials.cluster, of.credentials.authority.fingerprint(), of.id(), Wall(1_000)).unwrap()

@@ -3,12 +3,13 @@
 use std::net::UdpSocket;
 use std::time::Instant;
 
-use crate::tests::cluster::{DEADLINE, admitted, enrol, founder, loopback, start, start_cluster, two};
-use crate::{AgentPhase, DuplicateCheck, NetError, NetEvent, NodeKeys};
 use dunlin_gossip::contract::{FrameClass, PeerChange};
 use dunlin_gossip::limits::{MAX_FRAME, MAX_PACKET};
 use dunlin_test_host::wait::until_true;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::tests::cluster::{DEADLINE, admitted, enrol, founder, loopback, start, start_cluster, two};
+use crate::{AgentPhase, DuplicateCheck, NetError, NetEvent, NodeKeys};
 
 #[tokio::test]
 async fn packets_flow_both_ways_without_a_handshake() {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::{Credentials, NetEvent, certificate_expiry};
 use dunlin_test_host::wait::until_true;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::tests::cluster::{Node, start_cluster};
+use crate::{Credentials, NetEvent, certificate_expiry};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 

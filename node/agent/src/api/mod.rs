@@ -37,6 +37,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use context::{Context, MAX_READERS};
+use deadline::WriteDeadline;
 use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Requester;
@@ -46,6 +48,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::unistd::{Uid, User};
+use router::Router;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -55,9 +58,6 @@ use crate::run::AgentHandle;
 use crate::run::call::LoopHandle;
 use crate::settings::Settings;
 use crate::upgrade::Upgrader;
-use context::{Context, MAX_READERS};
-use deadline::WriteDeadline;
-use router::Router;
 
 /// Maximum number of clients that wait for a response. Further clients wait to be accepted.
 const MAX_CLIENTS: usize = 128;

@@ -84,8 +84,9 @@ fn parse_taint_removal(text: &str) -> Result<(String, Option<TaintEffect>), Node
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_core::contract::Ack;
+
+    use super::*;
 
     fn read(
         order: OrderWord,

@@ -23,9 +23,9 @@ use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 use dunlin_names::{Instance, NameChange, NameStatus, PendingChanges, Zone};
 use dunlin_network::{Host, NetworkMap, NetworkNames};
+use host_resolver::{host_conf, read_upstreams};
 
 use crate::settings::{DNS, Settings, WorkloadDns};
-use host_resolver::{host_conf, read_upstreams};
 
 /// How often to refresh the host's resolvers and the round-trip times, which decide which nodes are near.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
@@ -332,9 +332,10 @@ fn pause(took: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::model::NodeName;
     use dunlin_names::Fqdn;
+
+    use super::*;
 
     fn settings() -> Settings {
         Settings { dns: vec!["127.0.0.1:0".parse().unwrap()], ..Settings::of_test(Path::new("none")) }

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub(crate) use checkup::{Checkup, Diversion, Observations, PathState, PeerPath};
 use dunlin_core::Node;
 use dunlin_core::contract::PathReport;
 use dunlin_drivers::{AppliedMap, Drivers};
@@ -31,10 +32,6 @@ use dunlin_gossip::model::{NetworkFaults, NodeNetwork};
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 use dunlin_network::{NetworkMap, Reachability};
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
-
-pub(crate) use checkup::{Checkup, Diversion, Observations, PathState, PeerPath};
 pub use dunlin_tunnel::run as run_tunnel;
 use engine_watch::EngineWatch;
 use footprint::Footprint;
@@ -45,6 +42,8 @@ pub use removal::{RemovalError, remove_network};
 pub use settings::{NetworkMode, NetworkSettings, TUNNEL_PORT, parse_pool, save_pool};
 pub use startup::{NetworkError, Obstacle};
 pub(crate) use status::{TunnelPeerStatus, TunnelStatus};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 pub(crate) use worker::Report;
 use worker::{Wanted, WorkerStatus};
 

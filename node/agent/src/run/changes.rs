@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backlog::{Backlog, Batch};
 use dunlin_core::Node;
 use dunlin_core::query::feed::{Feed, RowsByTopic, Topic};
 use dunlin_gossip::time::Instant;
@@ -16,7 +17,6 @@ use dunlin_host::clock;
 use tokio::sync::{broadcast, oneshot};
 
 use crate::status::events::{self, EventLog};
-use backlog::{Backlog, Batch};
 
 /// The longest duration of a slice. After a slice, the hub yields the loop to other work for the same time.
 const SLICE: Duration = Duration::from_millis(4);

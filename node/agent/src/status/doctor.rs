@@ -18,12 +18,11 @@ use dunlin_core::text::register_text;
 use dunlin_gossip::contract::{DiskStall, MemberState};
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
+pub(crate) use space::add_free_space;
+pub(crate) use zone::{Serves, ask_for_cluster, dns, resolved_conf, resolver};
 
 use crate::network::Checkup;
 use crate::run::Agent;
-
-pub(crate) use space::add_free_space;
-pub(crate) use zone::{Serves, ask_for_cluster, dns, resolved_conf, resolver};
 
 /// A clock offset of this size causes a warning. Network delay and a busy machine cause less.
 const CLOCK_WARN_MS: u64 = 1_000;

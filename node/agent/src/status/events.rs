@@ -82,8 +82,9 @@ impl EventLog {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_core::contract::NodeEvent;
+
+    use super::*;
 
     #[test]
     fn removed_node_keeps_its_name_in_its_last_event() {

@@ -20,17 +20,17 @@ use dunlin_core::query;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::Digest;
 use dunlin_transport::Net;
-use serde::de::DeserializeOwned;
-use tokio::io::AsyncRead;
-use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit, watch};
-
-use crate::run::call::{Listing, LoopHandle};
-use crate::settings::{Settings, UpgradePolicy};
 use files::{RUNNING, UpgradeFiles};
 use health::{Baseline, Status};
 use lock::RunLock;
 use peers::Order;
+use serde::de::DeserializeOwned;
+use tokio::io::AsyncRead;
+use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit, watch};
 use trial::Trial;
+
+use crate::run::call::{Listing, LoopHandle};
+use crate::settings::{Settings, UpgradePolicy};
 
 /// The delay between accepting a switch and shutting down, so that the reply can be sent. A lost reply is harmless.
 const ANSWER_TIME: Duration = Duration::from_millis(100);

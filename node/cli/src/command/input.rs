@@ -8,7 +8,6 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
 use pipe::PipeCopy;
 
 /// A reader of standard input.

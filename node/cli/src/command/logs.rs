@@ -12,7 +12,9 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
+use cache::AllocationCache;
 use dunlin_api::{AllocationRow, ListAllocations, ListServices, ReadLogs, ResponseBody, Topic};
+use marker::Marker;
 
 use super::CommandResult;
 use super::listing::matches;
@@ -22,8 +24,6 @@ use crate::args::Logs;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
-use cache::AllocationCache;
-use marker::Marker;
 
 /// The number of output chunks buffered for a slow terminal before the readers block.
 const BACKLOG: usize = 64;

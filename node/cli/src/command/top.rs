@@ -25,9 +25,12 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
+use app::{App, Effect, Input};
+use draw::Painter;
 use dunlin_api::{Endpoint as _, GetStatus, Topic};
 use ratatui::crossterm::event::{self, Event, KeyEventKind};
 use ratatui::layout::Size;
+use screen::Screen;
 use serde::de::IgnoredAny;
 
 use super::CommandResult;
@@ -37,9 +40,6 @@ use crate::changes::Changes;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::render::now_ms;
-use app::{App, Effect, Input};
-use draw::Painter;
-use screen::Screen;
 
 /// How long to wait for a key before checking the other inputs: while they are quiet, and while more may be queued.
 const KEY_WAIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(5));

@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use dunlin_api::{Endpoint as _, ListProblems};
 use serde::de::IgnoredAny;
+use server::Server;
 
 use super::CommandResult;
 use crate::args::Ui;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
-use server::Server;
 
 pub(super) fn run(client: &Client, args: &Ui) -> CommandResult {
     check_agent(client)?;

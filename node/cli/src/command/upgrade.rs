@@ -15,12 +15,12 @@ use dunlin_agent::upgrade::UpgradeError;
 use dunlin_agent::upgrade::files::{self, Processor};
 use dunlin_api::{ListBinaries, NodeBinary};
 use dunlin_images::Digest;
+use report::Report;
 
 use super::CommandResult;
 use crate::args::Upgrade;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
-use report::Report;
 
 /// The shortest prefix that is accepted as a node's id.
 const SHORTEST_ID: usize = 4;

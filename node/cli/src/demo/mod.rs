@@ -15,15 +15,15 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use cluster::{Cluster, POLL_INTERVAL, wait};
 use dunlin_api::{AllocationRow, DeployBody, DeployStack, ListAllocations};
+use guard::Guard;
 use serde::Serialize;
 
 use crate::args::Demo;
 use crate::command::{CommandResult, project};
 use crate::failure::Failure;
 use crate::render;
-use cluster::{Cluster, POLL_INTERVAL, wait};
-use guard::Guard;
 
 /// The Compose file that the demo deploys.
 const COMPOSE: &str = include_str!("../../../../docs/examples/web.compose.yaml");

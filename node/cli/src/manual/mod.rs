@@ -9,7 +9,6 @@ use clap::{Command, CommandFactory as _};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
-
 pub(crate) use markdown::reference;
 
 use crate::args::Cli;

@@ -1,9 +1,9 @@
 //! Tests the `build` key.
 
-use crate::{Build, BuildContext, BuildSecret, Dockerfile};
 use dunlin_gossip::model::{Content, Ulimit};
 
 use super::*;
+use crate::{Build, BuildContext, BuildSecret, Dockerfile};
 
 /// Parses `text` as `app/compose.yaml` of the stack `shop`, and returns its builds by service. A file named `over` is
 /// merged into it.

@@ -1,7 +1,8 @@
 //! Configs and secrets: the sources of their content, and the files that containers get.
 
-use super::*;
 use dunlin_gossip::model::{ContainerFile, Content};
+
+use super::*;
 
 const SECRET: &str = "hunter2\n";
 

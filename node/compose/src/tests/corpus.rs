@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::{Build, BuildContext, Dockerfile};
 use dunlin_gossip::model::{ContainerOption, Image, Mount, MountSource, StackName, StartCondition, VolumeName};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::{Build, BuildContext, Dockerfile};
 
 /// The project directory in which the reference model was generated.
 const PROJECT: &str = "/project";

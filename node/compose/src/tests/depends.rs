@@ -1,9 +1,10 @@
 //! `depends_on` and `links`: conditions, cycles and errors.
 
-use super::*;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{RevisionId, StartCondition};
 use dunlin_gossip::wire::codec;
+
+use super::*;
 
 fn of<'p>(project: &'p Project, name: &str) -> &'p Service {
     project.services.iter().find(|(key, _)| key.as_str() == name).expect(name).1

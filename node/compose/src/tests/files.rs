@@ -3,8 +3,9 @@
 //! The expected values are those of Docker Compose 2.40, with one exception: `environment` and `env_file` of an
 //! included application always see its variables. In Docker Compose they do so only if it has several files.
 
-use super::*;
 use dunlin_gossip::model::{ContainerOption, MountSource};
+
+use super::*;
 
 /// Parses the first of these files, which may reference the others.
 fn read_with(files: &[(&str, &str)], given: &dyn Fn(&str) -> Option<String>) -> Result<Project, Vec<Diagnostic>> {

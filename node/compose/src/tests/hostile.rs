@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::{Diagnostic, Source, parse};
 use proptest::prelude::*;
+
+use crate::{Diagnostic, Source, parse};
 
 const GOOD: &str = include_str!("good.compose.yaml");
 

@@ -26,12 +26,13 @@ mod workloads;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::{Diagnostic, ParseOptions, Project, Source, parse, parse_with};
 use dunlin_gossip::model::{
     Affinity, Canary, Constraint, ConstraintOp, DeviceRequest, FailureAction, HealthCheck, Job, MissedPolicy, Mode,
     Overlap, PortSpec, Preemptible, Prefer, Probe, Promotion, Protocol, Resources, RestartCondition, RolloutPolicy,
     Service, Strategy, UpdateOrder, UpdatePolicy, WaveSize, Waves, Workload, ZoneName,
 };
+
+use crate::{Diagnostic, ParseOptions, Project, Source, parse, parse_with};
 
 fn variables(name: &str) -> Option<String> {
     match name {

@@ -1,8 +1,7 @@
 //! Projects of several files: merging, `!reset` and `!override`, encodings, and proxy settings.
 
-use crate::Proxies;
-
 use super::*;
+use crate::Proxies;
 
 /// Reads `text` with the file `over` merged into it, if `files` has one.
 fn read_project(text: &str, files: &[(&str, &[u8])], proxies: Option<&Proxies>) -> Result<Project, Vec<Diagnostic>> {

@@ -1,7 +1,8 @@
 //! Volumes: mounts, the constraints on their data, and errors.
 
-use super::*;
 use dunlin_gossip::model::{HostPath, Mount, MountSource, Volume};
+
+use super::*;
 
 fn mount(target: &str, source: MountSource) -> Mount {
     Mount { target: target.to_string(), read_only: false, source }

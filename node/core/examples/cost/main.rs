@@ -6,10 +6,9 @@ mod hosts;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster::Cluster;
 use dunlin_core::query::ask::{Change, plan as ask, suppose};
 use dunlin_gossip::model::{Mode, Resources, Service, ServiceSpec, StackName};
-
-use cluster::Cluster;
 use hosts::{Decide, Unplaced, before_deploy, host, running, service_name, spec};
 
 /// The CPU time of this thread, which excludes other work on the machine. The kernel updates the counter when the

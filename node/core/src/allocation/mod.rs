@@ -34,6 +34,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Allocation, DeviceHold, Phase, PublishedPort, Refusal, ReplicaKey, RevisionId, Service, ServiceSpec, Slot,
     StopPolicy, WHOLE_DEVICE,
@@ -41,17 +43,14 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
 use dunlin_placement::{self as placement, Room};
-
-use crate::view::held;
-
-use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::id::NodeId;
 pub(crate) use learn::Learning;
 use peers::Joined;
 pub(crate) use port_scan::PortScan;
 pub(crate) use probe::Health;
 pub(crate) use restart::{Restarts, Verdict};
 use uptime::Uptime;
+
+use crate::view::held;
 
 /// Changes that are not urgent are published together after this delay.
 pub(crate) const LAZY_DELAY: Duration = Duration::from_secs(1);

@@ -4,9 +4,8 @@ use dunlin_gossip::model::{AllocId, ServiceSpec};
 use dunlin_gossip::time::Instant;
 
 use super::state::Trigger;
-use crate::engine::Node;
-
 use crate::claims::ports::choose;
+use crate::engine::Node;
 
 /// The most dynamic ports to retry with.
 const MAX_PORT_TRIES: usize = 16;

@@ -179,8 +179,9 @@ impl OwnAllocation {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use core::net::{Ipv4Addr, Ipv6Addr};
+
+    use super::*;
 
     const FOUR: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     const SIX: IpAddr = IpAddr::V6(Ipv6Addr::LOCALHOST);

@@ -143,9 +143,11 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::vec::Vec;
+
     use dunlin_gossip::model::Probe;
+
+    use super::*;
 
     fn check() -> HealthCheck {
         HealthCheck {

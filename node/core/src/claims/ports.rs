@@ -57,10 +57,12 @@ fn dynamic(range: &RangeInclusive<u16>, begin: u64, free: impl Fn(u16) -> bool) 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::string::String;
+
     use dunlin_gossip::model::{PortRange, Reach, ServiceKey, ServiceName, Slot, StackName};
     use dunlin_gossip::model::{PortSpec, Workload};
+
+    use super::*;
 
     fn replica() -> ReplicaKey {
         let stack = StackName::new("shop").expect("a name");

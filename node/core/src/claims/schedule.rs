@@ -320,8 +320,9 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::model::{ServiceName, ServiceSpec, StackName, Workload};
+
+    use super::*;
 
     fn replica(n: u32) -> ReplicaKey {
         let stack = StackName::new("shop").expect("a name");

@@ -21,18 +21,17 @@ use dunlin_gossip::model::{Prefer, ReplicaKey, ServiceKey, Slot, VoterList};
 use dunlin_gossip::time::Instant;
 use dunlin_placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant};
 use dunlin_placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica, order_key};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
+use misses::{Tally, describe_data_home};
 pub(crate) use plan::warnings_of;
 pub use plan::{Planned, plan};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use turns::StopFirstQueue;
 pub use whatif::{Change, Supposed, suppose};
 
 use crate::rollout::Turns;
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
-use misses::{Tally, describe_data_home};
-use turns::StopFirstQueue;
 
 /// The predicted change for one replica.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -321,9 +321,10 @@ pub(crate) fn participants(list: &VoterList) -> BTreeSet<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::rng::{Rng, Seed};
     use dunlin_gossip::time::Duration;
+
+    use super::*;
 
     fn node(n: u8) -> NodeId {
         NodeId([n; 16])

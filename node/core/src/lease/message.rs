@@ -93,8 +93,9 @@ pub(crate) fn decode_packet(packet: &[u8]) -> Vec<Message> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dunlin_gossip::id::{Generation, hex};
+
+    use super::*;
 
     const NODE: NodeId = NodeId([0x11; 16]);
     const BALLOT: Ballot = Ballot { number: 9, node: NODE, generation: Generation(7) };

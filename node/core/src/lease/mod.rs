@@ -37,7 +37,6 @@ use dunlin_gossip::model::{Ballot, Epoch, Promised, ReplicaKey, VoterList};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
-
 use epochs::EpochLimit;
 use list::{Acceptor, Proposer, Step};
 use message::{Key, Message, RefuseReason};

@@ -264,9 +264,10 @@ fn ms(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_gossip::id::Generation;
+
     use super::super::voter::Voter;
     use super::*;
-    use dunlin_gossip::id::Generation;
 
     fn node(n: u8) -> NodeId {
         NodeId([n; 16])

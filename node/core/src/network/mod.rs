@@ -27,15 +27,14 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_network::{AddressBook, Pools, subnet_of};
 use ipnet::Ipv4Net;
+use moves::Moves;
+pub(crate) use namespace::Namespace;
+use subnets::Subnets;
 
 use crate::allocation::earliest;
 use crate::contract::{NetworkEvent, RouteReport};
 use crate::snapshot::Batch;
 use crate::view::View;
-
-use moves::Moves;
-pub(crate) use namespace::Namespace;
-use subnets::Subnets;
 
 /// The longest that a container waits for its node's subnet. It then starts outside the network and is attached later.
 const START_PATIENCE: Duration = Duration::from_secs(10);

@@ -16,7 +16,6 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, ReplicaKey, ServiceKey, StackName};
 use dunlin_gossip::time::Wall;
 use serde::Serialize;
-
 pub use tables::{Rows, RowsByTopic, Tables, Topic};
 
 use super::allocations::{allocation_row, finished_rows, waiting_replicas, waiting_row};

@@ -28,6 +28,10 @@ use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+pub use allocations::{allocations, allocations_of};
+pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};
+pub use conflict_list::{conflict_named, conflicts};
+pub use directories::is_directory_needed;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
@@ -36,13 +40,8 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_placement::{self as placement, WaitingReplica};
-
-pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};
-pub use allocations::{allocations, allocations_of};
-pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};
-pub use conflict_list::{conflict_named, conflicts};
-pub use directories::is_directory_needed;
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
+use miss::Wait;
 pub use named::{NamedRow, named};
 pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
 pub use problems::hosts::host_problems;
@@ -54,10 +53,9 @@ pub use rows::{
     WaveRow,
 };
 pub use volumes::{VolumeRow, volumes};
-
-use miss::Wait;
 use waves::{wave_row, wave_text};
 
+pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::images;

@@ -31,15 +31,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+pub(crate) use continuity::check_rollback;
+use continuity::{Continuity, Verdict};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
-
-use crate::contract::DeployOptions;
-pub(crate) use continuity::check_rollback;
-use continuity::{Continuity, Verdict};
 pub use facts::{
     Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
     is_within, normalize,
@@ -49,6 +47,8 @@ pub use notes::{Note, check_home};
 pub use obstacles::Obstacle;
 use paths::{Rules, Treatment};
 pub use unnamed::{UnnamedVolumes, describe_unnamed};
+
+use crate::contract::DeployOptions;
 
 /// A deploy whose storage is not decided yet.
 #[derive(Clone, Debug)]

@@ -4,12 +4,11 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec;
 
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
     Constraint, ContainerOption, Dependency, EntryKind, FileBytes, FileTree, Home, HostPath, Image, Mode, Mount,
     MountSource, Purpose, RevisionId, ServiceSpec, StartCondition, TreeEntry,
 };
-
-use dunlin_gossip::hlc::Hlc;
 
 use super::*;
 

@@ -8,10 +8,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::claims::rules::{ClaimView, next_epoch, should_yield};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Epoch, Prefer};
+
+use crate::claims::rules::{ClaimView, next_epoch, should_yield};
 
 /// The most claims that one claimant makes: enough for every exchange of roles, few enough to explore all states.
 const CLAIMS: u8 = 3;

@@ -41,9 +41,10 @@ pub(crate) fn merged(
 
 #[cfg(test)]
 mod tests {
+    use dunlin_gossip::hlc::Hlc;
+
     use super::*;
     use crate::view::manifest::merged;
-    use dunlin_gossip::hlc::Hlc;
 
     fn manifest(deployed: u64, services: &[(&str, u64)]) -> StackManifest {
         let name = |text: &str| ServiceName::new(text).expect("a name");

@@ -27,6 +27,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+pub(crate) use apply::{Change, ServiceChange, manifests, service_key};
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::hash64;
@@ -39,16 +40,13 @@ use dunlin_gossip::model::{
 use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_placement::{Candidate, WorkloadMix, rank};
-
 pub use in_force::InForce;
 pub use job::Tally;
-pub use node::{KnownNode, NodeView, held, offered};
-pub use refusal::RefusalView;
-
-pub(crate) use apply::{Change, ServiceChange, manifests, service_key};
 pub(crate) use manifest::merged;
+pub use node::{KnownNode, NodeView, held, offered};
 pub(crate) use orders::{Ownership, merged_orders};
 pub(crate) use refusal::ActiveRefusals;
+pub use refusal::RefusalView;
 pub(crate) use rollout::merged_rollout;
 
 use self::claims::{Claim, Claims};

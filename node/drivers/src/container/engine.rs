@@ -42,19 +42,18 @@ use bollard::query_parameters::{
     WaitContainerOptions,
 };
 use bytes::Bytes;
+pub(crate) use connect::host_from_environment;
+pub(crate) use digests::with_default_tag;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, StackName};
 use dunlin_host::gpus::Gpu;
 use futures_util::{Stream, StreamExt};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
-
-pub(crate) use connect::host_from_environment;
-pub(crate) use digests::with_default_tag;
 pub use logins::Login;
 pub use lookup::LOOKUP_TIMEOUT;
 use pulls::Pulls;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::bridge;
 use super::calls::{call, describe_error, status, text};

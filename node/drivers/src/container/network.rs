@@ -13,22 +13,21 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+pub(crate) use attach::Interfaces;
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{
     ContainerCreateBody, EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig, NetworkCreateRequest, NetworkingConfig,
 };
 use bollard::query_parameters::InspectNetworkOptions;
+pub use cleanup::remove_docker_networks;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::id::NodeId;
 use dunlin_network::{NetworkMap, gateway, subnet_of};
 use ipnet::Ipv4Net;
+pub use tag::NameTag;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
-
-pub(crate) use attach::Interfaces;
-pub use cleanup::remove_docker_networks;
-pub use tag::NameTag;
 
 use super::bridge::BRIDGE_OPTION;
 use super::calls::{call, describe_error, status};

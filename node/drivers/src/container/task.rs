@@ -15,11 +15,10 @@ use std::time::Duration;
 
 use dunlin_core::contract::{Adopted, DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, StopPolicy, Workload};
-use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
-
 use live::Live;
 pub(crate) use output::send;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::calls::CALL_TIMEOUT;
 use super::engine::{ContainerInfo, CreateError, Engine, RETRY_PAUSE, State};

@@ -38,13 +38,12 @@ pub(crate) mod record;
 mod run;
 mod user;
 
-pub use mounts::is_supported as supports_private_mounts;
-pub use reap::children;
+use std::path::PathBuf;
 
 pub(crate) use log::rotated_path;
+pub use mounts::is_supported as supports_private_mounts;
+pub use reap::children;
 pub(crate) use user::RunAs;
-
-use std::path::PathBuf;
 
 /// Runs the hidden command `dunlin keep` and returns its exit code. `--dir DIR` runs a keeper, `--guard DIR` runs a
 /// guard, and `--mounts` only checks whether a keeper can have its own mount namespace. Synchronous on purpose: see the

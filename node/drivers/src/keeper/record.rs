@@ -213,8 +213,9 @@ pub(crate) fn create_private(path: &Path) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
 
     #[test]
     fn identity_with_other_start_time_or_boot_is_not_alive() {

@@ -10,14 +10,13 @@ mod csv;
 pub(crate) mod list;
 mod ranking;
 
+use cluster::{Cluster, Task};
 use dunlin_gossip::model::{ServiceSpec, Strategy};
 use dunlin_gossip::rng::Seed;
 use dunlin_placement::WorkloadMix;
-use serde::Serialize;
-
-use cluster::{Cluster, Task};
 use list::{Host, Tasks};
 pub use ranking::{Criterion, Ranking};
+use serde::Serialize;
 
 /// The options of `dunlin sim place`.
 #[derive(Clone, Debug)]

@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 
 use dunlin_agent::identity::lock::{DataLock, LockError};
 use dunlin_api::{Endpoint as _, GetStatus};
-
 pub(super) use files::write_package_files;
 use layout::Layout;
 use membership::Membership;

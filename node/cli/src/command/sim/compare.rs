@@ -190,8 +190,9 @@ pub(super) fn format_change(was: Option<f64>, now: Option<f64>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn run_of(seed: u64, failover: f64, moves: u64) -> Value {
         json!({"scenario": "x", "nodes": 3, "seed": seed, "trace_hash": "00", "violations": [], "moves": moves,

@@ -302,9 +302,10 @@ fn display_name(zone: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::Parser as _;
     use dunlin_gossip::model::{Dependency, StartCondition};
+
+    use super::*;
 
     #[derive(clap::Parser)]
     struct Cli {

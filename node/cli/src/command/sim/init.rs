@@ -339,8 +339,9 @@ fn path_from_scenario(file: &Path, other: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::Parser as _;
+
+    use super::*;
 
     const COMPOSE: &str = "name: shop\nservices:\n  web:\n    image: web\n    environment: [PATH]\n    deploy:\n      \
                            placement: {constraints: [node.labels.disk == ssd]}\n    healthcheck: {test: [CMD, x]}\n  \

@@ -1,7 +1,6 @@
 //! Generates random cluster histories. Each change is applied to the naive model and, as a record would be, to a node's
 //! view. After each step both place all waiting replicas.
 
-use super::*;
 use alloc::sync::Arc;
 
 use dunlin_gossip::contract::MemberState;
@@ -13,6 +12,7 @@ use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::Duration;
 use proptest::prelude::*;
 
+use super::*;
 use crate::view::{RefusalView, View};
 
 /// How many services there are.

@@ -25,12 +25,12 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 use dunlin_placement::WaitingReplica;
 use dunlin_placement::utilization::FULL;
+pub(crate) use search::plan_moves;
+use search::{Search, SearchResult, new_ledger};
 
 use crate::allocation::{OwnAllocation, Relieves};
 use crate::snapshot::Snapshot;
 use crate::view::InForce;
-pub(crate) use search::plan_moves;
-use search::{Search, SearchResult, new_ledger};
 
 /// The pause after the arrival and after changes of membership. It is longer than a failover takes.
 const SETTLE: Duration = Duration::from_secs(30);

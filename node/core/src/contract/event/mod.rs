@@ -14,15 +14,14 @@ mod trust;
 
 use core::fmt;
 
-use dunlin_gossip::contract::NoticeLevel;
-use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ReplicaKey, ServiceKey};
-use dunlin_gossip::time::Wall;
-
 pub use allocation::AllocationEvent;
 pub use claim::ClaimEvent;
 pub use desired::DesiredEvent;
 pub(crate) use desired::outcome_text;
+use dunlin_gossip::contract::NoticeLevel;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{ReplicaKey, ServiceKey};
+use dunlin_gossip::time::Wall;
 pub use member::MemberEvent;
 pub use network::NetworkEvent;
 pub use node::NodeEvent;

@@ -19,8 +19,6 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::Reply;
-
 pub use agent::AgentRejection;
 pub use image::ImageRejection;
 pub use network::NetworkRejection;
@@ -32,6 +30,8 @@ pub use stack::StackRejection;
 pub use table::{Message, RejectionCode, RejectionKind};
 pub use token::TokenRejection;
 pub use volume::VolumeRejection;
+
+use super::Reply;
 
 /// Declares [`Rejection`] with one variant for each subject, and forwards its methods to the enum of that subject.
 macro_rules! rejection_subjects {

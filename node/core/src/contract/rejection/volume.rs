@@ -5,7 +5,6 @@ use alloc::string::String;
 use dunlin_gossip::model::{ServiceKey, VolumeName};
 
 use super::table::Message;
-
 use super::table::rejections;
 
 rejections! {

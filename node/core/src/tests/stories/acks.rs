@@ -1,18 +1,17 @@
 //! Write acknowledgements: which disks hold a write when enough nodes confirm it, or when it times out. Also the events
 //! that report the author of a write and lost concurrent writes.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-use std::collections::BTreeMap;
-
-use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Reply, Request, RequestId, Written};
-use crate::query;
 use dunlin_gossip::contract::{MemberState, NoticeLevel};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ServiceName, Token, TokenId};
 use dunlin_gossip::time::{Duration, Wall};
 
+use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Reply, Request, RequestId, Written};
+use crate::query;
 use crate::tests::stories::cluster::{Cluster, Host, id, key, service, stack};
 use crate::tests::stories::{refused, written};
 

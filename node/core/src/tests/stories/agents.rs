@@ -1,13 +1,13 @@
 //! Agents and nodes that crash, restart, fail or leave, and what happens to their replicas.
 
-use crate::Node;
-use crate::contract::DriverEvent;
 use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{AllocId, Job, Prefer};
 use dunlin_gossip::wire::{Kind, Record};
 
 use super::*;
+use crate::Node;
+use crate::contract::DriverEvent;
 
 #[test]
 fn dead_node_replicas_are_replaced_and_do_not_move_back() {
@@ -446,8 +446,9 @@ fn admission_returns_roster_and_refuses_duplicate_name() {
 
 #[test]
 fn renamed_node_frees_old_name_and_holds_new_one() {
-    use crate::query;
     use dunlin_gossip::model::NodeName;
+
+    use crate::query;
 
     let mut cluster = Cluster::new(2);
     cluster.kill_agent(1);

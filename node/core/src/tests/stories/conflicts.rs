@@ -1,14 +1,15 @@
 //! Concurrent writes: which version wins, how conflicts are listed, and how they are resolved.
 
-use crate::contract::{Ack, OrderEdit, Reply, Request};
-use crate::query::{self, ConflictRow};
-use crate::tests::stories::cluster::{Cluster, id, key, service, stack};
-use crate::tests::stories::refused;
 use dunlin_gossip::model::{
     ContainerFile, ContainerOption, Content, Image, Mode, NodeOrders, RolloutPolicy, Service, UpdatePolicy, Workload,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::{Kind, Record};
+
+use crate::contract::{Ack, OrderEdit, Reply, Request};
+use crate::query::{self, ConflictRow};
+use crate::tests::stories::cluster::{Cluster, id, key, service, stack};
+use crate::tests::stories::refused;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -3,9 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::contract::{Ack, Exit, Reply, Request};
-use crate::jobs::cron::parse;
-use crate::query::{self, ServiceRow};
 use dunlin_gossip::model::{
     Constraint, ConstraintOp, Cron, Job, MissedPolicy, Mode, Overlap, Prefer, RestartCondition, Service, Slot,
 };
@@ -13,6 +10,9 @@ use dunlin_gossip::time::Wall;
 
 use super::cluster::{Cluster, key, service};
 use super::{refused, written};
+use crate::contract::{Ack, Exit, Reply, Request};
+use crate::jobs::cron::parse;
+use crate::query::{self, ServiceRow};
 
 fn each_minute() -> Cron {
     Cron::of(parse("* * * * *").expect("a calendar"), Job::default())

@@ -1,13 +1,13 @@
 //! Dependencies between services: they order the first start, and a condition that was met once never blocks again.
 
-use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Request, RolloutOrder, StartSpec};
-use crate::query::{self, ask};
 use dunlin_gossip::model::{
     Dependency, HealthCheck, Job, Mode, Probe, Resources, RestartCondition, RolloutPolicy, Service, ServiceName,
     ServiceSpec, StartCondition, UpdatePolicy,
 };
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Request, RolloutOrder, StartSpec};
+use crate::query::{self, ask};
 use crate::tests::stories::cluster::{Cluster, Host, key, service};
 use crate::tests::stories::{order, refused, written};
 

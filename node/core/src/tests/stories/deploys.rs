@@ -1,9 +1,9 @@
 //! The life of a deploy: it is stored, claimed, started, published in DNS, scaled, updated and removed.
 
-use crate::query;
 use dunlin_gossip::wire::{Class, Record, RecordId};
 
 use super::*;
+use crate::query;
 
 #[test]
 fn deploy_is_stored_claimed_started_and_published() {

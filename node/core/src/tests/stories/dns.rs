@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::contract::{Ack, OrderEdit, RejectionKind, Request};
-use crate::query;
 use dunlin_gossip::model::{
     Canary, ContainerOption, DriverKind, HealthCheck, Image, Mode, Probe, Promotion, Protocol, RolloutPolicy, Service,
     Workload,
 };
 use dunlin_names::QueryType;
 
+use crate::contract::{Ack, OrderEdit, RejectionKind, Request};
+use crate::query;
 use crate::tests::stories::cluster::{Cluster, id, key, service};
 use crate::tests::stories::{refused, written};
 

@@ -1,10 +1,10 @@
 //! Failed replicas and container engines: what happens, and what users see.
 
-use crate::contract::DriverEvent;
-use crate::query;
 use dunlin_gossip::model::{DriverKind, Image, Service, Workload};
 
 use super::*;
+use crate::contract::DriverEvent;
+use crate::query;
 
 pub(super) fn with_engines(nodes: usize) -> Cluster {
     let mut cluster = Cluster::new(nodes);

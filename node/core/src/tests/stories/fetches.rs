@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::contract::{DriverEvent, Input};
-use crate::query::{self, RolloutRow, ask};
 use dunlin_gossip::model::{
     Dependency, DriverKind, FailureAction, Image, Mode, RolloutPolicy, Service, ServiceName, StartCondition,
     UpdatePolicy, Workload,
 };
 
 use super::cluster::{Cluster, service};
+use crate::contract::{DriverEvent, Input};
+use crate::query::{self, RolloutRow, ask};
 
 fn web(replicas: u32, image: &str) -> Service {
     let image =

@@ -3,10 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::contract::{Ack, Input, OrderEdit, Request, StartSpec};
-use crate::jobs::cron::parse;
-use crate::query::ask::{self, Change};
-use crate::query::{self, ServiceRow};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Affinity, Constraint, ConstraintOp, Cron, DeviceGroup, DeviceRequest, ExtraCapacity, HealthCheck, Job, Mode,
@@ -15,6 +11,10 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{Ack, Input, OrderEdit, Request, StartSpec};
+use crate::jobs::cron::parse;
+use crate::query::ask::{self, Change};
+use crate::query::{self, ServiceRow};
 use crate::tests::stories::cluster::{Cluster, key, service, stack};
 use crate::tests::stories::{order, written};
 

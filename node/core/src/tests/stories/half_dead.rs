@@ -1,7 +1,5 @@
 //! Hosts whose agent answers, but whose engine is down or whose disk is full or hangs.
 
-use crate::contract::{DataOrigin, DriverEvent, HostReport, ProbeOutcome, WrittenData};
-use crate::query;
 use dunlin_gossip::model::{
     Affinity, ContainerOption, DataOwner, DriverKind, Peer, Probe, RestartCondition, RolloutPolicy, Service,
     UpdateOrder, UpdatePolicy, VolumeName, Workload,
@@ -9,6 +7,8 @@ use dunlin_gossip::model::{
 
 use super::failures::{container, with_engines};
 use super::*;
+use crate::contract::{DataOrigin, DriverEvent, HostReport, ProbeOutcome, WrittenData};
+use crate::query;
 
 fn report(cluster: &mut Cluster, n: usize, event: DriverEvent) {
     cluster.enqueue(n, Duration::ZERO, Input::Driver(event));

@@ -1,8 +1,8 @@
 //! Hold-down: placement avoids a node that failed recently, but only if the rest of the cluster stayed up.
 
-use crate::contract::Input;
 use dunlin_gossip::time::Duration;
 
+use crate::contract::Input;
 use crate::tests::stories::cluster::{Cluster, service};
 
 /// Returns the number of recent failures of host `of`, as node 0 sees it.

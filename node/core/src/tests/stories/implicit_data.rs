@@ -1,15 +1,15 @@
 //! Unnamed volumes and shipped files become data with a home when a container writes to them.
 
-use super::*;
-
-use crate::Node;
-use crate::contract::{DataOrigin, DriverEvent, RolloutOrder, StartSpec, WrittenData};
-use crate::query;
-use crate::storage::copy_name;
 use dunlin_gossip::model::{
     ContainerOption, DataOwner, DriverKind, EntryKind, FileBytes, FileTree, HostPath, Image, Mount, MountSource,
     Purpose, RolloutPolicy, Service, Shipment, TreeEntry, UpdateOrder, UpdatePolicy, Volume, VolumeName, Workload,
 };
+
+use super::*;
+use crate::Node;
+use crate::contract::{DataOrigin, DriverEvent, RolloutOrder, StartSpec, WrittenData};
+use crate::query;
+use crate::storage::copy_name;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const SOURCE: &str = "/edge/acme.json";

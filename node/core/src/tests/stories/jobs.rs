@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Reply, Request, StartSpec};
-use crate::query::{self, AllocationRow, ServiceRow, ask};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};
 use dunlin_gossip::model::{
@@ -15,6 +13,8 @@ use dunlin_gossip::wire::{Context, Kind, Record, RecordId, codec};
 
 use super::cluster::{Cluster, id, key, service, stack};
 use super::{order, refused, written};
+use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Reply, Request, StartSpec};
+use crate::query::{self, AllocationRow, ServiceRow, ask};
 
 fn job(job: Job) -> Service {
     let mut service = service(1);

@@ -1,11 +1,11 @@
 //! Learnt reservations: a service that states no reservation gets one from its usage. Every node sees it, and it never
 //! stops or delays a replica.
 
-use crate::contract::{DriverEvent, Input};
-use crate::query::{self, AllocationRow, ask};
 use dunlin_gossip::model::{AllocId, Resources, Service};
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{DriverEvent, Input};
+use crate::query::{self, AllocationRow, ask};
 use crate::tests::stories::cluster::{Cluster, service};
 
 const MIB: u64 = 1 << 20;

@@ -40,13 +40,14 @@ mod workloads;
 
 use std::collections::BTreeMap;
 
-use crate::contract::{Ack, Exit, Input, OrderEdit, RejectionKind, Reply, Request};
 use cluster::{Cluster, id, key, service, stack};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::model::{
     Constraint, ConstraintOp, HealthCheck, Mode, Probe, Resources, RestartCondition, RosterEntry,
 };
 use dunlin_gossip::time::Duration;
+
+use crate::contract::{Ack, Exit, Input, OrderEdit, RejectionKind, Reply, Request};
 
 fn written(reply: &Reply) -> &crate::contract::Written {
     match reply {

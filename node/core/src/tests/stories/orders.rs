@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::contract::{Ack, OrderEdit, Request};
 use dunlin_gossip::model::{Constraint, ConstraintOp, HealthCheck, Probe, Taint, Toleration};
 
 use super::cluster::{Cluster, id, service};
 use super::{order, written};
+use crate::contract::{Ack, OrderEdit, Request};
 
 fn on(cluster: &Cluster, service: &str) -> Vec<usize> {
     cluster.placed(service).into_iter().map(|(_, host)| host).collect()

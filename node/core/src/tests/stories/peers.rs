@@ -1,12 +1,12 @@
 //! Services that use the network namespace or the volumes of a peer on their node.
 
-use crate::contract::{Exit, StartSpec};
 use dunlin_gossip::model::{
     Affinity, Constraint, ContainerOption, DriverKind, Image, Peer, RestartCondition, Service, ServiceName,
     VolumesFrom, Workload,
 };
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{Exit, StartSpec};
 use crate::tests::stories::cluster::{Cluster, key, service};
 
 fn with_engines(nodes: usize) -> Cluster {

@@ -1,9 +1,9 @@
 //! Placement: capacity, constraints, affinity, preemption and start refusals, and the reasons why replicas wait.
 
-use super::*;
-
-use crate::query::ask;
 use dunlin_gossip::model::{Affinity, Canary, PortRange, Prefer, Promotion, RolloutPolicy, Service, ServiceName, Skew};
+
+use super::*;
+use crate::query::ask;
 
 #[test]
 fn busy_dynamic_port_is_skipped_and_busy_fixed_port_moves_replica() {

@@ -3,14 +3,14 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::contract::{Ack, AddressReport, DriverEvent, Input, Reply, Request};
-use crate::query::AllocationRow;
 use dunlin_gossip::model::{
     Constraint, DriverKind, HostAddresses, Image, RestartCondition, Service, ServiceName, StackName, Workload,
 };
 use dunlin_names::QueryType;
 
 use super::cluster::{Cluster, service};
+use crate::contract::{Ack, AddressReport, DriverEvent, Input, Reply, Request};
+use crate::query::AllocationRow;
 
 const ALL: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const OLD: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));

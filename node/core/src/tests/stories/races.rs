@@ -1,11 +1,11 @@
 //! A deploy races with a scaling, a restart, a rollback or another deploy at another node.
 
-use crate::Node;
-use crate::contract::{Ack, Request, RolloutOrder, Written};
-use crate::query;
 use dunlin_gossip::model::{Mode, Service};
 use dunlin_gossip::time::Duration;
 
+use crate::Node;
+use crate::contract::{Ack, Request, RolloutOrder, Written};
+use crate::query;
 use crate::tests::stories::cluster::{Cluster, key, service};
 use crate::tests::stories::written;
 

@@ -1,9 +1,9 @@
 //! When a replica without a health check is ready.
 
-use crate::query;
 use dunlin_gossip::model::{Dependency, Service, ServiceName, StartCondition};
 
 use super::*;
+use crate::query;
 
 const SHORT_RUN: Duration = Duration::from_millis(300);
 

@@ -1,10 +1,10 @@
 //! Rebalancing: a node that joins or returns takes its share of the replicas, even across agent restarts, and every
 //! node can explain the moves.
 
-use crate::query::ask;
 use dunlin_gossip::model::{HealthCheck, Probe, Service};
 use dunlin_gossip::time::Duration;
 
+use crate::query::ask;
 use crate::tests::stories::cluster::{Cluster, service};
 
 /// Counts the replicas on a host.

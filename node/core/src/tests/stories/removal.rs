@@ -1,13 +1,13 @@
 //! Node removal: the node's replicas move, its agent stops its workloads and exits, and it cannot rejoin. Also changes
 //! of the voter list.
 
-use crate::contract::{Ack, RejectionKind, Reply, Request};
-use crate::query;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::Prefer;
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{Ack, RejectionKind, Reply, Request};
+use crate::query;
 use crate::tests::stories::cluster::{self, Cluster, service};
 use crate::tests::stories::{refused, written};
 

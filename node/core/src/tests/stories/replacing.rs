@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::contract::{Ack, DeployOptions, RejectionKind, Reply, Request};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 
+use crate::contract::{Ack, DeployOptions, RejectionKind, Reply, Request};
 use crate::tests::stories::cluster::{Cluster, key, service, stack};
 use crate::tests::stories::{refused, written};
 

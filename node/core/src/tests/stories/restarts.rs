@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::contract::{Ack, Exit, RejectionKind, Reply, Request, RolloutOrder};
-use crate::jobs::cron::parse;
-use crate::query::{self, RolloutRow, ask};
 use dunlin_gossip::model::{
     Canary, Cron, Dependency, FailureAction, Job, Mode, Promotion, RestartCondition, RevisionId, RolloutPolicy,
     Service, StartCondition, UpdatePolicy,
@@ -13,6 +10,9 @@ use dunlin_gossip::model::{
 
 use super::cluster::{Cluster, key, service, stack};
 use super::{refused, written};
+use crate::contract::{Ack, Exit, RejectionKind, Reply, Request, RolloutOrder};
+use crate::jobs::cron::parse;
+use crate::query::{self, RolloutRow, ask};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

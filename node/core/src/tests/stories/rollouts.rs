@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::contract::{Ack, Exit, Input, OrderEdit, RejectionKind, Reply, Request, RequestId, RolloutOrder};
-use crate::query::{self, RolloutRow, ask};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};
@@ -16,6 +14,8 @@ use dunlin_gossip::wire::{Record, RecordId, Stamp, codec};
 
 use super::cluster::{Cluster, entry, id, key, service};
 use super::{order, refused, written};
+use crate::contract::{Ack, Exit, Input, OrderEdit, RejectionKind, Reply, Request, RequestId, RolloutOrder};
+use crate::query::{self, RolloutRow, ask};
 
 fn version(replicas: u32, version: &str) -> Service {
     let mut service = service(replicas);

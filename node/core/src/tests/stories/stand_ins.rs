@@ -1,9 +1,9 @@
 //! Scaling down while a remaining slot is failing: a surplus replica stands in for it.
 
-use crate::contract::{Ack, Exit, Request};
 use dunlin_gossip::model::RestartCondition;
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{Ack, Exit, Request};
 use crate::tests::stories::cluster::{Cluster, key, service};
 use crate::tests::stories::written;
 

@@ -1,10 +1,10 @@
 //! Join tokens. Every node counts the uses of a token from the admissions in its roster.
 
-use crate::contract::{Ack, RejectionKind, Reply, Request};
-use crate::query;
 use dunlin_gossip::model::{RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Wall};
 
+use crate::contract::{Ack, RejectionKind, Reply, Request};
+use crate::query;
 use crate::tests::stories::cluster::{self, Cluster};
 use crate::tests::stories::{refused, written};
 

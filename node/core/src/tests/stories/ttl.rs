@@ -1,9 +1,9 @@
 //! A stopping replica keeps running for its service's DNS TTL, because clients can have its address cached.
 
-use crate::contract::{Ack, OrderEdit, RejectionKind, Request};
 use dunlin_gossip::model::{Constraint, ConstraintOp, DnsPolicy, Mode, Prefer, Service};
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{Ack, OrderEdit, RejectionKind, Request};
 use crate::tests::stories::cluster::{self, Cluster, key, service};
 use crate::tests::stories::{order, refused, written};
 

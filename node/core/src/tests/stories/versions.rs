@@ -1,12 +1,12 @@
 //! Clusters with two wire versions. A node reads the fields that it knows and keeps the rest. It refuses edits that
 //! would drop fields, and names a node that can make them.
 
-use crate::contract::{Ack, OrderEdit, RejectionKind, Reply, Request};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::{Coverage, RecordId, WireVersion, rehearsal};
 
+use crate::contract::{Ack, OrderEdit, RejectionKind, Reply, Request};
 use crate::tests::stories::cluster::{Cluster, id, key, service, stack};
 use crate::tests::stories::{refused, written};
 

@@ -1,11 +1,11 @@
 //! Volumes: data stays on its home node, replicas that mount it run there, and waiting replicas report why.
 
-use super::*;
-
-use crate::query::{self, ask};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Job, RolloutPolicy, Service, UpdateOrder, UpdatePolicy, VolumeName};
 use dunlin_gossip::wire::RecordId;
+
+use super::*;
+use crate::query::{self, ask};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

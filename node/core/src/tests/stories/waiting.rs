@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::contract::Exit;
 use dunlin_gossip::model::{Constraint, ConstraintOp, Job, Mode, RestartCondition, Service};
 use dunlin_gossip::time::Duration;
 
+use crate::contract::Exit;
 use crate::tests::stories::cluster::{Cluster, key, service};
 use crate::tests::stories::written;
 

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::contract::{Ack, Exit, Reply, Request, RolloutOrder};
-use crate::query::{self, WaveRow};
 use dunlin_gossip::model::{Job, Mode, RestartCondition, Service, ServiceName, WaveSize, Waves};
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{Ack, Exit, Reply, Request, RolloutOrder};
+use crate::query::{self, WaveRow};
 use crate::tests::stories::cluster::{Cluster, key, service, stack};
 use crate::tests::stories::{refused, written};
 

@@ -1,9 +1,9 @@
 //! Workloads that exit, become unhealthy or do not stop, and how they are restarted.
 
-use crate::contract::DriverEvent;
 use dunlin_gossip::model::{DriverKind, Image, Job, Prefer, Service, Workload};
 
 use super::*;
+use crate::contract::DriverEvent;
 
 fn checked(mut service: Service) -> Service {
     service.spec.health = Some(HealthCheck {

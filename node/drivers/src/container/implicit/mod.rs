@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use bollard::models::ContainerSummary;
 use bollard::query_parameters::RemoveVolumeOptions;
+pub(crate) use copies::provide_copy;
 use dunlin_core::contract::{DriverEvent, WrittenData};
 use dunlin_gossip::model::{AllocId, VolumeName};
+use holders::Holders;
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 use tokio::time::{Instant, sleep};
-
-pub(crate) use copies::provide_copy;
 pub(crate) use watchlist::Watchlist;
 
 use super::engine::Engine;
@@ -31,7 +31,6 @@ use crate::Shared;
 use crate::blocking::blocking;
 use crate::container::calls::{call, status};
 use crate::files::AllocDirs;
-use holders::Holders;
 
 /// How often the watchlist is checked. If a host fails within this time of a container's first write, another node may
 /// start the replica without that write.

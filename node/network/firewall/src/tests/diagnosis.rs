@@ -1,8 +1,7 @@
 //! Compares the findings of `diagnose` with real packets.
 
-use crate::{Culprit, Finding, Sysctl, Traffic, diagnose_port};
-
 use crate::tests::namespace::{SILENCE, exchange_udp, receive};
+use crate::{Culprit, Finding, Sysctl, Traffic, diagnose_port};
 
 fn blocked(traffic: Traffic, table: &str, chain: &str, rule: Option<&str>) -> Finding {
     Finding::Blocked { traffic, by: Culprit { table: table.into(), chain: chain.into(), rule: rule.map(Into::into) } }

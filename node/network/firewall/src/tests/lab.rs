@@ -4,12 +4,12 @@
 
 use std::net::Ipv4Addr;
 
-use crate::{Config, Finding, Firewall, Repair};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::NetworkName;
 use dunlin_network::{Backends, HostPlan, Peer, Pools};
 
 use crate::tests::namespace::Namespace;
+use crate::{Config, Finding, Firewall, Repair};
 
 pub(crate) fn ip(text: &str) -> Ipv4Addr {
     text.parse().expect("an address")

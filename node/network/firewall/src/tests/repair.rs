@@ -3,12 +3,12 @@
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use crate::{EngineRules, Repair, Sysctl};
 use dunlin_gossip::model::NetworkName;
 use dunlin_network::Backends;
 
 use crate::tests::lab::ip;
 use crate::tests::namespace::exchange_udp;
+use crate::{EngineRules, Repair, Sysctl};
 
 const IPTABLES: [&str; 2] = ["iptables-nft", "iptables-legacy"];
 

@@ -5,15 +5,16 @@ mod reachability;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use crate::{
-    Host, HostPlan, Location, Membership, NetworkMap, NetworkNames, Pools, PortAlias, Readiness, Replica, Service,
-};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, EndpointMode, NetworkName, NodeName, Protocol, ServiceKey, ServiceName, Slot, StackName, TunnelInfo,
     TunnelKind,
 };
 use dunlin_names::MemberNames as _;
+
+use crate::{
+    Host, HostPlan, Location, Membership, NetworkMap, NetworkNames, Pools, PortAlias, Readiness, Replica, Service,
+};
 
 const ONE: NodeId = NodeId([1; 16]);
 const TWO: NodeId = NodeId([2; 16]);

@@ -2,11 +2,11 @@
 
 use std::net::Ipv4Addr;
 
-use crate::{Host, HostPlan, NetworkMap, PROBE_TIMEOUT, Reachability};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::{Cluster, DB, ONE, TWO, WEB_1, WEB_2, host, stable};
+use crate::{Host, HostPlan, NetworkMap, PROBE_TIMEOUT, Reachability};
 
 const WEB_SERVICE: Ipv4Addr = stable(1);
 const DB_SERVICE: Ipv4Addr = stable(2);

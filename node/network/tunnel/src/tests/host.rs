@@ -9,12 +9,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-use crate::{Config, DEFAULT_MTU, Kind, Peer, PeerStatus, PrivateKey, Repair, Tunnel};
 use dunlin_test_host::{skip_test, wait};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
+
+use crate::{Config, DEFAULT_MTU, Kind, Peer, PeerStatus, PrivateKey, Repair, Tunnel};
 
 pub(crate) const PORT: u16 = 7401;
 pub(crate) const DEVICE: &str = "dunlin-test";

@@ -2,12 +2,11 @@
 
 use std::fs;
 
-use crate::{Config, Error, HostRoute, Kind, PrivateKey, Repair, Tunnel, UserSpaceReason, find_overlapping_routes};
-
 use crate::tests::host::{
     DEVICE, Device, Host, PATIENCE, PORT, assert_carries_data, connected_pair, devices, plugged_pair, tick_until,
     wait_for_exit, wait_until_connected,
 };
+use crate::{Config, Error, HostRoute, Kind, PrivateKey, Repair, Tunnel, UserSpaceReason, find_overlapping_routes};
 
 #[test]
 fn reopening_keeps_session_and_process_and_loses_no_packet() {

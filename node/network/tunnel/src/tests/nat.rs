@@ -1,9 +1,9 @@
 //! Hosts behind NATs.
 
-use crate::{Peer, Repair};
 use dunlin_test_host::skip_test;
 
 use crate::tests::host::{Device, Host, assert_carries_data, devices, tick_until, wait_until_connected};
+use crate::{Peer, Repair};
 
 /// A public host, and hosts `a` and `b`, each behind a NAT router that assigns random ports.
 struct Sites {

@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};
 
-use crate::{Peer, PublicKey};
 use dunlin_test_host::{skip_test, wait};
 
 use crate::tests::host::{
     Device, Host, PATIENCE, PORT, assert_carries_data, connected_pair, devices, plugged_pair, tick_until,
     wait_until_connected,
 };
+use crate::{Peer, PublicKey};
 
 #[test]
 fn tcp_passes_over_ipv4_and_ipv6_with_the_hosts_pool_address() {

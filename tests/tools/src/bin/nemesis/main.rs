@@ -22,11 +22,10 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use dunlin_gossip::rng::{Rng, Seed};
-use dunlin_tests::site::{self, Site};
-
 use check::Checker;
 use damage::Damage;
+use dunlin_gossip::rng::{Rng, Seed};
+use dunlin_tests::site::{self, Site};
 use round::{Kind, Round};
 use verdict::{Finding, Verdict};
 use witness::Witness;

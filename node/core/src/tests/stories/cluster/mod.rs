@@ -6,12 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::Node;
-use crate::contract::{
-    Ack, Adopted, CurrentRecord, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input, NodeConfig, Output,
-    Outputs, ProbeOutcome, Reply, Request, RequestId, RouteReport, StartFailure, StartSpec,
-};
-use crate::query::{self, AllocationRow};
 use dunlin_gossip::contract::{
     Boot, FrameClass, GossipEvent, GossipInput, GossipOutput, INITIAL_CREDIT, LinkId, PersistOp, REMOVED,
 };
@@ -28,6 +22,13 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, Stamp, WireVersion, codec};
 use dunlin_names::{Answer, Data, Fqdn, NameChange, NameStatus, QueryType, Zone};
 use dunlin_network::NetworkMap;
+
+use crate::Node;
+use crate::contract::{
+    Ack, Adopted, CurrentRecord, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input, NodeConfig, Output,
+    Outputs, ProbeOutcome, Reply, Request, RequestId, RouteReport, StartFailure, StartSpec,
+};
+use crate::query::{self, AllocationRow};
 
 const EPOCH_MS: u64 = 1_700_000_000_000;
 const LATENCY: Duration = Duration::from_millis(1);

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::contract::{Ack, Exit, NetworkEvent, Request};
-use crate::query;
 use dunlin_gossip::model::{
     Affinity, Attachment, ContainerOption, NetworkName, NetworkRef, Peer, PortSpec, Protocol, Service, WaveSize, Waves,
 };
@@ -15,6 +13,8 @@ use super::{
     TIMEOUT, add, addresses, call, cidr, cluster_with_network, cluster_without_network, containers, containers_with,
     count_records, events, is_reachable, map, restart, restart_with_network, skip_hours, virtual_address,
 };
+use crate::contract::{Ack, Exit, NetworkEvent, Request};
+use crate::query;
 use crate::tests::stories::cluster::{Cluster, id, key, service, stack};
 use crate::tests::stories::written;
 

@@ -1,11 +1,11 @@
 //! Absent agents and broken paths: which addresses a node reuses, and what all nodes report.
 
-use crate::contract::{Ack, Input, PathReport, Request};
-use crate::query;
 use dunlin_gossip::model::NetworkFaults;
 use dunlin_gossip::time::Duration;
 
 use super::{TIMEOUT, addresses, call, cluster_with_network, containers, is_reachable, map};
+use crate::contract::{Ack, Input, PathReport, Request};
+use crate::query;
 use crate::tests::stories::cluster::{Cluster, id, key, stack};
 use crate::tests::stories::written;
 

@@ -9,7 +9,6 @@ mod subnets;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use crate::contract::{Ack, EventReason, Input, NetworkEvent, Reply, Request};
 use dunlin_gossip::model::{
     ContainerOption, DriverKind, Image, NodeNetwork, Resources, Service, TunnelInfo, TunnelKind, Workload,
 };
@@ -18,6 +17,7 @@ use dunlin_gossip::wire::Kind;
 use dunlin_network::NetworkMap;
 use ipnet::Ipv4Net;
 
+use crate::contract::{Ack, EventReason, Input, NetworkEvent, Reply, Request};
 use crate::tests::stories::cluster::{Cluster, Host, id, key, service};
 use crate::tests::stories::written;
 

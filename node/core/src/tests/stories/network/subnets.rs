@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::contract::{Ack, NetworkEvent, RejectionKind, Request};
-use crate::query;
 use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::Mode;
@@ -16,6 +14,8 @@ use super::{
     count_records, events, is_reachable, map, report_routes, restart, restart_with_network, skip_hours, subnets,
     virtual_address,
 };
+use crate::contract::{Ack, NetworkEvent, RejectionKind, Request};
+use crate::query;
 use crate::tests::stories::cluster::{Cluster, id, key};
 use crate::tests::stories::{refused, written};
 
