@@ -1,5 +1,4 @@
-//! Tests of the built binary. They also make cargo build it with the other tests and the same features, so the cluster
-//! tests need no build of their own (`.ci/run`).
+//! Tests of the built binary that need no agent.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};

@@ -202,6 +202,27 @@ fn pure_packages_depend_on_nothing_that_does_io() {
     }
 }
 
+/// Each package of the workspace's dependency tree along these kinds of edges, with its features.
+fn packages_with_features(edges: &str) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--workspace", "--prefix", "none", "--format", "{p} {f}", "--edges", edges])
+        .current_dir(root())
+        .output()
+        .expect("cargo tree runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+/// A feature that only the tests enable makes cargo compile that package, and all that use it, a second time.
+#[test]
+fn demo_and_tests_share_one_build() {
+    let for_demo = packages_with_features("normal,build");
+    let for_tests = packages_with_features("normal,build,dev");
+    assert!(for_demo.len() > 100, "cargo tree listed only {}", for_demo.len());
+    let built_twice: Vec<_> = for_demo.difference(&for_tests).collect();
+    assert!(built_twice.is_empty(), "enable the tests' features in tests/host/Cargo.toml too: {built_twice:?}");
+}
+
 /// True if each `AND` part of a licence has an allowed `OR` choice (`/` is an older spelling of `OR`). For nested
 /// expressions this is stricter than SPDX, never laxer.
 fn may_be_used(licence: &str, allowed: &BTreeSet<&str>) -> bool {
