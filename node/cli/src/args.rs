@@ -110,7 +110,7 @@ pub(crate) enum Command {
     /// The agent runs in the foreground until it receives SIGTERM or SIGINT. Workloads keep running after it exits.
     ///
     /// It logs to standard error. Set `DUNLIN_LOG` to change the log level, for example to `debug` or
-    /// `dunlin_net=trace`. The default is `info`.
+    /// `dunlin_transport=trace`. The default is `info`.
     #[command(
         after_help = "Examples:\n  dunlin agent\n  dunlin agent --join 192.0.2.7:7400 --token-file token.txt\n  \
                       dunlin agent --zone cellar --label disk=ssd --cpus 2 --memory 2G"
