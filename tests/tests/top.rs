@@ -169,7 +169,9 @@ fn terminal_is_restored_after_ctrl_c_signal_and_panic() {
         top.expect("", &["Nothing is wrong."]);
         match signal {
             Some(name) => top.signal(name),
-            None => drop(top.tmux(&["send-keys", "C-c"])),
+            None => {
+                top.tmux(&["send-keys", "C-c"]);
+            }
         }
         top.expect_restored(code);
     }

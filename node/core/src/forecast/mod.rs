@@ -239,7 +239,7 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     mut moves: BTreeMap<&'a ReplicaKey, Move>,
 ) -> BTreeMap<&'a ReplicaKey, Move> {
     for service in rolling.services() {
-        queued.extend(rolling.stop_next(service, (ledger, view, nodes), preemption, &mut moves));
+        queued.extend(rolling.stop_next(service, ledger, view, nodes, preemption, &mut moves));
     }
     let mut unplaced = UnplacedCache::default();
     let mut ended = BTreeSet::<&ReplicaKey>::new();
@@ -257,11 +257,11 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         if is_kept && ended.contains(waiting.replica) {
             continue;
         }
-        let (mut end, victims) = place_one((ledger, view, nodes), preemption, &mut unplaced, &next);
+        let (mut end, victims) = place_one(ledger, view, nodes, preemption, &mut unplaced, &next);
         // A replica's old and new revisions may both be preempted, but the replica is queued only once.
         queued.extend(victims.into_iter().filter(|victim| ended.insert(victim.waiting.replica)));
         if matches!(end, Some((None, _))) && from.is_some() {
-            end = place_despite_refusals((ledger, view, nodes), preemption, &waiting).or(end);
+            end = place_despite_refusals(ledger, view, nodes, preemption, &waiting).or(end);
         }
         // There is no move if a global service excludes the slot's node, or if the replica keeps waiting.
         let Some((head, mut why)) = end else { continue };
@@ -283,7 +283,7 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         let replica = replica_text(view, waiting.replica);
         moves.insert(waiting.replica, Move { replica, action: action.into(), from: text(from), to: text(to), why });
         if head.is_some() {
-            let more = rolling.follow(waiting.replica, (ledger, view, nodes), preemption, &mut moves);
+            let more = rolling.follow(waiting.replica, ledger, view, nodes, preemption, &mut moves);
             queued.extend(more.into_iter().map(|next| QueuedReplica { round: round + 1, ..next }));
         }
     }
@@ -297,7 +297,9 @@ type Outcome = Option<(Option<usize>, Vec<String>)>;
 
 /// Places one replica. Also returns the replicas that it preempts, which then need a node themselves.
 fn place_one<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
-    (ledger, view, nodes): (&mut PlanLedger<'a>, &'a View, &[Candidate<'_>]),
+    ledger: &mut PlanLedger<'a>,
+    view: &'a View,
+    nodes: &[Candidate<'_>],
     preemption: &mut Preemption<'a, F>,
     unplaced: &mut UnplacedCache<'a>,
     queued: &QueuedReplica<'a>,
@@ -337,7 +339,9 @@ fn place_one<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
 /// Places a replica again and ignores the nodes' refusals, because nodes retry a refused replica eventually. The caller
 /// skips replicas that already wait, because those replicas are waiting for that retry.
 fn place_despite_refusals<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
-    (ledger, view, nodes): (&mut PlanLedger<'a>, &'a View, &[Candidate<'_>]),
+    ledger: &mut PlanLedger<'a>,
+    view: &'a View,
+    nodes: &[Candidate<'_>],
     preemption: &mut Preemption<'a, F>,
     waiting: &WaitingReplica<'a>,
 ) -> Outcome {

@@ -101,7 +101,7 @@ pub fn plan(
     let mut moves = BTreeMap::new();
     for entry in waiting(&open, &refused) {
         let place = from(entry.replica);
-        match replace_in_place((&mut ledger, &after, &candidates), &mut preemption, &entry, place) {
+        match replace_in_place(&mut ledger, &after, &candidates, &mut preemption, &entry, place) {
             Some(replaced) => {
                 moves.insert(entry.replica, replaced);
             }

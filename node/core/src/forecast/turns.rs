@@ -40,7 +40,9 @@ fn of_services<'s, 'a>(slots: &'s [WaitingReplica<'a>]) -> impl Iterator<Item = 
 /// Replaces a replica on its current node, if it fits there. A job counts as a new replica, so a cordon or drain of the
 /// node can prevent the replacement.
 pub(super) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
-    (ledger, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+    ledger: &mut PlanLedger<'a>,
+    view: &View,
+    nodes: &[Candidate<'_>],
     preemption: &mut Preemption<'a, F>,
     waiting: &WaitingReplica<'a>,
     from: Option<NodeId>,
@@ -99,13 +101,15 @@ impl<'a> StopFirstQueue<'a> {
     pub(super) fn follow<F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         &mut self,
         replica: &ReplicaKey,
-        context: (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+        ledger: &mut PlanLedger<'a>,
+        view: &View,
+        nodes: &[Candidate<'_>],
         preemption: &mut Preemption<'a, F>,
         moves: &mut BTreeMap<&'a ReplicaKey, Move>,
     ) -> Vec<QueuedReplica<'a>> {
         let service = &replica.service;
         let is_awaited = self.0.get_mut(service).is_some_and(|slots| slots.open.remove(replica));
-        if is_awaited { self.stop_next(service, context, preemption, moves) } else { Vec::new() }
+        if is_awaited { self.stop_next(service, ledger, view, nodes, preemption, moves) } else { Vec::new() }
     }
 
     /// Stops the next replicas of a service and replaces them on their nodes. Returns the replicas that need another
@@ -113,7 +117,9 @@ impl<'a> StopFirstQueue<'a> {
     pub(super) fn stop_next<F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         &mut self,
         service: &ServiceKey,
-        (ledger, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+        ledger: &mut PlanLedger<'a>,
+        view: &View,
+        nodes: &[Candidate<'_>],
         preemption: &mut Preemption<'a, F>,
         moves: &mut BTreeMap<&'a ReplicaKey, Move>,
     ) -> Vec<QueuedReplica<'a>> {
@@ -131,7 +137,7 @@ impl<'a> StopFirstQueue<'a> {
             if index.is_some_and(|index| preemption.evict(index, is_old, ledger).is_empty()) {
                 continue;
             }
-            match replace_in_place((ledger, view, nodes), preemption, &waiting, from) {
+            match replace_in_place(ledger, view, nodes, preemption, &waiting, from) {
                 Some(replaced) => {
                     moves.insert(waiting.replica, replaced);
                 }

@@ -207,8 +207,12 @@ fn with_disk(log: &[Record]) -> (State, BTreeMap<Vec<u8>, Arc<[u8]>>) {
         if let Merge::Changed { persist, .. } = state.merge(record.clone(), Wall(BEGIN)) {
             for op in persist {
                 match op {
-                    PersistOp::Put { slot, bytes } => drop(disk.insert(slot, bytes)),
-                    PersistOp::Delete { slot } => drop(disk.remove(&slot)),
+                    PersistOp::Put { slot, bytes } => {
+                        disk.insert(slot, bytes);
+                    }
+                    PersistOp::Delete { slot } => {
+                        disk.remove(&slot);
+                    }
                 }
             }
         }

@@ -151,8 +151,12 @@ impl Cluster {
                 GossipOutput::Persist { seq, ops } => {
                     for op in ops {
                         match op {
-                            PersistOp::Put { slot, bytes } => drop(self.disks[n].insert(slot, bytes)),
-                            PersistOp::Delete { slot } => drop(self.disks[n].remove(&slot)),
+                            PersistOp::Put { slot, bytes } => {
+                                self.disks[n].insert(slot, bytes);
+                            }
+                            PersistOp::Delete { slot } => {
+                                self.disks[n].remove(&slot);
+                            }
                         }
                     }
                     self.put(n, GossipInput::Persisted(seq));
