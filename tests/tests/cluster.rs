@@ -121,14 +121,18 @@ fn has_marked_down(cluster: &Cluster, n: usize, name: &str) -> bool {
 #[test]
 fn node_stays_member_when_its_admitter_is_lost() {
     let mut cluster = Cluster::start(3);
-    [1, 2].into_iter().for_each(|n| cluster.kill_agent(n));
+    for n in [1, 2] {
+        cluster.kill_agent(n);
+    }
     cluster.add_node();
     until("the newcomer to hold the state", TIMEOUT, || {
         let status = cluster.nodes[3].json(&["status"])?;
         if status["synced"] == true { Ok(()) } else { Err(status.to_string()) }
     });
     cluster.kill_node(0);
-    [1, 2].into_iter().for_each(|n| cluster.start_agent(n));
+    for n in [1, 2] {
+        cluster.start_agent(n);
+    }
     for n in 1..4 {
         until("the three remaining nodes to form one cluster", TIMEOUT, || {
             let rows = cluster.nodes[n].json(&["nodes"])?;

@@ -211,7 +211,9 @@ fn blob_with_a_wrong_digest_is_not_stored(hosts: &[Host], project: &Path) {
     let layer = list_blobs(&hosts[2]).difference(&before).max_by_key(size).expect("a new layer").clone();
     let path_on = |host: &Host| host.data.join("images/blobs").join(layer.file_name().expect("a name"));
     let length = size(&&layer);
-    [keeper, &hosts[2]].into_iter().for_each(|host| write_random(&path_on(host), length));
+    for host in [keeper, &hosts[2]] {
+        write_random(&path_on(host), length);
+    }
 
     let layout = format!("oci:{}:damaged", project.join("layout").display());
     let refusal = copy_from_store(asker, "damaged:1", &layout).expect_err("both copies are damaged");

@@ -121,7 +121,9 @@ fn every_expression_finds_its_metrics_and_faults_fire_their_alerts() {
     let rules: Vec<&str> = rules.lines().filter_map(|line| line.trim_start().strip_prefix("expr: ")).collect();
     assert!(rules.len() >= 10, "{rules:?}");
     for rule in rules {
-        selectors(rule).into_iter().for_each(|selector| drop(wait_for_series(at, selector)));
+        for selector in selectors(rule) {
+            wait_for_series(at, selector);
+        }
         evaluate(at, rule).expect(rule);
     }
     assert_eq!(evaluate(at, r#"ALERTS{alertname=~"DunlinReplicas.*"}"#), Ok(Vec::new()));

@@ -177,7 +177,9 @@ impl OfService {
             }
         }
         new.extend(places);
-        new.into_iter().for_each(|place| self.begin(host, service, place, digest));
+        for place in new {
+            self.begin(host, service, place, digest);
+        }
         if !dropped.is_empty() {
             self.places.retain(|_, answered| !answered.by.is_empty());
         }

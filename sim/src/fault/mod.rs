@@ -109,9 +109,15 @@ impl World {
             Action::Scale { service, replicas, at } => self.scale(&service, replicas, &named(at)),
             Action::Rollout { service, order, at } => self.order_rollout(&service, order, &named(at)),
             Action::Remove { at } => self.remove(&named(at)),
-            Action::Order { how, hosts } => named(hosts).into_iter().for_each(|host| self.order(word, &how, host)),
+            Action::Order { how, hosts } => {
+                for host in named(hosts) {
+                    self.order(word, &how, host);
+                }
+            }
             Action::Poison { at, place, first } => {
-                named(at).into_iter().for_each(|host| self.poison(host, place, first));
+                for host in named(at) {
+                    self.poison(host, place, first);
+                }
             }
             Action::WriteLoop { at, time, every, kib } => {
                 let until = self.now + time;
@@ -134,7 +140,11 @@ impl World {
             Action::Crash { what: Crash::Rolling { within, down, version }, hosts } => {
                 self.roll(&named(hosts), within, down, version);
             }
-            Action::Crash { what: Crash::Hosts, hosts } => named(hosts).into_iter().for_each(|no| self.crash_host(no)),
+            Action::Crash { what: Crash::Hosts, hosts } => {
+                for no in named(hosts) {
+                    self.crash_host(no);
+                }
+            }
             Action::Restart { hosts, disk, version } => {
                 self.restart(hosts.map_or_else(Vec::new, named), disk, version);
             }
@@ -150,7 +160,11 @@ impl World {
                 self.cuts_changed();
             }
             Action::Network(conditions) => self.net.conditions = conditions,
-            Action::HostFault { how, hosts } => named(hosts).into_iter().for_each(|no| self.inject(word, how, no)),
+            Action::HostFault { how, hosts } => {
+                for no in named(hosts) {
+                    self.inject(word, how, no);
+                }
+            }
             Action::Calm { core } => self.calm(named(core)),
         }
     }
@@ -308,7 +322,9 @@ mod tests {
             let mut world = world_with_join_queue(2)?;
             let newcomers: Vec<_> = world.hosts.iter().filter(|host| !host.is_admitted).map(|host| host.no).collect();
             assert!(!newcomers.is_empty(), "all hosts have joined already");
-            newcomers.into_iter().for_each(|no| world.crash_host(no));
+            for no in newcomers {
+                world.crash_host(no);
+            }
             world.advance(down);
             let mut rng = Seed(1).rng();
             let restart = world.decide(Action::Restart { hosts: None, disk, version: None }, &mut rng);

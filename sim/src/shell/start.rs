@@ -57,7 +57,9 @@ pub(super) fn build_past(world: &mut World) -> Past {
         prelude.start();
         held = prelude.held;
     }
-    orders.into_iter().for_each(|record| held.restore(record));
+    for record in orders {
+        held.restore(record);
+    }
     close_hours(&world.hosts, &mut held);
     let records = by_slot(held.snapshot().records().cloned().collect());
     let base = base(&world.hosts, held);
@@ -103,7 +105,9 @@ impl PastBuilder<'_> {
         agent.take(host, Input::Request(RequestId(0), Requester::default(), Box::new(deploy)));
         let written = agent.written;
         let hlc = written.iter().filter(|record| record.id().kind == Kind::SERVICE).map(Record::hlc).max()?;
-        written.into_iter().for_each(|record| self.held.restore(record));
+        for record in written {
+            self.held.restore(record);
+        }
         let author = Actor { node: host.id, generation: generation(host) };
         let about = WriteScope::services(counts.into_keys().collect());
         Some(AckedWrite::new(0, author, hlc.0, about))
@@ -221,7 +225,9 @@ impl PastBuilder<'_> {
                 self.world.violation("start", Subjects::of_hosts([no]), detail);
             }
             let Agent { written, later, .. } = agent;
-            written.into_iter().for_each(|record| self.held.restore(record));
+            for record in written {
+                self.held.restore(record);
+            }
             self.world.record_initial_runs(no);
             self.world.effects(no, 0, later);
         }

@@ -239,7 +239,9 @@ impl Host {
             if left.is_empty() {
                 return;
             }
-            left.into_iter().for_each(|pid| _ = kill(pid, Signal::SIGKILL));
+            for pid in left {
+                let _ = kill(pid, Signal::SIGKILL);
+            }
             std::thread::park_timeout(Duration::from_millis(10));
         }
     }
@@ -248,7 +250,9 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         self.kill_everything();
-        list_cgroups(&self.namespace).into_iter().for_each(|group| _ = fs::remove_dir(group));
+        for group in list_cgroups(&self.namespace) {
+            let _ = fs::remove_dir(group);
+        }
         run_best_effort("ip", &["netns", "del", &self.namespace]);
     }
 }

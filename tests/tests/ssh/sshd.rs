@@ -55,7 +55,9 @@ impl Sshd {
         let at = dir.path().display();
         let write = |name: &str, text: String| fs::write(path(name), text).expect("a file");
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).expect("a mode");
-        ["server", "laptop"].into_iter().for_each(|name| fs::create_dir(path(name)).expect("a folder"));
+        for name in ["server", "laptop"] {
+            fs::create_dir(path(name)).expect("a folder");
+        }
         for key in ["host_key", "user_key"] {
             let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path(key)).status();
             assert!(made.expect("ssh-keygen").success());

@@ -146,7 +146,9 @@ impl Year {
         }
         for who in self.members.clone() {
             let closed = self.state.held_by(who).publish_hours(Wall(self.wall));
-            closed.into_iter().for_each(|record| self.merge_record(record));
+            for record in closed {
+                self.merge_record(record);
+            }
         }
         if let Some(settled) = self.state.settle() {
             self.merge_record(settled);

@@ -335,7 +335,9 @@ mod tests {
     #[test]
     fn marked_replicas_are_taken_in_order_and_in_slices() {
         let mut schedule = Schedule::default();
-        [3, 1, 2].map(replica).into_iter().for_each(|changed| schedule.mark(changed));
+        for changed in [3, 1, 2].map(replica) {
+            schedule.mark(changed);
+        }
         assert_eq!(schedule.take_dirty(2), BTreeSet::from([replica(1), replica(2)]));
         assert_eq!(schedule.take_dirty(2), BTreeSet::from([replica(3)]));
         assert!(!schedule.has_dirty());

@@ -541,7 +541,9 @@ mod tests {
         view.set_member(HERE, MemberState::Alive);
         view.set_member(LOST, MemberState::Down);
         let old = deploy(&mut view, "old");
-        [(HERE, 1), (HERE, 2), (LOST, 3)].into_iter().for_each(|(node, slot)| runs(&mut view, node, slot, &old));
+        for (node, slot) in [(HERE, 1), (HERE, 2), (LOST, 3)] {
+            runs(&mut view, node, slot, &old);
+        }
         let new = deploy(&mut view, "new");
         let open = |view: &View, turns: &mut Turns| {
             let is_open = |slot: &u32| turns.is_open(view, &replica(1).service, *slot, now);

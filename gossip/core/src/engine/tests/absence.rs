@@ -55,7 +55,9 @@ impl World {
 
     fn kill_all(&mut self) {
         let all: Vec<u8> = self.hosts.keys().copied().collect();
-        all.into_iter().for_each(|n| self.kill(n));
+        for n in all {
+            self.kill(n);
+        }
         self.queue.clear();
     }
 }

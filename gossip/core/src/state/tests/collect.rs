@@ -234,7 +234,9 @@ fn late_write_does_not_shorten_publication() {
     merge_all(&mut states[0], &second);
     // The peer has not received the second publication when the next boot publishes.
     let mut again = State::new(actor(1, 2));
-    contents(&states[0]).into_iter().for_each(|record| again.restore(record));
+    for record in contents(&states[0]) {
+        again.restore(record);
+    }
     again.end_restore();
     assert!(!again.is_left_behind_by(&first));
     let third = again.publish_hours(Wall(later.0 + 24 * HOUR)).unwrap();
@@ -268,7 +270,9 @@ fn outdated_publication_settles_no_hour() {
     merge_all(&mut states[0], [&late]);
     assert_eq!(states[0].settle(), None, "the second may lack it");
     let mut again = State::new(actor(1, 2));
-    contents(&states[0]).into_iter().for_each(|record| again.restore(record));
+    for record in contents(&states[0]) {
+        again.restore(record);
+    }
     again.end_restore();
     assert_eq!(again.settle(), None, "the next boot does not settle either");
 }

@@ -46,7 +46,9 @@ fn active_runs(cluster: &Cluster) -> Vec<(u64, usize)> {
 fn exit_all(cluster: &mut Cluster, exit: Exit) {
     for n in 0..cluster.hosts.len() {
         let all: Vec<_> = cluster.hosts[n].running.keys().copied().collect();
-        all.into_iter().for_each(|alloc| cluster.exit(n, alloc, exit));
+        for alloc in all {
+            cluster.exit(n, alloc, exit);
+        }
     }
 }
 

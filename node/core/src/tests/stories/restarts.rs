@@ -146,10 +146,14 @@ fn undo_after_restart_skips_failed_version() {
                 written(&cluster.deploy_with(0, &[("web", version(1, number))], policy));
                 cluster.until("it is there", 20, |f| running(f, number) == 1 && f.is_up("web", 1));
             };
-            ["0", good, bad].into_iter().for_each(|number| deploy(&mut cluster, number));
+            for number in ["0", good, bad] {
+                deploy(&mut cluster, number);
+            }
             fail(&mut cluster, bad);
             cluster.until("it went back", 30, |f| row(f, 0).state == "rolled-back" && f.is_up("web", 1));
-            next.into_iter().for_each(|number| deploy(&mut cluster, number));
+            for number in next {
+                deploy(&mut cluster, number);
+            }
             let before = starts(&cluster);
             written(&restart(&mut cluster, 0, "web"));
             cluster.until("it has restarted", 20, |f| starts(f) > before && f.is_up("web", 1));
@@ -236,7 +240,9 @@ fn work(mode: Mode) -> Service {
 fn finish(cluster: &mut Cluster) {
     for n in 0..cluster.hosts.len() {
         let all: Vec<_> = cluster.hosts[n].running.keys().copied().collect();
-        all.into_iter().for_each(|alloc| cluster.exit(n, alloc, Exit::Code(0)));
+        for alloc in all {
+            cluster.exit(n, alloc, Exit::Code(0));
+        }
     }
 }
 

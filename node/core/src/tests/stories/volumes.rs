@@ -103,7 +103,9 @@ fn start_on_both_sides(cluster: &mut Cluster) -> usize {
     cluster.deploy(0, &[("db", with_data(0))]);
     cluster.run(Duration::from_secs(1));
     cluster.cut.extend((0..cluster.hosts.len()).filter(|n| *n != 1).map(|n| (n, 1)));
-    [0, 1].into_iter().for_each(|n| scale_to_one(cluster, n));
+    for n in [0, 1] {
+        scale_to_one(cluster, n);
+    }
     cluster.until("each has data of its own", 120, |f| f.placed("db").len() == 2);
     assert_eq!([home(cluster, 0), home(cluster, 1)], [Some(id(0)), Some(id(1))]);
     cluster.cut.clear();
@@ -321,8 +323,12 @@ fn replica_waits_for_home_that_cluster_has_forgotten() {
     cluster.timing.forget = Duration::from_secs(60);
     cluster.timing.hours_period = Duration::from_secs(10);
     cluster.kill(on);
-    others.into_iter().for_each(|n| cluster.kill_agent(n));
-    others.into_iter().for_each(|n| cluster.boot(n));
+    for n in others {
+        cluster.kill_agent(n);
+    }
+    for n in others {
+        cluster.boot(n);
+    }
     let forgets = |f: &Cluster, n: usize| {
         let node = f.hosts[n].node.as_ref().expect("it runs");
         node.gossip().member_state(id(on)).is_none()

@@ -108,7 +108,9 @@ impl Client {
             if found.is_empty() {
                 self.count(false);
             }
-            found.into_iter().for_each(|target| self.count(query::workload(target).is_ok()));
+            for target in found {
+                self.count(query::workload(target).is_ok());
+            }
             sleep(POLL_INTERVAL);
         }
     }
