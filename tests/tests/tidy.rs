@@ -197,7 +197,8 @@ fn pure_packages_depend_on_nothing_that_does_io() {
         let found: Vec<_> = FORBIDDEN.iter().filter(|bad| names.contains(**bad)).collect();
         assert!(found.is_empty(), "{package} depends on {found:?}");
         let lib = fs::read_to_string(root().join(package).join("src/lib.rs")).expect("lib.rs");
-        assert!(lib.contains("#![cfg_attr(not(test), no_std)]"), "{package} is not no_std");
+        let is_no_std = lib.contains("#![no_std]") || lib.contains("#![cfg_attr(not(test), no_std)]");
+        assert!(is_no_std, "{package} is not no_std");
         assert!(lib.contains("#![forbid(unsafe_code)]"), "{package} does not forbid unsafe code");
     }
 }
