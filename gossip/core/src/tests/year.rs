@@ -146,7 +146,7 @@ impl Year {
         }
         for who in self.members.clone() {
             let closed = self.state.held_by(who).publish_hours(Wall(self.wall));
-            for record in closed {
+            if let Some(record) = closed {
                 self.merge_record(record);
             }
         }

@@ -151,7 +151,7 @@ fn undo_after_restart_skips_failed_version() {
             }
             fail(&mut cluster, bad);
             cluster.until("it went back", 30, |f| row(f, 0).state == "rolled-back" && f.is_up("web", 1));
-            for number in next {
+            if let Some(number) = next {
                 deploy(&mut cluster, number);
             }
             let before = starts(&cluster);
