@@ -1,7 +1,7 @@
 //! The hybrid logical clock (Kulkarni et al., 2014): 48 bits of wall-clock milliseconds and a 16-bit counter.
 //!
 //! Stamps only break ties between concurrent writes; causality orders all other writes. Skew never blocks a merge. A
-//! clock advances to observed stamps, at most [`MAX_CLOCK_AHEAD`](crate::limits::MAX_CLOCK_AHEAD) past its wall time.
+//! clock advances to observed stamps, at most [`MAX_CLOCK_AHEAD`] past its wall time.
 
 use core::fmt;
 

@@ -5,7 +5,7 @@
 //! the nearest thing and warns once. Every error has a position, a reason and a remedy. An unknown key is refused with
 //! the nearest valid key as a suggestion. One pass finds all problems of a file, so the author can fix them together.
 //!
-//! Reading order: [`problem`] (errors and warnings), `encoding`, [`tree`] (YAML with positions), `layout` (tolerant
+//! Reading order: [`diagnostic`] (errors and warnings), `encoding`, [`tree`] (YAML with positions), `layout` (tolerant
 //! indentation), `resets` (`!reset`), `interpolate` (`${V:-d}`), `dotenv`, `files` (merging, `include`, `extends`),
 //! `schema` (all valid keys), `value` (typed reading), `fields` (the meaning of each key), `parse` (the entry points).
 //!

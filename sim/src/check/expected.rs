@@ -71,7 +71,7 @@ pub(super) fn with_capacity<'a>(
     world.checked_hosts().find(|host| host.is_up() && room(host).holds(reserve) && takes(world, host, suits.as_ref()))
 }
 
-/// True if a host is among the [suitable](suitable) nodes, a set that accounts for orders and tolerations. If there is
+/// True if a host is among the [`suitable`] nodes, a set that accounts for orders and tolerations. If there is
 /// no such set, the replica has no tolerations, and any host that accepts work qualifies.
 pub(super) fn takes(world: &World, host: &Host, suits: Option<&BTreeSet<NodeId>>) -> bool {
     suits.map_or_else(|| is_schedulable(world, host), |suits| suits.contains(&host.id))

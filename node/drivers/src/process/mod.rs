@@ -1,5 +1,5 @@
 //! The process driver, which starts a keeper for each exec allocation. Each allocation's task is in
-//! [`runner`](super::process::runner).
+//! [`runner`].
 
 pub(super) mod link;
 pub(super) mod runner;
