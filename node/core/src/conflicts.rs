@@ -104,6 +104,8 @@ impl Subject {
             DesiredKind::NetworkPools | DesiredKind::VirtualAddress | DesiredKind::RestingSubnet => None,
             // The later login wins, and no listing shows a sealed password.
             DesiredKind::RegistryLogin => None,
+            // The later write wins.
+            DesiredKind::FloatingAddress => None,
             // These are equivalent whichever node writes or removes them.
             DesiredKind::Revision | DesiredKind::Failure | DesiredKind::Finish | DesiredKind::Origin => None,
             // The newest list wins, and must not be replaced by an older one.

@@ -81,7 +81,7 @@ impl Touched {
                 self.stacks.extend(core::str::from_utf8(&id.key).ok().and_then(|key| StackName::new(key).ok()));
             }
             Some(Token | Staged | Rollout | Revision | Volume | Origin | RegistryLogin) => {}
-            Some(NetworkPools | VirtualAddress | RestingSubnet) | None => {}
+            Some(NetworkPools | VirtualAddress | RestingSubnet | FloatingAddress) | None => {}
         }
         self.registers = true;
     }

@@ -8,7 +8,9 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ExtraReservation, PortHolder, PortSpec, Protocol, RebalanceSource, ReplicaKey, Resources, RevisionId};
+use super::{
+    ExtraReservation, Port, PortHolder, PortSpec, Protocol, RebalanceSource, ReplicaKey, Resources, RevisionId,
+};
 use crate::canary::{Bug, planted};
 use crate::hash::{hash64, mix};
 use crate::id::NodeId;
@@ -197,6 +199,8 @@ pub struct Allocation {
     pub address: Option<Ipv4Addr>,
     /// True if its host has a lasting fault, and asks other nodes to take the replica over.
     pub must_move: bool,
+    /// Those of `ports` that have no binding in the engine, because the firewalls of the nodes serve them.
+    pub routed: Vec<Port>,
 }
 
 impl Allocation {
@@ -221,6 +225,7 @@ impl Allocation {
             learnt: Resources::default(),
             address: None,
             must_move: false,
+            routed: Vec::new(),
         }
     }
 
@@ -246,6 +251,7 @@ impl Allocation {
             && self.address == other.address
             && self.must_move == other.must_move
             && self.ports == other.ports
+            && self.routed == other.routed
             && self.phase == other.phase
             && (self.ready, self.ready_once) == (other.ready, other.ready_once)
             && self.endpoint == other.endpoint

@@ -11,6 +11,7 @@ mod dependency;
 mod device;
 mod engine;
 mod host_fault;
+mod ingress;
 mod job;
 mod listening;
 mod name;
@@ -42,6 +43,10 @@ pub use device::{
 };
 pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
 pub use host_fault::{HostFault, HostFaults};
+pub use ingress::{
+    ClusterPort, DockerView, FloatingAddress, FloatingStatus, InterfaceAddress, NodeIngress, Port, PublishScope,
+    TakenPort, is_public, is_shared,
+};
 pub use job::{Job, ServiceKind, SlotResult};
 pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{NameError, NodeName, ReplicaKey, Requester, ServiceKey, ServiceName, Slot, StackName};

@@ -1,5 +1,6 @@
 //! A node's header: the record in which a node describes itself.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -7,8 +8,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AllocId, Epoch, ExtraCapacity, HostAddresses, HostFault, HostFaults, NetworkFaults, NodeName, NodeNetwork,
-    Resources, Workload,
+    AllocId, Epoch, ExtraCapacity, FloatingStatus, HostAddresses, HostFault, HostFaults, NetworkFaults, NodeIngress,
+    NodeName, NodeNetwork, Resources, TakenPort, Workload,
 };
 use crate::small_map::SmallMap;
 use crate::time::Wall;
@@ -92,6 +93,13 @@ pub struct NodeHeader {
     pub network_faults: NetworkFaults,
     /// The faults of its host's engine or disks. An agent of an earlier version reports nothing.
     pub faults: HostFaults,
+    /// The addresses at which it can open cluster ports. `None` if it opens none: it is not in the service network, or
+    /// of an earlier version.
+    pub ingress: Option<NodeIngress>,
+    /// The cluster ports that other programs have on its host, at most [`TakenPort::MAX`].
+    pub taken_ports: Vec<TakenPort>,
+    /// The floating addresses that it owns, or fails to own.
+    pub floating: BTreeMap<IpAddr, FloatingStatus>,
 }
 
 impl NodeHeader {
@@ -117,6 +125,9 @@ impl NodeHeader {
             network: None,
             network_faults: NetworkFaults::default(),
             faults: HostFaults::new(),
+            ingress: None,
+            taken_ports: Vec::new(),
+            floating: BTreeMap::new(),
         }
     }
 

@@ -8,8 +8,8 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ContainerOption, Cron, Dependency, DnsPolicy, DriverKind, HostIps, Job, PlacementRules, PortRange, Resources,
-    ServiceName, ServiceNetworks,
+    ClusterPort, ContainerOption, Cron, Dependency, DnsPolicy, DockerView, DriverKind, HostIps, Job, PlacementRules,
+    PortRange, Resources, ServiceName, ServiceNetworks,
 };
 use crate::hlc::Hlc;
 use crate::time::Duration;
@@ -115,6 +115,12 @@ pub struct ServiceSpec {
     pub networks: ServiceNetworks,
     /// Paths in the container. Unnamed volumes and shipped files at or below them may be lost.
     pub caches: Vec<String>,
+    /// The ports that other nodes open too, in the order of `ports`.
+    pub cluster_ports: Vec<ClusterPort>,
+    /// What it sees through the engine's socket.
+    pub docker_view: DockerView,
+    /// `container_name` as written, if it has upper-case letters. `networks` has it in lower case.
+    pub cased_container_name: Option<String>,
 }
 
 impl ServiceSpec {
@@ -152,6 +158,9 @@ impl ServiceSpec {
             restarted_ms: 0,
             networks: ServiceNetworks::default(),
             caches: Vec::new(),
+            cluster_ports: Vec::new(),
+            docker_view: DockerView::default(),
+            cased_container_name: None,
         }
     }
 }

@@ -11,6 +11,7 @@ mod declare;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::net::IpAddr;
 
 use declare::declare_kinds;
 use ipnet::Ipv4Net;
@@ -19,9 +20,9 @@ use serde::{Deserialize, Serialize};
 use super::{Class, DeclaredVersion, RecordId, codec};
 use crate::id::NodeId;
 use crate::model::{
-    Accepted, AddressClaim, AllocId, Allocation, Epoch, Failure, Home, NodeHeader, NodeOrders, Origin, PoolChoice,
-    Promised, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service, ServiceKey,
-    SlotResult, StackManifest, StackName, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
+    Accepted, AddressClaim, AllocId, Allocation, Epoch, Failure, FloatingAddress, Home, NodeHeader, NodeOrders, Origin,
+    PoolChoice, Promised, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service,
+    ServiceKey, SlotResult, StackManifest, StackName, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -32,7 +33,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31; free are 25 to 27 and 29 to 31.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31; free are 25 to 27, 30 and 31.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -70,6 +71,8 @@ declare_kinds! {
         RESTING_SUBNET = 24, RestingSubnet(Wall), resting_subnet(subnet: Ipv4Net) => subnet.to_string();
         /// The login at an image registry. The key is its host, with the port if it has one.
         REGISTRY_LOGIN = 28, RegistryLogin(RegistryLogin), registry_login(host: &str) => host;
+        /// A floating address.
+        FLOATING_ADDRESS = 29, FloatingAddress(FloatingAddress), floating_address(ip: IpAddr) => ip.to_string();
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -140,6 +143,7 @@ impl DesiredKind {
             | Self::NetworkPools
             | Self::VirtualAddress
             | Self::RestingSubnet
+            | Self::FloatingAddress
             | Self::RegistryLogin => false,
         }
     }

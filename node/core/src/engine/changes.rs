@@ -195,6 +195,8 @@ impl Node {
         header.flaps = self.config.header.flaps;
         header.network_faults = self.config.header.network_faults.clone();
         header.faults = self.config.header.faults.clone();
+        header.taken_ports = self.config.header.taken_ports.clone();
+        header.floating = self.config.header.floating.clone();
         self.network.complete(&mut header);
         if header == self.config.header {
             self.config.header = header;

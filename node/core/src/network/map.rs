@@ -8,7 +8,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, PortSpec, ServiceKey, ServiceSpec};
 use dunlin_network::{Host, Location, Membership, NetworkMap, PortAlias, Replica, Service};
 
-use super::Namespace;
+use super::{Namespace, ingress};
 use crate::view::network::{readiness, subnet_claims};
 use crate::view::{KnownNode, View};
 
@@ -28,7 +28,8 @@ pub(crate) fn build(view: &View) -> Option<NetworkMap> {
         let removed = Some(service(view, key)).filter(|service| !service.replicas.is_empty());
         services.extend(removed.map(|service| (key.clone(), service)));
     }
-    Some(NetworkMap { pools, hosts, services })
+    let ingress = ingress::build(view, services.keys());
+    Some(NetworkMap { pools, hosts, services, ingress })
 }
 
 fn host(view: &View, node: NodeId, known: &KnownNode) -> Option<Host> {

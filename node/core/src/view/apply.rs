@@ -93,7 +93,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 19] = [
+const LOADED: [Kind; 20] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -110,6 +110,7 @@ const LOADED: [Kind; 19] = [
     Kind::NETWORK_POOLS,
     Kind::VIRTUAL_ADDRESS,
     Kind::RESTING_SUBNET,
+    Kind::FLOATING_ADDRESS,
     Kind::ALLOCATION,
     Kind::REFUSAL,
     Kind::REMOVAL,
@@ -218,9 +219,10 @@ impl View {
             DesiredKind::Token => self.apply_token(id, record),
             DesiredKind::NodeOrders => self.apply_orders(state, id),
             DesiredKind::Volume => self.apply_volume(state, id),
-            DesiredKind::NetworkPools | DesiredKind::VirtualAddress | DesiredKind::RestingSubnet => {
-                self.apply_network(state, id)
-            }
+            DesiredKind::NetworkPools
+            | DesiredKind::VirtualAddress
+            | DesiredKind::RestingSubnet
+            | DesiredKind::FloatingAddress => self.apply_network(state, id),
             DesiredKind::Voters | DesiredKind::Origin | DesiredKind::RegistryLogin => Change::Nothing,
         }
     }

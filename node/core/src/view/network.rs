@@ -6,10 +6,13 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::net::IpAddr;
 
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AddressClaim, Allocation, NodeHeader, Phase, PoolChoice, Service, ServiceKey, SubnetClaim};
+use dunlin_gossip::model::{
+    AddressClaim, Allocation, FloatingAddress, NodeHeader, Phase, PoolChoice, Service, ServiceKey, SubnetClaim,
+};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, Record, RecordId};
@@ -32,6 +35,7 @@ pub(crate) struct Addressing {
     pub(crate) resting: BTreeMap<Ipv4Net, Wall>,
     /// Subnets of removed nodes that have no resting-subnet record yet.
     pub(crate) released: BTreeSet<Ipv4Net>,
+    pub(crate) floating: BTreeMap<IpAddr, FloatingAddress>,
     /// The last specification of removed services that still have allocations.
     removed: BTreeMap<ServiceKey, Arc<Service>>,
     /// Grows when the network's map changes.
@@ -75,6 +79,7 @@ impl Addressing {
             let tunnel = |header: &NodeHeader| header.network.as_ref().map(|network| network.tunnel);
             (&before.name, before.service_address, &before.addresses, tunnel(before))
                 == (&after.name, after.service_address, &after.addresses, tunnel(after))
+                && before.ingress == after.ingress
         });
         if has_other_subnets || !is_same_host {
             self.count_change(true);
@@ -137,7 +142,8 @@ impl View {
     /// Handles an allocation being added, changed or removed.
     pub(super) fn note_network_allocation(&mut self, before: Option<&Allocation>, after: Option<&Allocation>) {
         let shown = |alloc: &Allocation| Some((readiness(alloc)?, alloc.address));
-        self.addressing.map_version += u64::from(before.and_then(shown) != after.and_then(shown));
+        let has_other_ports = before.zip(after).is_some_and(|(before, after)| before.routed != after.routed);
+        self.addressing.map_version += u64::from(has_other_ports || before.and_then(shown) != after.and_then(shown));
         if let Some(ended) = before.filter(|_| after.is_none() && !self.addressing.removed.is_empty())
             && !self.replicas.contains_key(&ended.replica.service)
         {
@@ -152,6 +158,7 @@ impl View {
             Kind::NETWORK_POOLS if *id == RecordId::network_pools() => self.addressing.apply_pools(siblings),
             Kind::VIRTUAL_ADDRESS => self.addressing.apply_address(id, siblings),
             Kind::RESTING_SUBNET => self.addressing.apply_resting(id, siblings),
+            Kind::FLOATING_ADDRESS => self.addressing.apply_floating(id, state.value(id)),
             _ => None,
         };
         change.unwrap_or(Change::Unreadable)
@@ -182,6 +189,16 @@ impl Addressing {
             Some((before, after)) => Change::VirtualAddress { service, from: before.address, to: after.address },
             None => Change::Nothing,
         })
+    }
+
+    fn apply_floating(&mut self, id: &RecordId, record: Option<&Record>) -> Option<Change> {
+        let address: IpAddr = core::str::from_utf8(&id.key).ok()?.parse().ok()?;
+        match record {
+            Some(record) => self.floating.insert(address, record.read_as()?),
+            None => self.floating.remove(&address),
+        };
+        self.map_version += 1;
+        Some(Change::Nothing)
     }
 
     fn apply_resting(&mut self, id: &RecordId, siblings: &[Record]) -> Option<Change> {

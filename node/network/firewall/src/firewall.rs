@@ -3,7 +3,7 @@
 use std::fmt;
 
 use dunlin_netlink::{SockProtocol, Socket};
-use dunlin_network::{HostPlan, Pools};
+use dunlin_network::{HostPlan, IngressPlan, Pools};
 use ipnet::Ipv4Net;
 
 use crate::flows::Sweeper;
@@ -314,5 +314,6 @@ fn sample_plan() -> HostPlan {
         internal: [].into(),
         virtual_addresses: [].into(),
         live: [].into(),
+        ingress: IngressPlan::default(),
     }
 }

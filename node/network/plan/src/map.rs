@@ -12,6 +12,8 @@ use dunlin_gossip::model::{
 };
 use ipnet::Ipv4Net;
 
+use crate::ingress::IngressMap;
+
 /// The two address ranges of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pools {
@@ -36,6 +38,8 @@ pub struct NetworkMap {
     pub hosts: BTreeMap<NodeId, Host>,
     /// The deployed services, and removed services whose replicas still run.
     pub services: BTreeMap<ServiceKey, Service>,
+    /// The cluster ports and floating addresses.
+    pub ingress: IngressMap,
 }
 
 /// A member of the cluster.

@@ -8,6 +8,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::NetworkName;
 use ipnet::Ipv4Net;
 
+use crate::ingress::IngressPlan;
 use crate::map::{Host, Location, NetworkMap, Pools, PortAlias, Service, gateway};
 
 /// The desired state of one host's part of the network. A plan is complete, so it can be applied without any earlier
@@ -32,6 +33,8 @@ pub struct HostPlan {
     /// The addresses of all containers that have not ended, on hosts that are not down. Connections to any other
     /// container address are stale.
     pub live: BTreeSet<Ipv4Addr>,
+    /// The cluster ports. [`Self::new`] leaves them out, because they also depend on the host's other programs.
+    pub ingress: IngressPlan,
 }
 
 /// Another host with a tunnel.
@@ -89,6 +92,7 @@ impl HostPlan {
             internal: BTreeSet::new(),
             virtual_addresses: BTreeMap::new(),
             live: BTreeSet::new(),
+            ingress: IngressPlan::default(),
         };
         plan.add_senders(map, me);
         map.services.values().for_each(|service| plan.add_members(map, me, service));

@@ -27,6 +27,7 @@ record!(Allocation {
     extensions {
         1 => address,
         2 => must_move,
+        3 => routed,
     }
 });
 

@@ -33,6 +33,9 @@ record!(NodeHeader {
         1 => network,
         2 => network_faults,
         3 => faults,
+        4 => ingress,
+        5 => taken_ports,
+        6 => floating,
     }
 });
 

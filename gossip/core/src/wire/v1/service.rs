@@ -46,6 +46,9 @@ record!(ServiceSpec {
     extensions {
         1 => networks,
         2 => caches,
+        3 => cluster_ports,
+        4 => docker_view,
+        5 => cased_container_name,
     }
 });
 

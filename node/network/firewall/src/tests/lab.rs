@@ -49,6 +49,7 @@ impl Host {
             is_silent: false,
         };
         let plan = HostPlan {
+            ingress: dunlin_network::IngressPlan::default(),
             pools: Pools { containers, services },
             address: Some(Ipv4Addr::new(10, 200, number, 1)),
             subnets: subnets(number),

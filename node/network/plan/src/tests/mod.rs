@@ -13,7 +13,8 @@ use dunlin_gossip::model::{
 use dunlin_names::MemberNames as _;
 
 use crate::{
-    Host, HostPlan, Location, Membership, NetworkMap, NetworkNames, Pools, PortAlias, Readiness, Replica, Service,
+    Host, HostPlan, IngressMap, Location, Membership, NetworkMap, NetworkNames, Pools, PortAlias, Readiness, Replica,
+    Service,
 };
 
 const ONE: NodeId = NodeId([1; 16]);
@@ -75,6 +76,7 @@ impl Cluster {
             ("blog/web", service(4, &["public"], &[OTHER_WEB])),
         ];
         Self(NetworkMap {
+            ingress: IngressMap::default(),
             pools: Pools { containers: "10.176.0.0/13".parse().unwrap(), services: "10.191.0.0/16".parse().unwrap() },
             hosts: [(ONE, host(1)), (TWO, host(2))].into(),
             services: services.into_iter().map(|(name, service)| (key(name), service)).collect(),

@@ -1,0 +1,101 @@
+//! Builds the part of the network's map that describes cluster ports and floating addresses.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{FloatingAddress, Mode, NodeHeader, Port, Protocol, Reach, Service, ServiceKey};
+use dunlin_network::{IngressMap, Publication};
+
+use crate::view::View;
+
+/// Builds the map for these services, which are the deployed ones and the removed ones that still run.
+pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceKey> + Clone) -> IngressMap {
+    let mut ranked: BTreeMap<Port, Vec<(u32, Publication)>> = BTreeMap::new();
+    for key in services.clone() {
+        for (port, publication) in publications(view, key) {
+            ranked.entry(port).or_default().push(publication);
+        }
+    }
+    let mut map = IngressMap::default();
+    for (port, mut publications) in ranked {
+        // The sort is stable, so the service's name decides between equal ranks.
+        publications.sort_by_key(|(rank, _)| *rank);
+        map.ports.insert(port, publications.into_iter().map(|(_, publication)| publication).collect());
+    }
+    let headers = || view.nodes().iter().filter_map(|(node, known)| Some((*node, known.stated()?)));
+    map.hosts.extend(headers().filter_map(|(node, header)| Some((node, header.ingress.clone()?))));
+    for (address, floating) in &view.addressing().floating {
+        let candidates = headers().filter(|(node, header)| may_own(*address, floating, *node, header));
+        map.floating.insert(*address, candidates.map(|(node, _)| node).collect());
+    }
+    if !map.ports.is_empty() {
+        let own = headers().flat_map(|(node, header)| own_ports(header).map(move |port| (node, port)));
+        let bound = own.chain(services.flat_map(|key| bound_ports(view, key)));
+        map.bound = bound.filter(|(_, port)| map.ports.contains_key(port)).collect();
+    }
+    map
+}
+
+/// True if a node could own a floating address, provided that it is alive and not drained.
+fn may_own(address: IpAddr, floating: &FloatingAddress, _node: NodeId, header: &NodeHeader) -> bool {
+    header.ingress.as_ref().is_some_and(|ingress| {
+        floating.is_routed || ingress.addresses.iter().any(|it| it.hardware.is_some() && it.is_on_link(address))
+    })
+}
+
+/// The cluster ports of a service, each with its rank. A port that the revision in force has dropped stays open while a
+/// replica of another revision has it.
+fn publications(view: &View, key: &ServiceKey) -> BTreeMap<Port, (u32, Publication)> {
+    let mut found = BTreeMap::new();
+    let mut add = |service: &Service| {
+        for (port, cluster, spec) in service.spec.each_cluster_port() {
+            found.entry(port).or_insert_with(|| {
+                let publication = Publication {
+                    service: key.clone(),
+                    scope: cluster.scope,
+                    host_ips: service.spec.host_ips.of(&spec.name).to_vec(),
+                    prefers_own_host: service.mode == Mode::Global,
+                    targets: BTreeMap::new(),
+                };
+                (cluster.rank, publication)
+            });
+        }
+    };
+    let holding = || view.of_service(key).filter(|(_, _, alloc)| alloc.holds_resources());
+    let routed = holding().filter(|(_, _, alloc)| !alloc.routed.is_empty());
+    let revisions: BTreeSet<_> = routed.map(|(_, _, alloc)| alloc.revision).collect();
+    if let Some(service) = view.network_spec(key) {
+        add(service);
+    }
+    for service in revisions.into_iter().filter_map(|revision| view.at_revision(key, revision)) {
+        add(&service);
+    }
+    if found.is_empty() {
+        return found;
+    }
+    for (_, id, alloc) in holding() {
+        for port in alloc.ports.iter().filter(|port| port.reach == Reach::Cluster || alloc.is_routed(port)) {
+            if let Some((_, publication)) = found.get_mut(&port.port()) {
+                publication.targets.insert(id, port.inner);
+            }
+        }
+    }
+    found
+}
+
+/// The ports that a service's processes and engine bindings hold, with their nodes.
+fn bound_ports<'a>(view: &'a View, key: &'a ServiceKey) -> impl Iterator<Item = (NodeId, Port)> + 'a {
+    let holding = view.of_service(key).filter(|(_, _, alloc)| alloc.holds_resources());
+    holding.flat_map(|(node, _, alloc)| {
+        alloc.ports.iter().filter(|port| !alloc.is_routed(port)).map(move |port| (node, port.port()))
+    })
+}
+
+/// The UDP ports of a node's agent, tunnel, relay and VXLAN device.
+fn own_ports(header: &NodeHeader) -> impl Iterator<Item = Port> {
+    let tunnel = header.network.iter().flat_map(|network| network.tunnel.port..=network.tunnel.port.saturating_add(2));
+    let numbers = header.addresses.iter().map(core::net::SocketAddr::port).chain(tunnel);
+    numbers.map(|number| Port { protocol: Protocol::Udp, number })
+}

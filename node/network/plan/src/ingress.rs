@@ -1,0 +1,309 @@
+//! Decides at which addresses a host opens each cluster port, and which replicas get its clients.
+//!
+//! `docs/src/design/ingress.md` has the rules and their reasons.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+
+use dunlin_gossip::hash::mix;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    AllocId, InterfaceAddress, NodeIngress, Port, Protocol, PublishScope, ServiceKey, is_public, is_shared,
+};
+use ipnet::Ipv4Net;
+
+use crate::map::{Host, NetworkMap, Service};
+
+/// The addresses of `localhost`, and the one that Debian gives the host's own name.
+const LOOPBACK: [IpAddr; 3] =
+    [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1)), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+/// A host whose SSH server is down for a moment must not lead its operator into a container.
+const SSH: Port = Port { protocol: Protocol::Tcp, number: 22 };
+
+/// The cluster ports and floating addresses, as one node knows them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct IngressMap {
+    /// The hosts that open cluster ports.
+    pub hosts: BTreeMap<NodeId, NodeIngress>,
+    /// The floating addresses, each with the nodes that translate it: those that could own it, drained or not.
+    pub floating: BTreeMap<IpAddr, BTreeSet<NodeId>>,
+    /// The services that publish each cluster port. The first has the lowest rank.
+    pub ports: BTreeMap<Port, Vec<Publication>>,
+    /// The numbers of `ports` that a host has given to its agent, to a process or to a binding in the engine.
+    pub bound: BTreeSet<(NodeId, Port)>,
+}
+
+/// One service's use of a cluster port.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Publication {
+    /// The service.
+    pub service: ServiceKey,
+    /// The nodes that open the port.
+    pub scope: PublishScope,
+    /// The port's `host_ip` values: wildcards, or floating addresses. Empty if it names none.
+    pub host_ips: Vec<IpAddr>,
+    /// True for a global service. A node then sends clients to its own replica, if that serves.
+    pub prefers_own_host: bool,
+    /// The allocations that have the port, each with the number inside its container.
+    pub targets: BTreeMap<AllocId, u16>,
+}
+
+impl Publication {
+    /// True if the port is open only at the floating addresses that it names.
+    #[must_use]
+    pub fn is_floating_only(&self) -> bool {
+        !self.host_ips.is_empty() && !self.host_ips.iter().any(IpAddr::is_unspecified)
+    }
+
+    fn names_wildcard_of(&self, address: IpAddr) -> bool {
+        self.host_ips.iter().any(|ip| ip.is_unspecified() && ip.is_ipv4() == address.is_ipv4())
+    }
+
+    fn covers(&self, address: IpAddr) -> bool {
+        self.host_ips.is_empty() || self.names_wildcard_of(address)
+    }
+}
+
+/// A socket of another program on a host.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Listener {
+    /// Its port.
+    pub port: Port,
+    /// Its address. A wildcard covers its own IP family only.
+    pub address: IpAddr,
+}
+
+impl Listener {
+    fn covers(&self, address: IpAddr) -> bool {
+        self.address == address || self.address.is_unspecified() && self.address.is_ipv4() == address.is_ipv4()
+    }
+}
+
+/// The cluster ports of one host.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct IngressPlan {
+    /// The open ports, sorted by port. Entries with the same port have no address in common.
+    pub ports: Vec<OpenPort>,
+    /// The floating addresses that this host translates, whether or not it owns them.
+    pub floating: BTreeSet<IpAddr>,
+    /// The subnets of the other hosts with which this host exchanges packets that keep the client's address, each with
+    /// that host's pool address.
+    pub vxlan_peers: BTreeMap<Ipv4Net, Ipv4Addr>,
+    /// The IPv4 addresses of all hosts, floating ones included. A replica's host would not forward a reply to its own
+    /// address, so these clients lose their address.
+    pub node_addresses: BTreeSet<Ipv4Addr>,
+    /// The listeners that keep a port closed at some address.
+    pub yielded_to: BTreeSet<Listener>,
+}
+
+/// A cluster port of one service on one host.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OpenPort {
+    /// The port.
+    pub port: Port,
+    /// The service that gets its clients.
+    pub service: ServiceKey,
+    /// The addresses at which it is open.
+    pub addresses: BTreeSet<IpAddr>,
+    /// True if the host's containers reach it at any IPv4 address of the host, such as `host-gateway`.
+    pub is_open_to_containers: bool,
+    /// The containers that get new connections, sorted. If the list is empty, connections are refused.
+    pub backends: Vec<SocketAddrV4>,
+}
+
+impl OpenPort {
+    /// The backend of each bucket of clients. All hosts with the same backends choose alike, and the loss of one
+    /// backend moves only its own buckets. A connection therefore survives a change of the host that it enters at.
+    #[must_use]
+    pub fn buckets(&self) -> Vec<SocketAddrV4> {
+        // Enough buckets to keep the shares even. The step is rare, because it moves all connections.
+        let count: u64 = if self.backends.len() <= 16 { 256 } else { 4_096 };
+        let weight = |bucket, backend: &SocketAddrV4| mix(bucket, u64::from(backend.ip().to_bits()));
+        let choose = |bucket| self.backends.iter().copied().max_by_key(|backend| weight(bucket, backend));
+        (0..count).filter_map(choose).collect()
+    }
+}
+
+impl IngressPlan {
+    /// The plan for the host of node `me`, on which other programs have these `listeners`.
+    #[must_use]
+    pub fn new(map: &NetworkMap, me: NodeId, listeners: &BTreeSet<Listener>) -> Self {
+        let (Some(host), Some(ingress)) = (map.hosts.get(&me), map.ingress.hosts.get(&me)) else {
+            return Self::default();
+        };
+        let floating = map.ingress.floating.iter().filter(|(_, nodes)| nodes.contains(&me));
+        let mut plan = Self { floating: floating.map(|(address, _)| *address).collect(), ..Self::default() };
+        let planner = Planner { map, me, host, ingress };
+        for (port, publications) in &map.ingress.ports {
+            let listeners: Vec<Listener> = listeners.iter().filter(|it| it.port == *port).copied().collect();
+            plan.add_port(&planner, *port, publications, &listeners);
+        }
+        if !plan.ports.is_empty() {
+            plan.vxlan_peers = planner.vxlan_peers();
+            plan.node_addresses = node_addresses(map);
+        }
+        plan
+    }
+
+    fn add_port(&mut self, planner: &Planner<'_>, port: Port, publications: &[Publication], listeners: &[Listener]) {
+        let on_host = planner.holder_of_host(port, publications);
+        for publication in publications {
+            let mut open = OpenPort {
+                port,
+                service: publication.service.clone(),
+                addresses: self.floating.clone(),
+                is_open_to_containers: false,
+                backends: planner.backends(publication),
+            };
+            open.addresses.retain(|address| holder_of_floating(*address, publications) == Some(publication));
+            if on_host == Some(publication) {
+                for address in planner.host_addresses(publication) {
+                    match listeners.iter().find(|listener| listener.covers(address)) {
+                        Some(listener) => self.yielded_to.insert(*listener),
+                        None => open.addresses.insert(address),
+                    };
+                }
+                let is_in_the_way = |it: &Listener| it.address.is_ipv4() && !it.address.is_loopback();
+                open.is_open_to_containers = planner.ingress.opens_loopback
+                    && publication.covers(Ipv4Addr::UNSPECIFIED.into())
+                    && !listeners.iter().any(is_in_the_way);
+            }
+            if !open.addresses.is_empty() || open.is_open_to_containers {
+                self.ports.push(open);
+            }
+        }
+    }
+
+    /// The entry that serves a port at an address.
+    #[must_use]
+    pub fn find(&self, address: IpAddr, port: Port) -> Option<&OpenPort> {
+        self.entries_of(port).iter().find(|open| open.addresses.contains(&address))
+    }
+
+    /// The entries of one port.
+    #[must_use]
+    pub fn entries_of(&self, port: Port) -> &[OpenPort] {
+        let first = self.ports.partition_point(|open| open.port < port);
+        let end = self.ports.partition_point(|open| open.port <= port);
+        self.ports.get(first..end).unwrap_or_default()
+    }
+}
+
+/// The service that has a port at a floating address: one that names the address, or else the one with the lowest rank.
+/// The answer is the same on every node.
+#[must_use]
+pub fn holder_of_floating(address: IpAddr, publications: &[Publication]) -> Option<&Publication> {
+    let named = publications.iter().find(|publication| publication.host_ips.contains(&address));
+    let is_allowed = |publication: &&Publication| {
+        publication.covers(address) && (!is_public(address) || publication.scope == PublishScope::Public)
+    };
+    named.or_else(|| publications.iter().find(is_allowed))
+}
+
+fn node_addresses(map: &NetworkMap) -> BTreeSet<Ipv4Addr> {
+    let advertised = map.hosts.values().map(|host| host.service_address);
+    let others = map.ingress.hosts.values().flat_map(|host| &host.addresses).map(|interface| interface.address);
+    let all = advertised.chain(others).chain(map.ingress.floating.keys().copied());
+    all.filter_map(|address| if let IpAddr::V4(address) = address { Some(address) } else { None }).collect()
+}
+
+struct Planner<'a> {
+    map: &'a NetworkMap,
+    me: NodeId,
+    host: &'a Host,
+    ingress: &'a NodeIngress,
+}
+
+impl Planner<'_> {
+    /// The service that has a port at the host's own addresses: one that runs here, or else the one with the lowest
+    /// rank.
+    fn holder_of_host<'p>(&self, port: Port, publications: &'p [Publication]) -> Option<&'p Publication> {
+        if self.map.ingress.bound.contains(&(self.me, port)) {
+            return None;
+        }
+        let mut on_hosts = publications.iter().filter(|publication| !publication.is_floating_only());
+        let local = on_hosts.clone().find(|publication| self.runs_here(publication));
+        local.or_else(|| on_hosts.next().filter(|_| port != SSH))
+    }
+
+    /// The hosts of the replicas that have the port. A host that is down counts, so that the port stays open during a
+    /// failover.
+    fn replica_hosts(&self, publication: &Publication) -> impl Iterator<Item = NodeId> {
+        let service = self.map.services.get(&publication.service);
+        let replicas = service.into_iter().flat_map(|service| service.replicas.iter().chain(&service.stranded));
+        replicas.filter(|replica| publication.targets.contains_key(&replica.alloc)).map(|replica| replica.node)
+    }
+
+    fn runs_here(&self, publication: &Publication) -> bool {
+        self.replica_hosts(publication).any(|node| node == self.me)
+    }
+
+    /// The host's own addresses at which a port opens, unless another program listens there.
+    fn host_addresses(&self, publication: &Publication) -> Vec<IpAddr> {
+        let runs_here = self.runs_here(publication);
+        let is_open = |interface: &&InterfaceAddress| {
+            let is_private = interface.is_published && !is_public(interface.address);
+            let is_for_own_replica = interface.is_published || publication.names_wildcard_of(interface.address);
+            runs_here && is_for_own_replica
+                || match publication.scope {
+                    PublishScope::Public => true,
+                    PublishScope::Private => is_private,
+                    PublishScope::Subnet => {
+                        is_private && self.replica_hosts(publication).any(|node| self.shares_subnet(interface, node))
+                    }
+                }
+        };
+        let interfaces = self.ingress.addresses.iter().filter(is_open).map(|interface| interface.address);
+        let loopback = LOOPBACK
+            .into_iter()
+            .filter(|address| self.ingress.opens_loopback || runs_here && publication.names_wildcard_of(*address));
+        interfaces.chain(loopback).filter(|address| publication.covers(*address)).collect()
+    }
+
+    /// True if another host is in the subnet of one of this host's addresses.
+    ///
+    /// Two sites often use the same private range. So the addresses by which the two nodes know each other must share a
+    /// subnet too.
+    fn shares_subnet(&self, interface: &InterfaceAddress, node: NodeId) -> bool {
+        let Some(other) = self.map.hosts.get(&node) else { return false };
+        let advertised = self.ingress.addresses.iter().find(|own| own.address == self.host.service_address);
+        let further = self.map.ingress.hosts.get(&node).into_iter().flat_map(|host| &host.addresses);
+        let mut theirs = further.map(|theirs| theirs.address).chain([other.service_address]);
+        advertised.is_some_and(|own| own.is_on_link(other.service_address))
+            && theirs.any(|address| interface.is_on_link(address) || is_same_vpn(interface.address, address))
+    }
+
+    fn backends(&self, publication: &Publication) -> Vec<SocketAddrV4> {
+        let Some(service) = self.map.services.get(&publication.service) else { return Vec::new() };
+        let mut with_port = Service { replicas: service.replicas.clone(), ..Service::default() };
+        with_port.replicas.retain(|replica| {
+            publication.targets.contains_key(&replica.alloc) && self.map.address_from(self.me, replica).is_some()
+        });
+        let is_own_only = publication.prefers_own_host && with_port.serving().any(|replica| replica.node == self.me);
+        let serving = with_port.serving().filter(|replica| !is_own_only || replica.node == self.me);
+        let backends: BTreeSet<SocketAddrV4> = serving
+            .filter_map(|replica| {
+                Some(SocketAddrV4::new(replica.address()?, *publication.targets.get(&replica.alloc)?))
+            })
+            .collect();
+        backends.into_iter().collect()
+    }
+
+    fn vxlan_peers(&self) -> BTreeMap<Ipv4Net, Ipv4Addr> {
+        let mut peers = BTreeMap::new();
+        let both_have_vxlan = self.map.ingress.hosts.iter().filter(|(_, it)| it.has_vxlan && self.ingress.has_vxlan);
+        for (node, _) in both_have_vxlan.filter(|(node, _)| **node != self.me) {
+            let Some(host) = self.map.hosts.get(node) else { continue };
+            let Some(address) = host.pool_address() else { continue };
+            let routed = host.subnets.iter().filter(|subnet| !self.host.lost_subnets.contains(subnet));
+            peers.extend(routed.map(|subnet| (*subnet, address)));
+        }
+        peers
+    }
+}
+
+/// Tailscale and NetBird give each host a single address of the shared range, and route the rest of it.
+const fn is_same_vpn(one: IpAddr, other: IpAddr) -> bool {
+    matches!((one, other), (IpAddr::V4(one), IpAddr::V4(other)) if is_shared(one) && is_shared(other))
+}
