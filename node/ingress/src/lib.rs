@@ -1,0 +1,1 @@
+//! The parts of cluster ports and floating addresses that need sockets of their own.
