@@ -109,7 +109,7 @@ pub struct Settings {
     pub network: NetworkSettings,
     /// Who may replace this program through `dunlin upgrade`.
     pub upgrades: UpgradePolicy,
-    /// The path of this program, which provides the `keep` and `tunnel` commands.
+    /// The path of this program, which provides the `keep`, `tunnel` and `proxy` commands.
     pub keeper: PathBuf,
 }
 

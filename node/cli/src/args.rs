@@ -364,6 +364,12 @@ pub(crate) enum Command {
         /// The directory for the tunnel's socket, lock and log
         directory: PathBuf,
     },
+    /// Internal: pass on connections to cluster ports and mounted sockets
+    #[command(hide = true)]
+    Proxy {
+        /// The directory for the proxy's socket, lock and log
+        directory: PathBuf,
+    },
     /// Internal: connect a command on another machine to this host's agent
     #[command(hide = true)]
     Relay,

@@ -1,1 +1,3 @@
 //! The parts of cluster ports and floating addresses that need sockets of their own.
+
+pub mod proxy;

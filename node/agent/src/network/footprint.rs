@@ -86,6 +86,11 @@ pub(super) fn tunnel_folder(data: &Path) -> PathBuf {
     folder(data).join("tunnel")
 }
 
+/// The folder of the proxy's socket, lock and log.
+pub(super) fn proxy_folder(data: &Path) -> PathBuf {
+    folder(data).join("proxy")
+}
+
 /// The file of the tunnel's private key. It is in the folder of the node's other keys, so a backup of that folder
 /// includes it.
 pub(super) fn key_file(data: &Path) -> PathBuf {

@@ -31,6 +31,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NetworkFaults, NodeNetwork};
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
+pub use dunlin_ingress::proxy::run as run_proxy;
 use dunlin_network::{NetworkMap, Reachability};
 pub use dunlin_tunnel::run as run_tunnel;
 use engine_watch::EngineWatch;

@@ -1,4 +1,4 @@
-//! Removes the service network from a host: the Docker networks, firewall rules, device and tunnel process.
+//! Removes the service network from a host: the Docker networks, firewall rules, devices and processes.
 
 use std::io;
 use std::path::Path;
@@ -25,6 +25,9 @@ pub enum RemovalError {
     /// The device or the tunnel's process could not be removed.
     #[error("cannot remove the tunnel: {0}")]
     Tunnel(#[from] dunlin_tunnel::Error),
+    /// The proxy's process could not be removed.
+    #[error(transparent)]
+    Proxy(#[from] dunlin_ingress::proxy::Error),
     /// A system call failed.
     #[error("cannot remove the service network: {0}")]
     System(#[from] io::Error),
@@ -64,6 +67,7 @@ pub(super) async fn remove(footprint: Footprint, data: &Path) -> Result<(), Remo
     let networks = dunlin_drivers::remove_docker_networks(footprint.tag).await.map_err(RemovalError::Engine);
     let data = data.to_owned();
     let removal = tokio::task::spawn_blocking(move || {
+        dunlin_ingress::proxy::remove(&footprint::proxy_folder(&data))?;
         dunlin_tunnel::remove(&footprint.tag.device(), &footprint::tunnel_folder(&data))?;
         networks?;
         dunlin_firewall::remove(&footprint.firewall())?;

@@ -110,6 +110,10 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
             Ok(()) => Ok(ExitCode::SUCCESS),
             Err(error) => Err(Failure::failed(error.to_string())),
         },
+        Command::Proxy { directory } => match dunlin_agent::network::run_proxy(&directory) {
+            Ok(()) => Ok(ExitCode::SUCCESS),
+            Err(error) => Err(Failure::failed(error.to_string())),
+        },
         Command::Generate(what) => generate::run(&what),
         Command::Completions { shell } => completions::run(shell),
     }

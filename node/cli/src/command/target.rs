@@ -99,6 +99,7 @@ fn is_local(command: &Command) -> bool {
         | Command::Completions { .. }
         | Command::Hello
         | Command::Tunnel { .. }
+        | Command::Proxy { .. }
         | Command::Keep { .. }
         | Command::Relay => true,
         _ => false,

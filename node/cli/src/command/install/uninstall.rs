@@ -73,7 +73,7 @@ const fn choose_remedy(error: &UninstallError) -> &'static str {
         UninstallError::Network(RemovalError::Engine(_)) => {
             "make room if the disk is full, restart Docker or Podman, then repeat the command"
         }
-        UninstallError::Network(RemovalError::Firewall(_) | RemovalError::Tunnel(_)) => {
+        UninstallError::Network(RemovalError::Firewall(_) | RemovalError::Tunnel(_) | RemovalError::Proxy(_)) => {
             "run `dunlin node remove-network` as root, then repeat the command"
         }
         UninstallError::Setup(_)

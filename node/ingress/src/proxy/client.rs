@@ -1,0 +1,140 @@
+//! The agent's side of the proxy: starts or adopts its process, and tells it what to serve.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use super::control::{self, MAX_MESSAGE, Reply, Request, Route, SocketRoute};
+
+/// Why the proxy cannot be started, changed or removed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The process does not start, answer or exit.
+    #[error("the proxy's process failed: {0}")]
+    Process(#[from] io::Error),
+    /// One route or socket cannot listen.
+    #[error("the proxy cannot listen for {name}: {source}")]
+    Listen {
+        /// The route's name, or the socket's path.
+        name: String,
+        /// The system's error.
+        source: io::Error,
+    },
+}
+
+/// Controls the proxy process of one directory. Dropping it leaves that process running.
+#[derive(Debug)]
+pub struct Proxy {
+    directory: PathBuf,
+    command: Vec<OsString>,
+    mark: u32,
+    /// The process does not exit while this is open.
+    connection: Option<BufReader<UnixStream>>,
+    has_routes: bool,
+    has_sockets: bool,
+    /// True if a new process has not got the routes or the sockets, and `repair` has not reported that yet.
+    is_incomplete: bool,
+}
+
+impl Proxy {
+    /// Starts nothing. `command` gets `directory` as its last argument, and must call [`run`](super::run). Sockets to
+    /// backends carry `mark`; any mark but 0 needs `CAP_NET_ADMIN`.
+    #[must_use]
+    pub const fn new(directory: PathBuf, command: Vec<OsString>, mark: u32) -> Self {
+        Self { directory, command, mark, connection: None, has_routes: false, has_sockets: false, is_incomplete: false }
+    }
+
+    /// Replaces all routes, and returns the port of each by its name. Open TCP connections go on.
+    ///
+    /// Adopts a running process, or starts one if there are routes. A process without routes and sockets exits after
+    /// its last connection has ended.
+    ///
+    /// # Errors
+    /// [`Error`]. Calling again retries what is missing.
+    pub fn set_routes(&mut self, routes: &[Route]) -> Result<BTreeMap<String, u16>, Error> {
+        self.has_routes = !routes.is_empty();
+        match self.send(&Request::SetRoutes { routes: routes.to_vec(), mark: self.mark }, self.has_sockets)? {
+            None => Ok(BTreeMap::new()),
+            Some(Reply::Ports(ports)) => Ok(ports),
+            Some(other) => Err(reject(other)),
+        }
+    }
+
+    /// Replaces all unix sockets, and returns those whose files are new. A container that has mounted an earlier file
+    /// at such a path must restart. The files of sockets that are no longer listed are deleted.
+    ///
+    /// # Errors
+    /// [`Error`]. Calling again retries what is missing, and returns the files that the failed call created too.
+    pub fn set_sockets(&mut self, sockets: &[SocketRoute]) -> Result<Vec<PathBuf>, Error> {
+        self.has_sockets = !sockets.is_empty();
+        match self.send(&Request::SetSockets { sockets: sockets.to_vec() }, self.has_routes)? {
+            None => Ok(Vec::new()),
+            Some(Reply::Created(paths)) => Ok(paths),
+            Some(other) => Err(reject(other)),
+        }
+    }
+
+    /// Replaces a process that has died or hangs. Call it once a second. If it returns true, set the routes and the
+    /// sockets again.
+    ///
+    /// # Errors
+    /// If no new process starts. The next call tries again.
+    pub fn repair(&mut self) -> Result<bool, Error> {
+        if self.is_needed() {
+            self.send(&Request::Ping, true)?;
+        }
+        Ok(std::mem::take(&mut self.is_incomplete))
+    }
+
+    const fn is_needed(&self) -> bool {
+        self.has_routes || self.has_sockets
+    }
+
+    /// Sends a request, to a new process if necessary. Returns `None` if no process runs and none is needed.
+    /// `leaves_gap` is true if a new process needs more than this request.
+    fn send(&mut self, request: &Request, leaves_gap: bool) -> io::Result<Option<Reply>> {
+        let request = control::encode(request)?;
+        if let Ok(reply) = self.exchange(&request) {
+            return Ok(Some(reply));
+        }
+        dunlin_daemon::stop(&self.directory)?;
+        if !self.is_needed() {
+            return Ok(None);
+        }
+        dunlin_daemon::start(&self.command, &self.directory)?;
+        self.is_incomplete |= leaves_gap;
+        self.exchange(&request).map(Some)
+    }
+
+    /// A failure closes the connection, so that a late reply is not mistaken for the reply to the next request.
+    fn exchange(&mut self, request: &[u8]) -> io::Result<Reply> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => BufReader::new(dunlin_daemon::connect(&self.directory)?),
+        };
+        connection.get_mut().write_all(request)?;
+        let mut line = String::new();
+        connection.by_ref().take(MAX_MESSAGE).read_line(&mut line)?;
+        let reply = serde_json::from_str(&line)?;
+        self.connection = self.is_needed().then_some(connection);
+        Ok(reply)
+    }
+}
+
+fn reject(reply: Reply) -> Error {
+    match reply {
+        Reply::Failed { name, errno } => Error::Listen { name, source: io::Error::from_raw_os_error(errno) },
+        _ => Error::Process(io::ErrorKind::Unsupported.into()),
+    }
+}
+
+/// Kills the proxy process of `directory`, if one runs, and deletes its socket, lock and log.
+///
+/// # Errors
+/// If the process does not exit, or a file stays.
+pub fn remove(directory: &Path) -> Result<(), Error> {
+    dunlin_daemon::stop(directory)?;
+    Ok(dunlin_daemon::delete_files(directory)?)
+}
