@@ -87,7 +87,7 @@ pub(super) fn suitable(world: &World, replica: &ReplicaKey, service: &Service) -
         let mut rules = line.model.iter().flat_map(|model| &model.spec.placing.affinities);
         rules.any(|rule| rule.anti && rule.weight.is_none())
     };
-    if own.model.is_none() && !lines.iter().any(keeps_off) {
+    if own.model.is_none() && own.port.is_none() && !lines.iter().any(keeps_off) {
         return None;
     }
     let node = world.checked_hosts().find_map(|host| host.node.as_ref())?;

@@ -6,6 +6,7 @@
 #![expect(clippy::result_large_err, reason = "a checker returns once per round, and its error names its subjects")]
 
 pub(crate) mod answers;
+mod cluster_ports;
 pub(crate) mod draining_answers;
 pub(crate) mod expected;
 mod limits;
@@ -188,6 +189,7 @@ impl World {
         self.checks.turn = (self.checks.turn + 1) % self.hosts.len().max(1);
         p8_honest_names::check_all(self, u32::try_from(self.checks.turn).unwrap_or(0));
         service_network::check(self);
+        cluster_ports::check(self);
         let busy = self.checks.membership_since.is_some() || self.checks.state_since.is_some();
         let pause = if busy { BUSY_PAUSE } else { 500 * MS };
         // While no agent runs, nothing changes before the next event.
@@ -210,6 +212,7 @@ impl World {
         p5_rollouts::check(self)?;
         p8_honest_names::check_complete(self)?;
         service_network::is_whole(self)?;
+        cluster_ports::check_settled(self)?;
         p11_removed::check(self)
     }
 

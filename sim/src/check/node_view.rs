@@ -10,7 +10,7 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::{Actor, Generation, NodeId};
 use dunlin_gossip::model::{
-    AllocId, Mode, Phase, ReplicaKey, Resources, RevisionId, Service, ServiceKey, ServiceSpec, Slot, SlotResult,
+    AllocId, Mode, Phase, Port, ReplicaKey, Resources, RevisionId, Service, ServiceKey, ServiceSpec, Slot, SlotResult,
     TaintEffect, VoterList,
 };
 use dunlin_gossip::time::{Instant, Wall};
@@ -241,6 +241,18 @@ pub(crate) fn open_slots(node: &Node, service: &ServiceKey) -> BTreeSet<Slot> {
 /// True if the node has a live claim of its own on the replica.
 pub(crate) fn owns(node: &Node, replica: &ReplicaKey, me: NodeId) -> bool {
     node.view().of_replica(replica).any(|(owner, _, alloc)| owner == me && alloc.phase.is_live())
+}
+
+/// True if the node has a claim of its own on some replica of the service, and has not released its resources.
+pub(crate) fn holds_replica(node: &Node, service: &ServiceKey, me: NodeId) -> bool {
+    node.view().of_service(service).any(|(owner, _, alloc)| owner == me && alloc.holds_resources())
+}
+
+/// True if a claim of the node's own has this port as a process, or as a binding in the engine.
+pub(crate) fn binds(node: &Node, port: Port, me: NodeId) -> bool {
+    let own = known(node, me).into_iter().flat_map(|known| known.allocations.values());
+    own.filter(|alloc| alloc.holds_resources())
+        .any(|alloc| alloc.ports.iter().any(|it| it.port() == port && !alloc.is_routed(it)))
 }
 
 /// Translates a scenario's rollout command. A version is looked up in the history; `None` if it is not listed there.

@@ -27,16 +27,16 @@ use crate::world::workload::Process;
 
 const INVARIANT: &str = "service-network";
 /// In a world of up to this many hosts, every check traces every packet.
-const SMALL: usize = 24;
+pub(super) const SMALL: usize = 24;
 /// In a larger world, each check traces one host's packets to this many addresses of each kind.
 const SAMPLE: usize = 4;
 
-fn rules(host: &Host) -> Option<&Rules> {
+pub(super) fn rules(host: &Host) -> Option<&Rules> {
     host.network.rules(host.node.as_deref(), host.power).filter(|_| host.is_on)
 }
 
 /// The running containers of a host that have an address.
-fn containers(host: &Host) -> impl Iterator<Item = (Ipv4Addr, &Process)> {
+pub(super) fn containers(host: &Host) -> impl Iterator<Item = (Ipv4Addr, &Process)> {
     let running = host.processes.all.values().filter(|process| host.is_on && process.runs());
     running.filter_map(|process| Some((process.address?, process)))
 }

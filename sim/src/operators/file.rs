@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{
-    Cron, HealthCheck, Job, Mode, PortSpec, Prefer, Probe, Protocol, Resources, RestartCondition, RestartPolicy,
-    RolloutPolicy, Service, ServiceKey, ServiceName, ServiceSpec, StackName, StopPolicy,
+    ClusterPort, Cron, HealthCheck, Job, Mode, PortSpec, Prefer, Probe, Protocol, Resources, RestartCondition,
+    RestartPolicy, RolloutPolicy, Service, ServiceKey, ServiceName, ServiceSpec, StackName, StopPolicy,
 };
 use dunlin_gossip::time::Duration;
 
 use crate::scenario::{Scenario, ServiceLine};
 use crate::world::queue::Nanos;
 use crate::world::workload::Behaviour;
+
+/// The number of a service's cluster port inside its containers.
+const TARGET_PORT: u16 = 8_080;
 
 /// The stack that scenarios deploy.
 pub(crate) fn stack() -> StackName {
@@ -24,6 +27,23 @@ pub(crate) fn service_key(name: &str) -> Option<ServiceKey> {
 
 /// The service that a scenario line describes, at a version.
 pub(crate) fn service(line: &ServiceLine, version: u64, replicas: u32) -> Service {
+    let mut service = service_without_port(line, version, replicas);
+    if let Some(published) = line.port {
+        let spec = &mut service.spec;
+        let port = u32::try_from(spec.ports.len()).unwrap_or(u32::MAX);
+        spec.cluster_ports.push(ClusterPort { port, scope: line.publish, rank: 0 });
+        let name = published.to_string();
+        spec.ports.push(PortSpec {
+            name,
+            target: Some(TARGET_PORT),
+            published: Some(published),
+            protocol: Protocol::Tcp,
+        });
+    }
+    service
+}
+
+fn service_without_port(line: &ServiceLine, version: u64, replicas: u32) -> Service {
     let behaviour = Behaviour { version, ..line.behaviour };
     if let Some(model) = &line.model {
         return service_from_model(model, &behaviour, replicas);

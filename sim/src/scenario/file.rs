@@ -92,6 +92,8 @@ fn keys(scenario: &mut Scenario, defaults: &Scenario, keys: &mut Keys<'_>) {
     keys.maybe("service-network", &mut scenario.service_network, &service_network::syntax());
     keys.maybe("waves", &mut scenario.waves, &waves::SYNTAX);
     keys.always("services", &mut scenario.services, &SERVICES);
+    let has_ports = scenario.services.iter().any(|line| line.port.is_some());
+    keys.check("services", !has_ports || scenario.service_network.is_some(), "has a `port`, so add `service-network`");
     // These two keys import services, which are then written under `services`.
     keys.on_read("tasks", &mut |value| add_services(scenario, lists::tasks(value)?, value));
     keys.on_read("compose", &mut |value| {

@@ -34,7 +34,7 @@ use std::sync::Arc;
 pub use action::{Action, Crash, Cut, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
 pub use churn::{Churn, Source};
 use dunlin_gossip::engine::Timing;
-use dunlin_gossip::model::{Cron, Resources, RolloutPolicy, Service, UpdatePolicy};
+use dunlin_gossip::model::{Cron, PublishScope, Resources, RolloutPolicy, Service, UpdatePolicy};
 pub use file::{is_compose, parse, parse_with};
 pub(crate) use latency::{conditions_text, read_conditions};
 pub use lifetime::Lifetime;
@@ -51,6 +51,7 @@ pub use policy::RolloutCommand;
 pub use service::service_text;
 pub(crate) use service::{read_service, service_line};
 pub use service_network::ServiceNetwork;
+pub(crate) use service_network::read_service_network;
 pub use waves::WaveLine;
 pub(crate) use waves::read_waves;
 pub(crate) use zones::read_zones;
@@ -137,6 +138,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("network-exhausted", include_str!("../../scenarios/network-exhausted.yaml")),
     ("network-upgrade", include_str!("../../scenarios/network-upgrade.yaml")),
     ("network-large", include_str!("../../scenarios/network-large.yaml")),
+    ("cluster-ports", include_str!("../../scenarios/cluster-ports.yaml")),
     ("churn-trace", include_str!("../../scenarios/churn-trace.yaml")),
 ];
 
@@ -254,6 +256,10 @@ pub struct ServiceLine {
     pub on: Vec<u32>,
     /// The time span in which the service should run.
     pub when: Lifetime,
+    /// The number of its cluster port, which is a TCP port.
+    pub port: Option<u16>,
+    /// The nodes that open that port.
+    pub publish: PublishScope,
 }
 
 impl ServiceLine {
@@ -271,6 +277,8 @@ impl ServiceLine {
             model: None,
             on: Vec::new(),
             when: Lifetime::default(),
+            port: None,
+            publish: PublishScope::Subnet,
         }
     }
 

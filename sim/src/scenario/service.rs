@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_gossip::model::{Mode, RolloutPolicy, Service, ServiceName};
+use dunlin_gossip::model::{Mode, PublishScope, RolloutPolicy, Service, ServiceName};
 
 use super::notation::{BYTES, COUNT, MILLIS, U32, U64};
 use super::policy::{self, Rollout};
@@ -47,6 +47,17 @@ const PRIORITY: Custom<i32> = Custom {
     write: i32::to_string,
 };
 
+const PORT: Custom<u16> = Custom {
+    read: |value| {
+        let number = u16::try_from(U32.read(value)?).ok().filter(|number| *number > 0);
+        number.ok_or_else(|| value.error("must be from 1 to 65535"))
+    },
+    write: u16::to_string,
+};
+
+const PUBLISH: Words<PublishScope> =
+    Words(&[("subnet", PublishScope::Subnet), ("private", PublishScope::Private), ("public", PublishScope::Public)]);
+
 /// Reads `spec` first, because it sets the defaults of the other keys.
 fn read(value: &Value<'_>) -> Result<ServiceLine, String> {
     let defaults = match value.map()?.take("spec") {
@@ -85,6 +96,9 @@ fn keys(line: &mut ServiceLine, defaults: &ServiceLine, keys: &mut Keys<'_>) {
     }
     keys.optional("on", &mut line.on, &defaults.on, &List(&U32));
     line.when.keys(keys);
+    keys.maybe("port", &mut line.port, &PORT);
+    keys.check("publish", line.port.is_some(), "needs a `port`");
+    keys.optional("publish", &mut line.publish, &defaults.publish, &PUBLISH);
     behaviour_keys(&mut line.behaviour, &defaults.behaviour, keys);
     keys.on_read("spec", &mut |_| Ok(()));
     keys.on_write("spec", &|| model::text(line).unwrap_or_default());

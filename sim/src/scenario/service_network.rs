@@ -1,20 +1,25 @@
-//! The service network of a scenario: which hosts take part, the pool's size, and which services share a network.
+//! The service network of a scenario: which hosts take part, their addresses, the pool's size, and which services share
+//! a network.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use dunlin_gossip::model::{Attachment, Image, NetworkRef, Service, ServiceName, Workload};
+use dunlin_gossip::model::{
+    Attachment, Image, InterfaceAddress, NetworkRef, NodeIngress, Service, ServiceName, Workload,
+};
 use ipnet::Ipv4Net;
 
 use super::Count;
-use super::notation::{COUNT, QUOTED, SERVICE, TIME, quoted};
-use super::syntax::{Custom, List, Mapping, Syntax as _, flow_mapping};
+use super::notation::{COUNT, QUOTED, SERVICE, TIME, U32, quoted};
+use super::syntax::{Checked, Custom, List, Mapping, Syntax as _, flow_mapping};
 use super::yaml::Value;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 
 /// The maximum number of subnets in a scenario's pool. The default pool has this size.
 const MAX_SUBNETS: u32 = 4_096;
+/// The most LANs. Their ranges end below the pools.
+const MAX_LANS: u32 = 16;
 
 /// The value of `service-network`. With it, all services of a scenario are containers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,21 +32,48 @@ pub struct ServiceNetwork {
     pub subnets: Option<Count>,
     /// The services of each network. Unlisted services are in the default network.
     pub networks: BTreeMap<String, Vec<String>>,
+    /// The number of LANs. Hosts are dealt to them in turn.
+    pub lans: u32,
+    /// The hosts that also have a public address.
+    pub public: Vec<HostNo>,
+    /// The hosts whose kernel lacks VXLAN.
+    pub without_vxlan: Vec<HostNo>,
+    /// The hosts whose agent is of a release without cluster ports.
+    pub without_ingress: Vec<HostNo>,
+    /// The hosts on which another program listens on every cluster port.
+    pub listeners: Vec<HostNo>,
 }
 
-pub(super) fn syntax() -> Mapping<ServiceNetwork> {
-    Mapping {
-        defaults: ServiceNetwork {
+impl Default for ServiceNetwork {
+    fn default() -> Self {
+        Self {
             hosts: Count::Percent(100),
             others_from: None,
             subnets: None,
             networks: BTreeMap::new(),
-        },
-        keys: |network, _, keys| {
+            lans: 1,
+            public: Vec::new(),
+            without_vxlan: Vec::new(),
+            without_ingress: Vec::new(),
+            listeners: Vec::new(),
+        }
+    }
+}
+
+pub(super) fn syntax() -> Mapping<ServiceNetwork> {
+    Mapping {
+        defaults: ServiceNetwork::default(),
+        keys: |network, defaults, keys| {
             keys.always("hosts", &mut network.hosts, &COUNT);
             keys.maybe("others-from", &mut network.others_from, &TIME);
             keys.maybe("subnets", &mut network.subnets, &COUNT);
             keys.always("networks", &mut network.networks, &NETWORKS);
+            let lans = Checked(&U32, |lans| (1..=MAX_LANS).contains(lans), "must be from 1 to 16");
+            keys.optional("lans", &mut network.lans, &defaults.lans, &lans);
+            keys.optional("public", &mut network.public, &defaults.public, &List(&U32));
+            keys.optional("without-vxlan", &mut network.without_vxlan, &defaults.without_vxlan, &List(&U32));
+            keys.optional("without-ingress", &mut network.without_ingress, &defaults.without_ingress, &List(&U32));
+            keys.optional("listeners", &mut network.listeners, &defaults.listeners, &List(&U32));
         },
     }
 }
@@ -62,7 +94,46 @@ pub(super) fn check_members(value: &Value<'_>) -> Result<(), String> {
     Ok(())
 }
 
+/// Parses the value of `service-network`.
+pub(crate) fn read_service_network(text: &str) -> Result<ServiceNetwork, String> {
+    syntax().read_text("service-network", text)
+}
+
 impl ServiceNetwork {
+    /// Formats the value as YAML that parses back to an equal value.
+    pub(crate) fn text(&self) -> String {
+        syntax().write(self)
+    }
+
+    /// The number of a host's LAN, from 0.
+    pub(crate) const fn lan_of(&self, no: HostNo) -> u32 {
+        no % self.lans
+    }
+
+    /// A host's address in its LAN. LAN `n` is `10.n.0.0/16`.
+    pub(crate) const fn address_of(&self, no: HostNo) -> Ipv4Addr {
+        Ipv4Addr::from_bits(10 << 24 | self.lan_of(no) << 16 | (no + 1))
+    }
+
+    /// What a host's agent reports about its interfaces. The public addresses share a subnet, as at one provider.
+    /// `--publish-on` allows those of the hosts with odd numbers.
+    pub(crate) fn ingress_of(&self, no: HostNo) -> Option<NodeIngress> {
+        let [a, b, c, d] = no.to_be_bytes();
+        let interface = |address: Ipv4Addr, card: u8, is_published: bool| InterfaceAddress {
+            address: address.into(),
+            prefix_len: 16,
+            is_published,
+            hardware: Some([2, card, a, b, c, d]),
+            is_wireless: false,
+        };
+        let mut addresses = vec![interface(self.address_of(no), 0, true)];
+        if self.public.contains(&no) {
+            addresses.push(interface(Ipv4Addr::from_bits(203 << 24 | (no + 1)), 1, no % 2 == 1));
+        }
+        let ingress = NodeIngress { addresses, opens_loopback: true, has_vxlan: !self.without_vxlan.contains(&no) };
+        (!self.without_ingress.contains(&no)).then_some(ingress)
+    }
+
     /// True if an agent that starts on this host at this time takes part.
     pub(crate) fn takes_part(&self, no: HostNo, hosts: u32, now: Nanos) -> bool {
         no < self.hosts.among(hosts) || self.others_from.is_some_and(|from| from <= now)

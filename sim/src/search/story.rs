@@ -14,7 +14,7 @@ pub use dunlin_gossip::wire::WireVersion;
 
 use crate::scenario::{
     Action, Count, Files, Limits, Recorded, Scenario, Step, Zones, conditions_text, read_conditions, read_limits,
-    read_node, read_service, read_time, read_waves, read_zones, service_line, time,
+    read_node, read_service, read_service_network, read_time, read_waves, read_zones, service_line, time,
 };
 pub use crate::scenario::{Crash, Cut, DiskState, HostFault, Order, PoisonStage, RolloutCommand, Start, Target};
 use crate::world::World;
@@ -208,6 +208,14 @@ impl Story {
         self
     }
 
+    /// Turns the service network on: `{lans: 2, public: [0]}`.
+    #[must_use]
+    pub fn service_network(mut self, text: &str) -> Self {
+        let network = read_service_network(text);
+        self.scenario.service_network = self.ok_or_record(network);
+        self
+    }
+
     /// Sets the network conditions from the current time on: `{latency: metro, loss: 10%}`.
     #[must_use]
     pub fn network(mut self, text: &str) -> Self {
@@ -371,6 +379,9 @@ pub fn tell(scenario: &Scenario) -> String {
     }
     scenario.nodes.iter().for_each(|line| say(format!("node({:?})", line.text())));
     scenario.services.iter().for_each(|line| say(format!("service({:?})", service_line(line))));
+    if let Some(network) = &scenario.service_network {
+        say(format!("service_network({:?})", network.text()));
+    }
     if let Some(waves) = &scenario.waves {
         say(format!("waves({:?})", waves.text()));
     }

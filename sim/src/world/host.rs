@@ -138,6 +138,7 @@ impl Host {
     pub(crate) fn new(no: HostNo, seed: Seed, scenario: &Scenario, clock: Clock) -> Self {
         let own = seed.split("host").nth(u64::from(no));
         let [_, a, b, c] = (no + 1).to_be_bytes();
+        let in_lan = scenario.service_network.as_ref().map(|network| network.address_of(no));
         let listed = scenario.node(no);
         let own_name = listed.filter(|(_, is_first)| *is_first).and_then(|(line, _)| line.name.clone());
         let line = listed.map(|(line, _)| line);
@@ -145,7 +146,7 @@ impl Host {
             no,
             id: node_id(own),
             name: node_name(no, 0, own_name.as_ref()),
-            address: IpAddr::V4(Ipv4Addr::new(10, a, b, c)),
+            address: IpAddr::V4(in_lan.unwrap_or(Ipv4Addr::new(10, a, b, c))),
             capacity: line.map_or(scenario.capacity, |line| line.capacity),
             labels: line.map_or_else(BTreeMap::new, |line| line.labels_in(scenario.zone_of(no))),
             supply: line.map(|line| line.supply.clone()).unwrap_or_default(),
@@ -157,7 +158,7 @@ impl Host {
             disk: Disk::default(),
             is_engine_stopped: false,
             processes: Processes::default(),
-            network: HostNetwork::new(scenario),
+            network: HostNetwork::new(scenario, no),
             rng: own.split("chance").rng(),
             node: None,
             ended: None,

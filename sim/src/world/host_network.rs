@@ -4,15 +4,15 @@
 //! so the rules are computed only when a checker needs them.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use dunlin_core::Node;
 use dunlin_core::contract::RouteReport;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{NodeHeader, NodeNetwork, ServiceKey, TunnelInfo, TunnelKind};
-use dunlin_network::HostPlan;
+use dunlin_gossip::model::{NodeHeader, NodeIngress, NodeNetwork, ServiceKey, TunnelInfo, TunnelKind};
+use dunlin_network::{HostPlan, IngressPlan, Listener, NetworkMap};
 use ipnet::Ipv4Net;
 
 use crate::scenario::Scenario;
@@ -30,13 +30,16 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    fn of(node: &Node) -> Option<Self> {
-        let map = node.network_map()?;
-        let plan = HostPlan::new(&map, node.view().me());
+    /// The rules that follow from a map. With `has_listener`, another program has the number of every cluster port.
+    fn new(map: &NetworkMap, me: NodeId, has_listener: bool) -> Self {
+        let taken = map.ingress.ports.keys().filter(|_| has_listener);
+        let listeners: BTreeSet<Listener> =
+            taken.map(|port| Listener { port: *port, address: Ipv4Addr::UNSPECIFIED.into() }).collect_set();
+        let plan = HostPlan { ingress: IngressPlan::new(map, me, &listeners), ..HostPlan::new(map, me) };
         let routes =
             plan.peers.iter().flat_map(|peer| peer.subnets.iter().map(|subnet| (*subnet, peer.node))).collect();
         let names = map.services.iter().filter_map(|(key, service)| Some((key.clone(), service.virtual_address?)));
-        Some(Self { routes, names: names.collect_map(), plan })
+        Self { routes, names: names.collect_map(), plan }
     }
 }
 
@@ -46,6 +49,10 @@ pub(crate) struct HostNetwork {
     pub(crate) has_engine: bool,
     /// The agent's route report. `None` if the agent takes no part in the service network.
     pub(crate) report: Option<RouteReport>,
+    /// The interfaces that an agent reports if it takes part. `None` if its release has no cluster ports.
+    pub(crate) ingress: Option<NodeIngress>,
+    /// True if another program listens on every cluster port, at all IPv4 addresses.
+    pub(crate) has_listener: bool,
     /// The rules of the last announced map.
     rules: OnceCell<Option<Box<Rules>>>,
     /// The host's power cycle count when that map was announced.
@@ -53,8 +60,10 @@ pub(crate) struct HostNetwork {
 }
 
 impl HostNetwork {
-    pub(crate) fn new(scenario: &Scenario) -> Self {
-        Self { has_engine: scenario.service_network.is_some(), ..Self::default() }
+    pub(crate) fn new(scenario: &Scenario, no: HostNo) -> Self {
+        let Some(network) = &scenario.service_network else { return Self::default() };
+        let has_listener = network.listeners.contains(&no);
+        Self { has_engine: true, ingress: network.ingress_of(no), has_listener, ..Self::default() }
     }
 
     /// Decides whether the agent that starts now takes part.
@@ -64,10 +73,11 @@ impl HostNetwork {
             network.map(|it| RouteReport { routes: Vec::new(), wished_pool: it.configured_pool(scenario.hosts) });
     }
 
-    /// Adds the tunnel to a header. Keys are not simulated: a peer is known by its node id.
+    /// Adds the tunnel and the interfaces to a header. Keys are not simulated: a peer is known by its node id.
     pub(crate) fn complete(&self, mut header: NodeHeader) -> NodeHeader {
         let tunnel = TunnelInfo { public_key: [0; 32], port: 7401, kind: TunnelKind::Kernel };
         header.network = self.report.as_ref().map(|_| NodeNetwork { tunnel, subnets: Vec::new() });
+        header.ingress = self.report.as_ref().and(self.ingress.as_ref()).cloned();
         header
     }
 
@@ -77,9 +87,18 @@ impl HostNetwork {
         self.power = power;
     }
 
+    /// Replaces the rules by those of a map that a test has falsified.
+    #[cfg(test)]
+    pub(crate) fn impose(&mut self, map: &NetworkMap, me: NodeId, has_listener: bool) {
+        self.rules = OnceCell::from(Some(Box::new(Rules::new(map, me, has_listener))));
+    }
+
     /// The rules in the kernel. Call this before dropping the node, so that they are computed and kept.
     pub(crate) fn rules(&self, node: Option<&Node>, power: u32) -> Option<&Rules> {
-        let compute = || node.filter(|_| self.report.is_some()).and_then(Rules::of).map(Box::new);
+        let compute = || {
+            let node = node.filter(|_| self.report.is_some())?;
+            Some(Box::new(Rules::new(&node.network_map()?, node.view().me(), self.has_listener)))
+        };
         self.rules.get_or_init(compute).as_deref().filter(|_| self.power == power)
     }
 }

@@ -6,15 +6,16 @@ use std::collections::BTreeMap;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{
     Affinity, Constraint, ConstraintOp, DeviceGroup, DeviceRequest, ExtraCapacity, FailureAction, Job, Mode, PortRange,
-    Preemptible, Prefer, Resources, RolloutPolicy, ServiceName, Skew, Strategy, TaintEffect, WHOLE_DEVICE,
+    Preemptible, Prefer, PublishScope, Resources, RolloutPolicy, ServiceName, Skew, Strategy, TaintEffect,
+    WHOLE_DEVICE,
 };
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::time::Duration;
 
 use super::FIRST;
 use crate::scenario::{
-    Action, Count, InitialOrders, NodeLine, Order, RolloutCommand, Scenario, ServiceLine, Step, Target, policy,
-    service_from_model,
+    Action, Count, InitialOrders, NodeLine, Order, RolloutCommand, Scenario, ServiceLine, ServiceNetwork, Step, Target,
+    policy, service_from_model,
 };
 use crate::world::queue::{MS, Nanos, SECOND};
 use crate::world::workload::Behaviour;
@@ -260,6 +261,29 @@ pub(super) fn add_undo(scenario: &mut Scenario, mut rng: Rng) {
     }
     // The calm phase must remain the last step.
     Step::sort(&mut scenario.timeline);
+}
+
+/// In one of eight scenarios, turns the service network on, makes the hosts' interfaces differ, and gives long-running
+/// services cluster ports. Two services often get the same number.
+pub(super) fn add_cluster_ports(scenario: &mut Scenario, mut rng: Rng) {
+    if rng.below(8) != 0 {
+        return;
+    }
+    let lans = pick(&mut rng, &[1, 2, 3]);
+    let mut one_in = |count| (0..scenario.hosts).filter(|_| rng.below(count) == 0).collect();
+    scenario.service_network = Some(ServiceNetwork {
+        lans,
+        public: one_in(3),
+        without_vxlan: one_in(4),
+        without_ingress: one_in(8),
+        listeners: one_in(8),
+        ..ServiceNetwork::default()
+    });
+    let scopes = [PublishScope::Subnet, PublishScope::Subnet, PublishScope::Private, PublishScope::Public];
+    for line in scenario.services.iter_mut().filter(|line| line.behaviour.is_long_running()) {
+        line.port = Some(pick(&mut rng, &[80, 80, 443, 22]));
+        line.publish = pick(&mut rng, &scopes);
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Tests plans and DNS names in a small cluster: two hosts, and two stacks that share one network.
 
+mod ingress;
 mod reachability;
 
 use std::net::{IpAddr, Ipv4Addr};
