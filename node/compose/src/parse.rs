@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::net::IpAddr;
 
 use dunlin_core::images::PullPolicy;
 use dunlin_core::requests::contradictions::{
@@ -272,6 +273,10 @@ fn report_contradictions(
     for contradiction in find_contradictions(stack, &services) {
         let Some(ServicePlaces { service, places, ports }) = written.get(&contradiction.service) else { continue };
         let port = |number: usize| ports.get(number).map(|port| Place { mark: port.mark, path: port.path.clone() });
+        // Several replicas on a node can have a port at a floating address, so the deploy decides.
+        if matches!(contradiction.part, Part::Port(number) if ports.get(number).is_some_and(Port::may_be_floating)) {
+            continue;
+        }
         let place = match contradiction.part {
             Part::Constraint(number) => places.constraints.get(number).cloned(),
             Part::Affinity(number) => places.affinities.get(number).cloned(),
@@ -304,9 +309,12 @@ struct PortPublisher {
     service: String,
     mark: Mark,
     constraints: Vec<Constraint>,
+    /// The addresses of its port, if those may be floating addresses.
+    floating: Option<Vec<IpAddr>>,
 }
 
-/// Warns about two services that publish the same port, unless their constraints keep them apart anyway.
+/// Warns about two services that publish the same port, unless their constraints keep them apart anyway, or one
+/// may have a floating address of its own.
 fn warn_port_conflict(
     member: &Member<'_>,
     service: &Service,
@@ -320,7 +328,10 @@ fn warn_port_conflict(
     }
     let holders = publishers.entry((published, port.spec.protocol)).or_default();
     let constraints = &service.spec.constraints;
-    let other = holders.iter().find(|h| h.service != member.name && !are_exclusive(&h.constraints, constraints));
+    let floating = port.may_be_floating().then(|| port.host_ips.clone());
+    let other = holders
+        .iter()
+        .find(|h| h.service != member.name && h.floating == floating && !are_exclusive(&h.constraints, constraints));
     if let Some(PortPublisher { service: other, mark, .. }) = other {
         let protocol = port.spec.protocol.as_str();
         let mark = log.format_mark(*mark);
@@ -328,5 +339,10 @@ fn warn_port_conflict(
         let remedy = "publish another port, or the two services cannot share a node";
         log.warn(port.mark, &port.path, what, remedy);
     }
-    holders.push(PortPublisher { service: member.name.to_string(), mark: port.mark, constraints: constraints.clone() });
+    holders.push(PortPublisher {
+        service: member.name.to_string(),
+        mark: port.mark,
+        constraints: constraints.clone(),
+        floating,
+    });
 }

@@ -312,6 +312,7 @@ pub(crate) const DUNLIN: Table = Table {
         ("preemptible", Used),
         ("prefer", Used),
         ("priority", Used),
+        ("publish", Used),
         ("rebalance", Used),
         ("schedule", Used),
         ("strategy", Used),

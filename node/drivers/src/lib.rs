@@ -231,8 +231,8 @@ impl Drivers {
             }
             DriverCommand::Protect(volumes) => self.shared.engine.implicit.protect(volumes),
             DriverCommand::Probe { alloc, token, trial } => {
-                let ProbeRequest { probe, ports, address, timeout } = *trial;
-                let address = ports::probe_address(address, self.shared.bind);
+                let ProbeRequest { probe, ports, address, is_at_container, timeout } = *trial;
+                let address = if is_at_container { address } else { ports::probe_address(address, self.shared.bind) };
                 let target = probe::Target { ports, address, found: None, mounts: None };
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(async move {

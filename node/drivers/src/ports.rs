@@ -12,13 +12,14 @@ use std::sync::LazyLock;
 
 use dunlin_core::contract::{AddressReport, DriverEvent, StartFailure, StartSpec};
 use dunlin_dns::Network;
-use dunlin_gossip::model::{Protocol, PublishedPort, Reach};
+use dunlin_gossip::model::{PortHolder, Protocol, PublishedPort, Reach};
 pub(crate) use holder::name_holder;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, setsockopt, socket, sockopt};
 pub use publish::PublishOn;
 pub use publish::Publisher;
 
 use crate::Drivers;
+use crate::container::engine::Engine;
 
 /// The variable that gives a workload on the host's network its listen address.
 const ADDRESS_VARIABLE: &str = "DUNLIN_ADDRESS";
@@ -94,15 +95,43 @@ fn required_addresses(spec: &StartSpec, port: &PublishedPort) -> Vec<IpAddr> {
     }
 }
 
-/// Checks that each port of a workload is free at the addresses that it needs.
+/// The ports that a socket of the workload or a binding in the engine serves.
+fn bound_ports(spec: &StartSpec) -> impl Iterator<Item = &PublishedPort> {
+    spec.ports.iter().filter(|port| spec.routed.iter().all(|routed| routed.port != port.port()))
+}
+
+/// Checks that each port of a workload that is not routed is free at the addresses that it needs.
 ///
 /// # Errors
 /// The first port that is taken, or an address that no interface has.
 pub(crate) fn check_free(spec: &StartSpec) -> Result<(), StartFailure> {
-    spec.ports.iter().try_for_each(|port| check_free_at(port, &required_addresses(spec, port)))
+    bound_ports(spec).try_for_each(|port| check_free_at(port, &required_addresses(spec, port)))
 }
 
-/// The addresses at which the engine is to publish each port of a container.
+/// Checks that no other program has a routed port at the node's addresses. It would win there, although DNS answers
+/// lead the service's clients to those addresses. The agent's own DNS does not count, because the routed port wins.
+///
+/// # Errors
+/// As [`check_free`].
+pub(crate) async fn check_routed(engine: &Engine, spec: &StartSpec) -> Result<(), StartFailure> {
+    let is_checked = |port: &&PublishedPort| spec.routed.iter().any(|it| it.must_be_free && it.port == port.port());
+    for port in spec.ports.iter().filter(is_checked) {
+        for address in required_addresses(spec, port) {
+            match check_free_at(port, &[address]) {
+                Err(StartFailure::PortTaken(number, _)) => {
+                    match holder::find_at(engine, spec, port, vec![address]).await {
+                        Some(PortHolder::OwnDns) => {}
+                        holder => return Err(StartFailure::PortTaken(number, holder)),
+                    }
+                }
+                checked => checked?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The addresses at which the engine is to publish each port of a container. Routed ports are left out.
 ///
 /// # Errors
 /// As [`check_free`].
@@ -122,7 +151,7 @@ pub(crate) fn publish(
         }
         Publisher { setting, own, host: &host }.choose(spec.host_ips.of(&port.name), |ip| is_free(port, ip))
     };
-    Ok(spec.ports.iter().map(|port| (port, addresses(port))).collect())
+    Ok(bound_ports(spec).map(|port| (port, addresses(port))).collect())
 }
 
 /// Checks that a port is free at these addresses. Permission errors are left for the workload to handle.

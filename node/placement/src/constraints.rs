@@ -11,6 +11,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Constraint, ConstraintOp, NodeHeader, ServiceSpec};
 use regex::{Regex, RegexBuilder};
 
+use super::ports::CLUSTER_PORTS;
+
 /// The size limit of a compiled regular expression.
 const REGEX_BYTES: usize = 64 << 10;
 
@@ -162,6 +164,7 @@ pub fn attribute<'a>(name: &str, id: Option<&'a str>, header: &'a NodeHeader) ->
         "node.id" => id,
         "node.platform.os" => Some(header.platform.os.as_str()),
         "node.platform.arch" => Some(header.platform.arch.as_str()),
+        CLUSTER_PORTS => header.ingress.as_ref().map(|_| "true"),
         other => other.strip_prefix("node.labels.").and_then(|label| header.labels.get(label)).map(String::as_str),
     }
 }

@@ -1,6 +1,5 @@
 //! Decides whether a replica can run on a node. Each reason is a [`Misfit`], for both placement and explanations.
 
-use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
@@ -14,6 +13,7 @@ use dunlin_gossip::model::{
 use super::WaitingReplica;
 use super::constraints::ConstraintSet;
 use super::device::{self, Units};
+use super::ports::{HeldPorts, HostPort, fixed_ports};
 use super::room::Room;
 
 /// A node that is not down, as placement sees it.
@@ -32,7 +32,7 @@ pub struct Candidate<'a> {
     /// The learnt part of its reservations, which it can release to gain room.
     pub learnt: Resources,
     /// Ports that its claims hold.
-    pub taken: &'a BTreeSet<(Protocol, u16)>,
+    pub taken: &'a HeldPorts,
     /// The number of its live claims of each service, sorted by service.
     pub services: &'a [(ServiceKey, u32)],
     /// The cordon, drain, labels and taints that operators have set.
@@ -219,34 +219,25 @@ pub(super) fn misfit_by(
         .or_else(|| eligibility_misfit(terms, spec, candidate))
         .or_else(|| replica_misfit(waiting, candidate))
         .or_else(|| capacity_misfit(spec, candidate, &candidate.room, candidate.units))
-        .or_else(|| {
-            let fixed = spec.ports.iter().filter_map(|p| p.published.map(|n| (p.protocol, n)));
-            fixed.into_iter().find(|p| candidate.taken.contains(p)).map(|(_, port)| Misfit::PortTaken(port))
-        })
-        .or_else(|| exhausted_range(spec, candidate, &[], &[]))
+        .or_else(|| port_misfit(&waiting.replica.service, spec, candidate.header, candidate.taken))
 }
 
-/// A port on the host.
-pub(super) type Port = (Protocol, u16);
-
-/// The misfit if a port range is exhausted. `given` and `freed` are the ports that the plan has assigned and freed.
-pub(super) fn exhausted_range(
+/// The misfit if a fixed port of a specification is taken, or one of its ranges is exhausted.
+pub(super) fn port_misfit(
+    service: &ServiceKey,
     spec: &ServiceSpec,
-    candidate: &Candidate<'_>,
-    given: &[Port],
-    freed: &[Port],
+    header: &NodeHeader,
+    held: &HeldPorts,
 ) -> Option<Misfit> {
+    held.find_conflict(service, spec, header).map(Misfit::PortTaken).or_else(|| exhausted_range(spec, held))
+}
+
+fn exhausted_range(spec: &ServiceSpec, held: &HeldPorts) -> Option<Misfit> {
     let lacking = |(protocol, range): &(Protocol, &PortRange)| {
-        let protocol = *protocol;
         let numbers = range.first..=range.last;
-        let is_same =
-            |(other, same): &(Protocol, &PortRange)| *other == protocol && (same.first..=same.last) == numbers;
-        let of_range = |ports: &[Port]| {
-            ports.iter().filter(|(other, number)| *other == protocol && numbers.contains(number)).count()
-        };
-        let taken = candidate.taken.range((protocol, range.first)..=(protocol, range.last)).count();
-        let held = (taken + of_range(given)).saturating_sub(of_range(freed));
-        usize::try_from(range.len()).unwrap_or(usize::MAX) < held + ranged(spec).filter(is_same).count()
+        let is_same = |(other, same): &(Protocol, &PortRange)| other == protocol && (same.first..=same.last) == numbers;
+        let wanted = ranged(spec).filter(is_same).count();
+        usize::try_from(range.len()).unwrap_or(usize::MAX) < held.count_in(*protocol, numbers) + wanted
     };
     ranged(spec).find(lacking).map(|(_, range)| Misfit::PortsTaken(range.first, range.last))
 }
@@ -257,17 +248,12 @@ pub(super) fn ranged(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, &Por
     spec.port_ranges.iter().filter_map(move |range| Some((port(range)?.protocol, range)))
 }
 
-/// The fixed host ports of a specification.
-pub(super) fn fixed_ports(spec: &ServiceSpec) -> impl Iterator<Item = Port> {
-    spec.ports.iter().filter_map(|port| Some((port.protocol, port.published?)))
-}
-
 /// The host ports that a replica would get: its fixed ports, and the lowest free port of each range.
-pub(super) fn numbers(spec: &ServiceSpec, is_held: impl Fn(&Port) -> bool) -> Vec<Port> {
-    let mut numbers: Vec<Port> = fixed_ports(spec).collect();
+pub(super) fn numbers(spec: &ServiceSpec, held: &HeldPorts) -> Vec<HostPort> {
+    let mut numbers: Vec<HostPort> = fixed_ports(spec).map(|(_, port)| port).collect();
     for (protocol, range) in ranged(spec) {
         let mut all = (range.first..=range.last).map(|number| (protocol, number));
-        let free = all.find(|port| !numbers.contains(port) && !is_held(port));
+        let free = all.find(|port| !numbers.contains(port) && !held.contains(*port));
         numbers.extend(free);
     }
     numbers

@@ -175,7 +175,7 @@ impl<'a> PlanLedger<'a> {
         let mut holds = Vec::new();
         if has_ports || !requests.is_empty() {
             let taken = self.taken.entry(index).or_default();
-            taken.assign_ports(waiting.spec, candidate);
+            taken.assign_ports(&waiting.replica.service, waiting.spec, candidate);
             if !requests.is_empty() {
                 let units = taken.units.get_or_insert_with(|| candidate.units.to_vec());
                 holds = device::choose(requests, &candidate.header.supply, units).unwrap_or_default();
@@ -457,7 +457,7 @@ impl<'a> PlanLedger<'a> {
         let taken = self.taken.get(&index).unwrap_or(&untouched);
         replica_misfit(waiting, candidate)
             .or_else(|| self.homes.elsewhere(waiting.replica, waiting.spec, candidate.node))
-            .or_else(|| taken.misfit(waiting.spec, candidate))
+            .or_else(|| taken.misfit(&waiting.replica.service, waiting.spec, candidate))
             .or_else(|| self.check_rules(prepared, index, candidate).err())
     }
 

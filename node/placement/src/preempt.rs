@@ -17,8 +17,9 @@ use dunlin_gossip::model::{AllocId, DeviceHold, ReplicaKey, ServiceKey, ServiceS
 
 use super::affinity::requires_near;
 use super::device;
-use super::filter::{Candidate, Port, exhausted_range, fixed_ports, numbers};
+use super::filter::{Candidate, numbers, port_misfit};
 use super::ledger::{PlanLedger, PreparedReplica};
+use super::ports::{HeldPorts, HostPort};
 use super::rank::{Rank, weight};
 use super::room::Room;
 use super::{K, WaitingReplica};
@@ -38,7 +39,7 @@ pub struct Tenant<'a> {
     /// Its reservation.
     pub room: Room,
     /// Its host ports.
-    pub ports: Vec<Port>,
+    pub ports: Vec<HostPort>,
     /// Its devices.
     pub devices: Vec<DeviceHold>,
     /// Its specification. None if the replica is no longer wanted; it is then never chosen as a victim.
@@ -92,7 +93,7 @@ pub fn find_victims<'g>(
             u32::try_from(same.count()).unwrap_or(u32::MAX)
         };
         ledger.check_rules_without(&prepared, index, candidate, ended).is_ok()
-            && NodeUsage::without(gone, candidate, tenants).leaves_room_for(spec, candidate)
+            && NodeUsage::without(gone, candidate, tenants).leaves_room_for(own, spec, candidate)
     };
     let total = |victims: &[&Tenant<'_>]| VictimSet {
         victims: victims.iter().map(|tenant| (tenant.id, tenant.replica.clone())).collect(),
@@ -137,7 +138,7 @@ fn victim_order<'a>(tenant: &Tenant<'a>) -> (i32, u64, &'a ReplicaKey) {
 /// The resources that the remaining tenants use on a node.
 struct NodeUsage {
     reserved: Room,
-    ports: BTreeSet<Port>,
+    ports: HeldPorts,
     /// The free share of each device.
     units: Vec<u32>,
 }
@@ -146,23 +147,22 @@ impl NodeUsage {
     /// The usage without the tenants in `gone` and those that are stopping.
     fn without(gone: &[&Tenant<'_>], candidate: &Candidate<'_>, tenants: &[Tenant<'_>]) -> Self {
         let units = device::whole(&candidate.header.supply);
-        let mut kept = Self { reserved: Room::default(), ports: BTreeSet::new(), units };
+        let mut kept = Self { reserved: Room::default(), ports: HeldPorts::default(), units };
         for tenant in tenants.iter().filter(|t| !t.is_stopping && gone.iter().all(|other| !ptr::eq(*other, *t))) {
             kept.reserved = kept.reserved.plus(&tenant.room);
             device::take(&mut kept.units, &tenant.devices);
-            kept.ports.extend(&tenant.ports);
+            kept.ports.add(&tenant.replica.service, tenant.ports.iter().copied());
         }
         kept
     }
 
     /// True if a replica of `spec` fits beside this usage.
-    fn leaves_room_for(&self, spec: &ServiceSpec, candidate: &Candidate<'_>) -> bool {
+    fn leaves_room_for(&self, service: &ServiceKey, spec: &ServiceSpec, candidate: &Candidate<'_>) -> bool {
         let supply = &candidate.header.supply;
         let offered = Room { base: candidate.header.allocatable, further: supply.further };
         offered.holds(&self.reserved.plus(&Room::needed(spec)))
             && device::fits(&spec.placing.devices, supply, &self.units)
-            && !fixed_ports(spec).any(|port| self.ports.contains(&port))
-            && exhausted_range(spec, &Candidate { taken: &self.ports, ..*candidate }, &[], &[]).is_none()
+            && port_misfit(service, spec, candidate.header, &self.ports).is_none()
     }
 }
 
@@ -262,11 +262,11 @@ impl<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>> Preemption<'a, F> {
         let WaitingReplica { replica, spec, .. } = prepared.waiting;
         let (ports, devices) = if spec.placing.devices.is_empty() && spec.port_ranges.is_empty() {
             // The other tenants do not matter here, and listing them is slow.
-            (numbers(spec, |_| false), Vec::new())
+            (numbers(spec, HeldPorts::none()), Vec::new())
         } else {
             let kept = NodeUsage::without(&[], candidate, self.tenants_of(index, candidate.node));
             let devices = device::choose(&spec.placing.devices, &candidate.header.supply, &kept.units);
-            (numbers(spec, |port| kept.ports.contains(port)), devices.unwrap_or_default())
+            (numbers(spec, &kept.ports), devices.unwrap_or_default())
         };
         let id = None;
         let room = Room::needed(spec);
@@ -326,7 +326,7 @@ fn cheapest_first(mut offers: Vec<Offer>) -> Vec<(usize, VictimSet)> {
 mod tests {
     use alloc::format;
 
-    use dunlin_gossip::model::{NodeHeader, PortRange, Preemptible, Protocol, Resources};
+    use dunlin_gossip::model::{NodeHeader, PortRange, Preemptible, Resources};
     use dunlin_gossip::rng::{Rng, Seed};
 
     use super::super::tests::{header_of, port_of, service_key, spec};
@@ -334,7 +334,6 @@ mod tests {
     use super::*;
 
     fn candidate(header: &NodeHeader) -> Candidate<'_> {
-        static FREE: BTreeSet<(Protocol, u16)> = BTreeSet::new();
         Candidate {
             node: NodeId([1; 16]),
             header,
@@ -342,7 +341,7 @@ mod tests {
             units: &[],
             after_stops: (Room::default(), &[]),
             learnt: Resources::default(),
-            taken: &FREE,
+            taken: HeldPorts::none(),
             services: &[],
             orders: dunlin_gossip::model::NodeOrders::none(),
             hash: rank::node_hash(NodeId([1; 16])),
@@ -366,7 +365,7 @@ mod tests {
             id: Some(AllocId(n as u64)),
             replica: &replicas[n],
             room: Room::needed(spec),
-            ports: fixed_ports(spec).collect(),
+            ports: numbers(spec, HeldPorts::none()),
             devices: Vec::new(),
             spec: Some(spec),
             is_stopping: false,

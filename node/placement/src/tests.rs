@@ -15,7 +15,7 @@ struct Host {
     header: NodeHeader,
     room: Resources,
     learnt: Resources,
-    taken: BTreeSet<(Protocol, u16)>,
+    taken: HeldPorts,
     services: Vec<(ServiceKey, u32)>,
 }
 
@@ -27,7 +27,7 @@ impl Host {
             room: header.allocatable,
             learnt: Resources::default(),
             header,
-            taken: BTreeSet::new(),
+            taken: HeldPorts::default(),
             services: Vec::new(),
         }
     }
@@ -235,7 +235,7 @@ fn misfit_names_the_reason_why_a_node_is_rejected() {
     let mut port = spec();
     port.ports.push(PortSpec { name: "http".to_string(), target: None, published: Some(80), protocol: Protocol::Tcp });
     let mut busy = Host::new(1);
-    busy.taken.insert((Protocol::Tcp, 80));
+    busy.taken.add(&service_key("other"), [(Protocol::Tcp, 80)]);
     assert_eq!(check(&port, &replica, &busy, &[]), Some(Misfit::PortTaken(80)));
     let mut engineless = Host::new(1);
     engineless.header.drivers.clear();

@@ -71,7 +71,13 @@ fn specification<'a>(world: &'a World, process: &Process) -> Option<&'a ServiceS
 fn find_double_use(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<String> {
     for mine in running(world, no).filter(|process| process.replica == *replica) {
         for other in running(world, no).filter(|other| !std::ptr::eq(*other, mine)) {
-            if let Some((protocol, port)) = mine.ports.iter().find(|port| other.ports.contains(port)) {
+            let is_shared = |port| {
+                mine.replica.service == other.replica.service
+                    && (mine.routed.contains(port) || other.routed.contains(port))
+            };
+            if let Some((protocol, port)) =
+                mine.ports.iter().find(|port| other.ports.contains(port) && !is_shared(port))
+            {
                 return Some(format!("port {port}/{} to {} and {}", protocol.as_str(), mine.replica, other.replica));
             }
         }

@@ -17,10 +17,11 @@ use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
-use dunlin_gossip::model::{DeviceHold, Mode, Prefer, Protocol, ReplicaKey, Requester, Slot};
+use dunlin_gossip::model::{DeviceHold, Mode, Prefer, ReplicaKey, Requester, Slot};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
+use dunlin_placement::ports::{HeldPorts, host_ports, routed_ports};
 use dunlin_placement::{self as placement, PlanInput, PlanLedger, WaitingReplica};
 
 use super::initial_orders;
@@ -240,7 +241,7 @@ struct ClaimWriter {
     state: State,
     wall: Wall,
     config: NodeConfig,
-    ports: BTreeSet<(Protocol, u16)>,
+    ports: HeldPorts,
 }
 
 impl ClaimWriter {
@@ -248,17 +249,19 @@ impl ClaimWriter {
         let state = held.held_by(Actor { node: host.id, generation: generation(host) });
         let config = host.config(cluster);
         let wall = before(host, DEPLOYED);
-        Self { node: host.id, state, wall, config, ports: BTreeSet::new() }
+        Self { node: host.id, state, wall, config, ports: HeldPorts::default() }
     }
 
     /// Makes the record of a claim. Returns `None` if the node has no free port for it.
     fn claim(&mut self, replica: &ReplicaKey, force: &InForce, devices: Vec<DeviceHold>) -> Option<Record> {
         let none = BTreeSet::new();
         let range = &self.config.port_range;
-        let ports = ports::choose(&force.service.spec, replica, self.node, range, &self.ports, &none).ok()?;
-        self.ports.extend(ports.iter().map(|port| (port.protocol, port.outer)));
+        let header = &self.config.header;
+        let ports = ports::choose(&force.service.spec, replica, self.node, header, range, &self.ports, &none).ok()?;
         let epoch = rules::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
         let (id, mut claim) = rules::new_claim(self.node, replica, force, ports, devices, epoch, self.wall);
+        claim.routed = routed_ports(&force.service.spec, header);
+        self.ports.add(&replica.service, host_ports(&claim));
         // The replica has been running since before time 0, so it need not prove that it stays up.
         claim.ready_once = force.service.spec.health.is_none();
         let id = RecordId::allocation(self.node, id);

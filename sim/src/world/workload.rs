@@ -142,8 +142,10 @@ pub(crate) struct Process {
     pub(crate) attempt: u32,
     pub(crate) behaviour: Behaviour,
     pub(crate) stage: Stage,
-    /// The host ports that it holds exclusively.
+    /// The host ports that it holds. A port of floating addresses is none of them.
     pub(crate) ports: Vec<(Protocol, u16)>,
+    /// The ports that the firewall serves for it. Other replicas of its service may hold those too.
+    pub(crate) routed: Vec<(Protocol, u16)>,
     /// The kind and index of each device that it uses. Devices can be shared.
     pub(crate) devices: Vec<(String, u32)>,
     /// Its address in the service network.
@@ -304,7 +306,10 @@ impl Processes {
         let step = if fails { ProcessStep::FailsToStart } else { ProcessStep::Up };
         let stage = Stage::Starting;
         let lease = spec.lease;
-        let ports = spec.ports.iter().map(|port| (port.protocol, port.outer)).collect();
+        let routed: Vec<_> = spec.routed.iter().map(|it| (it.port.protocol, it.port.number)).collect();
+        let ports = spec.ports.iter().map(|port| (spec.host_ips.exclusive(&port.name), (port.protocol, port.outer)));
+        let ports =
+            ports.filter(|(named, port)| named.is_none() || !routed.contains(port)).map(|(_, port)| port).collect();
         let replica = spec.replica;
         let devices = spec.devices;
         let address = spec.network_address;
@@ -314,6 +319,7 @@ impl Processes {
             behaviour,
             stage,
             ports,
+            routed,
             devices,
             address,
             stopping: false,

@@ -6,6 +6,7 @@ use dunlin_api::{DeployBody, DeployStack, PlanDeploy, Planned, UnnamedVolumesRow
 use dunlin_core::contract::{Ack, DeployOptions, Rejection, Request};
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
 use dunlin_core::query::ask;
+use dunlin_core::requests::cluster_ports;
 use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
@@ -137,6 +138,13 @@ async fn decide(
     // Folders and the plan depend on the replica counts. The core reads the counts again when it writes, because a
     // scale request may come in between.
     options.keep_counts(&mut services, |name| Some(cluster.in_force.get(name)?.mode));
+    // A port at a floating address ties its service to no host, which matters for the place of its data.
+    let name = stack.clone();
+    let resolve = move |node: &Node| {
+        cluster_ports::resolve(node.view(), &name, &mut services);
+        services
+    };
+    let services = context.handle.read(resolve).await?;
     let changed = unnamed::select_changed(&cluster, &services);
     let deploy = Deploy::new(stack.clone(), services, paths, options, &cluster);
     let survey = async {

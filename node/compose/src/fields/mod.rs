@@ -20,6 +20,7 @@ mod networks;
 mod peers;
 mod placement;
 mod ports;
+mod publish;
 mod pulls;
 mod rollout;
 mod schedule;

@@ -32,6 +32,8 @@ pub(crate) struct Port {
     pub(crate) range: Option<Span>,
     /// True if the port is reachable only from its own host.
     pub(crate) is_local: bool,
+    /// True for `mode: host`: only the hosts of its replicas open the port.
+    pub(crate) is_host_mode: bool,
     /// The `host_ip` of each item that publishes the port. Empty if none is set.
     pub(crate) host_ips: Vec<IpAddr>,
     /// True if the port serves HTTPS but is not named `https`.
@@ -66,6 +68,7 @@ struct Draft {
     published: Option<u16>,
     range: Option<Span>,
     host_ips: Vec<IpAddr>,
+    is_host_mode: bool,
     protocol: Protocol,
     mark: Mark,
     path: String,
@@ -79,6 +82,7 @@ struct Item {
     target: Option<Span>,
     published: Option<Span>,
     host_ip: Option<IpAddr>,
+    is_host_mode: bool,
     protocol: Protocol,
 }
 
@@ -86,7 +90,7 @@ impl Item {
     /// Expands an item into ports: one per number of a target range, or else a single one. The node may choose a single
     /// port's published number from a range.
     fn drafts(self, value: &Value<'_>, log: &mut Log<'_>) -> Vec<Draft> {
-        let Self { name, app_protocol, target, published, host_ip, protocol } = self;
+        let Self { name, app_protocol, target, published, host_ip, is_host_mode, protocol } = self;
         let draft = |target, published, range| {
             let mark = value.mark();
             let path = value.path.clone();
@@ -99,6 +103,7 @@ impl Item {
                 published,
                 range,
                 host_ips: Vec::from_iter(host_ip),
+                is_host_mode,
                 protocol,
                 mark,
                 path,
@@ -216,6 +221,7 @@ fn join_addresses(drafts: Vec<Draft>) -> Vec<Draft> {
             let first = joined.get_mut(*places.entry(key).or_insert(first));
             if let Some(first) = first.filter(|first| !first.host_ips.contains(address)) {
                 first.host_ips.push(*address);
+                first.is_host_mode |= draft.is_host_mode;
                 continue;
             }
         }
@@ -246,6 +252,7 @@ fn short(value: &Value<'_>, log: &mut Log<'_>) -> Option<Item> {
         target: Some(target?),
         published: published?,
         host_ip: host_ip?,
+        is_host_mode: false,
         protocol: protocol?,
     })
 }
@@ -265,7 +272,15 @@ fn long(value: &Value<'_>, context: PortContext, log: &mut Log<'_>) -> Option<It
     };
     let target = port("target", "port", log);
     let published = port("published", "published port", log);
-    let mut item = Item { name: None, app_protocol: None, target, published, host_ip: None, protocol: Protocol::Tcp };
+    let mut item = Item {
+        name: None,
+        app_protocol: None,
+        target,
+        published,
+        host_ip: None,
+        is_host_mode: false,
+        protocol: Protocol::Tcp,
+    };
     if let (Some(field), Some(Span { .. })) = (fields.get("target"), item.target.filter(|span| span.single().is_none()))
     {
         field.error(log, "'target' cannot be a range", "list each port on its own line, or use the short form");
@@ -289,7 +304,7 @@ fn long(value: &Value<'_>, context: PortContext, log: &mut Log<'_>) -> Option<It
             field.text(log, APP_PROTOCOL).and_then(|text| read_app_protocol(text, item.name.as_deref(), field, log));
     }
     if let Some(field) = fields.get("mode") {
-        mode(field, log);
+        item.is_host_mode = is_host_mode(field, log);
     }
     if item.target.is_none() && !broken && !(context.is_exec && item.name.is_some()) {
         let remedy =
@@ -326,16 +341,14 @@ fn read_app_protocol(text: &str, name: Option<&str>, value: &Value<'_>, log: &mu
     Some(text.into())
 }
 
-fn mode(value: &Value<'_>, log: &mut Log<'_>) {
-    let remedy = "write mode: host, or leave it out";
-    match value.text(log, remedy) {
-        None | Some("host") => {}
-        Some("ingress") => {
-            let what = "a published port is open on the nodes that run a replica, not on every node";
-            log.warn(value.mark(), &value.path, what, "reach the service by its name, and write mode: host");
-        }
-        Some(other) => value.error(log, format!("{} is not a valid port mode", quoted(other)), remedy),
+/// Reads `mode`. Returns true for `host`.
+fn is_host_mode(value: &Value<'_>, log: &mut Log<'_>) -> bool {
+    let remedy = "write ingress (the default) or host";
+    let mode = value.text(log, remedy);
+    if let Some(other) = mode.filter(|mode| !matches!(*mode, "host" | "ingress")) {
+        value.error(log, format!("{} is not a valid port mode", quoted(other)), remedy);
     }
+    mode == Some("host")
 }
 
 /// Publishes a port of a container on the host network at its target, since no port mapping exists there. Logs an error
@@ -432,7 +445,9 @@ fn default_name(draft: &Draft, single: bool, context: PortContext, taken: &UsedN
 
 /// Builds the final port. A host process has no port mapping, so its target must equal its published port.
 fn finish(draft: Draft, name: String, context: PortContext, log: &mut Log<'_>) -> Option<Port> {
-    let Draft { app_protocol, target: written, published, range, mut host_ips, protocol, mark, path, .. } = draft;
+    let Draft {
+        app_protocol, target: written, published, range, mut host_ips, is_host_mode, protocol, mark, path, ..
+    } = draft;
     let error = match (context.is_exec, written, published) {
         (false, ..) => None,
         (true, Some(target), _) if range.is_some() => Some((
@@ -459,7 +474,7 @@ fn finish(draft: Draft, name: String, context: PortContext, log: &mut Log<'_>) -
         host_ips.clear();
     }
     let spec = PortSpec { name, target, published, protocol };
-    Some(Port { spec, written, range, is_local, host_ips, is_https, mark, path })
+    Some(Port { spec, written, range, is_local, is_host_mode, host_ips, is_https, mark, path })
 }
 
 /// Reads `x-dunlin.ports`: the range for all ports whose published number the node chooses.

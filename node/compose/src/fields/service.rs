@@ -16,6 +16,7 @@ use super::depends::Dependencies;
 use super::networks::Networks;
 use super::placement::RulePlaces;
 use super::ports::{Port, PortContext, Span, address_constraints, expose, host_ips, ports, service_range};
+use super::publish::cluster_ports;
 use super::volumes::{self, Declarations};
 use super::{deploy, dns_ttl, environment, health, job, labels, limits, placement, rollout, schedule, workload};
 use crate::diagnostic::Log;
@@ -117,9 +118,11 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
         return None;
     }
     limits::check_against_limits(&fields, &spec, log);
-    let service = Service { mode: deploy.mode, spec };
+    let mut service = Service { mode: deploy.mode, spec };
+    service.spec.cluster_ports =
+        cluster_ports(&service, &ports, dunlin_fields.as_ref().and_then(|f| f.get("publish")), log);
     check_majority(dunlin_fields.as_ref(), &service, &rollout, log);
-    check_start_first(deploy_fields.as_ref(), &service, &rollout, log);
+    check_start_first(deploy_fields.as_ref(), &service, &ports, &rollout, log);
     Some(ParsedService { service, has_count: deploy.has_count, ports, rollout, places })
 }
 
@@ -219,16 +222,23 @@ fn check_majority(fields: Option<&Fields<'_>>, service: &Service, rollout: &Roll
     }
 }
 
-/// Refuses `start-first` for a global service with a published port: old and new replica would need the same host port.
-fn check_start_first(deploy: Option<&Fields<'_>>, service: &Service, rollout: &RolloutPolicy, log: &mut Log<'_>) {
-    if service.mode != Mode::Global || service.spec.ports.iter().all(|port| port.published.is_none()) {
+/// Refuses `start-first` for a global service with a port that the old and the new replica cannot both have.
+fn check_start_first(
+    deploy: Option<&Fields<'_>>,
+    service: &Service,
+    ports: &[Port],
+    rollout: &RolloutPolicy,
+    log: &mut Log<'_>,
+) {
+    let shared = ports.iter().filter(|port| port.may_be_floating()).count() + service.spec.cluster_ports.len();
+    if service.mode != Mode::Global || ports.iter().filter(|port| port.spec.published.is_some()).count() == shared {
         return;
     }
     for (key, policy) in [("update_config", &rollout.update), ("rollback_config", &rollout.rollback)] {
         let fields = deploy.and_then(|f| f.get(key)).and_then(|v| Fields::read_quietly(&schema::UPDATE, v));
         let stated = fields.as_ref().and_then(|fields| fields.get("order"));
         if let Some(at) = stated.filter(|_| policy.order == UpdateOrder::StartFirst) {
-            let what = "start-first is impossible for a global service with a published port: the port is in use";
+            let what = "start-first is impossible for a global service whose port is open on its own host only";
             at.error(log, what, "write stop-first, or leave the published port out");
         }
     }

@@ -219,3 +219,45 @@ fn host_ip_sets_port_addresses_and_constrains_node() {
     }
     assert_eq!(process("ports: ['0.0.0.0:80:80']"), process("ports: ['80:80']"), "a process binds by itself");
 }
+
+#[test]
+fn fixed_ports_of_a_container_without_a_host_address_are_cluster_ports() {
+    let indexes = |service: Service| service.spec.cluster_ports.iter().map(|it| it.port).collect::<Vec<_>>();
+    let mixed = "ports: ['80:80', '81', '82-83:82', '127.0.0.1:84:84', '10.0.0.1:85:85', '[::]:86:86', '53:53/udp']";
+    assert_eq!(indexes(image(mixed)), [0, 5, 6]);
+    let modes = "ports: [{target: 80, published: 80, mode: host}, {target: 81, published: 81, mode: ingress}]";
+    assert_eq!(indexes(image(modes)), [1]);
+    assert_eq!(indexes(process("ports: ['80:80']")), []);
+    for other in ["x-dunlin: {publish: host}", "network_mode: host", "deploy: {mode: replicated-job}"] {
+        assert_eq!(indexes(image(&format!("ports: ['80:80']\n{other}"))), [], "{other}");
+    }
+    let internal = "services: {s: {image: i, ports: ['80:80'], networks: [n]}}\nnetworks: {n: {internal: true}}";
+    assert!(parse_ok(internal).services.values().all(|service| service.spec.cluster_ports.is_empty()));
+}
+
+#[test]
+fn publish_sets_the_scope_or_is_reported() {
+    use dunlin_gossip::model::PublishScope::{Private, Public, Subnet};
+    for (value, scope) in [("subnet", Subnet), ("private", Private), ("public", Public)] {
+        let spec = image(&format!("ports: ['80:80']\nx-dunlin: {{publish: {value}}}")).spec;
+        assert_eq!(spec.cluster_ports[0].scope, scope);
+    }
+    let text = |body: &str| problems(&wrap(&format!("image: i\n{body}")));
+    let invalid = text("ports: ['80:80']\nx-dunlin: {publish: all}");
+    assert!(invalid.contains("'all' is not a valid value of 'publish'"), "{invalid}");
+    let unused = text("ports: ['80']\nx-dunlin: {publish: public}");
+    assert!(unused.contains("'publish' has no effect on any port of this service"), "{unused}");
+}
+
+#[test]
+fn ports_that_replicas_can_share_cause_no_contradiction() {
+    for port in ["80:80", "10.0.0.51:80:80"] {
+        let global = "deploy: {mode: global, update_config: {order: start-first}}";
+        let one_node = "deploy: {replicas: 2, placement: {constraints: ['node.hostname == a']}}";
+        for deploy in [global, one_node] {
+            assert_eq!(problems(&wrap(&format!("image: i\nports: ['{port}']\n{deploy}"))), "");
+        }
+    }
+    let apart = "services: {a: {image: i, ports: ['80:80']}, b: {image: i, ports: ['10.0.0.51:80:80']}}";
+    assert_eq!(problems(apart), "");
+}

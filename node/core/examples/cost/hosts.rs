@@ -1,13 +1,13 @@
 //! Fixtures for the example `cost` and the benchmarks: loaded hosts and running clusters. This module measures no time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    DriverKind, Mode, NodeHeader, NodeName, Platform, Protocol, ReplicaKey, Resources, Service, ServiceKey,
-    ServiceName, ServiceSpec, Slot, StackName, Workload,
+    DriverKind, Mode, NodeHeader, NodeName, Platform, ReplicaKey, Resources, Service, ServiceKey, ServiceName,
+    ServiceSpec, Slot, StackName, Workload,
 };
 use dunlin_placement::{Candidate, PlanInput, Room, WaitingReplica, order_key, plan, planned_owners, rank};
 
@@ -58,15 +58,15 @@ pub(crate) fn spec() -> ServiceSpec {
     ServiceSpec { reservation, ..ServiceSpec::bare(Workload::program("true")) }
 }
 
-fn candidates<'a>(hosts: &'a [Host], none: &'a BTreeSet<(Protocol, u16)>) -> Vec<Candidate<'a>> {
-    let candidate = |host: &'a Host| Candidate {
+fn candidates(hosts: &[Host]) -> Vec<Candidate<'_>> {
+    let candidate = |host: &Host| Candidate {
         node: host.id,
         header: &host.header,
         room: Room { base: host.room, ..Room::default() },
         units: &[],
         after_stops: (Room { base: host.room, ..Room::default() }, &[]),
         learnt: Resources::default(),
-        taken: none,
+        taken: dunlin_placement::HeldPorts::none(),
         services: &host.services,
         orders: dunlin_gossip::model::NodeOrders::none(),
         hash: rank::node_hash(host.id),
@@ -126,8 +126,7 @@ impl Unplaced {
 
     /// Places the replicas in the order that a node uses. Returns how many were placed.
     pub(crate) fn decide(&self, mut waiting: Vec<WaitingReplica<'_>>, by: Decide) -> usize {
-        let none = BTreeSet::new();
-        let nodes = candidates(&self.hosts, &none);
+        let nodes = candidates(&self.hosts);
         waiting.sort_by_cached_key(order_key);
         match by {
             Decide::Heads => planned_owners(&waiting, PlanInput::of(&nodes)).into_iter().flatten().count(),

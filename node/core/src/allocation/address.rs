@@ -3,17 +3,20 @@
 //! A replica with a port for other nodes is not ready while its host lacks the node's address. It restarts if it
 //! listens at a former address of the node, or on all addresses of a host that has gained a public one. Such a restart
 //! is not a failure: it counts neither for the restart policy nor for a rollout.
+//!
+//! A routed port has no binding, so it follows the host's addresses without a restart. Its replica restarts only if the
+//! node stops routing the port, and the engine has to bind it.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dunlin_gossip::model::{AllocId, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec};
+use dunlin_gossip::model::{AllocId, HealthCheck, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec};
 use dunlin_gossip::time::Instant;
 
 use super::state::Trigger;
 use super::{AddressState, OwnAllocation};
-use crate::contract::{AddressReport, AllocationEvent, Outputs};
+use crate::contract::{AddressReport, AllocationEvent, Outputs, ProbeRequest};
 use crate::engine::Node;
 
 /// Why a run has to restart.
@@ -23,24 +26,48 @@ enum Stale {
     Moved,
     /// The run listens on all addresses, which the node no longer allows.
     TooOpen,
+    /// The run has a cluster port that the node does not route and the engine has not bound.
+    Unserved,
 }
 
 impl OwnAllocation {
-    fn cluster_ports(&self) -> impl Iterator<Item = &PublishedPort> {
+    fn reachable_ports(&self) -> impl Iterator<Item = &PublishedPort> {
         self.record.ports.iter().filter(|port| port.reach == Reach::Cluster)
+    }
+
+    /// The ports for other nodes that a socket or a binding in the engine serves.
+    fn bound_ports(&self) -> impl Iterator<Item = &PublishedPort> {
+        self.reachable_ports().filter(|port| !self.record.is_routed(port))
     }
 
     /// Marks an adopted run as not ready if it started while the node had another address.
     pub(crate) fn note_address_change(&mut self, header: &NodeHeader) {
+        self.is_adopted = true;
         let has_moved = self.record.endpoint.as_ref().is_some_and(|endpoint| endpoint.node != header.service_address);
-        if has_moved && self.cluster_ports().next().is_some() {
+        if has_moved && self.bound_ports().next().is_some() {
             self.address = AddressState::Changed;
             self.record.ready = false;
         }
     }
 
+    /// The request for a health check. A routed port is probed at the container, since the node's port may lead to
+    /// another replica.
+    pub(crate) fn probe_request(&self, check: &HealthCheck, header: &NodeHeader) -> ProbeRequest {
+        let probe = check.probe.clone();
+        let timeout = check.timeout;
+        if let Probe::Http { port: name, .. } | Probe::Tcp { port: name } = &probe
+            && let Some(port) = self.record.ports.iter().find(|port| port.name == *name && self.record.is_routed(port))
+            && let Some(address) = self.record.address
+        {
+            let ports = Vec::from([PublishedPort { outer: port.inner, reach: Reach::Cluster, ..port.clone() }]);
+            return ProbeRequest { probe, ports, address: address.into(), is_at_container: true, timeout };
+        }
+        let (ports, address) = self.probe_target(&probe, header);
+        ProbeRequest { probe, ports, address, is_at_container: false, timeout }
+    }
+
     /// The ports and the address for a probe. A port whose `host_ip` excludes the usual address is probed there.
-    pub(super) fn probe_target(&self, probe: &Probe, header: &NodeHeader) -> (Vec<PublishedPort>, IpAddr) {
+    fn probe_target(&self, probe: &Probe, header: &NodeHeader) -> (Vec<PublishedPort>, IpAddr) {
         let mut ports = self.record.ports.clone();
         let endpoint = self.record.endpoint.as_ref();
         let usual = endpoint.map_or(header.service_address, |e| e.instance.unwrap_or(e.node));
@@ -57,7 +84,30 @@ impl OwnAllocation {
         (ports, usual)
     }
 
-    fn find_stale(&self, id: AllocId, spec: &ServiceSpec, report: &AddressReport) -> Option<Stale> {
+    fn has_ports_to_check(&self) -> bool {
+        self.reachable_ports().next().is_some() || self.spec().is_some_and(|spec| !spec.cluster_ports.is_empty())
+    }
+
+    /// True if nothing serves a cluster port of this run. An agent of an earlier version drops `routed` from the
+    /// record. Only an adopted run is compared with its bindings, so that an engine that hides them causes no loop.
+    fn is_unserved(&self, id: AllocId, spec: &ServiceSpec, header: &NodeHeader, report: &AddressReport) -> bool {
+        if !self.record.routed.is_empty() {
+            return self.record.address.is_none() || header.ingress.is_none();
+        }
+        let Some(bindings) = report.bindings.get(&(id, self.attempt)).filter(|_| self.is_adopted) else { return false };
+        spec.each_cluster_port().any(|(port, ..)| bindings.iter().all(|at| at.port() != port.number))
+    }
+
+    fn find_stale(
+        &self,
+        id: AllocId,
+        spec: &ServiceSpec,
+        header: &NodeHeader,
+        report: &AddressReport,
+    ) -> Option<Stale> {
+        if self.is_unserved(id, spec, header, report) {
+            return Some(Stale::Unserved);
+        }
         if spec.workload.is_on_host_network() {
             // The addresses that the program has bound are unknown, and its DUNLIN_ADDRESS is stale.
             return (self.address == AddressState::Changed && !report.is_missing).then_some(Stale::Moved);
@@ -65,7 +115,7 @@ impl OwnAllocation {
         let bindings = report.bindings.get(&(id, self.attempt))?;
         let own = report.listens_at;
         let is_at_node = |name: &str| spec.host_ips.exclusive(name).is_none() && spec.host_ips.covers(name, own);
-        self.cluster_ports().filter(|port| is_at_node(&port.name)).find_map(|port| {
+        self.bound_ports().filter(|port| is_at_node(&port.name)).find_map(|port| {
             let bound = || bindings.iter().filter(|at| at.port() == port.outer).map(SocketAddr::ip);
             let follows_node = spec.host_ips.of(&port.name).is_empty();
             if follows_node && !report.allows_wildcard && bound().any(|ip| ip == Ipv4Addr::UNSPECIFIED) {
@@ -85,7 +135,7 @@ impl Node {
         self.on_host(header, now);
         let is_running =
             |own: &OwnAllocation| matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
-        let affected = |own: &OwnAllocation| is_running(own) && !own.killing && own.cluster_ports().next().is_some();
+        let affected = |own: &OwnAllocation| is_running(own) && !own.killing && own.has_ports_to_check();
         let ids: Vec<AllocId> = self.owned.map.iter().filter(|(_, own)| affected(own)).map(|(id, _)| *id).collect();
         for id in ids {
             self.check_address(id, report, now, out);
@@ -97,8 +147,9 @@ impl Node {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let Some(spec) = own.spec() else { return };
         let is_well = own.record.phase == Phase::Healthy || (spec.health.is_none() && own.uptime.due().is_none());
-        let (state, event) = match own.find_stale(id, spec, report) {
+        let (state, event) = match own.find_stale(id, spec, &self.config.header, report) {
             Some(Stale::Moved) => (AddressState::Restarting, Some(AllocationEvent::AddressChanged { address })),
+            Some(Stale::Unserved) => (AddressState::Restarting, Some(AllocationEvent::PortUnserved)),
             Some(Stale::TooOpen) => (AddressState::Restarting, Some(AllocationEvent::WildcardClosed)),
             None if report.is_missing => (AddressState::Missing, Some(AllocationEvent::AddressLost { address })),
             None => (AddressState::Usable, None),

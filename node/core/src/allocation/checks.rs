@@ -10,7 +10,7 @@ use super::drive::shorten;
 use super::ending::describe_failed_checks;
 use super::probe::HealthChange;
 use super::state::Trigger;
-use crate::contract::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome, ProbeRequest};
+use crate::contract::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome};
 use crate::engine::Node;
 
 impl OwnAllocation {
@@ -82,10 +82,7 @@ impl Node {
             return;
         }
         self.owned.tokens += 1;
-        let (ports, address) = own.probe_target(&check.probe, &self.config.header);
-        let probe = check.probe.clone();
-        let timeout = check.timeout;
-        let trial = Box::new(ProbeRequest { probe, ports, address, timeout });
+        let trial = Box::new(own.probe_request(check, &self.config.header));
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
     }
 

@@ -288,6 +288,10 @@ impl Node {
             self.stop(id, "its revision is not known here any more", now, out);
             return;
         }
+        if !self.route_ports(id, now, out) {
+            return;
+        }
+        let Some(own) = self.owned.map.get(&id) else { return };
         let has_room = || {
             let sum = self.owned.running().plus(&held(&own.record));
             self.owned.strays.is_empty()
@@ -307,8 +311,15 @@ impl Node {
             return;
         };
         own.joined = peers;
-        let has_address = self.assign_address(id, now);
-        let Some(own) = self.owned.map.get_mut(&id).filter(|_| has_address) else { return };
+        if !self.assign_address(id, now) {
+            return;
+        }
+        let has_ports = self.bind_ports_if_outside(id, now);
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        if !has_ports {
+            own.start_at = now + LAZY_DELAY;
+            return;
+        }
         own.step(Trigger::Start);
         own.attempt = own.attempt.saturating_add(1);
         own.resends = 0;
@@ -333,6 +344,7 @@ impl Node {
             environment: environment(id, &own.record, spec, &self.config.header),
             default_variables: default_variables(&own.record, spec),
             ports: own.record.ports.clone(),
+            routed: self.owned.routed_for_start(id, own),
             host_ips: spec.host_ips.clone(),
             address: self.config.header.service_address,
             second_address: self.config.header.second_address,
@@ -461,6 +473,7 @@ impl OwnAllocation {
         self.killing = false;
         self.well = false;
         self.address = AddressState::Usable;
+        self.is_adopted = false;
     }
 }
 

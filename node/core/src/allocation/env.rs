@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
-use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, PortSpec, ServiceSpec, Workload};
+use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, PortSpec, Protocol, ServiceSpec, Workload};
 
 /// The complete environment. dunlin's variables override the specification's, except for a container's port variables:
 /// they hold the container's inner ports, and its image may expect other values under the same names.
@@ -26,8 +26,9 @@ pub(crate) fn environment(
     set("DUNLIN_ALLOC", id.to_string());
     set("DUNLIN_EPOCH", record.epoch.0.to_string());
     set("DUNLIN_ADDRESS", header.service_address.to_string());
+    let main_port = main_port(spec);
     for (index, port) in record.ports.iter().enumerate() {
-        let first = (index == 0).then(|| "PORT".to_string());
+        let first = (index == main_port).then(|| "PORT".to_string());
         for variable in first.into_iter().chain([PortSpec::variable(&port.name)]) {
             match spec.workload {
                 Workload::Exec(_) => {
@@ -65,6 +66,13 @@ pub(crate) fn environment(
         }
     }
     env
+}
+
+/// The index of the port that `PORT` names. A program that reads it expects TCP. Services without cluster ports keep
+/// the first port, because a service of an earlier version must not change before its next deploy.
+fn main_port(spec: &ServiceSpec) -> usize {
+    let first_tcp = spec.ports.iter().position(|port| port.protocol == Protocol::Tcp);
+    first_tcp.filter(|_| !spec.cluster_ports.is_empty()).unwrap_or(0)
 }
 
 /// The port variables that the specification does not set. An image's own value overrides these, as in Docker Compose.

@@ -1,4 +1,5 @@
-//! Delays the stop of a replica until clients' cached DNS answers with its address have expired.
+//! Delays the stop of a replica until clients' cached DNS answers with its address have expired, and until
+//! the nodes no longer send it the clients of its cluster ports.
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::AllocId;
@@ -12,6 +13,8 @@ use crate::engine::Node;
 const MAX_PROPAGATION: Duration = Duration::from_secs(2);
 /// The longest wait for cached answers once a drain's deadline has passed, even if their TTL is longer.
 const OVERDUE_LINGER: Duration = Duration::from_secs(1);
+/// The least time that the nodes get to take a replica out of their firewall rules, whatever its TTL. A guess.
+const RULES_DELAY: Duration = Duration::from_secs(1);
 
 impl Node {
     /// How long clients may still use an instance that is removed from DNS now: the propagation delay plus the TTL.
@@ -27,7 +30,8 @@ impl Node {
         let specs = own.spec().into_iter().chain(force.map(|force| &force.service.spec));
         let naming = specs.map(|spec| spec.naming).max_by_key(|naming| naming.ttl).unwrap_or_default();
         let most = if self.scheduler.draining().is_overdue() { OVERDUE_LINGER } else { Duration::MAX };
-        dunlin_names::stop_delay(naming).min(most) + self.propagation_delay()
+        let least = if own.record.routed.is_empty() { Duration::ZERO } else { RULES_DELAY };
+        dunlin_names::stop_delay(naming).max(least).min(most) + self.propagation_delay()
     }
 
     /// How long the last node may take to learn that an instance has left DNS.

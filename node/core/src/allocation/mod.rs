@@ -20,6 +20,7 @@ mod port_scan;
 mod probe;
 mod publish;
 mod restart;
+mod routing;
 mod shed;
 pub(crate) mod state;
 mod stray;
@@ -37,8 +38,8 @@ use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, DeviceHold, Phase, PublishedPort, Refusal, ReplicaKey, RevisionId, Service, ServiceSpec, Slot,
-    StopPolicy, WHOLE_DEVICE,
+    AllocId, Allocation, DeviceHold, Phase, Refusal, ReplicaKey, RevisionId, Service, ServiceSpec, Slot, StopPolicy,
+    WHOLE_DEVICE,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
@@ -104,6 +105,8 @@ pub(crate) struct OwnAllocation {
     pub(crate) port_scan: Option<Box<PortScan>>,
     /// Whether other nodes reach this run at its node's address.
     address: AddressState,
+    /// True if an earlier agent started this run, so that its record may not match its bindings.
+    is_adopted: bool,
     pub(crate) unhealthy_since: Option<Instant>,
     /// True while it is being stopped for a restart: it stayed unhealthy, or listens at the wrong addresses.
     pub(crate) killing: bool,
@@ -154,6 +157,7 @@ impl OwnAllocation {
             health: None,
             port_scan: None,
             address: AddressState::Usable,
+            is_adopted: false,
             unhealthy_since: None,
             killing: false,
             engine_lost_at: None,
@@ -207,13 +211,6 @@ impl OwnAllocation {
     pub(crate) fn is_to_relieve(&self, node: NodeId, alloc: AllocId, now: Instant) -> bool {
         let relieved = self.relieves.filter(|relieves| (relieves.node, relieves.alloc) == (node, alloc));
         !self.record.ready_once && relieved.is_some_and(|relieves| now < relieves.until)
-    }
-
-    fn shares_a_port(&self, other: &Self) -> bool {
-        let has = |port: &PublishedPort| {
-            other.record.ports.iter().any(|held| (held.protocol, held.outer) == (port.protocol, port.outer))
-        };
-        self.record.ports.iter().any(has)
     }
 
     /// True if it is a claim on this replica. Slots are compared first, because they are cheaper than names and usually
@@ -309,14 +306,14 @@ impl OwnAllocations {
             let others = taken.iter().filter(|other| other.unit == hold.unit).map(|other| other.milli);
             hold.milli + others.sum::<u32>() > WHOLE_DEVICE
         };
-        !running().any(|other| own.shares_a_port(other)) && !devices(own).iter().any(is_given)
+        !running().any(|other| own.needs_port_of(other)) && !devices(own).iter().any(is_given)
     }
 
     /// True if another claim on the same replica waits for this allocation's ports.
     pub(crate) fn is_waited_for(&self, id: AllocId) -> bool {
         let Some(own) = self.map.get(&id) else { return false };
         let waiting = self.map.values().filter(|other| other.record.phase == Phase::Pending);
-        waiting.filter(|other| other.record.replica == own.record.replica).any(|other| own.shares_a_port(other))
+        waiting.filter(|other| other.record.replica == own.record.replica).any(|other| other.needs_port_of(own))
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {

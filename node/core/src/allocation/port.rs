@@ -2,6 +2,7 @@
 
 use dunlin_gossip::model::{AllocId, ServiceSpec};
 use dunlin_gossip::time::Instant;
+use dunlin_placement::HeldPorts;
 
 use super::state::Trigger;
 use crate::claims::ports::choose;
@@ -19,9 +20,10 @@ impl Node {
         let is_dynamic = |spec: &&ServiceSpec| spec.ports.iter().all(|port| port.published != Some(taken));
         let Some(spec) = own.spec().filter(is_dynamic) else { return false };
         let others = self.owned.map.iter().filter(|(other, _)| **other != id);
-        let held = others.flat_map(|(_, o)| o.record.ports.iter().map(|p| (p.protocol, p.outer))).collect();
+        let held = HeldPorts::of(others.map(|(_, other)| &other.record));
         let range = &self.config.port_range;
-        let Ok(ports) = choose(spec, &own.record.replica, self.me, range, &held, &own.avoid) else {
+        let Ok(ports) = choose(spec, &own.record.replica, self.me, &self.config.header, range, &held, &own.avoid)
+        else {
             return false;
         };
         let Some(own) = self.owned.map.get_mut(&id) else { return false };

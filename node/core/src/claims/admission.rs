@@ -10,7 +10,8 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{AllocId, DeviceHold, Epoch, Phase, PublishedPort, ReplicaKey, Resources};
 use dunlin_gossip::time::{Instant, Wall};
-use dunlin_placement::{Room, device};
+use dunlin_placement::ports::routed_ports;
+use dunlin_placement::{HeldPorts, Room, device};
 
 use super::judge::has_ended;
 use super::{ports, rules};
@@ -72,9 +73,8 @@ impl NewClaim<'_> {
         let devices =
             device::choose(&spec.placing.devices, &config.header.supply, &units).ok_or(AdmitError::NoDevice)?;
         let others = cluster.owned.map.iter().filter(|(id, own)| !replaces.contains(id) && !has_ended(&own.record));
-        let taken =
-            others.flat_map(|(_, own)| own.record.ports.iter().map(|port| (port.protocol, port.outer))).collect();
-        let ports = ports::choose(spec, replica, me, &config.port_range, &taken, &BTreeSet::new());
+        let taken = HeldPorts::of(others.map(|(_, own)| &own.record));
+        let ports = ports::choose(spec, replica, me, &config.header, &config.port_range, &taken, &BTreeSet::new());
         let ports = ports.map_err(|_| AdmitError::NoPort)?;
         // A job's claim counts only if it is stamped after the deploy, and the deploying node's clock may be ahead.
         let deployed = force.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
@@ -92,7 +92,9 @@ impl NewClaim<'_> {
         wall: Wall,
     ) -> (AllocId, OwnAllocation) {
         let Self { replica, force, .. } = self;
-        let (id, record) = rules::new_claim(cluster.me, replica, force, grant.ports, grant.devices, grant.epoch, wall);
+        let (id, mut record) =
+            rules::new_claim(cluster.me, replica, force, grant.ports, grant.devices, grant.epoch, wall);
+        record.routed = routed_ports(&force.service.spec, &cluster.config.header);
         let claimed = if planted(Bug::StartedBeforeDisk) { Durability::Durable } else { Durability::Staged };
         let mut own = OwnAllocation::new(record, Some(Arc::clone(&force.service)), claimed, now);
         own.was_ready = failure::was_ready_at(cluster, replica, force.revision);

@@ -1,6 +1,5 @@
 //! Decides whether an own allocation stays, stops, or makes way for a new revision.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -12,7 +11,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Instant;
 use dunlin_placement::{
-    self as placement, Candidate, Misfit, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix,
+    self as placement, Candidate, HeldPorts, Misfit, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix,
 };
 
 use super::rules::{self, ClaimView};
@@ -349,7 +348,7 @@ fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) 
         units: &[],
         after_stops: (Room::needed(spec), &[]),
         learnt: Resources::default(),
-        taken: &BTreeSet::new(),
+        taken: HeldPorts::none(),
         services: &[],
         orders: NodeOrders::none(),
         hash: 0,

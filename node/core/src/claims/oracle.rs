@@ -14,7 +14,7 @@ use core::cmp::Reverse;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Affinity, AllocId, Allocation, Constraint, ConstraintOp, DriverKind, Epoch, NodeHeader, NodeOrders, Phase,
-    PortSpec, Protocol, PublishedPort, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot, Strategy,
+    PortSpec, Protocol, PublishedPort, Reach, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot, Strategy,
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_placement::rank::replica_hash;
@@ -120,8 +120,16 @@ fn suits(spec: &ServiceSpec, node: &Node) -> bool {
         && node.orders.taints.iter().all(is_tolerated)
 }
 
-/// The host ports of a replica: its fixed ports, and the lowest free port of each range.
-fn numbers(spec: &ServiceSpec, mut taken: BTreeSet<(Protocol, u16)>) -> Option<Vec<PublishedPort>> {
+/// Each port that the claims of a node hold, with its service.
+type Taken = Vec<((Protocol, u16), ServiceKey)>;
+
+/// The host ports of a replica: its fixed ports, and the lowest free port of each range. Histories give cluster ports
+/// only to services with one port.
+fn numbers(own: &ServiceKey, spec: &ServiceSpec, node: &Node, taken: Taken) -> Option<Vec<PublishedPort>> {
+    let is_floating = !spec.host_ips.by_port.is_empty();
+    let is_routed = !spec.cluster_ports.is_empty() && node.header.ingress.is_some();
+    let in_the_way = taken.into_iter().filter(|(_, holder)| !(is_floating || is_routed && holder == own));
+    let mut taken: BTreeSet<(Protocol, u16)> = in_the_way.map(|(port, _)| port).collect();
     let number = |(at, port): (usize, &PortSpec)| {
         let range = spec.port_ranges.iter().find(|range| range.port as usize == at);
         let (first, last) = match range {
@@ -129,7 +137,7 @@ fn numbers(spec: &ServiceSpec, mut taken: BTreeSet<(Protocol, u16)>) -> Option<V
             None => (port.published?, port.published?),
         };
         let number = (first..=last).find(|number| taken.insert((port.protocol, *number)))?;
-        Some(PublishedPort::new(port, number, false))
+        Some(PublishedPort::new(port, number, is_floating))
     };
     spec.ports.iter().enumerate().map(number).collect()
 }
@@ -140,14 +148,15 @@ impl World {
     }
 
     /// The free room, the free share of each device, and the taken ports of a node, counting only the selected claims.
-    fn left(&self, node: &Node, counts: impl Fn(&Allocation) -> bool) -> (Room, Vec<u32>, BTreeSet<(Protocol, u16)>) {
+    fn left(&self, node: &Node, counts: impl Fn(&Allocation) -> bool) -> (Room, Vec<u32>, Taken) {
         let mut room = offered(&node.header);
         let mut units = device::whole(&node.header.supply);
-        let mut ports = BTreeSet::new();
+        let mut ports = Taken::new();
         for Claim { alloc, .. } in self.claims.iter().filter(|claim| claim.node == node.id && counts(&claim.alloc)) {
             room = room.minus(&held(alloc));
             device::take(&mut units, alloc.held.as_ref().map_or(&[], |held| &held.devices));
-            ports.extend(alloc.ports.iter().map(|port| (port.protocol, port.outer)));
+            let on_node = alloc.ports.iter().filter(|port| port.reach == Reach::Cluster);
+            ports.extend(on_node.map(|port| ((port.protocol, port.outer), alloc.replica.service.clone())));
         }
         (room, units, ports)
     }
@@ -230,7 +239,7 @@ impl World {
         let all = node.header.allocatable;
         let supply = &node.header.supply;
         device::choose(&placing.devices, supply, &units)?;
-        numbers(spec, ports)?;
+        numbers(own, spec, node, ports)?;
         let unmet = self.check_rules(own, spec, node).filter(|_| room.holds(&Room::needed(spec)))?;
         // Stopping allocations count for the fit, but not for the score.
         let (room, units, _) = self.left(node, |alloc| alloc.phase.is_live());
@@ -309,11 +318,13 @@ impl World {
         let at = self.node(node).expect("the node exists");
         let (_, units, ports) = self.left(at, |_| true);
         let devices = device::choose(&spec.placing.devices, &at.header.supply, &units).expect("it fits");
-        let ports = numbers(spec, ports).expect("they are free");
+        let ports = numbers(&replica.service, spec, at, ports).expect("they are free");
+        let routed = ports::routed_ports(spec, &at.header);
         let force = &self.services[&replica.service];
         let epoch = Epoch(self.claimed);
         let (id, mut alloc) = rules::new_claim(node, replica, force, ports, devices, epoch, Wall(0));
         alloc.phase = Phase::Running;
+        alloc.routed = routed;
         self.claims.push(Claim { node, id, alloc });
         self.claimed += 1;
     }

@@ -9,41 +9,40 @@ use core::ops::RangeInclusive;
 
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Protocol, PublishedPort, RefusalReason, ReplicaKey, ServiceSpec};
-use dunlin_placement::rank;
+use dunlin_gossip::model::{NodeHeader, Protocol, PublishedPort, RefusalReason, ReplicaKey, ServiceSpec};
+use dunlin_placement::ports::is_floating_only;
+use dunlin_placement::{HeldPorts, rank};
 
 /// Chooses the ports of an allocation. Skips `held` (used by other allocations) and `avoid` (used by other programs).
 ///
 /// # Errors
-/// A fixed port is held, or a range is exhausted.
+/// A fixed port is held and cannot be shared, or a range is exhausted.
 pub fn choose(
     service: &ServiceSpec,
     replica: &ReplicaKey,
     node: NodeId,
+    header: &NodeHeader,
     range: &RangeInclusive<u16>,
-    held: &BTreeSet<(Protocol, u16)>,
+    held: &HeldPorts,
     avoid: &BTreeSet<u16>,
 ) -> Result<Vec<PublishedPort>, RefusalReason> {
-    let specs = &service.ports;
-    let mut held = held.clone();
-    let mut ports: Vec<Option<u16>> = Vec::with_capacity(specs.len());
-    for spec in specs {
-        if let Some(fixed) = spec.published
-            && !held.insert((spec.protocol, fixed))
-        {
-            return Err(RefusalReason::PortTaken(fixed));
-        }
-        ports.push(spec.published);
+    if let Some(fixed) = held.find_conflict(&replica.service, service, header) {
+        return Err(RefusalReason::PortTaken(fixed));
     }
+    let specs = &service.ports;
+    let mut chosen: BTreeSet<(Protocol, u16)> =
+        specs.iter().filter_map(|spec| Some((spec.protocol, spec.published?))).collect();
     let begin = mix(rank::replica_hash(replica), rank::node_hash(node));
     let mut out = Vec::with_capacity(specs.len());
-    for (index, (spec, fixed)) in specs.iter().zip(ports).enumerate() {
+    for (index, spec) in specs.iter().enumerate() {
         let own = service.port_range(index).map(|own| own.first..=own.last);
-        let free = |n: u16| !held.contains(&(spec.protocol, n)) && !avoid.contains(&n);
+        let free =
+            |n: u16| !held.contains((spec.protocol, n)) && !chosen.contains(&(spec.protocol, n)) && !avoid.contains(&n);
         let dynamic = || dynamic(own.as_ref().unwrap_or(range), begin, free).ok_or(RefusalReason::NoRoom);
-        let number = fixed.map_or_else(dynamic, Ok)?;
-        held.insert((spec.protocol, number));
-        out.push(PublishedPort::new(spec, number, service.is_local_port(index)));
+        let number = spec.published.map_or_else(dynamic, Ok)?;
+        chosen.insert((spec.protocol, number));
+        let is_local = service.is_local_port(index) || is_floating_only(service, index);
+        out.push(PublishedPort::new(spec, number, is_local));
     }
     Ok(out)
 }
@@ -59,8 +58,8 @@ fn dynamic(range: &RangeInclusive<u16>, begin: u64, free: impl Fn(u16) -> bool) 
 mod tests {
     use alloc::string::String;
 
+    use dunlin_gossip::model::{NodeName, PortSpec, Workload};
     use dunlin_gossip::model::{PortRange, Reach, ServiceKey, ServiceName, Slot, StackName};
-    use dunlin_gossip::model::{PortSpec, Workload};
 
     use super::*;
 
@@ -76,12 +75,16 @@ mod tests {
         PortSpec { name: String::from("http"), target: None, published, protocol: Protocol::Tcp }
     }
 
+    fn choose_beside(service: &ServiceSpec, held: &[u16], avoid: &[u16]) -> Result<Vec<PublishedPort>, RefusalReason> {
+        let header = NodeHeader::named(NodeName::new("n1").expect("a name"));
+        let mut ports = HeldPorts::default();
+        ports.add(&replica().service, held.iter().map(|n| (Protocol::Tcp, *n)));
+        choose(service, &replica(), NodeId([1; 16]), &header, &(100..=103), &ports, &avoid.iter().copied().collect())
+    }
+
     fn run(specs: &[PortSpec], held: &[u16], avoid: &[u16]) -> Result<Vec<u16>, RefusalReason> {
-        let held = held.iter().map(|n| (Protocol::Tcp, *n)).collect();
-        let avoid = avoid.iter().copied().collect();
         let service = ServiceSpec { ports: specs.to_vec(), ..ServiceSpec::bare(Workload::program("server")) };
-        choose(&service, &replica(), NodeId([1; 16]), &(100..=103), &held, &avoid)
-            .map(|ports| ports.iter().map(|p| p.outer).collect())
+        choose_beside(&service, held, avoid).map(|ports| ports.iter().map(|p| p.outer).collect())
     }
 
     #[test]
@@ -101,10 +104,7 @@ mod tests {
             local_ports: Vec::from([2]),
             ..ServiceSpec::bare(Workload::program("server"))
         };
-        let chosen = |held: &[u16]| {
-            let held = held.iter().map(|n| (Protocol::Tcp, *n)).collect();
-            choose(&service, &replica(), NodeId([1; 16]), &(100..=103), &held, &BTreeSet::new())
-        };
+        let chosen = |held: &[u16]| choose_beside(&service, held, &[]);
         let ports = chosen(&[]).expect("two are left");
         let mut numbers: Vec<u16> = ports.iter().map(|port| port.outer).collect();
         numbers.sort_unstable();

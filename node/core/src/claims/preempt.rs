@@ -38,7 +38,7 @@ impl View {
             replica: &alloc.replica,
             // Learnt reservations are released without preemption.
             room: Room { base: alloc.reservation.minus(&alloc.learnt), ..held(alloc) },
-            ports: alloc.ports.iter().map(|port| (port.protocol, port.outer)).collect(),
+            ports: dunlin_placement::ports::host_ports(alloc).collect(),
             devices: alloc.held.as_ref().map(|held| held.devices.clone()).unwrap_or_default(),
             spec: self.wanted(&alloc.replica).map(|force| &force.service.spec),
             is_stopping: alloc.phase == Phase::Stopping,

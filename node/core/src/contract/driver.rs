@@ -11,8 +11,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, DataOwner, DriverKind, HostAddresses, HostIps, PortHolder, Probe, PublishedPort, ReplicaKey, Resources,
-    ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
+    AllocId, DataOwner, DriverKind, HostAddresses, HostIps, Port, PortHolder, Probe, PublishedPort, ReplicaKey,
+    Resources, ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
@@ -97,8 +97,20 @@ pub struct ProbeRequest {
     pub ports: Vec<PublishedPort>,
     /// The address of these ports.
     pub address: IpAddr,
+    /// True if `address` is a container's own address, and not one of its host.
+    pub is_at_container: bool,
     /// How long the check may take.
     pub timeout: Duration,
+}
+
+/// A port of a container that the firewall serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RoutedPort {
+    /// The port on the node.
+    pub port: Port,
+    /// True if the start must fail while another program has the port at the node's address. False for a port of
+    /// floating addresses, and while an earlier revision of the service has it bound.
+    pub must_be_free: bool,
 }
 
 /// Everything that a driver needs to run an allocation.
@@ -122,6 +134,8 @@ pub struct StartSpec {
     pub default_variables: BTreeSet<String>,
     /// Ports, with the numbers on the node.
     pub ports: Vec<PublishedPort>,
+    /// Those of `ports` that the firewall serves. The engine must not bind them.
+    pub routed: Vec<RoutedPort>,
     /// The addresses that the file names for its ports.
     pub host_ips: HostIps,
     /// The address at which other nodes reach its ports.

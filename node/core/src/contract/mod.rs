@@ -14,7 +14,8 @@ mod wait;
 
 pub use driver::{
     AddressReport, Adopted, DataOrigin, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit, FETCH_PATIENCE,
-    FetchOutcome, HostReport, ImplicitMounts, ProbeOutcome, ProbeRequest, StartFailure, StartSpec, WrittenData,
+    FetchOutcome, HostReport, ImplicitMounts, ProbeOutcome, ProbeRequest, RoutedPort, StartFailure, StartSpec,
+    WrittenData,
 };
 pub(crate) use event::outcome_text;
 pub use event::{

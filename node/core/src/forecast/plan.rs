@@ -25,7 +25,7 @@ use super::{
 use crate::contract::Rejection;
 use crate::network;
 use crate::nodes::drain::max_parallel_moves;
-use crate::requests::validate;
+use crate::requests::{cluster_ports, validate};
 use crate::rollout::pause_warning;
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
@@ -62,6 +62,9 @@ pub fn plan(
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
 ) -> Result<Planned, Rejection> {
+    let mut services = services.clone();
+    cluster_ports::resolve(view, stack, &mut services);
+    let services = &services;
     validate::check(stack, services)?;
     let nodes = view.candidates();
     let mut warnings = Vec::new();
@@ -70,7 +73,7 @@ pub fn plan(
         warnings.extend(validate::warnings(&key, service, &nodes));
     }
     warnings.extend(network::warnings::missing_on(stack, services, &nodes));
-    warnings.extend(validate::rollouts(stack, services, policies)?);
+    warnings.extend(validate::rollouts(stack, services, policies, &nodes)?);
     let mut after = view.clone();
     let old: Vec<ServiceKey> = view.services_of(stack).map(|(key, _)| key.clone()).collect();
     let new = services.iter().map(|(name, service)| {

@@ -9,8 +9,10 @@ use core::net::IpAddr;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{DriverKind, PortSpec, Protocol, Service, ServiceKey, ServiceName, ServiceSpec, StackName};
+use dunlin_placement::ports::{HostPort, fixed_ports};
 
 use super::Move;
+use crate::requests::cluster_ports::{Ranks, claims};
 use crate::requests::contradictions::are_exclusive;
 use crate::text::{listed, node_name};
 use crate::view::View;
@@ -35,7 +37,10 @@ pub(super) fn warnings(
     let keyed = || running().map(|(name, s)| (ServiceKey { stack: stack.clone(), service: name.clone() }, &s.spec));
     let rivals = ports_of_other_stacks(view, stack);
     let public = public_addresses(view);
-    let shared = keyed().filter_map(|(key, spec)| shared_port(view, &key, spec, &rivals, changes));
+    let ranks = ranks_after(view, stack, services);
+    let shared = keyed().filter_map(|(key, spec)| {
+        lost_port(view, &key, spec, &ranks, changes).or_else(|| shared_port(view, &key, spec, &rivals, changes))
+    });
     let opened = keyed().filter_map(|(key, spec)| opened_port(view, &key, spec, &public));
     shared.chain(opened).collect()
 }
@@ -56,15 +61,42 @@ pub(super) fn closed_warning(
     })
 }
 
+/// The claims on cluster ports once these services are deployed. Services that the deploy removes have none.
+fn ranks_after(view: &View, stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Ranks {
+    let mut ranks = Ranks::default();
+    for (key, service) in view.deployed_specs().filter(|(key, _)| key.stack != *stack) {
+        ranks.add_all(key, &service.spec);
+    }
+    for (name, service) in services {
+        ranks.add_all(&ServiceKey { stack: stack.clone(), service: name.clone() }, &service.spec);
+    }
+    ranks
+}
+
+/// Warns about the first cluster port of a service that an older service has.
+fn lost_port(view: &View, key: &ServiceKey, spec: &ServiceSpec, ranks: &Ranks, changes: &[Move]) -> Option<String> {
+    let (port, floating, winner) = claims(key, spec)
+        .find_map(|(port, claim)| Some((port, claim.floating.clone(), ranks.find_winner(port, &claim)?)))?;
+    // Without a node that opens cluster ports, each service has the port on its own hosts.
+    view.nodes().values().find(|known| known.stated().is_some_and(|header| header.ingress.is_some()))?;
+    let own = planned_nodes(view, key, changes);
+    let outcome = match (floating.is_empty(), own.is_empty()) {
+        (false, _) => "at that floating address, so it gets no clients there".to_string(),
+        (true, true) => "on all nodes, so it needs a host of its own".to_string(),
+        (true, false) => format!("on all nodes, so it answers only on {}", listed(own.into_iter().collect())),
+    };
+    Some(format!("{key}: {winner} has port {port} {outcome}; use another port, or a floating address of its own"))
+}
+
 /// The services that publish each fixed port.
-type Publishers<'a> = BTreeMap<(u16, Protocol), Vec<(&'a ServiceKey, &'a ServiceSpec)>>;
+type Publishers<'a> = BTreeMap<HostPort, Vec<(&'a ServiceKey, &'a ServiceSpec)>>;
 
 fn ports_of_other_stacks<'a>(view: &'a View, stack: &StackName) -> Publishers<'a> {
     let mut publishers = Publishers::new();
     let is_running = |key: &ServiceKey| view.of_service(key).any(|(.., alloc)| alloc.phase.is_live());
     for (key, force) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
         let spec = &force.service.spec;
-        for port in spec.ports.iter().filter_map(|port| Some((port.published?, port.protocol))) {
+        for port in fixed_ports(spec).map(|(_, port)| port) {
             if is_running(key) {
                 publishers.entry(port).or_default().push((key, spec));
             }
@@ -82,10 +114,10 @@ fn shared_port(
     rivals: &Publishers<'_>,
     changes: &[Move],
 ) -> Option<String> {
-    let (number, protocol, rival) = spec.ports.iter().find_map(|port| {
-        let mut others = rivals.get(&(port.published?, port.protocol))?.iter();
+    let (number, protocol, rival) = fixed_ports(spec).find_map(|(_, (protocol, number))| {
+        let mut others = rivals.get(&(protocol, number))?.iter();
         let (rival, _) = others.find(|(_, other)| !are_exclusive(&spec.constraints, &other.constraints))?;
-        Some((port.published?, port.protocol.as_str(), *rival))
+        Some((number, protocol.as_str(), *rival))
     })?;
     let own = planned_nodes(view, key, changes);
     let outcome = match own.is_empty() {

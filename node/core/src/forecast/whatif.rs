@@ -202,7 +202,10 @@ fn names_change(view: &View, after: &View, moves: &[Move]) -> Vec<String> {
     let placed = moves.iter().filter(|change| !change.lacks_place());
     let get: BTreeSet<&str> = placed.filter_map(|change| Some(change.replica.rsplit_once('.')?.0)).collect_set();
     let loses = |key| nodes_in_dns(view, key).count() != nodes_in_dns(after, key).count();
-    let has_port = |spec: &ServiceSpec| (0..spec.ports.len()).any(|port| !spec.is_local_port(port));
+    let has_port = |spec: &ServiceSpec| {
+        (0..spec.ports.len())
+            .any(|port| !spec.is_local_port(port) && !dunlin_placement::ports::is_floating_only(spec, port))
+    };
     let changes = view.services().iter().filter_map(|(key, force)| {
         let text = key.to_string();
         let gets = has_port(&force.service.spec) && get.contains(text.as_str());

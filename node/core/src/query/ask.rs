@@ -9,9 +9,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    AllocId, Prefer, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceSpec, StackName, VolumeName,
-};
+use dunlin_gossip::model::{AllocId, Prefer, ReplicaKey, Resources, ServiceKey, ServiceSpec, StackName, VolumeName};
+use dunlin_placement::ports::{HostPort, fixed_ports, host_ports};
 use dunlin_placement::preempt::find_victims;
 use dunlin_placement::rank::{rank, replica_hash};
 use dunlin_placement::{Candidate, ConstraintSet, Misfit, PlanLedger, Score, WaitingReplica, attribute, request_text};
@@ -227,12 +226,10 @@ fn describe_exclusion<'a>(
 
 /// The replica that holds a port that the specification needs on a node.
 fn holder(view: &View, node: NodeId, spec: &ServiceSpec, port: u16) -> Option<String> {
-    let is_wanted = |held: &PublishedPort| {
-        held.outer == port && spec.ports.iter().any(|p| p.published == Some(port) && p.protocol == held.protocol)
-    };
+    let is_wanted = |held: HostPort| held.1 == port && fixed_ports(spec).any(|(_, wanted)| wanted == held);
     let known = view.nodes().get(&node)?;
     let mut all = known.allocations.values().filter(|alloc| alloc.holds_resources());
-    all.find(|alloc| alloc.ports.iter().any(is_wanted)).map(|alloc| replica_text(view, &alloc.replica))
+    all.find(|alloc| host_ports(alloc).any(is_wanted)).map(|alloc| replica_text(view, &alloc.replica))
 }
 
 /// Describes a node's actual value for the first constraint that it violates.

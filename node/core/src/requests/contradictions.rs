@@ -127,8 +127,7 @@ fn check_replica_count(name: &ServiceName, service: &Service, stack: Stack<'_>, 
     let (spec, Mode::Replicated(replicas)) = (&service.spec, service.mode) else { return };
     let Some((nodes, which)) = most_nodes(spec).filter(|(nodes, _)| *nodes > 0) else { return };
     let per_node = spec.placing.max_per_node.map(|most| (most, Part::PerNode, "max_replicas_per_node"));
-    let fixed = spec.ports.iter().position(|port| port.published.is_some());
-    let fixed = fixed.map(|number| (1, Part::Port(number), "a published port"));
+    let fixed = placement::ports::find_exclusive_port(spec).map(|number| (1, Part::Port(number), "a published port"));
     let alone = |affinity: &Affinity| {
         affinity.anti && affinity.weight.is_none() && affinity.label.is_none() && stack.is_meant(affinity, name)
     };

@@ -2,6 +2,7 @@
 //! nothing.
 
 pub(crate) mod ack;
+pub mod cluster_ports;
 pub mod contradictions;
 pub(crate) mod merge;
 pub(crate) mod newer_fields;
@@ -273,7 +274,8 @@ impl Node {
         options: &DeployOptions,
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
-        let (services, idle) = self.keep_replicas(stack, services, options);
+        let (mut services, idle) = self.keep_replicas(stack, services, options);
+        cluster_ports::resolve(&self.view, stack, &mut services);
         let services = &services;
         let removals = self.check_replacement(stack, services, options)?;
         let mut warnings = forecast::plan(&self.view, &self.voters().voters, stack, services, policies)?.warnings;

@@ -17,7 +17,7 @@ use crate::contract::{Reply, ServiceRejection, StackRejection, UNNAMED_RUN};
 use crate::engine::Node;
 use crate::forecast;
 use crate::lease;
-use crate::requests::validate;
+use crate::requests::{cluster_ports, validate};
 use crate::snapshot::Batch;
 
 /// How many ended, unnamed runs a stack keeps, so that users can see their results. The number is a guess.
@@ -53,6 +53,8 @@ impl Node {
             return Err(StackRejection::Full { stack: stack.clone(), count: all.len() }.into());
         }
         all.insert(key.service.clone(), service.clone());
+        cluster_ports::resolve(&self.view, stack, &mut all);
+        let service = all.get(&key.service).unwrap_or(service);
         let warnings = forecast::warnings_of(&self.view, &self.voters().voters, key, &all)?;
         lease::admit::check(stack, &all)?;
         let stamp = self.snapshot().stamp(wall);

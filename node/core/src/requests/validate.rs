@@ -16,7 +16,7 @@ use dunlin_gossip::model::{
     StartCondition, UpdateOrder, Workload,
 };
 use dunlin_gossip::time::Duration;
-use dunlin_placement::{self as placement, Candidate, Misfit, WaitingReplica, device};
+use dunlin_placement::{self as placement, Candidate, HeldPorts, Misfit, WaitingReplica, device};
 
 use crate::contract::{Rejection, StackRejection};
 use crate::jobs::cron::{Dates, is_ever_due};
@@ -68,6 +68,7 @@ pub(crate) fn rollouts(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
+    nodes: &[Candidate<'_>],
 ) -> Result<Vec<String>, Rejection> {
     let canaries = |(name, policy): (&ServiceName, &RolloutPolicy)| {
         let key = key_of(stack, name);
@@ -83,10 +84,9 @@ pub(crate) fn rollouts(
     let starts_first =
         |policy: &RolloutPolicy| [policy.update.order, policy.rollback.order].contains(&UpdateOrder::StartFirst);
     let orders = |(name, policy): (&ServiceName, &RolloutPolicy)| {
-        let is_held = services.get(name).is_some_and(|service| {
-            service.mode == Mode::Global && service.spec.ports.iter().any(|port| port.published.is_some())
-        });
-        (starts_first(policy) && is_held).then(|| StackRejection::GlobalStartsFirst { key: key_of(stack, name) })
+        let key = key_of(stack, name);
+        let service = services.get(name).filter(|service| service.mode == Mode::Global && starts_first(policy))?;
+        binds_a_port(&key, &service.spec, nodes).then_some(StackRejection::GlobalStartsFirst { key })
     };
     Rejection::check(policies.iter().filter_map(canaries).chain(policies.iter().filter_map(orders)))?;
     let has_data = |name: &ServiceName| services.get(name).is_some_and(|s| s.spec.data(stack).next().is_some());
@@ -95,6 +95,13 @@ pub(crate) fn rollouts(
         format!("{stack}/{name} has its data in a volume, so a replica's old process stops before the new one starts")
     };
     Ok(stop_first.map(warning).collect())
+}
+
+/// True if a replica would have a fixed port to itself on some node that can run it.
+fn binds_a_port(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>]) -> bool {
+    let binds_all = |node: &Candidate<'_>| node.header.ingress.is_none() && fits_empty(key, spec, node);
+    placement::ports::find_exclusive_port(spec).is_some()
+        || (!spec.cluster_ports.is_empty() && nodes.iter().any(binds_all))
 }
 
 /// Checks a number of replicas.
@@ -272,7 +279,7 @@ fn warn_if_unplaceable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<
 
 /// Why a service could not run on a node even if the node were empty.
 fn misfit_on(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'_>) -> Option<Misfit> {
-    let free = BTreeSet::new();
+    let free = HeldPorts::default();
     let units = device::whole(&node.header.supply);
     let empty = Candidate { room: view::offered(node.header), units: &units, taken: &free, services: &[], ..*node };
     let replica = ReplicaKey { service: key.clone(), slot: Slot::Node(node.node) };

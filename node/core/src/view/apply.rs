@@ -395,6 +395,13 @@ impl View {
         all.take_while(move |(key, _)| key.stack == *stack).map(|(key, r)| (key, &r.value, r.hlc))
     }
 
+    /// Every specification that is staged, written or in force. A service's newest one comes first.
+    pub(crate) fn deployed_specs(&self) -> impl Iterator<Item = (&ServiceKey, &Arc<Service>)> {
+        let written = self.registers.iter().map(|(key, register)| (key, &register.value));
+        let in_force = self.services.iter().map(|(key, force)| (key, &force.service));
+        self.all_staged().chain(written).chain(in_force)
+    }
+
     fn apply_token(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
         let Some(bytes) = id.key.first_chunk::<8>() else { return Change::Unreadable };
         let token_id = TokenId(u64::from_be_bytes(*bytes));

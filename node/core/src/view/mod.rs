@@ -448,7 +448,7 @@ impl View {
                 counts(old) == counts(new)
                     && old.held == new.held
                     && old.relieves == new.relieves
-                    && old.ports == new.ports
+                    && (&old.ports, &old.routed) == (&new.ports, &new.routed)
                     && old.replica == new.replica
             }
             (None, _) | (Some(_), None) => false,

@@ -1,6 +1,5 @@
 //! The view of one node. Its free resources are computed from its claims and never published.
 
-use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Deref;
@@ -8,9 +7,9 @@ use core::ops::Deref;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Protocol, ReplicaKey, Resources, ServiceKey, Slot};
+use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, ReplicaKey, Resources, ServiceKey, Slot};
 use dunlin_gossip::small_map::SmallMap;
-use dunlin_placement::{Room, device, rank};
+use dunlin_placement::{HeldPorts, Room, device, ports, rank};
 
 use super::View;
 
@@ -74,7 +73,7 @@ pub struct NodeView {
     pub(super) units: Vec<u32>,
     /// The free capacity of each device once the stopping allocations have exited.
     pub(super) units_soon: Vec<u32>,
-    pub(super) taken: BTreeSet<(Protocol, u16)>,
+    pub(super) taken: HeldPorts,
     /// The number of live allocations of each service, ordered by service.
     pub(super) services: Vec<(ServiceKey, u32)>,
     pub(super) hash: u64,
@@ -93,7 +92,7 @@ impl NodeView {
             staying: Room::default(),
             units: Vec::new(),
             units_soon: Vec::new(),
-            taken: BTreeSet::new(),
+            taken: HeldPorts::default(),
             services: Vec::new(),
             hash: rank::node_hash(node),
             weight: 1,
@@ -105,7 +104,7 @@ impl NodeView {
         (self.reserved, self.learnt, self.staying) = Default::default();
         self.units = self.header.as_ref().map(|h| device::whole(&h.supply)).unwrap_or_default();
         self.units_soon.clone_from(&self.units);
-        self.taken.clear();
+        self.taken = HeldPorts::default();
         self.services.clear();
         let skipped = usize::from(planted(Bug::RoomOffByOne));
         for alloc in self.allocations.values().filter(|a| a.holds_resources()).skip(skipped) {
@@ -114,7 +113,7 @@ impl NodeView {
             self.reserved = self.reserved.plus(&room);
             self.learnt = self.learnt.plus(&alloc.learnt);
             device::take(&mut self.units, devices);
-            self.taken.extend(alloc.ports.iter().map(|p| (p.protocol, p.outer)));
+            self.taken.add(&alloc.replica.service, ports::host_ports(alloc));
             if alloc.phase.is_live() {
                 self.staying = self.staying.plus(&room);
                 device::take(&mut self.units_soon, devices);

@@ -12,15 +12,20 @@ use super::{overlaps, required_addresses, sockets};
 pub(crate) async fn name_holder(engine: &Engine, spec: &StartSpec, failure: StartFailure) -> StartFailure {
     let StartFailure::PortTaken(number, None) = failure else { return failure };
     for port in spec.ports.iter().filter(|port| port.outer == number) {
-        if let Some(holder) = find(engine, spec, port).await {
+        if let Some(holder) = find_at(engine, spec, port, required_addresses(spec, port)).await {
             return StartFailure::PortTaken(number, Some(holder));
         }
     }
     failure
 }
 
-async fn find(engine: &Engine, spec: &StartSpec, port: &PublishedPort) -> Option<PortHolder> {
-    let addresses = required_addresses(spec, port);
+/// The holder of a port at one of these addresses.
+pub(super) async fn find_at(
+    engine: &Engine,
+    spec: &StartSpec,
+    port: &PublishedPort,
+    addresses: Vec<IpAddr>,
+) -> Option<PortHolder> {
     let protocol = port.protocol;
     let number = port.outer;
     // Ask the engine first: for a container's port, `/proc` shows only a process of the engine.

@@ -254,6 +254,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
         ports: Vec::new(),
         address: Ipv4Addr::LOCALHOST.into(),
         second_address: None,
+        routed: Vec::new(),
         network_address: None,
         host_ips: Default::default(),
         limits: Resources::default(),

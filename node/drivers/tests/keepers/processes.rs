@@ -181,7 +181,7 @@ impl Host {
     async fn probe(&mut self, token: u64, script: &str, timeout: Duration) -> ProbeOutcome {
         let probe = Probe::Command(["/bin/sh", "-c", script].map(String::from).to_vec());
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let trial = Box::new(ProbeRequest { probe, ports: Vec::new(), address, timeout });
+        let trial = Box::new(ProbeRequest { probe, ports: Vec::new(), address, is_at_container: false, timeout });
         self.drivers.command(DriverCommand::Probe { alloc: alloc(), token, trial });
         match self.event().await {
             DriverEvent::Probed { alloc: by, token: of, outcome } if (by, of) == (alloc(), token) => outcome,
@@ -217,6 +217,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         alloc: alloc(),
         attempt,
         second_address: None,
+        routed: Vec::new(),
         network_address: None,
         host_ips: Default::default(),
         labels: BTreeMap::new(),
@@ -512,7 +513,7 @@ async fn hanging_probes_do_not_block_others() {
     let ask = |token, probe, timeout| {
         let ports = vec![port.clone()];
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let trial = Box::new(ProbeRequest { probe, ports, address, timeout });
+        let trial = Box::new(ProbeRequest { probe, ports, address, is_at_container: false, timeout });
         host.drivers.command(DriverCommand::Probe { alloc: alloc(), token, trial });
     };
     for token in 1..=64 {

@@ -6,48 +6,34 @@
 
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::ServiceSpec;
+use dunlin_gossip::model::{ServiceKey, ServiceSpec};
 
-use super::super::filter::{Candidate, Misfit, Port, exhausted_range, fixed_ports, numbers};
+use super::super::filter::{Candidate, Misfit, numbers, port_misfit};
+use super::super::ports::{HeldPorts, HostPort};
 
-/// The ports and devices that a plan has assigned or freed on a candidate.
+/// The ports and devices of a candidate, after the plan's assignments.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Assignments {
-    /// Ports that the plan has assigned.
-    ports: Vec<Port>,
-    /// Ports that were held before the plan, and that it has freed.
-    freed: Vec<Port>,
+    /// The held ports. None until the plan assigns or frees one.
+    ports: Option<HeldPorts>,
     /// The free share of each device. None until the plan changes one.
     pub(super) units: Option<Vec<u32>>,
 }
 
 impl Assignments {
-    fn holds(&self, candidate: &Candidate<'_>, port: &Port) -> bool {
-        self.ports.contains(port) || (candidate.taken.contains(port) && !self.freed.contains(port))
-    }
-
     /// Assigns the ports of one replica.
-    pub(super) fn assign_ports(&mut self, spec: &ServiceSpec, candidate: &Candidate<'_>) {
-        let assigned = numbers(spec, |port| self.holds(candidate, port));
-        self.ports.extend(assigned);
+    pub(super) fn assign_ports(&mut self, service: &ServiceKey, spec: &ServiceSpec, candidate: &Candidate<'_>) {
+        let held = self.ports.get_or_insert_with(|| candidate.taken.clone());
+        held.add(service, numbers(spec, held));
     }
 
-    /// Frees these ports.
-    pub(super) fn free_ports(&mut self, ports: impl Iterator<Item = Port>) {
-        for port in ports {
-            match self.ports.iter().position(|held| *held == port) {
-                Some(at) => {
-                    self.ports.swap_remove(at);
-                }
-                None => self.freed.push(port),
-            }
-        }
+    /// Frees the ports of one replica.
+    pub(super) fn free_ports(&mut self, service: &ServiceKey, ports: &[HostPort], candidate: &Candidate<'_>) {
+        self.ports.get_or_insert_with(|| candidate.taken.clone()).remove(service, ports);
     }
 
     /// The misfit if a fixed port of a specification is taken or one of its ranges is exhausted.
-    pub(super) fn misfit(&self, spec: &ServiceSpec, candidate: &Candidate<'_>) -> Option<Misfit> {
-        let held = fixed_ports(spec).find(|port| self.holds(candidate, port));
-        let held = held.map(|(_, port)| Misfit::PortTaken(port));
-        held.or_else(|| exhausted_range(spec, candidate, &self.ports, &self.freed))
+    pub(super) fn misfit(&self, service: &ServiceKey, spec: &ServiceSpec, candidate: &Candidate<'_>) -> Option<Misfit> {
+        port_misfit(service, spec, candidate.header, self.ports.as_ref().unwrap_or(candidate.taken))
     }
 }

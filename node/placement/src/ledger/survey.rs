@@ -51,7 +51,7 @@ impl<'a> PlanLedger<'a> {
         summary.left = summary.left.plus(&tenant.room);
         self.demands.clear_indexes();
         let taken = self.taken.entry(index).or_default();
-        taken.free_ports(tenant.ports.iter().copied());
+        taken.free_ports(&tenant.replica.service, &tenant.ports, candidate);
         device::release(taken.units.get_or_insert_with(|| candidate.units.to_vec()), &tenant.devices);
         let service = self.service_id(&tenant.replica.service);
         self.count_removed(service, index, &tenant.replica.service);

@@ -65,10 +65,8 @@ impl<'a> Cluster<'a> {
     /// Places all tasks in order. Each batch of `in_flight` decisions uses the same view, so a node may refuse a task,
     /// which is then retried.
     pub(super) fn offer_all(&mut self, in_flight: usize) {
-        let none = BTreeSet::new();
         let left = self.left.clone();
-        let candidates: Vec<Candidate<'_>> =
-            (0..self.hosts.len()).map(|at| candidate(self.hosts, &left, at, &none)).collect();
+        let candidates: Vec<Candidate<'_>> = (0..self.hosts.len()).map(|at| candidate(self.hosts, &left, at)).collect();
         let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: self.mix }).with_k(self.ranking.k);
         let mut open: VecDeque<(usize, u32)> = (0..self.tasks.len()).map(|task| (task, 0)).collect();
         while !open.is_empty() {
@@ -117,10 +115,9 @@ impl<'a> Cluster<'a> {
 
     /// Places the waiting tasks in the order that real nodes use.
     fn place_waiting(&mut self, without: Option<usize>) {
-        let none = BTreeSet::new();
         let here: Vec<usize> = (0..self.hosts.len()).filter(|at| Some(*at) != without).collect();
         let left = self.left.clone();
-        let candidates: Vec<Candidate<'_>> = here.iter().map(|at| candidate(self.hosts, &left, *at, &none)).collect();
+        let candidates: Vec<Candidate<'_>> = here.iter().map(|at| candidate(self.hosts, &left, *at)).collect();
         let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: self.mix }).with_k(self.ranking.k);
         let mut waiting: Vec<usize> = (0..self.tasks.len()).filter(|at| self.at.get(*at) == Some(&None)).collect();
         waiting.sort_by_cached_key(|at| self.tasks.get(*at).map(|task| order_key(&task.waiting())));
@@ -214,12 +211,7 @@ impl<'a> Task<'a> {
     }
 }
 
-fn candidate<'t>(
-    hosts: &'t [Host],
-    left: &'t [FreeCapacity],
-    at: usize,
-    none: &'t BTreeSet<(dunlin_gossip::model::Protocol, u16)>,
-) -> Candidate<'t> {
+fn candidate<'t>(hosts: &'t [Host], left: &'t [FreeCapacity], at: usize) -> Candidate<'t> {
     let host = &hosts[at];
     let left = &left[at];
     Candidate {
@@ -229,7 +221,7 @@ fn candidate<'t>(
         units: &left.units,
         after_stops: (left.room, &left.units),
         learnt: Resources::default(),
-        taken: none,
+        taken: dunlin_placement::HeldPorts::none(),
         services: &[],
         orders: dunlin_gossip::model::NodeOrders::none(),
         hash: host.hash,

@@ -55,7 +55,7 @@ impl Node {
         self.owned.tokens += 1;
         let probe = Probe::Tcp { port: port.name.clone() };
         let ports = [port].into();
-        let trial = Box::new(ProbeRequest { probe, ports, address, timeout: PROBE_TIMEOUT });
+        let trial = Box::new(ProbeRequest { probe, ports, address, is_at_container: false, timeout: PROBE_TIMEOUT });
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
     }
 }

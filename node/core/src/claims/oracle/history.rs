@@ -5,8 +5,9 @@ use alloc::sync::Arc;
 
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{
-    DeviceGroup, DeviceRequest, Drain, ExtraCapacity, ExtraResources, Mode, NodeName, PortRange, Preemptible,
-    RefusalReason, Resources, Service, ServiceName, Skew, StackName, Strategy, Taint, Toleration, Workload,
+    ClusterPort, DeviceGroup, DeviceRequest, Drain, ExtraCapacity, ExtraResources, Mode, NodeName, PortRange,
+    Preemptible, RefusalReason, Resources, Service, ServiceName, Skew, StackName, Strategy, Taint, Toleration,
+    Workload,
 };
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::Duration;
@@ -52,6 +53,7 @@ fn random_node(n: u8, rng: &mut Rng) -> NodeHeader {
     let name = NodeName::new(&alloc::format!("n{n}")).unwrap();
     let mut header = NodeHeader { name, ..crate::test_node::header() };
     header.labels.insert("disk".into(), if n.is_multiple_of(2) { "ssd" } else { "hdd" }.into());
+    header.ingress = (!n.is_multiple_of(3)).then(Default::default);
     let size = 1 + rng.below(4);
     header.allocatable = Resources { cpu_milli: 2_000 * size, memory_bytes: (4 + rng.below(3) * 4) << 30 };
     if rng.below(4) > 0 {
@@ -104,6 +106,13 @@ fn random_spec(rng: &mut Rng) -> ServiceSpec {
     let placing = &mut spec.placing;
     match rng.below(6) {
         0 => spec.ports.push(http),
+        2 => {
+            spec.cluster_ports.push(ClusterPort { port: 0, scope: Default::default(), rank: 0 });
+            if rng.below(4) == 0 {
+                spec.host_ips.by_port.insert(http.name.clone(), vec![[10, 0, 0, 51].into()]);
+            }
+            spec.ports.push(http);
+        }
         1 => {
             let port = |_| PortSpec { published: None, ..http.clone() };
             spec.ports.extend((0..=few).map(port));

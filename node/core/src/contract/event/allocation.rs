@@ -29,6 +29,8 @@ coded_enum! {
         "address-changed" => AddressChanged { address: IpAddr },
         /// The replica restarts because it may no longer listen on all addresses.
         "wildcard-closed" => WildcardClosed,
+        /// The replica restarts because neither the firewall nor the engine serves one of its ports.
+        "port-unserved" => PortUnserved,
         /// The replica is not ready because its host lacks the node's address.
         "address-lost" => AddressLost { address: IpAddr },
         /// The replica waits for the container engine to come back.
@@ -50,6 +52,7 @@ impl AllocationEvent {
             | Self::FailedForGood { .. }
             | Self::AddressChanged { .. }
             | Self::WildcardClosed
+            | Self::PortUnserved
             | Self::AddressLost { .. }
             | Self::EngineLost { .. } => NoticeLevel::Warn,
         }
@@ -66,6 +69,7 @@ impl fmt::Display for AllocationEvent {
             Self::FailedForGood { detail } => write!(f, "failed permanently: {detail}"),
             Self::AddressChanged { address } => write!(f, "restarts to listen at {address}"),
             Self::WildcardClosed => f.write_str("restarts to stop listening on all addresses"),
+            Self::PortUnserved => f.write_str("restarts to publish its ports again"),
             Self::AddressLost { address } => write!(f, "its host has lost the address {address}"),
             Self::EngineLost { patience } => {
                 write!(f, "waits up to {} s for the container engine to come back", patience.as_secs())

@@ -64,7 +64,7 @@ rejections! {
             TooManyCanaries { key: ServiceKey, count: u32, replicas: u32 } =>
                 error("{key}: {count} canaries of {replicas} replicas") remedy("use fewer canaries or more replicas"),
             GlobalStartsFirst { key: ServiceKey } =>
-                error("{key}: a global service with a published port cannot start first: the old one holds the port")
+                error("{key}: a global service cannot start first where the old replica holds its published port")
                 remedy("use order: stop-first"),
             JobInWave { key: ServiceKey } =>
                 error("{key}: a job cannot run in a first wave, because its effects cannot be undone")

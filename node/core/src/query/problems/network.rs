@@ -90,7 +90,7 @@ pub(in crate::query) fn describe_reach(node: &Node, at: NodeId, alloc: &Allocati
             return Some("its host cannot update the service network; `dunlin doctor` there says why".to_string());
         }
     }
-    if faults.lacks_engine_rules && !alloc.ports.is_empty() && is_behind_engine(view, alloc) {
+    if faults.lacks_engine_rules && alloc.ports.len() > alloc.routed.len() && is_behind_engine(view, alloc) {
         return Some("its ports may not work: Docker has lost its firewall rules; restart Docker there".to_string());
     }
     let relayed = name_live(view, &faults.relayed).filter(|_| alloc.address.is_some())?;

@@ -1,6 +1,6 @@
 //! Converts published ports to and from the engine's API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use bollard::models::{ContainerSummary, PortBinding, PortMap, PortSummary};
@@ -17,13 +17,17 @@ impl Engine {
     ///
     /// # Errors
     /// A port is taken at one of its required addresses, or the host lacks that address.
-    pub(super) fn port_map(&self, spec: &StartSpec) -> Result<PortMap, StartFailure> {
+    pub(super) async fn port_map(&self, spec: &StartSpec) -> Result<PortMap, StartFailure> {
+        ports::check_routed(self, spec).await?;
         let mut bindings = PortMap::new();
         for (port, addresses) in ports::publish(spec, self.publish_on)? {
-            let key = format!("{}/{}", port.inner, port.protocol.as_str());
             let binding =
                 |ip: IpAddr| PortBinding { host_ip: Some(ip.to_string()), host_port: Some(port.outer.to_string()) };
-            bindings.entry(key).or_default().get_or_insert_default().extend(addresses.into_iter().map(binding));
+            bindings
+                .entry(port_key(port))
+                .or_default()
+                .get_or_insert_default()
+                .extend(addresses.into_iter().map(binding));
         }
         Ok(bindings)
     }
@@ -70,6 +74,16 @@ impl Engine {
         label(container, "cluster") == Some(&self.cluster.to_string())
             && label(container, "node") == Some(&self.node.to_string())
     }
+}
+
+/// The engine's name of a container's port: `80/tcp`.
+fn port_key(port: &PublishedPort) -> String {
+    format!("{}/{}", port.inner, port.protocol.as_str())
+}
+
+/// The ports that a container exposes: those with a binding, and the routed ones.
+pub(super) fn exposed_ports(spec: &StartSpec) -> BTreeSet<String> {
+    spec.ports.iter().filter(|_| !spec.workload.is_on_host_network()).map(port_key).collect()
 }
 
 fn label<'a>(container: &'a ContainerSummary, name: &str) -> Option<&'a String> {

@@ -24,7 +24,7 @@ impl Engine {
 
     async fn create(&self, spec: &StartSpec) -> Result<String, CreateError> {
         let docker = self.client().map_err(CreateError::Failed)?;
-        let bindings = self.port_map(spec).map_err(CreateError::Failed)?;
+        let bindings = self.port_map(spec).await.map_err(CreateError::Failed)?;
         let name = format!("dunlin-{}-{}", spec.alloc, spec.attempt);
         self.resolvers.wait_for_first_probe().await;
         let spec = &self.prepare_mounts(&docker, spec).await.map_err(CreateError::Failed)?;
@@ -88,7 +88,7 @@ impl Engine {
             working_dir: image.working_dir.clone(),
             env: Some(spec.environment.iter().map(|(key, value)| format!("{key}={value}")).collect()),
             labels: Some(spec.labels.clone().into_iter().chain(labels).collect()),
-            exposed_ports: Some(bindings.keys().cloned().collect()),
+            exposed_ports: Some(super::bindings::exposed_ports(spec).into_iter().collect()),
             stop_signal: (spec.stop.signal != DEFAULT_SIGNAL).then(|| spec.stop.signal.clone()),
             // The engine stops containers by itself when it shuts down.
             stop_timeout: i64::try_from(spec.stop.grace.as_millis().div_ceil(1_000)).ok(),

@@ -158,6 +158,7 @@ impl Host {
             alloc: self.alloc(),
             attempt,
             second_address: None,
+            routed: Vec::new(),
             network_address: None,
             host_ips: Default::default(),
             labels: BTreeMap::new(),
@@ -200,7 +201,7 @@ impl Host {
     pub(crate) async fn probe(&mut self, script: &str, timeout: Duration) -> ProbeOutcome {
         let probe = Probe::Command(["/bin/sh", "-c", script].map(String::from).to_vec());
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let trial = Box::new(ProbeRequest { probe, ports: Vec::new(), address, timeout });
+        let trial = Box::new(ProbeRequest { probe, ports: Vec::new(), address, is_at_container: false, timeout });
         self.drivers.command(DriverCommand::Probe { alloc: self.alloc(), token: 7, trial });
         match self.event().await {
             DriverEvent::Probed { outcome, .. } => outcome,

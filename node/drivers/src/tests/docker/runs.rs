@@ -168,7 +168,7 @@ async fn ports_behind_nat_are_published_at_agent_bind_address() {
     assert!(get(outer).contains("page"));
     let probe = Probe::Http { port: "http".into(), path: "/index.html".into() };
     let alloc = host.alloc();
-    let trial = Box::new(ProbeRequest { probe, ports, address, timeout: TIMEOUT });
+    let trial = Box::new(ProbeRequest { probe, ports, address, is_at_container: false, timeout: TIMEOUT });
     host.drivers.command(DriverCommand::Probe { alloc, token: 1, trial });
     let passed = DriverEvent::Probed { alloc, token: 1, outcome: ProbeOutcome::Passed };
     assert_eq!(host.event().await, passed);

@@ -3,6 +3,7 @@
 //! In every test the harness also checks that no node's map changes without a `NetworkChanged` output.
 
 mod addresses;
+mod cluster_ports;
 mod faults;
 mod subnets;
 
