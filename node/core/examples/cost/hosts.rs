@@ -58,8 +58,8 @@ pub(crate) fn spec() -> ServiceSpec {
     ServiceSpec { reservation, ..ServiceSpec::bare(Workload::program("true")) }
 }
 
-fn candidates(hosts: &[Host]) -> Vec<Candidate<'_>> {
-    let candidate = |host: &Host| Candidate {
+fn candidates<'a>(hosts: &'a [Host]) -> Vec<Candidate<'a>> {
+    let candidate = |host: &'a Host| Candidate {
         node: host.id,
         header: &host.header,
         room: Room { base: host.room, ..Room::default() },
