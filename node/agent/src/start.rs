@@ -271,7 +271,8 @@ async fn begin(
     let images = images::ImageStore::open(settings, me, net.clone(), handle.clone());
     drivers.set_image_store(images.clone());
     let api = Api::open(settings, me, net.clone(), handle.clone(), agent_handle, at)?;
-    let (network, network_reports) = Network::start(settings, me, at.ip(), &drivers).await?;
+    let (network, network_reports) =
+        Network::start(settings, me, membership.credentials.cluster, at.ip(), &drivers).await?;
     let (certs, handed) = CertManager::new(membership.keys.clone(), settings, net.clone());
     let sources = Sources {
         net: net_queue,
@@ -426,6 +427,7 @@ fn first_header(
         second_address: settings.second_address,
         host_addresses: addresses::for_header(settings, at.ip()),
         network: network.header(),
+        ingress: network.ingress(),
         ..NodeHeader::named(name)
     }
 }

@@ -2,17 +2,15 @@
 
 mod holder;
 mod publish;
-mod sockets;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::AsRawFd as _;
-use std::sync::LazyLock;
 
 use dunlin_core::contract::{AddressReport, DriverEvent, StartFailure, StartSpec};
-use dunlin_dns::Network;
-use dunlin_gossip::model::{PortHolder, Protocol, PublishedPort, Reach};
+use dunlin_gossip::model::{PortHolder, Protocol, PublishedPort, Reach, is_public};
+use dunlin_host::sockets;
 pub(crate) use holder::name_holder;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, setsockopt, socket, sockopt};
 pub use publish::PublishOn;
@@ -66,11 +64,6 @@ pub(crate) fn probe_address(address: IpAddr, bind: IpAddr) -> IpAddr {
         IpAddr::V6(all) if all.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
         own => own,
     }
-}
-
-fn is_public(ip: IpAddr) -> bool {
-    static PRIVATE: LazyLock<Vec<Network>> = LazyLock::new(Network::private);
-    !PRIVATE.iter().any(|network| network.contains(ip))
 }
 
 /// True if two sockets on these addresses cannot have the same port.

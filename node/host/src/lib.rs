@@ -5,6 +5,7 @@
 pub mod clock;
 pub mod gpus;
 pub mod open_files;
+pub mod sockets;
 pub mod space;
 
 use std::collections::BTreeSet;

@@ -6,9 +6,12 @@
 //! rules in place. The next agent changes nothing until its node knows the whole cluster.
 
 mod checkup;
+mod cluster_ports;
 mod dockerd;
 mod engine_watch;
 mod footprint;
+mod interfaces;
+mod listeners;
 mod ping;
 mod probe;
 mod removal;
@@ -28,7 +31,7 @@ use dunlin_core::Node;
 use dunlin_core::contract::PathReport;
 use dunlin_drivers::{AppliedMap, Drivers};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{NetworkFaults, NodeNetwork};
+use dunlin_gossip::model::{NetworkFaults, NodeIngress, NodeNetwork};
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 pub use dunlin_ingress::proxy::run as run_proxy;
@@ -92,6 +95,11 @@ impl Network {
     /// The network entry for this node's header. `None` if the node is not in the service network.
     pub(crate) fn header(&self) -> Option<NodeNetwork> {
         self.active.as_ref().ok().map(|active| active.header.clone())
+    }
+
+    /// The entry about cluster ports for this node's header. `None` if the node is not in the service network.
+    pub(crate) fn ingress(&self) -> Option<NodeIngress> {
+        self.active.as_ref().ok().map(|active| active.status.borrow().ingress.clone())
     }
 
     /// Notes that the core's map has changed.
@@ -232,7 +240,12 @@ impl Active {
             failure: status.lasting_failure.clone(),
             ..NetworkFaults::default()
         };
-        PathReport { faults, without_agent: self.reachability.without_agent().collect() }
+        PathReport {
+            faults,
+            without_agent: self.reachability.without_agent().collect(),
+            ingress: Some(status.ingress.clone()),
+            taken_ports: status.taken_ports.clone(),
+        }
     }
 }
 

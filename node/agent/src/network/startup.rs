@@ -11,13 +11,14 @@ use dunlin_core::contract::{NodeEvent, PathReport};
 use dunlin_drivers::resolv_conf;
 use dunlin_drivers::{AppliedMap, Drivers, EngineObstacle, NameTag, NetworkLink};
 use dunlin_firewall::Firewall;
-use dunlin_gossip::id::NodeId;
+use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{NodeNetwork, TunnelInfo, TunnelKind};
 use dunlin_host::clock;
 use dunlin_network::Reachability;
 use dunlin_tunnel::{Kind, PrivateKey, Tunnel};
 use tokio::sync::{mpsc, watch};
 
+use super::cluster_ports::ClusterPorts;
 use super::footprint::{self, Footprint, MTU};
 use super::settings::{NetworkMode, load_pool};
 use super::worker::{Report, Worker};
@@ -105,6 +106,7 @@ impl Network {
     pub(crate) async fn start(
         settings: &Settings,
         me: NodeId,
+        cluster: ClusterId,
         own: IpAddr,
         drivers: &Drivers,
     ) -> Result<(Self, mpsc::Receiver<Report>), NetworkError> {
@@ -116,23 +118,24 @@ impl Network {
         let saved = Footprint::load(data);
         let footprint = saved.unwrap_or_else(|| Footprint::derive(data, port)).with_ports(port, settings.bind.port());
         let follows_0_2_0 = saved.is_some_and(|saved| saved.agent_port.is_none()) && has_device(footprint);
-        let Opened { lock, tunnel, firewall, info } = match open(settings, footprint, saved, own, drivers).await {
-            Ok(opened) => opened,
-            Err(obstacle) => {
-                match (mode, saved) {
-                    (NetworkMode::On | NetworkMode::UserSpace, _) => return Err(NetworkError::Required(obstacle)),
-                    (NetworkMode::Auto, Some(_)) => return Err(NetworkError::Lost(obstacle)),
-                    // Remove the network in the background. Moving containers takes seconds, and peers would declare a
-                    // silent node down.
-                    (NetworkMode::Off, Some(saved)) => {
-                        tokio::spawn(turn_off(saved, data.clone(), reports));
+        let Opened { lock, tunnel, firewall, info } =
+            match open(settings, footprint, saved, cluster, own, drivers).await {
+                Ok(opened) => opened,
+                Err(obstacle) => {
+                    match (mode, saved) {
+                        (NetworkMode::On | NetworkMode::UserSpace, _) => return Err(NetworkError::Required(obstacle)),
+                        (NetworkMode::Auto, Some(_)) => return Err(NetworkError::Lost(obstacle)),
+                        // Remove the network in the background. Moving containers takes seconds, and peers would declare a
+                        // silent node down.
+                        (NetworkMode::Off, Some(saved)) => {
+                            tokio::spawn(turn_off(saved, data.clone(), reports));
+                        }
+                        (NetworkMode::Auto | NetworkMode::Off, None) => {}
                     }
-                    (NetworkMode::Auto | NetworkMode::Off, None) => {}
+                    tracing::info!("no service network: {obstacle}");
+                    return Ok((Self::new(Err(obstacle), applied), queue));
                 }
-                tracing::info!("no service network: {obstacle}");
-                return Ok((Self::new(Err(obstacle), applied), queue));
-            }
-        };
+            };
         tracing::info!(
             device = footprint.tag.device(),
             port,
@@ -140,7 +143,8 @@ impl Network {
             tunnel.kind()
         );
         drivers.join_network(NetworkLink { tag: footprint.tag, mtu: MTU, node: me, applied: applied.clone() });
-        let worker = Worker::new(me, footprint, tunnel, firewall, load_pool(data), reports.clone());
+        let ports = ClusterPorts::new(settings, me, own, footprint.tag);
+        let worker = Worker::new(me, footprint, tunnel, firewall, ports, load_pool(data), reports.clone());
         let (wanted, maps) = watch::channel(None);
         let active = Active {
             header: NodeNetwork { tunnel: info, subnets: Vec::new() },
@@ -184,6 +188,7 @@ async fn open(
     settings: &Settings,
     footprint: Footprint,
     saved: Option<Footprint>,
+    cluster: ClusterId,
     own: IpAddr,
     drivers: &Drivers,
 ) -> Result<Opened, Obstacle> {
@@ -199,7 +204,7 @@ async fn open(
         drivers.check_engine_for_network().await?;
     }
     let settings = settings.clone();
-    let opening = tokio::task::spawn_blocking(move || open_devices(&settings, footprint, saved));
+    let opening = tokio::task::spawn_blocking(move || open_devices(&settings, footprint, saved, cluster));
     opening.await.map_err(|error| Obstacle::System { action: "open the tunnel", source: io::Error::other(error) })?
 }
 
@@ -221,7 +226,12 @@ fn has_device(footprint: Footprint) -> bool {
     nix::net::if_::if_nametoindex(footprint.tag.device().as_str()).is_ok()
 }
 
-fn open_devices(settings: &Settings, footprint: Footprint, saved: Option<Footprint>) -> Result<Opened, Obstacle> {
+fn open_devices(
+    settings: &Settings,
+    footprint: Footprint,
+    saved: Option<Footprint>,
+    cluster: ClusterId,
+) -> Result<Opened, Obstacle> {
     let data = &settings.data_dir;
     let is_new = saved.is_none_or(|saved| saved.port != footprint.port);
     // The check runs `nft`, which is slow, and peers wait only a second for a restart. If the device exists, the check
@@ -237,7 +247,8 @@ fn open_devices(settings: &Settings, footprint: Footprint, saved: Option<Footpri
     if let Some(device) = interfaces.find(|name| NameTag::is_tunnel(name) && !footprint.tag.owns(name)) {
         return Err(Obstacle::OtherDevice(device));
     }
-    let firewall = Firewall::new(footprint.firewall())?;
+    let [a, b, c, d, ..] = cluster.0;
+    let firewall = Firewall::new(footprint.firewall(), u32::from_be_bytes([a, b, c, d]))?;
     let key = PrivateKey::load_or_create(&footprint::key_file(data))
         .map_err(|source| Obstacle::System { action: "read or create the key in keys/tunnel", source })?;
     let public_key = key.public_key().0;

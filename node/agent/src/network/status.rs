@@ -12,7 +12,7 @@ use super::worker::Part;
 /// The details of the service network that only the metrics show.
 #[derive(Default)]
 pub(crate) struct TunnelStatus {
-    /// The number of repairs since the agent started, for the firewall and for the tunnel.
+    /// The number of repairs since the agent started, for the proxy, the firewall and the tunnel.
     pub(crate) repairs: Vec<(&'static str, u64)>,
     pub(crate) peers: Vec<TunnelPeerStatus>,
 }

@@ -8,12 +8,14 @@ use std::time::Duration;
 use dunlin_core::contract::{NodeEvent, RouteReport};
 use dunlin_firewall::Firewall;
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{NodeIngress, TakenPort};
 use dunlin_network::{HostPlan, NetworkMap};
 use dunlin_tunnel::{Kind, PeerStatus, PublicKey, Tunnel};
 use ipnet::{IpNet, Ipv4Net};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
+use super::cluster_ports::ClusterPorts;
 use super::footprint::Footprint;
 
 /// How often the worker checks whether the tunnel or the firewall needs a repair.
@@ -36,15 +38,18 @@ pub(super) struct Wanted {
 pub(super) enum Part {
     Firewall,
     Tunnel,
+    Proxy,
 }
 
 impl Part {
-    pub(super) const ALL: [Self; 2] = [Self::Firewall, Self::Tunnel];
+    /// The parts in the order in which they get a plan. The rules name the proxy's ports.
+    pub(super) const ALL: [Self; 3] = [Self::Proxy, Self::Firewall, Self::Tunnel];
 
     pub(super) const fn as_str(self) -> &'static str {
         match self {
             Self::Firewall => "firewall",
             Self::Tunnel => "tunnel",
+            Self::Proxy => "proxy",
         }
     }
 }
@@ -78,6 +83,8 @@ pub(super) struct WorkerStatus {
     /// The keys of the peers on this LAN that one of the last two surveys found behind a relay. Two surveys count,
     /// because a peer's trial of a path that works in one direction moves this host off the relay for a moment.
     pub(super) relayed: BTreeSet<[u8; 32]>,
+    pub(super) ingress: NodeIngress,
+    pub(super) taken_ports: Vec<TakenPort>,
 }
 
 impl WorkerStatus {
@@ -99,7 +106,10 @@ pub(super) struct Worker {
     footprint: Footprint,
     tunnel: Tunnel,
     firewall: Firewall,
+    ports: ClusterPorts,
     wished_pool: Option<Ipv4Net>,
+    /// The newest state that the main loop has sent.
+    wanted: Option<Wanted>,
     pending: Option<Pending>,
     /// Why the tunnel's last repair failed. That is the cause of any failure to apply a plan to it.
     tunnel_error: Option<String>,
@@ -119,6 +129,7 @@ impl Worker {
         footprint: Footprint,
         tunnel: Tunnel,
         firewall: Firewall,
+        ports: ClusterPorts,
         wished_pool: Option<Ipv4Net>,
         reports: mpsc::Sender<Report>,
     ) -> Self {
@@ -131,6 +142,8 @@ impl Worker {
             repairs: BTreeMap::new(),
             peers: Vec::new(),
             relayed: BTreeSet::new(),
+            ingress: ports.describe(firewall.vxlan_error().is_none()),
+            taken_ports: Vec::new(),
         });
         let pending = None;
         let routes = None;
@@ -139,7 +152,9 @@ impl Worker {
             footprint,
             tunnel,
             firewall,
+            ports,
             wished_pool,
+            wanted: None,
             pending,
             tunnel_error: None,
             routes,
@@ -182,7 +197,9 @@ impl Worker {
     }
 
     fn follow(&mut self, wanted: Wanted) {
-        let plan = HostPlan::new(&wanted.map, self.me);
+        let plan = HostPlan { ingress: self.ports.plan(&wanted.map), ..HostPlan::new(&wanted.map, self.me) };
+        self.status.send_modify(|status| status.taken_ports = self.ports.taken_ports(&plan.ingress));
+        self.wanted = Some(wanted.clone());
         self.pending = Some(Pending { wanted, plan, parts: Part::ALL.to_vec() });
         self.apply_pending();
     }
@@ -190,9 +207,17 @@ impl Worker {
     fn apply_pending(&mut self) {
         let Some(mut pending) = self.pending.take() else { return };
         let Pending { wanted, plan, parts } = &mut pending;
+        if parts.contains(&Part::Proxy) && !parts.contains(&Part::Firewall) {
+            // The rules were built without the proxy's ports.
+            parts.insert(1, Part::Firewall);
+        }
         parts.retain(|part| {
             let outcome = match part {
-                Part::Firewall => self.firewall.apply(plan).map_err(|error| error.to_string()),
+                Part::Proxy => self.ports.update_proxy(&plan.ingress).map_err(|error| error.to_string()),
+                Part::Firewall => {
+                    self.firewall.set_local_facts(self.ports.local_facts(&plan.ingress));
+                    self.firewall.apply(plan).map_err(|error| error.to_string())
+                }
                 Part::Tunnel => {
                     let configured = self.configure_tunnel(plan, wanted).map_err(|error| error.to_string());
                     self.tunnel_error.clone().map_or(configured, Err)
@@ -233,11 +258,29 @@ impl Worker {
         let tunnel = self.tunnel.tick();
         self.tunnel_error = tunnel.as_ref().err().map(ToString::to_string);
         self.record_repairs(Part::Tunnel, tunnel);
-        self.apply_pending();
+        let proxy = self.ports.repair_proxy();
+        let has_new_proxy = matches!(proxy, Ok(true));
+        self.record_repairs(
+            Part::Proxy,
+            proxy.map(|is_new| Vec::from_iter(is_new.then_some("started the proxy again"))),
+        );
+        match self.wanted.clone().filter(|wanted| self.ports.survey(&wanted.map) || has_new_proxy) {
+            Some(wanted) => self.follow(wanted),
+            None => self.apply_pending(),
+        }
+        self.publish_ingress();
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(TICKS_PER_SURVEY) {
             self.survey();
         }
+    }
+
+    fn publish_ingress(&self) {
+        let vxlan_error = self.firewall.vxlan_error();
+        if let Some(error) = vxlan_error.filter(|_| self.status.borrow().ingress.has_vxlan || self.ticks == 0) {
+            tracing::info!("no VXLAN device, so replicas on other hosts do not see their clients' addresses: {error}");
+        }
+        self.status.send_modify(|status| status.ingress = self.ports.describe(vxlan_error.is_none()));
     }
 
     fn survey(&mut self) {

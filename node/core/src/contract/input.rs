@@ -67,6 +67,10 @@ pub struct PathReport {
     pub faults: NetworkFaults,
     /// The down nodes whose hosts still answer.
     pub without_agent: alloc::collections::BTreeSet<NodeId>,
+    /// The addresses at which the host can open cluster ports. `None` leaves the header's entry as it is.
+    pub ingress: Option<dunlin_gossip::model::NodeIngress>,
+    /// The cluster ports that other programs have on the host.
+    pub taken_ports: Vec<dunlin_gossip::model::TakenPort>,
 }
 
 /// This host's routes, which the service network has to avoid.

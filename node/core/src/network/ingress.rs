@@ -6,7 +6,7 @@ use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FloatingAddress, Mode, NodeHeader, Port, Protocol, Reach, Service, ServiceKey};
-use dunlin_network::{IngressMap, Publication};
+use dunlin_network::{IngressMap, Publication, VXLAN_PORT};
 
 use crate::view::View;
 
@@ -95,7 +95,7 @@ fn bound_ports<'a>(view: &'a View, key: &'a ServiceKey) -> impl Iterator<Item = 
 
 /// The UDP ports of a node's agent, tunnel, relay and VXLAN device.
 fn own_ports(header: &NodeHeader) -> impl Iterator<Item = Port> {
-    let tunnel = header.network.iter().flat_map(|network| network.tunnel.port..=network.tunnel.port.saturating_add(2));
-    let numbers = header.addresses.iter().map(core::net::SocketAddr::port).chain(tunnel);
+    let tunnel = header.network.iter().flat_map(|network| network.tunnel.port..=network.tunnel.port.saturating_add(1));
+    let numbers = header.addresses.iter().map(core::net::SocketAddr::port).chain(tunnel).chain([VXLAN_PORT]);
     numbers.map(|number| Port { protocol: Protocol::Udp, number })
 }

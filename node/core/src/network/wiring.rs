@@ -95,8 +95,15 @@ impl Node {
             self.journal.touch_node(*node);
         }
         self.network.without_agent = report.without_agent;
-        if self.config.header.network_faults != report.faults {
-            self.config.header.network_faults = report.faults;
+        let header = &mut self.config.header;
+        let ingress = report.ingress.or_else(|| header.ingress.clone());
+        if header.network_faults != report.faults
+            || header.ingress != ingress
+            || header.taken_ports != report.taken_ports
+        {
+            header.network_faults = report.faults;
+            header.ingress = ingress;
+            header.taken_ports = report.taken_ports;
             self.republish_header();
         }
     }

@@ -89,6 +89,16 @@ impl Publisher<'_> {
         self.host.iter().copied().filter(move |ip| is_public(*ip) && !is_own(*ip))
     }
 
+    /// True if a port without `host_ip` may listen at this address of the host.
+    pub fn is_published(&self, address: IpAddr) -> bool {
+        self.own.iter().any(|own| super::overlaps(*own, address))
+            || match self.breadth() {
+                Breadth::None => false,
+                Breadth::Private => !is_public(address),
+                Breadth::All => true,
+            }
+    }
+
     /// True if a port without `host_ip` may listen on 0.0.0.0.
     pub fn allows_wildcard(&self) -> bool {
         self.own.contains(&Ipv4Addr::UNSPECIFIED.into())

@@ -28,7 +28,8 @@ impl Config {
     pub(crate) fn validate(&self) -> Result<(), Error> {
         let limits = [
             (&self.table, MAX_TABLE_NAME),
-            (&self.tunnel_device, MAX_DEVICE_NAME),
+            // The VXLAN device has one more letter.
+            (&self.tunnel_device, MAX_DEVICE_NAME - 1),
             // Rules append a wildcard to the prefix.
             (&self.bridge_prefix, MAX_DEVICE_NAME - 1),
         ];
@@ -52,6 +53,11 @@ impl Config {
             None => self.tunnel_port.to_string(),
         };
         self.agent_port.iter().map(ToString::to_string).chain([tunnel]).collect()
+    }
+
+    /// The device that carries clients' packets to other hosts.
+    pub(crate) fn vxlan_device(&self) -> String {
+        format!("{}v", self.tunnel_device)
     }
 
     pub(crate) fn is_bridge(&self, device: &str) -> bool {

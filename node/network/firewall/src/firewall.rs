@@ -1,6 +1,7 @@
 //! Applies the newest plan to the kernel, and repairs the rules when other programs change them.
 
 use std::fmt;
+use std::net::Ipv4Addr;
 
 use dunlin_netlink::{SockProtocol, Socket};
 use dunlin_network::{HostPlan, IngressPlan, Pools};
@@ -10,9 +11,11 @@ use crate::flows::Sweeper;
 use crate::iptables::{self, LegacyFingerprint, Mode};
 use crate::kernel::nftables::{self, Family};
 use crate::ports::Ports;
-use crate::rules::{self, NetworkNumbers};
+use crate::rules::ingress::{self, LocalFacts};
+use crate::rules::{self, Features, NetworkNumbers};
 use crate::sysctl::{self, Sysctl};
 use crate::table::{Contents, Table};
+use crate::vxlan::Vxlan;
 use crate::{Config, Error, bridges, firewalld};
 
 /// After `iptables` or `firewall-cmd` fails, this many calls skip both programs. Running them every second would keep a
@@ -32,6 +35,8 @@ pub enum Repair {
     AcceptRules,
     /// The tunnel's device and dunlin's ports in firewalld.
     FirewalldZone,
+    /// The VXLAN device, its route or its routing rules.
+    Vxlan,
     /// A kernel setting.
     Sysctl(Sysctl),
 }
@@ -42,6 +47,7 @@ impl fmt::Display for Repair {
             Self::Table => f.write_str("loaded the nftables rules again"),
             Self::AcceptRules => f.write_str("added the accept rules to iptables"),
             Self::FirewalldZone => f.write_str("opened firewalld for the tunnel"),
+            Self::Vxlan => f.write_str("set up the VXLAN device and its routes again"),
             Self::Sysctl(sysctl) => write!(f, "set {sysctl}"),
         }
     }
@@ -59,8 +65,17 @@ pub struct Firewall {
     postponed: Option<Contents>,
     /// The calls of [`Self::repair`] since the table began to lag behind the plan.
     postponed_calls: u8,
-    /// True if the kernel lets a rule set a connection's timeouts.
-    has_timeouts: bool,
+    features: Features,
+    facts: LocalFacts,
+    /// True if `facts` has changed since the rules were built.
+    has_new_facts: bool,
+    vxlan: Vxlan,
+    /// Why the VXLAN device cannot be used. Only a new agent tries again.
+    vxlan_error: Option<String>,
+    /// Whether the VXLAN device is up. `None` until the first plan.
+    is_vxlan_up: Option<bool>,
+    /// The table that guards the VXLAN device's socket.
+    vxlan_table: Table,
     ports: Ports,
     /// The table that restricts each bridge port to its container's address. `None` if the kernel lacks the `bridge`
     /// family.
@@ -79,21 +94,32 @@ pub struct Firewall {
 }
 
 impl Firewall {
-    /// Prepares a firewall, and changes nothing. The rules of an earlier run stay until the first [`Self::apply`].
+    /// Prepares a firewall, and changes no rule. The rules of an earlier run stay until the first [`Self::apply`].
+    /// `vxlan_id` must be the same on all nodes of the cluster, and hard to guess.
     ///
     /// # Errors
     /// If a name of the configuration is invalid, or netlink is not available.
-    pub fn new(config: Config) -> Result<Self, Error> {
+    pub fn new(config: Config, vxlan_id: u32) -> Result<Self, Error> {
         config.validate()?;
         let ports = Ports::open().map_err(Error::io("watch the network devices"))?;
         let port_table = Table::new(Family::Bridge, &config.table);
         let is_supported = port_table.check(&ports.rules(sample_plan().pools.containers)).is_ok();
         let table = Table::new(Family::Inet, &config.table);
+        let mut vxlan = Vxlan::new(&config, vxlan_id).map_err(Error::io("open a routing socket"))?;
         Ok(Self {
             socket: open_socket()?,
             plan: None,
             numbers: NetworkNumbers::default(),
-            has_timeouts: table.check(&rules::timeouts()).is_ok(),
+            features: Features {
+                has_timeouts: table.check(&rules::timeouts()).is_ok(),
+                has_socket_match: table.check(&ingress::socket_match()).is_ok(),
+            },
+            facts: LocalFacts::default(),
+            has_new_facts: false,
+            vxlan_error: vxlan.create().err().map(|error| error.to_string()),
+            vxlan,
+            is_vxlan_up: None,
+            vxlan_table: vxlan_table(&config),
             table,
             postponed: None,
             postponed_calls: 0,
@@ -109,6 +135,18 @@ impl Firewall {
         })
     }
 
+    /// Why this host cannot carry clients' packets with their own address, if it cannot.
+    #[must_use]
+    pub fn vxlan_error(&self) -> Option<&str> {
+        self.vxlan_error.as_deref()
+    }
+
+    /// Sets the facts that the next [`Self::apply`] builds on.
+    pub fn set_local_facts(&mut self, facts: LocalFacts) {
+        self.has_new_facts |= self.facts != facts;
+        self.facts = facts;
+    }
+
     /// Applies a plan in one transaction, and deletes the tracked connections that the plan makes stale.
     ///
     /// Call it before a container starts with a new address: the rules refuse senders that the plan does not know.
@@ -117,8 +155,8 @@ impl Firewall {
     /// If the rules are not in force. [`Self::repair`] then tries this plan again.
     pub fn apply(&mut self, plan: &HostPlan) -> Result<(), Error> {
         let is_first = self.plan.is_none();
-        if self.plan.as_ref() != Some(plan) {
-            let contents = rules::build(&self.config, plan, &mut self.numbers, self.has_timeouts);
+        if std::mem::take(&mut self.has_new_facts) || self.plan.as_ref() != Some(plan) {
+            let contents = rules::build(&self.config, plan, &self.facts, &mut self.numbers, self.features);
             if self.table.matches_except(&contents, rules::REMOTE_CONTAINERS) {
                 self.postponed = Some(contents);
             } else {
@@ -126,6 +164,9 @@ impl Firewall {
             }
             self.plan = Some(plan.clone());
             self.stage_ports();
+            if self.vxlan_stand_in().is_some() {
+                self.vxlan_table.stage(ingress::vxlan_guard(&self.config));
+            }
         }
         // The plan is in force once its rules filter all packets. `repair` retries and reports the other steps.
         let converged = self.converge();
@@ -159,8 +200,13 @@ impl Firewall {
         }
         let generation = self.load_tables()?;
         // A step that keeps failing must not hold up the others.
-        let results =
-            [self.filter_bridges(), self.sweep(), self.correct_sysctls(), self.open_other_firewalls(generation)];
+        let results = [
+            self.filter_bridges(),
+            self.update_vxlan(),
+            self.sweep(),
+            self.correct_sysctls(),
+            self.open_other_firewalls(generation),
+        ];
         results.into_iter().collect()
     }
 
@@ -182,7 +228,7 @@ impl Firewall {
         let mut generation = nftables::generation(&mut self.socket).map_err(Error::io("ask nftables for changes"))?;
         if self.intact_at != Some(generation) {
             let mut is_damaged = false;
-            for table in std::iter::once(&mut self.table).chain(&mut self.port_table) {
+            for table in [&mut self.vxlan_table, &mut self.table].into_iter().chain(&mut self.port_table) {
                 is_damaged |= table.detect_damage(&mut self.socket)?;
             }
             if is_damaged {
@@ -190,7 +236,7 @@ impl Firewall {
             }
         }
         self.needs_sweep |= self.table.is_pending();
-        for table in std::iter::once(&mut self.table).chain(&mut self.port_table) {
+        for table in [&mut self.vxlan_table, &mut self.table].into_iter().chain(&mut self.port_table) {
             if table.load(&mut self.socket)? {
                 // Count this transaction as already seen, so that it does not trigger a check of iptables and
                 // firewalld.
@@ -202,9 +248,33 @@ impl Firewall {
         Ok(generation)
     }
 
+    /// The address to which the VXLAN device's route leads. `None` if the device is to be down.
+    fn vxlan_stand_in(&self) -> Option<Ipv4Addr> {
+        let plan = self.plan.as_ref().filter(|_| self.vxlan_error.is_none())?;
+        (!plan.ingress.vxlan_peers.is_empty()).then(|| plan.pools.services.network())
+    }
+
+    /// Brings the VXLAN device up or removes it. Its guard must be loaded, and is deleted only after the device.
+    fn update_vxlan(&mut self) -> Result<(), Error> {
+        if let Some(stand_in) = self.vxlan_stand_in() {
+            self.is_vxlan_up = Some(true);
+            match self.vxlan.bring_up(stand_in) {
+                Ok(true) => self.report(Repair::Vxlan),
+                Ok(false) => {}
+                // The other hosts masquerade towards this one once they have heard of the error.
+                Err(error) => self.vxlan_error = Some(error.to_string()),
+            }
+        } else if self.is_vxlan_up != Some(false) {
+            self.vxlan.remove().map_err(Error::io("remove the VXLAN device"))?;
+            self.vxlan_table.delete(&mut self.socket)?;
+            self.is_vxlan_up = Some(false);
+        }
+        Ok(())
+    }
+
     fn sweep(&mut self) -> Result<(), Error> {
         if let Some(plan) = self.plan.as_ref().filter(|_| self.needs_sweep) {
-            self.sweeper.sweep(&mut self.socket, plan)?;
+            self.sweeper.sweep(&mut self.socket, plan, &self.facts)?;
             self.needs_sweep = false;
         }
         Ok(())
@@ -276,7 +346,13 @@ pub fn check_prerequisites() -> Result<(), Error> {
         agent_port: None,
         mtu: 1280,
     };
-    let contents = rules::build(&config, &sample_plan(), &mut NetworkNumbers::default(), false);
+    let contents = rules::build(
+        &config,
+        &sample_plan(),
+        &LocalFacts::default(),
+        &mut NetworkNumbers::default(),
+        Features::default(),
+    );
     Table::new(Family::Inet, &config.table).check(&contents)?;
     bridges::load_module()
 }
@@ -292,10 +368,20 @@ pub fn remove(config: &Config) -> Result<(), Error> {
     let results = [
         iptables::update(config, Mode::Remove).map(drop),
         firewalld::close(config, &mut socket),
+        remove_vxlan(config, &mut socket),
         Table::new(Family::Bridge, &config.table).delete(&mut socket),
         Table::new(Family::Inet, &config.table).delete(&mut socket),
     ];
     results.into_iter().collect()
+}
+
+fn remove_vxlan(config: &Config, socket: &mut Socket) -> Result<(), Error> {
+    Vxlan::new(config, 0).and_then(|mut vxlan| vxlan.remove()).map_err(Error::io("remove the VXLAN device"))?;
+    vxlan_table(config).delete(socket)
+}
+
+fn vxlan_table(config: &Config) -> Table {
+    Table::new(Family::Inet, &config.vxlan_device())
 }
 
 pub(crate) fn open_socket() -> Result<Socket, Error> {

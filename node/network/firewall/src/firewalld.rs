@@ -1,7 +1,7 @@
 //! Makes firewalld accept the tunnel's traffic. The engine configures firewalld for the bridges.
 //!
-//! This module adds the tunnel's device to the zone `trusted`, and opens dunlin's ports in the default zone. Both
-//! are runtime changes, so firewalld's configuration files stay untouched.
+//! This module adds the tunnel's and the VXLAN device to the zone `trusted`, and opens dunlin's ports in the default zone.
+//! Both are runtime changes, so firewalld's configuration files stay untouched.
 
 use dunlin_netlink::Socket;
 
@@ -13,20 +13,20 @@ use crate::{Config, Error};
 /// Adds the tunnel's device and ports to firewalld. Returns true if either was missing.
 pub(crate) fn open(config: &Config, socket: &mut Socket) -> Result<bool, Error> {
     let Some((command, present)) = inspect(config, socket)? else { return Ok(false) };
-    if !present.has_device {
-        command.run(&["--zone=trusted", &format!("--change-interface={}", config.tunnel_device)], "")?;
+    for device in &present.other_devices {
+        command.run(&["--zone=trusted", &format!("--change-interface={device}")], "")?;
     }
     for port in &present.closed_ports {
         command.run(&[&format!("--add-port={port}/udp")], "")?;
     }
-    Ok(!present.has_device || !present.closed_ports.is_empty())
+    Ok(!present.other_devices.is_empty() || !present.closed_ports.is_empty())
 }
 
 /// Removes the tunnel's device and dunlin's ports from firewalld.
 pub(crate) fn close(config: &Config, socket: &mut Socket) -> Result<(), Error> {
     let Some((command, present)) = inspect(config, socket)? else { return Ok(()) };
-    if present.has_device {
-        command.run(&[&format!("--remove-interface={}", config.tunnel_device)], "")?;
+    for device in &present.trusted_devices {
+        command.run(&[&format!("--remove-interface={device}")], "")?;
     }
     let configured = command.run(&["--permanent", "--list-ports"], "")?;
     for port in select_own_ports(&present.open_ports, &configured) {
@@ -43,7 +43,8 @@ fn select_own_ports(open_ports: &[String], configured: &str) -> Vec<String> {
 }
 
 struct Openings {
-    has_device: bool,
+    trusted_devices: Vec<String>,
+    other_devices: Vec<String>,
     open_ports: Vec<String>,
     closed_ports: Vec<String>,
 }
@@ -53,10 +54,11 @@ fn inspect(config: &Config, socket: &mut Socket) -> Result<Option<(Program, Open
     let is_running = Table::new(Family::Inet, "firewalld").handle(socket)?.is_some();
     let Some(command) = is_running.then(|| Program::find("firewall-cmd")).flatten() else { return Ok(None) };
     let rules = Program::nft()?.run(&["--terse", "list", "table", "inet", "firewalld"], "")?;
-    let has_device = rules.contains(&format!("\"{}\"", config.tunnel_device));
+    let devices = [config.tunnel_device.clone(), config.vxlan_device()].into_iter();
+    let (trusted_devices, other_devices) = devices.partition(|device| rules.contains(&format!("\"{device}\"")));
     let ports = config.open_ports('-').into_iter();
     let (open_ports, closed_ports) = ports.partition(|port| rules.contains(&format!("udp dport {port} ")));
-    Ok(Some((command, Openings { has_device, open_ports, closed_ports })))
+    Ok(Some((command, Openings { trusted_devices, other_devices, open_ports, closed_ports })))
 }
 
 #[cfg(test)]

@@ -4,14 +4,43 @@
 //! packet counts as a first packet, and goes to another backend or is refused. A TCP client gets a reset in both cases.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use dunlin_gossip::model::{Port, Protocol};
 use dunlin_netlink::Socket;
-use dunlin_network::{Backends, HostPlan};
+use dunlin_network::{Backends, HostPlan, OpenPort};
+use ipnet::Ipv4Net;
 
-use crate::Error;
+use crate::firewall::open_socket;
 use crate::kernel::conntrack::{self, Flow};
 use crate::rules::{host_addresses, is_local};
+use crate::{Error, LocalFacts, marks};
+
+/// Forgets the connections that came to this host's containers through the host with the pool address `entry`. Call it
+/// before taking a floating address from that host. `pool` is the container pool.
+///
+/// Their next packets come straight from the clients. The kernel would tell those apart from the old entries by
+/// changing the source port, and the containers would answer with resets.
+///
+/// # Errors
+/// If the kernel refuses.
+pub fn forget_flows_from(pool: Ipv4Net, entry: Ipv4Addr) -> Result<(), Error> {
+    let mark = marks::wrapped_with(pool, entry);
+    delete(&mut open_socket()?, |flow| flow.mark == mark && flow.server == flow.target)
+}
+
+/// Forgets the connections that entered this host at a floating address. Call it on releasing the address: those that
+/// lead to this host's containers come back through the next owner.
+///
+/// # Errors
+/// If the kernel refuses.
+pub fn forget_flows_to(floating: IpAddr) -> Result<(), Error> {
+    delete(&mut open_socket()?, |flow| flow.target == floating && flow.mark == marks::FROM_OUTSIDE)
+}
+
+fn delete(socket: &mut Socket, is_stale: impl Fn(&Flow) -> bool) -> Result<(), Error> {
+    conntrack::delete_flows(socket, is_stale).map_err(Error::io("delete ended connections"))
+}
 
 /// Deletes the tracked connections that are stale under a plan.
 #[derive(Debug, Default)]
@@ -21,9 +50,9 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    pub(crate) fn sweep(&mut self, socket: &mut Socket, plan: &HostPlan) -> Result<(), Error> {
-        let judge = Judge { plan, hosts: host_addresses(plan), earlier_live: self.live.as_ref() };
-        conntrack::delete_flows(socket, |flow| judge.is_stale(flow)).map_err(Error::io("delete ended connections"))?;
+    pub(crate) fn sweep(&mut self, socket: &mut Socket, plan: &HostPlan, facts: &LocalFacts) -> Result<(), Error> {
+        let judge = Judge { plan, facts, hosts: host_addresses(plan), earlier_live: self.live.as_ref() };
+        delete(socket, |flow| judge.is_stale(flow))?;
         self.live = Some(plan.live.clone());
         Ok(())
     }
@@ -31,16 +60,58 @@ impl Sweeper {
 
 struct Judge<'a> {
     plan: &'a HostPlan,
+    facts: &'a LocalFacts,
     hosts: BTreeSet<Ipv4Addr>,
     earlier_live: Option<&'a BTreeSet<Ipv4Addr>>,
 }
 
 impl Judge<'_> {
     fn is_stale(&self, flow: &Flow) -> bool {
-        self.has_lost_an_end(flow) || self.has_lost_its_backend(flow) || self.is_forbidden(flow)
+        self.is_stale_at_cluster_port(flow)
+            || flow.to_ipv4().is_some_and(|flow| {
+                self.has_lost_an_end(&flow) || self.has_lost_its_backend(&flow) || self.is_forbidden(&flow)
+            })
     }
 
-    fn has_lost_an_end(&self, flow: &Flow) -> bool {
+    /// True if a connection that entered at a cluster port leads elsewhere than a new one would.
+    ///
+    /// An established TCP connection stays for as long as its container runs. A UDP flow also moves if it began before
+    /// the port opened: a client that keeps sending would never get through.
+    fn is_stale_at_cluster_port(&self, flow: &Flow) -> bool {
+        let protocol = match flow.protocol {
+            libc::IPPROTO_TCP => Protocol::Tcp,
+            libc::IPPROTO_UDP => Protocol::Udp,
+            _ => return false,
+        };
+        let Some(port) = flow.port.map(|number| Port { protocol, number }) else { return false };
+        let ingress = &self.plan.ingress;
+        let open = ingress.find(flow.target, port);
+        if flow.mark & marks::CLUSTER_PORT_MASK != marks::CLUSTER_PORT {
+            let is_for_own_dns = port.number == 53 && ingress.node_addresses.contains(&flow.client);
+            return protocol == Protocol::Udp && open.is_some() && !is_for_own_dns;
+        }
+        if flow.server == flow.target && flow.server_port == flow.port {
+            // It has entered at another host.
+            return false;
+        }
+        if protocol == Protocol::Tcp && flow.is_answered {
+            return matches!(flow.server, IpAddr::V4(server) if self.is_gone(server));
+        }
+        let open = open.or_else(|| {
+            let is_container = matches!(flow.client, IpAddr::V4(client) if is_local(self.plan, client));
+            ingress.entries_of(port).iter().find(|open| is_container && open.is_open_to_containers)
+        });
+        !open.is_some_and(|open| self.leads_to(open, flow))
+    }
+
+    fn leads_to(&self, open: &OpenPort, flow: &Flow) -> bool {
+        if flow.target.is_ipv6() || flow.target.is_loopback() {
+            return self.facts.proxy_port(open) == flow.server_port;
+        }
+        open.backends.iter().any(|backend| flow.server == *backend.ip() && flow.server_port == Some(backend.port()))
+    }
+
+    fn has_lost_an_end(&self, flow: &Flow<Ipv4Addr>) -> bool {
         // A remote client can connect before gossip announces it. So it counts as gone only if it was live earlier.
         let was_known =
             is_local(self.plan, flow.client) || self.earlier_live.is_none_or(|earlier| earlier.contains(&flow.client));
@@ -56,7 +127,7 @@ impl Judge<'_> {
     /// True if a connection to a virtual or fixed address does not lead to one of that address's current backends.
     ///
     /// A TCP connection stays with a former backend, because that replica is finishing its requests.
-    fn has_lost_its_backend(&self, flow: &Flow) -> bool {
+    fn has_lost_its_backend(&self, flow: &Flow<Ipv4Addr>) -> bool {
         let is_stream = matches!(flow.protocol, libc::IPPROTO_TCP | libc::IPPROTO_SCTP);
         let lacks_server = |backends: &Backends| !backends.addresses.contains(&flow.server);
         if is_stream && flow.server != flow.target {
@@ -76,7 +147,7 @@ impl Judge<'_> {
 
     /// True if the plan no longer permits this connection of a local container, or no longer admits it from the tunnel,
     /// for example because the server's address was reused.
-    fn is_forbidden(&self, flow: &Flow) -> bool {
+    fn is_forbidden(&self, flow: &Flow<Ipv4Addr>) -> bool {
         let pools = self.plan.pools;
         let is_published = flow.target != flow.server && !pools.services.contains(&flow.target);
         let is_dns_or_ping = flow.port == Some(53) || flow.protocol == libc::IPPROTO_ICMP;

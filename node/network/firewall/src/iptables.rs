@@ -8,6 +8,7 @@ use std::os::fd::AsRawFd as _;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
+use crate::marks::{CLUSTER_PORT, CLUSTER_PORT_MASK};
 use crate::program::Program;
 use crate::rules::PERMITTED_MARK;
 use crate::{Config, Error};
@@ -81,8 +82,10 @@ impl Backend {
         // A policy change in a legacy table cannot be detected, so legacy chains always get the accept rules.
         let may_drop = |chain| self.is_legacy || has_line(format!(":{chain} DROP")) || has_line(format!("-A {chain} "));
         let Config { tunnel_device: tunnel, bridge_prefix: bridges, .. } = config;
+        let cluster_port = format!("-m mark --mark {CLUSTER_PORT:#x}/{CLUSTER_PORT_MASK:#x}");
         let mut wanted = Vec::new();
         if may_drop("INPUT") {
+            wanted.push(("INPUT", cluster_port.clone()));
             wanted.extend(config.open_ports(':').iter().map(|port| ("INPUT", format!("-p udp -m udp --dport {port}"))));
         }
         if may_drop("INPUT") && !self.is_ipv6 {
@@ -98,6 +101,7 @@ impl Backend {
                 // The engine drops traffic between its networks, even to a published port.
                 format!("-i {bridges}+ -m conntrack --ctstate DNAT"),
                 format!("-o {bridges}+ -m conntrack --ctstate RELATED,ESTABLISHED"),
+                cluster_port,
             ];
             wanted.extend(matches.map(|matches| (chain, matches)));
         }

@@ -4,7 +4,7 @@
 //! its container's address. `flows` deletes stale tracked connections. `iptables` and `firewalld` make the host's other
 //! firewalls accept dunlin's traffic. [`Firewall`] drives these modules, and [`diagnose()`] reports what still blocks
 //! traffic. `bridges` sends the frames of dunlin's bridges through the rules, and `engine_rules` watches the engine's
-//! own rules.
+//! own rules. `vxlan` keeps the device through which cluster ports reach other hosts.
 //!
 //! All calls block, and act in the network namespace of the calling thread. The rules outlive the process.
 
@@ -18,6 +18,7 @@ mod firewalld;
 mod flows;
 mod iptables;
 mod kernel;
+pub mod marks;
 mod ports;
 mod program;
 mod rules;
@@ -25,6 +26,7 @@ mod sysctl;
 mod table;
 #[cfg(test)]
 mod tests;
+mod vxlan;
 
 pub use bridges::{EngineNeed, filter_bridge, restore_bridge_defaults};
 pub use config::Config;
@@ -32,4 +34,6 @@ pub use diagnose::{Culprit, Finding, Traffic, diagnose, diagnose_port};
 pub use engine_rules::EngineRules;
 pub use error::Error;
 pub use firewall::{Firewall, Repair, check_prerequisites, remove};
+pub use flows::{forget_flows_from, forget_flows_to};
+pub use rules::ingress::LocalFacts;
 pub use sysctl::Sysctl;

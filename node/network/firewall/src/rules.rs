@@ -3,12 +3,20 @@
 //! Addresses are kept in sets, so starting or stopping a container changes only a few elements and at most its
 //! service's chain.
 
+/// A list of rules, each written like the first argument of `format!`.
+macro_rules! rules {
+    ($($rule:literal),* $(,)?) => { vec![$(format!($rule)),*] };
+}
+
+pub(crate) mod ingress;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use dunlin_gossip::model::NetworkName;
 use dunlin_network::{Backends, HostPlan, Network, PROBE_PORT, gateway};
 
+use self::ingress::LocalFacts;
 use crate::Config;
 use crate::config::is_plain;
 use crate::table::Contents;
@@ -59,8 +67,23 @@ pub(crate) fn timeouts() -> Contents {
     contents
 }
 
-/// The contents of the `inet` table for a plan. `has_timeouts` tells whether the kernel accepts [`timeouts`].
-pub(crate) fn build(config: &Config, plan: &HostPlan, numbers: &mut NetworkNumbers, has_timeouts: bool) -> Contents {
+/// The optional parts of nftables that the kernel has.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Features {
+    /// True if it accepts [`timeouts`].
+    pub(crate) has_timeouts: bool,
+    /// True if it accepts [`ingress::socket_match`].
+    pub(crate) has_socket_match: bool,
+}
+
+/// The contents of the `inet` table for a plan.
+pub(crate) fn build(
+    config: &Config,
+    plan: &HostPlan,
+    facts: &LocalFacts,
+    numbers: &mut NetworkNumbers,
+    features: Features,
+) -> Contents {
     numbers.numbers.retain(|name, _| plan.networks.contains_key(name));
     let mut subnets: Vec<String> = plan.subnets.iter().map(ToString::to_string).collect();
     if subnets.is_empty() {
@@ -72,17 +95,21 @@ pub(crate) fn build(config: &Config, plan: &HostPlan, numbers: &mut NetworkNumbe
         bridges: format!("\"{}*\"", config.bridge_prefix),
         tunnel: format!("\"{}\"", config.tunnel_device),
         subnets: format!("{{ {} }}", subnets.join(", ")),
-        has_timeouts,
-        contents: if has_timeouts { timeouts() } else { Contents::default() },
+        vxlan: format!("\"{}\"", config.vxlan_device()),
+        mtu: config.mtu,
+        facts,
+        features,
+        contents: if features.has_timeouts { timeouts() } else { Contents::default() },
     };
     builder.add_shared();
     builder.add_networks(numbers);
     builder.add_sender_check(numbers);
     builder.add_destination_nat();
     builder.add_source_nat();
-    builder.add_forward(config.mtu.saturating_sub(HEADERS_LENGTH));
+    builder.add_forward();
     builder.add_input();
     builder.add_output();
+    builder.add_ingress();
     builder.contents
 }
 
@@ -101,11 +128,6 @@ fn has_host(plan: &HostPlan, network: &Network) -> bool {
     plan.subnets.iter().any(|subnet| network.senders.contains(&gateway(*subnet)))
 }
 
-/// A list of rules, each written like the first argument of `format!`.
-macro_rules! rules {
-    ($($rule:literal),* $(,)?) => { vec![$(format!($rule)),*] };
-}
-
 struct Builder<'a> {
     plan: &'a HostPlan,
     /// The pattern that matches the names of this node's bridges.
@@ -114,7 +136,11 @@ struct Builder<'a> {
     tunnel: String,
     /// The list of this host's subnets.
     subnets: String,
-    has_timeouts: bool,
+    /// The name of the VXLAN device, in quotes.
+    vxlan: String,
+    mtu: u16,
+    facts: &'a LocalFacts,
+    features: Features,
     contents: Contents,
 }
 
@@ -135,7 +161,7 @@ impl Builder<'_> {
         self.contents.add_chain("accept_dns_and_ping", dns_and_ping);
         let pool = plan.pools.containers;
         let timeouts = format!("ip daddr {pool} meta l4proto tcp ct timeout set \"half_closed\"");
-        self.contents.add_chain("set_timeouts", Vec::from_iter(self.has_timeouts.then_some(timeouts)));
+        self.contents.add_chain("set_timeouts", Vec::from_iter(self.features.has_timeouts.then_some(timeouts)));
         let bridges = &self.bridges;
         let refuse = rules![
             // Drop invalid packets. One may merely be outside the TCP window, and a reset would end a healthy
@@ -235,7 +261,8 @@ impl Builder<'_> {
         self.contents.add_base_chain("postrouting", FILTER_POSTROUTING, leaks);
     }
 
-    fn add_forward(&mut self, segment_size: u16) {
+    fn add_forward(&mut self) {
+        let segment_size = self.mtu.saturating_sub(HEADERS_LENGTH);
         let Self { bridges, tunnel, subnets, .. } = self;
         let pool = self.plan.pools.containers;
         let services = self.plan.pools.services;

@@ -59,6 +59,14 @@ impl Contents {
         self.chains.insert(name.to_owned(), Chain { hook: Some(hook), rules });
     }
 
+    /// Puts rules at the head of a chain that was added before.
+    pub(crate) fn prepend(&mut self, chain: &str, rules: Vec<String>) {
+        debug_assert!(self.chains.contains_key(chain), "no chain {chain}");
+        if let Some(chain) = self.chains.get_mut(chain) {
+            chain.rules.splice(..0, rules);
+        }
+    }
+
     fn rule_count(&self) -> usize {
         self.chains.values().map(|chain| chain.rules.len()).sum()
     }
@@ -186,7 +194,9 @@ impl Table {
     }
 
     /// Deletes the table if it exists.
-    pub(crate) fn delete(&self, socket: &mut Socket) -> Result<(), Error> {
+    pub(crate) fn delete(&mut self, socket: &mut Socket) -> Result<(), Error> {
+        self.loaded = None;
+        self.pending = None;
         self.handle(socket)?.map_or(Ok(()), |_| commit(&[format!("delete table {}", self.qualified_name())]))
     }
 

@@ -15,6 +15,8 @@ use ipnet::Ipv4Net;
 
 use crate::map::{Host, NetworkMap, Service};
 
+/// The UDP port of every host's VXLAN device. Its packets travel inside the tunnel.
+pub const VXLAN_PORT: u16 = 7403;
 /// The addresses of `localhost`, and the one that Debian gives the host's own name.
 const LOOPBACK: [IpAddr; 3] =
     [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1)), IpAddr::V6(Ipv6Addr::LOCALHOST)];
@@ -90,9 +92,11 @@ pub struct IngressPlan {
     /// The subnets of the other hosts with which this host exchanges packets that keep the client's address, each with
     /// that host's pool address.
     pub vxlan_peers: BTreeMap<Ipv4Net, Ipv4Addr>,
-    /// The IPv4 addresses of all hosts, floating ones included. A replica's host would not forward a reply to its own
+    /// The addresses of all hosts, floating ones included. A replica's host would not forward a reply to its own
     /// address, so these clients lose their address.
-    pub node_addresses: BTreeSet<Ipv4Addr>,
+    pub node_addresses: BTreeSet<IpAddr>,
+    /// The ports of this host's containers to which other hosts may send their clients.
+    pub targets: BTreeSet<(Protocol, SocketAddrV4)>,
     /// The listeners that keep a port closed at some address.
     pub yielded_to: BTreeSet<Listener>,
 }
@@ -138,8 +142,10 @@ impl IngressPlan {
         for (port, publications) in &map.ingress.ports {
             let listeners: Vec<Listener> = listeners.iter().filter(|it| it.port == *port).copied().collect();
             plan.add_port(&planner, *port, publications, &listeners);
+            let targets = publications.iter().flat_map(|publication| planner.own_targets(publication));
+            plan.targets.extend(targets.map(|target| (port.protocol, target)));
         }
-        if !plan.ports.is_empty() {
+        if !map.ingress.ports.is_empty() {
             plan.vxlan_peers = planner.vxlan_peers();
             plan.node_addresses = node_addresses(map);
         }
@@ -175,6 +181,12 @@ impl IngressPlan {
         }
     }
 
+    /// True if the host needs no rule for cluster ports.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ports.is_empty() && self.floating.is_empty() && self.vxlan_peers.is_empty()
+    }
+
     /// The entry that serves a port at an address.
     #[must_use]
     pub fn find(&self, address: IpAddr, port: Port) -> Option<&OpenPort> {
@@ -201,11 +213,10 @@ pub fn holder_of_floating(address: IpAddr, publications: &[Publication]) -> Opti
     named.or_else(|| publications.iter().find(is_allowed))
 }
 
-fn node_addresses(map: &NetworkMap) -> BTreeSet<Ipv4Addr> {
+fn node_addresses(map: &NetworkMap) -> BTreeSet<IpAddr> {
     let advertised = map.hosts.values().map(|host| host.service_address);
     let others = map.ingress.hosts.values().flat_map(|host| &host.addresses).map(|interface| interface.address);
-    let all = advertised.chain(others).chain(map.ingress.floating.keys().copied());
-    all.filter_map(|address| if let IpAddr::V4(address) = address { Some(address) } else { None }).collect()
+    advertised.chain(others).chain(map.ingress.floating.keys().copied()).collect()
 }
 
 struct Planner<'a> {
@@ -288,6 +299,12 @@ impl Planner<'_> {
             })
             .collect();
         backends.into_iter().collect()
+    }
+
+    fn own_targets(&self, publication: &Publication) -> impl Iterator<Item = SocketAddrV4> {
+        let replicas = self.map.services.get(&publication.service).into_iter().flat_map(|service| &service.replicas);
+        let own = replicas.filter(|replica| replica.node == self.me);
+        own.filter_map(|replica| Some(SocketAddrV4::new(replica.address()?, *publication.targets.get(&replica.alloc)?)))
     }
 
     fn vxlan_peers(&self) -> BTreeMap<Ipv4Net, Ipv4Addr> {

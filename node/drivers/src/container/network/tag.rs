@@ -45,9 +45,9 @@ impl NameTag {
         interface.strip_prefix(PREFIX).is_some_and(|tag| tag.len() == 4 && tag.bytes().all(|b| b.is_ascii_hexdigit()))
     }
 
-    /// True for this tag's tunnel device and bridges.
+    /// True for this tag's tunnel device, VXLAN device and bridges.
     pub fn owns(self, interface: &str) -> bool {
-        interface == self.device() || interface.starts_with(&self.bridge_prefix())
+        interface.starts_with(&self.device()) || interface.starts_with(&self.bridge_prefix())
     }
 }
 

@@ -11,6 +11,8 @@ use dunlin_network::{Backends, HostPlan, Peer, Pools};
 use crate::tests::namespace::Namespace;
 use crate::{Config, Finding, Firewall, Repair};
 
+pub(crate) const VXLAN_ID: u32 = 0x12_3456;
+
 pub(crate) fn ip(text: &str) -> Ipv4Addr {
     text.parse().expect("an address")
 }
@@ -23,7 +25,7 @@ pub(crate) struct Host {
     pub(crate) net: Namespace,
     pub(crate) config: Config,
     pub(crate) plan: HostPlan,
-    firewall: Firewall,
+    pub(crate) firewall: Firewall,
 }
 
 impl Host {
@@ -62,7 +64,7 @@ impl Host {
         let [table, tunnel_device, bridge_prefix] = ["dunlin-1a2b", "dlt", "dlb"].map(str::to_owned);
         let config =
             Config { table, tunnel_device, bridge_prefix, tunnel_port: 7401, agent_port: Some(7400), mtu: 1280 };
-        let firewall = net.enter(|| Firewall::new(config.clone())).expect("a firewall");
+        let firewall = net.enter(|| Firewall::new(config.clone(), VXLAN_ID)).expect("a firewall");
         Self { net, config, plan, firewall }
     }
 
@@ -76,7 +78,7 @@ impl Host {
 
     /// Discards the firewall's in-memory state, as a restart of the agent does.
     pub(crate) fn restart(&mut self) {
-        self.firewall = self.net.enter(|| Firewall::new(self.config.clone())).expect("a firewall");
+        self.firewall = self.net.enter(|| Firewall::new(self.config.clone(), VXLAN_ID)).expect("a firewall");
     }
 
     pub(crate) fn diagnose(&self) -> Vec<Finding> {

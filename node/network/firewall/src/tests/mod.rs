@@ -3,13 +3,17 @@
 /// Creates a [`lab::Lab`], or skips the test if this machine cannot create one.
 macro_rules! lab {
     () => {
-        match crate::tests::lab::Lab::new() {
+        lab!(crate::tests::lab::Lab::new())
+    };
+    ($created:expr) => {
+        match $created {
             Ok(lab) => lab,
             Err(why) => return dunlin_test_host::skip_test(std::thread::current().name().unwrap_or("firewall"), &why),
         }
     };
 }
 
+mod cluster_ports;
 mod diagnosis;
 mod isolation;
 mod lab;

@@ -65,9 +65,17 @@ impl Namespace {
     /// Connects to `target`, which must lead to `server`.
     #[track_caller]
     pub(crate) fn open(&self, target: &str, server: &TcpListener) -> Connection {
+        self.open_any(target, std::slice::from_ref(server))
+    }
+
+    /// Connects to `target`, which must lead to one of `servers`.
+    #[track_caller]
+    pub(crate) fn open_any(&self, target: &str, servers: &[TcpListener]) -> Connection {
         let client = self.connect(target, PATIENCE).expect(target);
-        server.set_nonblocking(true).expect("a listener");
-        let accept = || server.accept().map_err(|error| error.to_string());
+        for server in servers {
+            server.set_nonblocking(true).expect("a listener");
+        }
+        let accept = || servers.iter().find_map(|server| server.accept().ok()).ok_or_else(|| "no client".to_owned());
         let (server, peer) = dunlin_test_host::wait::until(target, PATIENCE, accept);
         for stream in [&client, &server] {
             stream.set_read_timeout(Some(PATIENCE)).expect("a stream");

@@ -1,32 +1,52 @@
 //! The kernel's list of listening sockets, and the processes that have them open. Reads `/proc`, so it blocks.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use dunlin_gossip::model::Protocol;
 
-/// The state of a TCP socket that accepts connections, as `/proc/net/tcp` writes it.
+// The states of sockets, as `/proc/net` writes them.
 const TCP_LISTEN: &str = "0A";
+const CONNECTED: &str = "01";
 
 /// A socket that holds a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Socket {
-    pub(super) ip: IpAddr,
+pub struct Socket {
+    /// Its local address.
+    pub ip: IpAddr,
+    /// Its local port.
+    pub port: u16,
+    /// True for a UDP socket that talks to one peer only.
+    pub is_connected: bool,
     inode: u64,
 }
 
-/// The sockets of this network namespace that hold a port.
-pub(super) fn holding(protocol: Protocol, port: u16) -> Vec<Socket> {
-    let table = |suffix| fs::read_to_string(format!("/proc/net/{}{suffix}", protocol.as_str())).unwrap_or_default();
-    let tables = [table(""), table("6")];
-    tables.iter().flat_map(|table| table.lines()).filter_map(|line| parse(line, protocol, port)).collect()
+/// The listening TCP sockets or the UDP sockets of this network namespace.
+#[must_use]
+pub fn list(protocol: Protocol) -> Vec<Socket> {
+    let mut sockets = Vec::new();
+    for suffix in ["", "6"] {
+        let Ok(table) = File::open(format!("/proc/net/{}{suffix}", protocol.as_str())) else { continue };
+        // The kernel lists the listeners first. The connections that follow may be a million.
+        let lines = BufReader::new(table).lines().skip(1).map_while(Result::ok);
+        sockets.extend(lines.map_while(|line| parse(&line, protocol)));
+    }
+    sockets
 }
 
-fn parse(line: &str, protocol: Protocol, port: u16) -> Option<Socket> {
+/// The sockets of this network namespace that hold a port.
+#[must_use]
+pub fn holding(protocol: Protocol, port: u16) -> Vec<Socket> {
+    list(protocol).into_iter().filter(|socket| socket.port == port).collect()
+}
+
+fn parse(line: &str, protocol: Protocol) -> Option<Socket> {
     let columns: Vec<&str> = line.split_whitespace().collect();
-    let (ip, number) = columns.get(1)?.split_once(':')?;
-    if u16::from_str_radix(number, 16).ok()? != port || (protocol == Protocol::Tcp && *columns.get(3)? != TCP_LISTEN) {
+    let (ip, port) = columns.get(1)?.split_once(':')?;
+    let state = *columns.get(3)?;
+    if protocol == Protocol::Tcp && state != TCP_LISTEN {
         return None;
     }
     // The kernel prints an address as 32-bit words in the machine's byte order.
@@ -36,12 +56,14 @@ fn parse(line: &str, protocol: Protocol, port: u16) -> Option<Socket> {
         Ok(four) => Ipv4Addr::from(four).into(),
         Err(_) => Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
     };
-    Some(Socket { ip, inode: columns.get(9)?.parse().ok()? })
+    let port = u16::from_str_radix(port, 16).ok()?;
+    Some(Socket { ip, port, is_connected: state == CONNECTED, inode: columns.get(9)?.parse().ok()? })
 }
 
 impl Socket {
     /// The id and the name of the first process that has the socket open. Only root sees other users' processes.
-    pub(super) fn find_process(&self) -> Option<(u32, String)> {
+    #[must_use]
+    pub fn find_process(&self) -> Option<(u32, String)> {
         let link = format!("socket:[{}]", self.inode);
         let has_socket = |pid: &u32| {
             let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -77,7 +99,8 @@ mod tests {
     #[cfg(target_endian = "little")]
     fn ipv6_listener_is_read_and_a_connection_is_not() {
         let line = |state| format!("0: 00000000000000000000000001000000:0050 0:0 {state} 0:0 0:0 0 0 0 77 1");
-        assert_eq!(parse(&line("0A"), Protocol::Tcp, 80), Some(Socket { ip: Ipv6Addr::LOCALHOST.into(), inode: 77 }));
-        assert_eq!(parse(&line("01"), Protocol::Tcp, 80), None);
+        let listener = Socket { ip: Ipv6Addr::LOCALHOST.into(), port: 80, is_connected: false, inode: 77 };
+        assert_eq!(parse(&line("0A"), Protocol::Tcp), Some(listener));
+        assert_eq!(parse(&line("01"), Protocol::Tcp), None);
     }
 }

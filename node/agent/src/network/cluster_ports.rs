@@ -1,0 +1,156 @@
+//! This host's cluster ports: reads what the plan needs to know about the host, and keeps the proxy in step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Instant;
+
+use dunlin_drivers::{NameTag, PublishOn, Publisher, listen_address};
+use dunlin_firewall::{LocalFacts, marks};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{NodeIngress, Port, TakenPort};
+use dunlin_ingress::proxy::{self, Proxy, Route};
+use dunlin_network::{IngressPlan, NetworkMap, OpenPort};
+
+use super::footprint;
+use super::interfaces::Interfaces;
+use super::listeners::Listeners;
+use crate::settings::Settings;
+
+/// The worker's state for cluster ports. All calls block.
+pub(super) struct ClusterPorts {
+    me: NodeId,
+    tag: NameTag,
+    publish_on: PublishOn,
+    /// The addresses that the node advertises, and the one on which its agent listens.
+    advertised: Vec<IpAddr>,
+    bind: IpAddr,
+    interfaces: Interfaces,
+    opens_loopback: bool,
+    listeners: Listeners,
+    proxy: Proxy,
+    /// The routes that the proxy has, with their ports by name. `None` if that is unknown.
+    proxied: Option<(Vec<Route>, BTreeMap<String, u16>)>,
+}
+
+impl ClusterPorts {
+    /// Reads the interfaces of the node at address `own`. This changes nothing on the host.
+    pub(super) fn new(settings: &Settings, me: NodeId, own: IpAddr, tag: NameTag) -> Self {
+        let command = vec![settings.keeper.clone().into(), "proxy".into()];
+        let mut ports = Self {
+            me,
+            tag,
+            publish_on: settings.publish_on,
+            advertised: [own].into_iter().chain(settings.second_address).collect(),
+            bind: settings.bind.ip(),
+            interfaces: Interfaces::default(),
+            opens_loopback: false,
+            listeners: Listeners::default(),
+            proxy: Proxy::new(footprint::proxy_folder(&settings.data_dir), command, marks::CLUSTER_PORT),
+            proxied: None,
+        };
+        ports.read_interfaces(&BTreeSet::new());
+        ports
+    }
+
+    fn read_interfaces(&mut self, floating: &BTreeSet<IpAddr>) {
+        let host = &dunlin_host::addresses() - floating;
+        let own = self.advertised.iter().map(|address| listen_address(*address, self.bind)).collect();
+        let publisher = Publisher { setting: self.publish_on, own, host: &host };
+        self.interfaces = Interfaces::read(self.tag, &publisher);
+        self.opens_loopback = publisher.is_published(Ipv4Addr::LOCALHOST.into());
+    }
+
+    /// The entry for the node's header.
+    pub(super) fn describe(&self, has_vxlan: bool) -> NodeIngress {
+        NodeIngress { addresses: self.interfaces.addresses.clone(), opens_loopback: self.opens_loopback, has_vxlan }
+    }
+
+    /// Reads the host's interfaces and listeners again. Returns true if the rules depend on something that has changed.
+    pub(super) fn survey(&mut self, map: &NetworkMap) -> bool {
+        let relevant = |ports: &Self| {
+            let dns: Vec<IpAddr> = ports.listeners.own_dns().collect();
+            (ports.listeners.foreign(), dns, ports.interfaces.engine_bridges.clone())
+        };
+        let before = relevant(self);
+        self.read_interfaces(&map.ingress.floating.keys().copied().collect());
+        self.scan_listeners(map);
+        before != relevant(self)
+    }
+
+    fn scan_listeners(&mut self, map: &NetworkMap) {
+        let ports: BTreeSet<Port> = map.ingress.ports.keys().copied().collect();
+        // A replica starts only where its port is free, and the engine's listener ends with its container.
+        let may_return = |port| !map.ingress.bound.contains(&(self.me, port)) && !has_replica(map, self.me, port);
+        self.listeners.scan(&ports, may_return, Instant::now());
+    }
+
+    /// Plans the ports. It reads the listeners first, so that a new port never takes another program's clients.
+    pub(super) fn plan(&mut self, map: &NetworkMap) -> IngressPlan {
+        self.scan_listeners(map);
+        IngressPlan::new(map, self.me, &self.listeners.foreign())
+    }
+
+    /// The ports that a plan leaves to other programs, for the node's header.
+    pub(super) fn taken_ports(&self, plan: &IngressPlan) -> Vec<TakenPort> {
+        let listeners = plan.yielded_to.iter().take(TakenPort::MAX);
+        listeners
+            .map(|it| TakenPort { port: it.port, address: it.address, holder: self.listeners.holder(it) })
+            .collect()
+    }
+
+    /// Gives the proxy the ports of a plan that have clients at `localhost` or over IPv6.
+    pub(super) fn update_proxy(&mut self, plan: &IngressPlan) -> Result<(), proxy::Error> {
+        let needs_proxy = |open: &&OpenPort| {
+            !open.backends.is_empty() && open.addresses.iter().any(|address| address.is_ipv6() || address.is_loopback())
+        };
+        let route = |open: &OpenPort| Route {
+            name: route_name(open),
+            protocol: open.port.protocol,
+            backends: open.backends.clone(),
+        };
+        let routes: Vec<Route> = plan.ports.iter().filter(needs_proxy).map(route).collect();
+        if self.proxied.as_ref().is_none_or(|(proxied, _)| *proxied != routes) {
+            self.proxied = None;
+            let ports = self.proxy.set_routes(&routes)?;
+            self.proxied = Some((routes, ports));
+        }
+        Ok(())
+    }
+
+    /// Replaces a proxy that has died or hangs. Returns true if it did; the new one needs the plan.
+    pub(super) fn repair_proxy(&mut self) -> Result<bool, proxy::Error> {
+        let is_new = self.proxy.repair()?;
+        if is_new {
+            self.proxied = None;
+        }
+        Ok(is_new)
+    }
+
+    /// What the firewall needs besides the plan.
+    pub(super) fn local_facts(&self, plan: &IngressPlan) -> LocalFacts {
+        let proxy_port = |open: &OpenPort| {
+            let (_, ports) = self.proxied.as_ref()?;
+            Some(((open.port, open.service.clone()), *ports.get(&route_name(open))?))
+        };
+        let own_dns: Vec<IpAddr> = self.listeners.own_dns().collect();
+        let is_dns = |address: &IpAddr| {
+            own_dns.iter().any(|own| own == address || own.is_unspecified() && own.is_ipv4() == address.is_ipv4())
+        };
+        let at_port_53 = plan.ports.iter().filter(|open| open.port.number == 53).flat_map(|open| &open.addresses);
+        LocalFacts {
+            proxy_ports: plan.ports.iter().filter_map(proxy_port).collect(),
+            dns: at_port_53.copied().filter(is_dns).collect(),
+            engine_bridges: self.interfaces.engine_bridges.clone(),
+        }
+    }
+}
+
+fn route_name(open: &OpenPort) -> String {
+    format!("{} of {}", open.port, open.service)
+}
+
+fn has_replica(map: &NetworkMap, node: NodeId, port: Port) -> bool {
+    let publications = map.ingress.ports.get(&port).into_iter().flatten();
+    let mut services = publications.filter(|it| !it.is_floating_only()).filter_map(|it| map.services.get(&it.service));
+    services.any(|service| service.replicas.iter().any(|replica| replica.node == node && replica.is_running()))
+}

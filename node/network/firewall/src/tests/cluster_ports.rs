@@ -1,0 +1,284 @@
+//! Cluster ports: clients on the LAN of host 1, and replicas on both hosts.
+
+use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, TcpListener};
+
+use dunlin_gossip::model::{Port, Protocol, ServiceKey};
+use dunlin_network::{OpenPort, VXLAN_PORT};
+use dunlin_test_host::wait;
+
+use super::lab::{Lab, VXLAN_ID, ip};
+use super::namespace::{Namespace, PATIENCE, SILENCE, exchange_udp, is_reset, receive};
+use crate::{LocalFacts, Repair};
+
+const HOST: &str = "192.0.2.1";
+const CLIENT: &str = "192.0.2.9";
+const FLOATING: &str = "192.0.2.50";
+const NEAR: &str = "10.200.1.2";
+const FAR: &str = "10.200.2.2";
+
+fn service() -> ServiceKey {
+    ServiceKey::parse("shop/web").expect("a key")
+}
+
+/// Opens a port at these addresses of both hosts, for port 8000 of these containers.
+fn publish(lab: &mut Lab, protocol: Protocol, number: u16, addresses: &[&str], backends: &[&str]) {
+    let open = OpenPort {
+        port: Port { protocol, number },
+        service: service(),
+        addresses: addresses.iter().map(|address| address.parse().expect("an address")).collect(),
+        is_open_to_containers: true,
+        backends: backends.iter().map(|backend| format!("{backend}:8000").parse().expect("an address")).collect(),
+    };
+    lab.edit(|plan| {
+        let other = plan.peers[0].subnets[0];
+        let ingress = &mut plan.ingress;
+        ingress.ports.retain(|old| old.port != open.port);
+        ingress.ports.push(open.clone());
+        ingress.ports.sort_by_key(|open| open.port);
+        ingress.targets.extend(open.backends.iter().map(|backend| (protocol, *backend)));
+        ingress.vxlan_peers.insert(other, dunlin_network::gateway(other));
+        ingress.node_addresses.insert(ip(HOST).into());
+    });
+    lab.apply();
+}
+
+/// A lab whose hosts have the engine's rules and a strict reverse path filter, and one container each.
+fn with_containers() -> Result<(Lab, Namespace, Namespace), String> {
+    let mut lab = Lab::new()?;
+    for host in [&lab.one, &lab.two] {
+        if let Some(error) = host.firewall.vxlan_error() {
+            return Err(format!("no VXLAN: {error}"));
+        }
+        host.add_engine_rules("iptables-nft");
+        host.net.run("echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter; ip link set dlt mtu 1280");
+    }
+    let near = lab.container(NEAR, &["near"]);
+    let far = lab.container(FAR, &["far"]);
+    Ok((lab, near, far))
+}
+
+#[test]
+fn client_keeps_its_address_on_the_way_to_a_replica_on_any_host() {
+    let (mut lab, near, far) = lab!(with_containers());
+    for (container, address) in [(&near, NEAR), (&far, FAR)] {
+        publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[address]);
+        publish(&mut lab, Protocol::Udp, 80, &[HOST], &[address]);
+        assert_eq!(lab.lan.open("192.0.2.1:80", &container.listen(8000)).seen_as, ip(CLIENT));
+        let client = lab.lan.connect_udp("192.0.2.1:80");
+        assert_eq!(exchange_udp(&client, &container.bind_udp("0.0.0.0:8000")), ip(CLIENT));
+    }
+    assert_eq!(lab.one.diagnose(), []);
+}
+
+#[test]
+fn large_streams_and_datagrams_pass_through_another_host() {
+    let (mut lab, _near, far) = lab!(with_containers());
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    publish(&mut lab, Protocol::Udp, 80, &[HOST], &[FAR]);
+    let connection = lab.lan.open("192.0.2.1:80", &far.listen(8000));
+    for (mut from, mut to) in [(&connection.client, &connection.server), (&connection.server, &connection.client)] {
+        std::thread::scope(|scope| {
+            scope.spawn(move || from.write_all(&vec![7; 1 << 20]).expect("the stream is sent"));
+            to.read_exact(&mut vec![0; 1 << 20]).expect("the stream arrives");
+        });
+    }
+    let server = far.bind_udp("0.0.0.0:8000");
+    let client = lab.lan.connect_udp("192.0.2.1:80");
+    for size in [1_250, 4_000] {
+        // The first datagram of a size may only teach its sender the path's MTU.
+        let sender = wait::until("the datagram", PATIENCE, || {
+            client.send(&vec![0; size]).and_then(|_| receive(&server, SILENCE)).map_err(|error| error.to_string())
+        });
+        wait::until("the answer", PATIENCE, || {
+            let sent = server.send_to(&vec![0; size], sender);
+            sent.and_then(|_| receive(&client, SILENCE)).map_err(|error| error.to_string())
+        });
+    }
+}
+
+#[test]
+fn host_and_containers_reach_a_replica_on_another_host_from_the_pool_address() {
+    let (mut lab, near, far) = lab!(with_containers());
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    let server = far.listen(8000);
+    assert_eq!(lab.one.net.open("192.0.2.1:80", &server).seen_as, ip("10.200.1.1"));
+    assert_eq!(near.open("192.0.2.1:80", &server).seen_as, ip("10.200.1.1"));
+    assert_eq!(near.open("10.200.1.1:80", &server).seen_as, ip("10.200.1.1"), "host-gateway");
+    far.open("10.200.2.1:80", &server);
+    assert!(near.is_refused("10.200.2.2:8000"), "the port does not join the two networks");
+    lab.edit(|plan| plan.internal.extend([ip(NEAR)]));
+    lab.apply();
+    assert!(near.is_refused("192.0.2.1:80"), "an internal container");
+}
+
+#[test]
+fn client_is_masqueraded_towards_a_host_without_vxlan() {
+    let (mut lab, _near, far) = lab!(with_containers());
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    lab.one.plan.ingress.vxlan_peers.clear();
+    lab.two.plan.ingress = Default::default();
+    lab.apply();
+    assert_eq!(lab.lan.open("192.0.2.1:80", &far.listen(8000)).seen_as, ip("10.200.1.1"));
+    assert!(!lab.two.net.run("ip link; ip rule; nft list tables").contains("dltv"), "the device is removed");
+}
+
+#[test]
+fn port_is_closed_at_other_addresses_and_without_a_backend() {
+    let (mut lab, near, _far) = lab!(with_containers());
+    lab.one.net.run("ip address add 192.0.2.2/24 dev eth0");
+    lab.lan.run("ip route add 10.200.0.0/16 via 192.0.2.1");
+    let _server = near.listen(8000);
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[NEAR]);
+    assert!(lab.lan.is_refused("192.0.2.2:80"));
+    assert!(lab.lan.is_dropped("10.200.1.1:80"), "the pool address is open to containers only");
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[]);
+    assert!(lab.lan.is_refused("192.0.2.1:80"));
+}
+
+#[test]
+fn listener_of_another_program_wins_at_the_hosts_address_but_not_at_a_floating_one() {
+    let (mut lab, _near, far) = lab!(with_containers());
+    lab.one.net.run("ip address add 192.0.2.50/32 dev eth0");
+    lab.edit(|plan| plan.ingress.floating.extend([IpAddr::from(ip(FLOATING))]));
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST, FLOATING], &[FAR]);
+    let other = lab.one.net.listen(80);
+    lab.lan.open("192.0.2.1:80", &other);
+    lab.lan.open("192.0.2.50:80", &far.listen(8000));
+    let _ssh = lab.one.net.listen(22);
+    assert!(lab.lan.is_refused("192.0.2.50:22"), "the floating address is public");
+    assert!(lab.lan.pings(FLOATING));
+}
+
+#[test]
+fn udp_flow_moves_when_its_backend_leaves_and_tcp_stays_until_the_container_ends() {
+    let (mut lab, near, far) = lab!(with_containers());
+    let client = lab.lan.connect_udp("192.0.2.1:80");
+    lab.apply();
+    assert!(super::namespace::is_unreachable(&client), "the flow begins before the port opens");
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    publish(&mut lab, Protocol::Udp, 80, &[HOST], &[FAR]);
+    exchange_udp(&client, &far.bind_udp("0.0.0.0:8000"));
+    let connection = lab.lan.open("192.0.2.1:80", &far.listen(8000));
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[NEAR]);
+    publish(&mut lab, Protocol::Udp, 80, &[HOST], &[NEAR]);
+    exchange_udp(&client, &near.bind_udp("0.0.0.0:8000"));
+    lab.one.restart();
+    lab.two.restart();
+    lab.apply();
+    connection.exchange().expect("the replica finishes its connection");
+    lab.forget(FAR);
+    lab.apply();
+    assert!(is_reset(&connection.client));
+}
+
+#[test]
+fn connections_follow_a_floating_address_to_another_host() {
+    let (mut lab, near, far) = lab!(with_containers());
+    lab.lan.run(&format!(
+        "ip link add eth1 type veth peer name eth0 netns {}; ip link set eth1 up
+         echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter",
+        lab.two.net.path()
+    ));
+    lab.two.net.run("ip address add 192.0.2.2/24 dev eth0; ip link set eth0 up");
+    lab.one.net.run("ip address add 192.0.2.50/32 dev eth0");
+    lab.edit(|plan| plan.ingress.floating.extend([IpAddr::from(ip(FLOATING))]));
+    publish(&mut lab, Protocol::Tcp, 80, &[FLOATING], &[NEAR, FAR]);
+    let servers = [near.listen(8000), far.listen(8000)];
+    let connections: Vec<_> = (0..40).map(|_| lab.lan.open_any("192.0.2.50:80", &servers)).collect();
+    let reached: BTreeSet<_> = connections.iter().map(|it| it.server.local_addr().expect("an address")).collect();
+    assert_eq!(reached.len(), 2, "both replicas get clients");
+
+    lab.one.net.run("ip address del 192.0.2.50/32 dev eth0");
+    lab.one.net.enter(|| crate::forget_flows_to(ip(FLOATING).into())).expect("the releaser forgets");
+    let pool = lab.two.plan.pools.containers;
+    lab.two.net.enter(|| crate::forget_flows_from(pool, ip("10.200.1.1"))).expect("the taker forgets");
+    lab.two.net.run("ip address add 192.0.2.50/32 dev eth0");
+    lab.lan.run("ip route add 192.0.2.50 dev eth1 src 192.0.2.9");
+    for connection in &connections {
+        connection.exchange().expect("the connection goes on");
+    }
+}
+
+#[test]
+fn localhost_and_ipv6_are_redirected_to_the_proxy_which_nobody_reaches_directly() {
+    let (mut lab, _near, _far) = lab!(with_containers());
+    lab.one.net.run("ip address add fd00::1/64 dev eth0 nodad");
+    lab.lan.run("ip address add fd00::9/64 dev eth0 nodad");
+    let proxy = lab.one.net.enter(|| TcpListener::bind("[::]:40000")).expect("a free port");
+    let port = Port { protocol: Protocol::Tcp, number: 80 };
+    lab.one
+        .firewall
+        .set_local_facts(LocalFacts { proxy_ports: [((port, service()), 40_000)].into(), ..Default::default() });
+    publish(&mut lab, Protocol::Tcp, 80, &["127.0.0.1", "::1", "fd00::1"], &[FAR]);
+    for target in ["127.0.0.1:80", "[::1]:80", "[fd00::1]:80"] {
+        lab.one.net.open(target, &proxy);
+    }
+    lab.lan.open("[fd00::1]:80", &proxy);
+    assert!(lab.lan.is_refused("192.0.2.1:40000"));
+    assert!(lab.lan.is_refused("[fd00::1]:40000"));
+}
+
+#[test]
+fn published_port_53_serves_the_lan_while_nodes_and_containers_reach_dunlins_dns() {
+    let (mut lab, near, far) = lab!(with_containers());
+    let own = lab.one.net.bind_udp("192.0.2.1:53");
+    let in_pool = lab.one.net.bind_udp("10.200.1.1:53");
+    lab.one.firewall.set_local_facts(LocalFacts { dns: [ip(HOST).into()].into(), ..Default::default() });
+    publish(&mut lab, Protocol::Udp, 53, &[HOST], &[FAR]);
+    assert_eq!(exchange_udp(&lab.lan.connect_udp("192.0.2.1:53"), &far.bind_udp("0.0.0.0:8000")), ip(CLIENT));
+    exchange_udp(&lab.one.net.connect_udp("192.0.2.1:53"), &own);
+    exchange_udp(&near.connect_udp("10.200.1.1:53"), &in_pool);
+    lab.edit(|plan| plan.ingress.node_addresses.extend([IpAddr::from(ip(CLIENT))]));
+    lab.apply();
+    exchange_udp(&lab.lan.connect_udp("192.0.2.1:53"), &own);
+}
+
+#[test]
+fn vxlan_device_takes_packets_only_from_the_tunnel_and_only_with_the_clusters_number() {
+    let (mut lab, _near, _far) = lab!(with_containers());
+    publish(&mut lab, Protocol::Udp, 80, &[HOST], &[NEAR]);
+    let send = |id: u32| {
+        let [_, a, b, c] = id.to_be_bytes();
+        let packet = [&[0x0c, 0, 0, 1, a, b, c, 0, 0x45][..], &[0; 27]].concat();
+        lab.lan.connect_udp(&format!("{HOST}:{VXLAN_PORT}")).send(&packet).expect("a datagram");
+        // The host handles the ping after the datagram.
+        assert!(lab.lan.pings(HOST));
+        lab.one.net.run("awk '/dltv:/ {print $3}' /proc/net/dev").trim().to_owned()
+    };
+    assert_eq!(send(VXLAN_ID), "0");
+    lab.one.net.run("nft flush ruleset");
+    if lab.one.net.run("bridge vni show 2>/dev/null || true").contains("dltv") {
+        assert_eq!(send(VXLAN_ID + 1), "0");
+    }
+    assert_eq!(send(VXLAN_ID), "1");
+}
+
+#[test]
+fn vxlan_device_and_its_rules_are_restored_and_removed() {
+    let (mut lab, _near, far) = lab!(with_containers());
+    let before = lab.one.net.run("ip rule");
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    let server = far.listen(8000);
+    assert_eq!(lab.one.repair(), []);
+    for damage in ["ip link del dltv", "ip link set dltv down", "ip rule del pref 91", "ip route flush table 7403"] {
+        lab.one.net.run(damage);
+        assert_eq!(lab.one.repair(), [Repair::Vxlan], "{damage}");
+        assert_eq!(lab.lan.open("192.0.2.1:80", &server).seen_as, ip(CLIENT));
+    }
+    lab.one.net.enter(|| crate::remove(&lab.one.config)).expect("a removal");
+    assert_eq!(lab.one.net.run("ip rule"), before);
+    assert!(!lab.one.net.run("ip link; nft list tables").contains("dltv"));
+}
+
+#[test]
+fn taken_vxlan_port_is_reported_and_leaves_the_other_rules_in_force() {
+    let (mut lab, near, _far) = lab!(with_containers());
+    let _other = lab.one.net.bind_udp("0.0.0.0:7403");
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[NEAR]);
+    assert!(lab.one.firewall.vxlan_error().is_some());
+    lab.one.repair();
+    assert!(!lab.one.net.run("nft list tables").contains("dltv"), "the other program gets its packets");
+    lab.lan.open("192.0.2.1:80", &near.listen(8000));
+}
