@@ -334,6 +334,7 @@ impl Agent {
                     dns: self.names.answers(),
                     tunnel: self.network.tunnel_status(),
                     problems: query::problems(&self.node, clock::wall()),
+                    ports: query::own_ports(&self.node),
                 };
                 Box::new(move || metrics::text(&measured).into_bytes())
             }

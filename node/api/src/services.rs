@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use dunlin_core::contract::{Ack, DeployOptions};
 pub use dunlin_core::images::PullPolicy;
 use dunlin_core::query::ModelObject;
-pub use dunlin_core::query::ask::{Headroom, Move, Planned};
+pub use dunlin_core::query::ask::{AddressMove, Headroom, Move, Planned, UrlChange};
 pub use dunlin_core::query::{
-    ConflictRow, FailureRow, FieldRow, RevisionRow, RolloutRow, RunRow, ServiceRow, StackRow, VersionRow, WaveNodeRow,
-    WaveRow, WriteRow,
+    ConflictRow, DataRow, FailureRow, FieldRow, LocationRow, OpenRow, PortRow, RevisionRow, RolloutRow, RunRow,
+    ServiceRow, StackRow, VersionRow, WaveNodeRow, WaveRow, WriteRow,
 };
 use dunlin_core::storage::LocalPath;
 use dunlin_gossip::model::{RolloutPolicy, Service, ServiceName, Waves};
@@ -33,6 +33,12 @@ routes! {
 
     /// Services and their current revisions
     GET "/v1/services" ListServices -> Vec<ServiceRow>, Read;
+
+    /// Where each service is: its nodes, its data, and the addresses of its ports
+    GET "/v1/locations" ListLocations {
+        /// Only the services of this stack.
+        stack: Option<String>,
+    } -> Vec<LocationRow>, Read;
 
     /// Add one service to a stack
     POST "/v1/services" AddService(AddBody) -> WrittenBody, Write("dunlin services");

@@ -122,6 +122,8 @@ pub(crate) enum Command {
     /// `build` section are built first; --timeout does not include the builds.
     ///
     /// Services of the stack that are no longer in the files, or have no active profile, are removed with a warning.
+    ///
+    /// Ends with each service's hosts, data and URL. Without --wait, replicas may still be starting or updating.
     #[command(
         after_help = "Examples:\n  dunlin deploy -f compose.yaml\n  dunlin deploy -f compose.yaml --stack shop --wait\n  \
                       dunlin deploy -f compose.yaml --ack all\n  dunlin deploy -f compose.yaml --activate"

@@ -391,7 +391,9 @@ impl Node {
     /// Applies a changed header to the view at once, and publishes it if adoption has finished.
     pub(crate) fn republish_header(&mut self) {
         self.journal.touch_node(self.me);
+        let taken = self.taken_ports(self.me);
         let has_changed = self.view.set_header(self.me, Some(Arc::new(self.config.header.clone())));
+        self.log_taken_ports(self.me, &taken);
         self.release_dependents(None);
         // The published header is no guide here: a different one may still be on its way to the disk.
         if has_changed && self.startup.is_adopted() {

@@ -224,18 +224,18 @@ mod tests {
     use crate::world::queue::SECOND;
 
     /// Hosts 0, 2 and 4 share a LAN. All replicas are on host 0.
-    const SCENARIO: &str = r#"
+    const SCENARIO: &str = "
 name: x
 about: y
 hosts: 5
 service-network: {lans: 2, public: [0, 2], listeners: [4]}
 services:
-  - {name: web, replicas: 1, port: 80, spec: {"constraints": [{"attribute": "node.hostname", "op": "Equal", "value": "n0"}]}}
-  - {name: git, replicas: 1, port: 22, spec: {"constraints": [{"attribute": "node.hostname", "op": "Equal", "value": "n0"}]}}
+  - {name: web, replicas: 1, port: 80, spec: {constraints: [{attribute: node.hostname, op: Equal, value: n0}]}}
+  - {name: git, replicas: 1, port: 22, spec: {constraints: [{attribute: node.hostname, op: Equal, value: n0}]}}
 timeline: [{at: 12s, deploy: }]
 settle: 20s
 end: 60s
-"#;
+";
     const FLOATING: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 255, 1));
 
     /// What the checker finds after each host has planned with a falsified map, and perhaps overlooked its listener.

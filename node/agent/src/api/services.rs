@@ -1,10 +1,10 @@
 //! Lists stacks, services and replicas, and changes them without a deploy.
 
 use dunlin_api::{
-    AddBody, AddService, DropBody, ExplainReplica, Explained, ListAllocations, ListConflicts, ListPastAllocations,
-    ListRollouts, ListServices, ListStacks, OrderRollout, RemoveBody, RemoveService, RemoveStack, ResolveBody,
-    ResolveConflict, RestartBody, RestartServices, Restarted, RolloutBody, RolloutWord, ScaleBody, ScaleService,
-    WrittenBody,
+    AddBody, AddService, DropBody, ExplainReplica, Explained, ListAllocations, ListConflicts, ListLocations,
+    ListPastAllocations, ListRollouts, ListServices, ListStacks, OrderRollout, RemoveBody, RemoveService, RemoveStack,
+    ResolveBody, ResolveConflict, RestartBody, RestartServices, Restarted, RolloutBody, RolloutWord, ScaleBody,
+    ScaleService, WrittenBody,
 };
 use dunlin_core::contract::{Rejection, Request, RequestRejection, RolloutOrder};
 use dunlin_core::query::{self, ask};
@@ -24,6 +24,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add_listing::<ListConflicts>(query::conflicts);
     router.add_listing::<ListPastAllocations>(query::past_allocations);
     router.add_raw(list_allocations);
+    router.add_raw(list_locations);
     router.add(explain);
     router.add(add_service);
     router.add(remove_service);
@@ -40,6 +41,14 @@ async fn list_allocations(call: ApiCall<ListAllocations>) -> Result<Answer, Reje
     };
     let service = read::service_key(&service)?;
     call.context.handle.read(move |node| answer::json(200, &query::allocations_of(node, &service))).await?
+}
+
+async fn list_locations(call: ApiCall<ListLocations>) -> Result<Answer, Rejection> {
+    let Some(stack) = call.params.stack else {
+        return router::list(call.context, Listing::of::<ListLocations>(|node| query::locations(node, None))).await;
+    };
+    let stack = lookup::stack_name(&stack)?;
+    call.context.handle.read(move |node| answer::json(200, &query::locations(node, Some(&stack)))).await?
 }
 
 async fn explain(call: ApiCall<ExplainReplica>) -> Result<Explained, Rejection> {

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use dunlin_api::status::{Counted, FrameCount, PeerSnapshot, ServiceNetworkStatus, StatusSnapshot};
 use dunlin_core::contract::ProblemReason;
-use dunlin_core::query::ProblemRow;
+use dunlin_core::query::{OwnPorts, ProblemRow};
 use dunlin_dns::{AnswerTimes, DnsAnswers};
 use dunlin_gossip::contract::MemberState;
 
@@ -20,6 +20,7 @@ pub(crate) struct Measured {
     pub(crate) dns: DnsAnswers,
     pub(crate) tunnel: TunnelStatus,
     pub(crate) problems: Vec<ProblemRow>,
+    pub(crate) ports: OwnPorts,
 }
 
 /// The Prometheus type of a metric.
@@ -113,6 +114,7 @@ const FAMILIES: &[(&str, Kind, &str)] = &[
     ("dunlin_network_info", Gauge, "Always 1; the label is the kind of this node's WireGuard device, or off."),
     ("dunlin_network_failed", Gauge, "1 while the service network's rules or tunnel are out of date."),
     ("dunlin_network_repairs_total", Counter, "Times that the agent restored a part of the service network."),
+    ("dunlin_cluster_ports", Gauge, "Cluster ports of this host: served, without a replica, or taken by a program."),
     ("dunlin_tunnel_peers", Gauge, "Other hosts in the tunnel, by state: answering or silent."),
     ("dunlin_tunnel_last_handshake_seconds", Gauge, "The last handshake with the member, in seconds since 1970."),
     ("dunlin_tunnel_sent_bytes_total", Counter, "Bytes sent to the member through the tunnel."),
@@ -148,7 +150,16 @@ fn samples(family: &str, measured: &Measured) -> Vec<Sample> {
         .or_else(|| names(family, dns))
         .or_else(|| traffic(family, status))
         .or_else(|| service_network(family, &status.service_network, tunnel))
+        .or_else(|| (family == "cluster_ports").then(|| count_ports(&measured.ports)))
         .unwrap_or_else(|| members(family, status))
+}
+
+fn count_ports(ports: &OwnPorts) -> Vec<Sample> {
+    vec![
+        by("state", "served", ports.served),
+        by("state", "unserved", ports.unserved.len()),
+        by("state", "taken", ports.taken),
+    ]
 }
 
 /// One sample for each reason, so that zero differs from a missing value.

@@ -1,8 +1,9 @@
 // The table of stacks and their services, and the view of one service.
 
+import { poll } from '../api.js';
 import { findRow, rows } from '../cluster.js';
 import { h } from '../dom.js';
-import { clock, count, number, shortId, stackOf, withoutStack } from '../format.js';
+import { capitalize, clock, count, number, shortId, stackOf, withoutStack } from '../format.js';
 import {
   applyFilter, badge, bar, facts, filterBox, heading, logsLink, note, paginate, rowLink, section, table,
 } from '../widgets.js';
@@ -12,6 +13,9 @@ import { replicaTable } from './replicas.js';
 import { revisionTable, rolloutCard } from './rollout.js';
 
 const TONES = { ready: 'ok', complete: 'idle', scheduled: 'idle', suspended: 'idle', waiting: 'warn', failed: 'bad' };
+
+/** The URLs depend on the whole cluster, so the stream of changes does not carry them. */
+const LOCATIONS_MS = 5_000;
 
 const problemsOf = (name) => rows('problems').filter(({ kind, subject }) => kind === 'service' && subject === name);
 
@@ -28,12 +32,33 @@ function progress(service) {
   return h('span.meter', bar(done / wanted, stateOf(service)[0]), `${number(done)}/${number(wanted)}`);
 }
 
+/** The published ports of a service, with the addresses at which they are open. */
+function portsOf({ service, ports }) {
+  if (!ports.length) return [];
+  return poll('/v1/locations', LOCATIONS_MS).value?.find((row) => row.service === service)?.ports ?? [];
+}
+
+/** The URLs of a service, or null while no port is open. Those of web servers are links. */
+function urls(service) {
+  const link = (url) => (/^https?:/.test(url) ? h('a', { href: url, target: '_blank', rel: 'noreferrer' }, url) : url);
+  const all = portsOf(service).filter(({ url }) => url).map(({ url }, index) => [index > 0 && ', ', link(url)]);
+  return all.length ? all : null;
+}
+
+/** The addresses at which a service's cluster ports are open. */
+function openAt(service) {
+  const ports = portsOf(service).filter((port) => port.cluster_port);
+  const all = ports.flatMap(({ floating, open }) =>
+    [...floating, ...open.map(({ node, addresses }) => `${addresses.join(', ')} (${node})`)]);
+  return all.join(', ') + (ports.some((port) => port.open_on_more) ? ' and more' : '');
+}
+
 const COLUMNS = [
   ['Service', ({ service }) => rowLink('service', { name: service }, withoutStack(service)), 'name indented'],
   ['State', (service) => badge(...stateOf(service))],
   ['Ready', progress],
   ['Runs', (service) => h('code', { title: service.workload }, service.workload), 'wide fill clip'],
-  ['Ports', (service) => service.ports.join(', '), 'wide muted'],
+  ['Ports', (service) => urls(service) ?? service.ports.join(', '), 'wide muted'],
   ['', (service) => logsLink({ of: service.service }), 'end'],
 ];
 
@@ -68,8 +93,11 @@ export function serviceView({ name }) {
       ['Schedule', service.schedule],
       ['Revision', h('code', shortId(service.revision))],
       ['Ports', service.ports.join(', ')],
+      ['URL', urls(service)],
+      ['Open at', openAt(service)],
       ['Runs', h('code', service.workload)],
     ]),
+    [...new Set(portsOf(service).flatMap((port) => port.notes))].map((text) => note(`${capitalize(text)}.`)),
     problemList(problemsOf(name)),
     rollout?.from && rollout.state !== 'done' && section('Rollout', rolloutCard(rollout)),
     section('Replicas', filterBox('Filter replicas'), replicaTable(replicas)),

@@ -50,12 +50,18 @@ function outcome({ moves, unplaceable, names_empty: unreachable }) {
   return badge('warn', `${moving}; ${count(unreachable.length, 'service')} would be unreachable until then`);
 }
 
+function describeAddress({ address, from, candidates }) {
+  return `${address} from ${from} to ${candidates.length ? listNames(candidates).replaceAll(',', ' or') : 'no node'}`;
+}
+
+const describeUrl = ({ url, instead }) => (instead ? `${url} (then at ${instead})` : url);
+
 export function whatIfView({ lose = '' }) {
   const [label, value] = lose.split('=');
   const title = heading(`What if ${label} ${findRow('nodes', value)?.name ?? value} were lost?`);
   const { value: result, error } = poll('/v1/whatif', REFRESH_MS, { body: { changes: [{ lose }] } });
   if (!result) return [title, note(error ? capitalize(error) : 'Asking the agent…')];
-  const { headroom } = result;
+  const { headroom, urls = [], addresses = [] } = result;
   const unplacedFirst = result.changes.toSorted((a, b) => !b.to - !a.to);
   return [
     title,
@@ -63,6 +69,9 @@ export function whatIfView({ lose = '' }) {
     facts([
       ['Nodes lost', listNames(result.gone)],
       ['Unreachable meanwhile', listNames(result.names_empty)],
+      ['Addresses that move', listNames(addresses.map(describeAddress))],
+      ['URLs that pause', listNames(urls.filter(({ returns }) => returns).map(describeUrl))],
+      ['URLs that stop', listNames(urls.filter(({ returns }) => !returns).map(describeUrl))],
       ['Free afterwards', `${cpus(headroom.cpu_milli)} CPUs, ${bytes(headroom.memory_bytes)}`],
     ]),
     h('div.comparison',

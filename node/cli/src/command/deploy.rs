@@ -4,15 +4,25 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use dunlin_api::{DeployBody, DeployStack, ListUnnamedVolumes, WrittenBody, default_timeout_ms};
+use dunlin_api::{DeployBody, DeployStack, ListUnnamedVolumes, LocationRow, WrittenBody, default_timeout_ms};
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
+use serde::Serialize;
 
 use super::wait::StackWait;
-use super::{CommandResult, build, image, local_paths, project, secret, volume, write};
+use super::{CommandResult, build, image, local_paths, locations, project, secret, volume, write};
 use crate::args::{Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
+use crate::render;
+
+/// The document of `deploy --json`.
+#[derive(Serialize)]
+struct Deployed<'a> {
+    #[serde(flatten)]
+    written: &'a WrittenBody,
+    locations: &'a [LocationRow],
+}
 
 pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let (stack, mut project) = read_project(&args.source)?;
@@ -29,14 +39,23 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     body.timeout_ms = write::timeout_ms(&args.durability);
     let within = write::timeout(&args.durability);
     let written = client.send(DeployStack, &body, within)?;
-    let code = write::report(&written, &format!("stack {stack} accepted"), args.json)?;
-    if let Some(stack_wait) = stack_wait {
-        stack_wait.wait(client, &written, started, within)?;
-        print_late_notes(client, &stack, &written);
-    } else if !args.json {
-        eprintln!("watch it with: dunlin ps {stack}");
+    if !args.json {
+        write::report(&written, &format!("stack {stack} accepted"), false)?;
     }
-    Ok(code)
+    let waited = stack_wait.map_or(Ok(()), |stack_wait| stack_wait.wait(client, &written, started, within));
+    if args.wait && waited.is_ok() {
+        print_late_notes(client, &stack, &written);
+    }
+    if args.json {
+        let locations = &locations::fetch_placed(client, &stack, written.hlc);
+        render::json(&Deployed { written: &written, locations })?;
+    } else if waited.is_ok() {
+        locations::print_table(&locations::fetch_placed(client, &stack, written.hlc))?;
+        if !args.wait {
+            eprintln!("watch it with: dunlin ps {stack}");
+        }
+    }
+    waited.map(|()| write::code(&written))
 }
 
 /// Prints the notes on the `VOLUME` paths of images that the nodes did not have at the time of the deploy.

@@ -141,6 +141,7 @@ pub(super) fn ps(client: &Client, args: &Ps) -> CommandResult {
     }
     show(&document, &args.listing, |rows: Vec<AllocationRow>| {
         print_allocations(&with_transfers(client, rows.clone()), args.what.as_deref())?;
+        super::locations::print_urls(client, &rows.iter().map(|row| row.service.as_str()).collect());
         super::last_lines::show_allocations(client, rows);
         Ok(())
     })

@@ -19,6 +19,7 @@ mod install;
 mod last_lines;
 mod listing;
 mod local_paths;
+mod locations;
 pub(crate) mod logs;
 mod network;
 mod node;

@@ -1,8 +1,8 @@
 //! `dunlin plan`, `whatif` and `explain`: read-only queries about placement.
 
 use dunlin_api::{
-    CandidateRow, Endpoint as _, ExplainReplica, Explained, Headroom, Move, PlanDeploy, Planned, Supposed, WhatIf,
-    WhatIfBody,
+    AddressMove, CandidateRow, Endpoint as _, ExplainReplica, Explained, Headroom, Move, PlanDeploy, Planned, Supposed,
+    UrlChange, WhatIf, WhatIfBody,
 };
 use dunlin_core::query::ask::Change;
 
@@ -51,7 +51,25 @@ fn print_whatif(answer: Supposed) -> Result<(), Failure> {
     if !answer.names_change.is_empty() {
         render::print_line(&format!("DNS names that would change: {}", answer.names_change.join(",")))?;
     }
+    for line in describe_reach(&answer) {
+        render::print_line(&line)?;
+    }
     print_headroom(&answer.headroom)
+}
+
+/// One sentence for each floating address that would move, and for each URL that would stop answering.
+pub(super) fn describe_reach(answer: &Supposed) -> Vec<String> {
+    let addresses = answer.addresses.iter().map(|AddressMove { address, from, candidates }| match &candidates[..] {
+        [] => format!("{address} would leave {from}, and no other node could take it"),
+        [only] => format!("{address} would move from {from} to {only}"),
+        several => format!("{address} would move from {from} to one of {} nodes", several.len()),
+    });
+    let urls = answer.urls.iter().map(|UrlChange { service, url, returns, instead }| match instead {
+        _ if *returns => format!("{url} ({service}) would not answer until a replacement is ready"),
+        Some(instead) => format!("{url} ({service}) would stop answering; it would be at {instead}"),
+        None => format!("{url} ({service}) would stop answering"),
+    });
+    addresses.chain(urls).collect()
 }
 
 pub(super) fn explain(client: &Client, args: &Explain) -> CommandResult {

@@ -41,6 +41,10 @@ coded_enum! {
         "node-suspect" => NodeSuspect,
         /// Hosts of one LAN reach each other only through a third host.
         "hosts-relayed" => HostsRelayed,
+        /// Another program listens on a published port, so that port stays closed on its host.
+        "port-taken" => PortTaken,
+        /// A floating address leads to no replica, although a service with a fixed port runs.
+        "address-unserved" => AddressUnserved,
         /// A new revision has failed, and the service returns or has returned to the previous one.
         "rolled-back" => RolledBack,
         /// Something blocks a rollout, which has started no replica for two minutes.

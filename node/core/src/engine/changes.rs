@@ -1,11 +1,13 @@
 //! Passes a changed record, member or host to the subsystems that it concerns.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{MemberReason, MemberState};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, NodeHeader, Slot};
+use dunlin_gossip::model::{Allocation, NodeHeader, Port, PortHolder, Slot};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId};
 
@@ -13,6 +15,7 @@ use super::Node;
 use crate::claims::holddown;
 use crate::contract::{AllocationEvent, DesiredEvent, NetworkEvent, NodeEvent, Outputs};
 use crate::dns_names;
+use crate::network::open_ports::header_of;
 use crate::requests::ack::is_there;
 use crate::snapshot::snapshot;
 use crate::storage::homes;
@@ -31,6 +34,7 @@ impl Node {
         }
         let flaps = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| holddown::flaps_of(&self.view, node));
         let faults = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| self.view.stated_faults(node));
+        let taken = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| self.taken_ports(node));
         let change = self.view.apply(self.gossip.state(), id, now, wall);
         self.journal.record_change(id, &change, wall);
         match change {
@@ -52,6 +56,7 @@ impl Node {
             Change::Header(node) => {
                 self.log_flaps(node, flaps.unwrap_or_default(), wall);
                 self.on_faults_changed(node, &faults.unwrap_or_default(), now, out);
+                self.log_taken_ports(node, &taken.unwrap_or_default());
                 self.names.mark_node(node);
                 self.release_dependents(None);
                 self.scheduler.sweep(now);
@@ -77,6 +82,23 @@ impl Node {
         self.mark_contested(id);
         self.merges.on_changed(self.gossip.state(), id, self.me);
         self.log_unknown_fields(id);
+    }
+
+    /// The cluster ports that other programs have on a node's host, each with its holder.
+    pub(crate) fn taken_ports(&self, node: NodeId) -> BTreeMap<Port, Option<PortHolder>> {
+        let taken = header_of(&self.view, node).into_iter().flat_map(|header| &header.taken_ports);
+        taken.map(|taken| (taken.port, taken.holder.clone())).collect_map()
+    }
+
+    /// Logs how the ports that other programs have on a node's host differ from `before`.
+    pub(crate) fn log_taken_ports(&mut self, node: NodeId, before: &BTreeMap<Port, Option<PortHolder>>) {
+        let after = self.taken_ports(node);
+        for port in before.keys().filter(|port| !after.contains_key(port)) {
+            self.log.node(node, NetworkEvent::PortFreed { port: *port });
+        }
+        for (port, holder) in after.into_iter().filter(|(port, _)| !before.contains_key(port)) {
+            self.log.node(node, NetworkEvent::PortTaken { port, holder });
+        }
     }
 
     pub(crate) fn on_service(&mut self, change: &ServiceChange, now: Instant) {

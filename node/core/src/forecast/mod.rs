@@ -7,6 +7,7 @@ pub(crate) mod misses;
 mod plan;
 pub(crate) mod ports;
 mod turns;
+mod urls;
 mod whatif;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ pub use plan::{Planned, plan};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use turns::StopFirstQueue;
+pub use urls::{AddressMove, UrlChange};
 pub use whatif::{Change, Supposed, suppose};
 
 use crate::rollout::Turns;

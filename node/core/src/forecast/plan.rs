@@ -120,6 +120,7 @@ pub fn plan(
     let waiting = changes.iter().filter(|change| change.lacks_place()).count();
     warnings.extend(unplaced_warnings(&changes, stack, services));
     warnings.extend(ports::warnings(view, stack, services, &changes));
+    warnings.extend(super::urls::widened_ports(view, stack, services));
     warnings.extend(ports::closed_warning(view, stack, services, &changes));
     let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
     warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));

@@ -8,7 +8,9 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use dunlin_gossip::collect::CollectOrdered;
-use dunlin_gossip::model::{DriverKind, PortSpec, Protocol, Service, ServiceKey, ServiceName, ServiceSpec, StackName};
+use dunlin_gossip::model::{
+    DriverKind, PortSpec, Protocol, PublishScope, Service, ServiceKey, ServiceName, ServiceSpec, StackName,
+};
 use dunlin_placement::ports::{HostPort, fixed_ports};
 
 use super::Move;
@@ -17,10 +19,14 @@ use crate::requests::contradictions::are_exclusive;
 use crate::text::{listed, node_name};
 use crate::view::View;
 
-/// Returns a container's first fixed published port that has no `host_ip`, so that the node chooses its addresses.
-pub(crate) fn default_port(spec: &ServiceSpec) -> Option<&PortSpec> {
+/// Returns a container's first fixed published port whose addresses the node chooses: it has neither a `host_ip` nor
+/// `publish: public`. The latter counts only if the firewall serves the service's cluster ports (`is_routed`).
+pub(crate) fn default_port(spec: &ServiceSpec, is_routed: bool) -> Option<&PortSpec> {
     let is_default = |(index, port): &(usize, &PortSpec)| {
-        port.published.is_some() && !spec.is_local_port(*index) && spec.host_ips.of(&port.name).is_empty()
+        let mut public = spec.each_cluster_port().filter(|(_, cluster, _)| cluster.scope == PublishScope::Public);
+        let is_chosen =
+            !spec.host_ips.of(&port.name).is_empty() || is_routed && public.any(|(.., other)| other == *port);
+        port.published.is_some() && !spec.is_local_port(*index) && !is_chosen
     };
     let port = spec.ports.iter().enumerate().find(is_default);
     port.map(|(_, port)| port).filter(|_| !spec.workload.is_on_host_network())
@@ -55,7 +61,7 @@ pub(super) fn closed_warning(
     let public = Some(public_addresses(view)).filter(|public| !public.is_empty())?;
     services.iter().filter(|(_, service)| service.mode.count() != Some(0)).find_map(|(name, service)| {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-        let port = default_port(&service.spec)?;
+        let port = default_port(&service.spec, true)?;
         let nodes = planned_nodes(view, &key, changes);
         closed_port(port, &nodes.into_iter().filter_map(|node| Some((node.clone(), *public.get(&node)?))).collect_map())
     })

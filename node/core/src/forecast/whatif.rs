@@ -19,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::turns::{StopFirstQueue, queue_kept};
+use super::urls::{self, AddressMove, UrlChange};
 use super::{
     Headroom, Move, QueuedReplica, empty_ledger, has_majority, headroom, keep_old_revisions, place_all, refusals,
     take_leaseless, untaken, waiting,
@@ -74,6 +75,10 @@ pub struct Supposed {
     pub names_empty: Vec<String>,
     /// Services whose DNS names would end up with different replicas.
     pub names_change: Vec<String>,
+    /// The URLs of fixed ports that would stop answering, for good or for a while.
+    pub urls: Vec<UrlChange>,
+    /// The floating addresses that would lose their owner.
+    pub addresses: Vec<AddressMove>,
     /// The resources that would be free.
     pub headroom: Headroom,
 }
@@ -107,6 +112,7 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     // Compute this before removing drained replicas. They run until their successors are ready, so a drain never leaves
     // a DNS name without replicas.
     let names_empty = names_empty(view, &after);
+    let interrupted = urls::interrupted(view, &after);
     let leaving = end_leaving(&mut after);
     let (moves, headroom) = predict_moves(view, &after, voters, &leaving, added);
     let stay = moves.iter().filter(|change| change.action == "stay");
@@ -118,12 +124,15 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     }
     let unplaceable = moves.iter().filter(|change| change.lacks_place()).count();
     let names_change = names_change(view, &after, &moves);
+    let (urls, addresses) = urls::predict(view, after, &(&gone | &drained), &interrupted, &moves);
     Ok(Supposed {
         gone: gone.iter().chain(&drained).map(|node| node_name(view, *node)).collect(),
         moves: moves.len() - unplaceable,
         unplaceable,
         names_empty,
         names_change,
+        urls,
+        addresses,
         headroom,
         changes: moves,
     })

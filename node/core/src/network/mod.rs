@@ -8,6 +8,7 @@ mod ingress;
 pub(crate) mod map;
 mod moves;
 mod namespace;
+pub(crate) mod open_ports;
 mod registers;
 mod subnets;
 pub(crate) mod warnings;

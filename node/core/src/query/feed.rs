@@ -36,6 +36,8 @@ enum Subject {
     Conflicts,
     /// The problems of the hosts' networks. Each can depend on the headers of several nodes.
     Networks,
+    /// The problems of cluster ports. They depend on all headers and specifications.
+    Ports,
 }
 
 /// A row with its topic and key.
@@ -86,6 +88,7 @@ impl Feed {
         self.stale.extend(view.waves().map(|(stack, _)| Subject::Stack(stack.clone())));
         self.stale.extend(touched.services.into_iter().map(Subject::Service));
         self.stale.extend(touched.registers.then_some(Subject::Conflicts));
+        self.stale.extend((touched.registers || !touched.redefined.is_empty()).then_some(Subject::Ports));
         for service in &touched.redefined {
             self.mark_service(node, service);
         }
@@ -136,7 +139,7 @@ impl Feed {
         let known = node.view().nodes().get(&id);
         self.stale_allocations
             .extend(known.iter().flat_map(|known| known.allocations.keys()).map(|alloc| (id, *alloc)));
-        self.stale.extend([Subject::Node(id), Subject::Networks]);
+        self.stale.extend([Subject::Node(id), Subject::Ports, Subject::Networks]);
     }
 
     fn mark_service(&mut self, node: &Node, service: &ServiceKey) {
@@ -154,6 +157,7 @@ impl Feed {
                 Subject::Service(service) => self.refresh_service(node, service, wall),
                 Subject::Stack(stack) => self.stack_entries(node, stack),
                 Subject::Conflicts => problems::of_conflicts(node).into_iter().map(problem_entry).collect(),
+                Subject::Ports => super::port_problems(node).into_iter().map(problem_entry).collect(),
                 Subject::Networks => super::network_problems(node).into_iter().map(problem_entry).collect(),
             };
             self.replace(subject, entries);

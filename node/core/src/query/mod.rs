@@ -11,6 +11,7 @@ mod cluster;
 mod conflict_list;
 mod directories;
 pub mod feed;
+mod locations;
 mod logs;
 pub(crate) mod miss;
 mod named;
@@ -40,12 +41,14 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_placement::{self as placement, WaitingReplica};
+pub use locations::{DataRow, LocationRow, OpenRow, OwnPorts, PortRow, locations, own_ports};
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
 use miss::Wait;
 pub use named::{NamedRow, named};
 pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
 pub use problems::hosts::host_problems;
 pub use problems::network::network_problems;
+pub use problems::ports::port_problems;
 pub use problems::{ProblemRow, problems};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
 pub use rows::{

@@ -31,7 +31,11 @@ pub(super) fn closed_addresses(view: &View, node: NodeId, alloc: &Allocation) ->
     let header = view.nodes().get(&node).and_then(|known| known.header.as_deref());
     let closed = header.map_or(&[][..], |header| &header.host_addresses.closed);
     let service = || view.at_revision(&alloc.replica.service, alloc.revision);
-    if closed.is_empty() || !alloc.phase.is_live() || service().is_none_or(|s| default_port(&s.spec).is_none()) {
+    let is_routed = !alloc.routed.is_empty();
+    if closed.is_empty()
+        || !alloc.phase.is_live()
+        || service().is_none_or(|s| default_port(&s.spec, is_routed).is_none())
+    {
         return Vec::new();
     }
     closed.iter().map(ToString::to_string).collect()

@@ -6,6 +6,7 @@
 mod data;
 pub(super) mod hosts;
 pub(super) mod network;
+pub(super) mod ports;
 mod replicas;
 
 use alloc::collections::BTreeMap;
@@ -103,6 +104,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     let mut rows: Vec<ProblemRow> = view.nodes().keys().filter_map(|id| of_node(node, *id)).collect();
     rows.extend(hosts::host_problems(node));
     rows.extend(network::network_problems(node));
+    rows.extend(ports::port_problems(node));
     for (key, force) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();
         rows.extend(of_service(node, key, force, &waiting, &rollouts::row(node, key, force), wall));
@@ -162,6 +164,7 @@ pub(super) fn of_service(
         rows.extend(of_rollout(node, key, force, rollout, wall));
     }
     rows.extend(data::problems(node.view(), key, force));
+    rows.extend(ports::of_service(node.view(), key, force));
     rows
 }
 

@@ -77,7 +77,9 @@ pub struct Listener {
 }
 
 impl Listener {
-    fn covers(&self, address: IpAddr) -> bool {
+    /// True if the socket gets the clients of this address.
+    #[must_use]
+    pub fn covers(&self, address: IpAddr) -> bool {
         self.address == address || self.address.is_unspecified() && self.address.is_ipv4() == address.is_ipv4()
     }
 }
@@ -133,16 +135,14 @@ impl IngressPlan {
     /// The plan for the host of node `me`, on which other programs have these `listeners`.
     #[must_use]
     pub fn new(map: &NetworkMap, me: NodeId, listeners: &BTreeSet<Listener>) -> Self {
-        let (Some(host), Some(ingress)) = (map.hosts.get(&me), map.ingress.hosts.get(&me)) else {
-            return Self::default();
-        };
+        let Some(planner) = Planner::new(map, me) else { return Self::default() };
         let floating = map.ingress.floating.iter().filter(|(_, nodes)| nodes.contains(&me));
         let mut plan = Self { floating: floating.map(|(address, _)| *address).collect(), ..Self::default() };
-        let planner = Planner { map, me, host, ingress };
-        for (port, publications) in &map.ingress.ports {
+        for port in map.ingress.ports.keys() {
             let listeners: Vec<Listener> = listeners.iter().filter(|it| it.port == *port).copied().collect();
-            plan.add_port(&planner, *port, publications, &listeners);
-            let targets = publications.iter().flat_map(|publication| planner.own_targets(publication));
+            let survey = PortSurvey::new(map, *port);
+            plan.add_port(&planner, &survey, &listeners);
+            let targets = survey.publications.iter().flat_map(|publication| planner.own_targets(publication));
             plan.targets.extend(targets.map(|target| (port.protocol, target)));
         }
         if !map.ingress.ports.is_empty() {
@@ -152,19 +152,19 @@ impl IngressPlan {
         plan
     }
 
-    fn add_port(&mut self, planner: &Planner<'_>, port: Port, publications: &[Publication], listeners: &[Listener]) {
-        let on_host = planner.holder_of_host(port, publications);
-        for publication in publications {
+    fn add_port(&mut self, planner: &Planner<'_>, survey: &PortSurvey<'_>, listeners: &[Listener]) {
+        let on_host = planner.holder_of_host(survey);
+        for publication in survey.publications {
             let mut open = OpenPort {
-                port,
+                port: survey.port,
                 service: publication.service.clone(),
                 addresses: self.floating.clone(),
                 is_open_to_containers: false,
                 backends: planner.backends(publication),
             };
-            open.addresses.retain(|address| holder_of_floating(*address, publications) == Some(publication));
-            if on_host == Some(publication) {
-                for address in planner.host_addresses(publication) {
+            open.addresses.retain(|address| holder_of_floating(*address, survey.publications) == Some(publication));
+            if let Some((_, hosts)) = on_host.filter(|(holder, _)| holder.service == publication.service) {
+                for address in planner.host_addresses(publication, hosts) {
                     match listeners.iter().find(|listener| listener.covers(address)) {
                         Some(listener) => self.yielded_to.insert(*listener),
                         None => open.addresses.insert(address),
@@ -202,6 +202,46 @@ impl IngressPlan {
     }
 }
 
+/// Says where one cluster port is open on any host, by the rules of [`IngressPlan`] but without planning the rest.
+#[derive(Clone, Debug)]
+pub struct PortSurvey<'a> {
+    map: &'a NetworkMap,
+    port: Port,
+    publications: &'a [Publication],
+    /// The hosts of each publication's replicas. A host that is down counts, so that the port stays open during a
+    /// failover.
+    hosts: Vec<BTreeSet<NodeId>>,
+}
+
+impl<'a> PortSurvey<'a> {
+    /// Prepares the answers for one port. The cost is linear in the replicas that have it.
+    #[must_use]
+    pub fn new(map: &'a NetworkMap, port: Port) -> Self {
+        let publications = map.ingress.ports.get(&port).map_or(&[][..], Vec::as_slice);
+        let hosts = |publication: &Publication| {
+            let service = map.services.get(&publication.service);
+            let replicas = service.into_iter().flat_map(|service| service.replicas.iter().chain(&service.stranded));
+            let with_port = replicas.filter(|replica| publication.targets.contains_key(&replica.alloc));
+            with_port.map(|replica| replica.node).collect()
+        };
+        Self { map, port, publications, hosts: publications.iter().map(hosts).collect() }
+    }
+
+    /// The services that publish the port. The first has the lowest rank.
+    #[must_use]
+    pub const fn publications(&self) -> &'a [Publication] {
+        self.publications
+    }
+
+    /// A host's own addresses at which the port opens for a service, unless another program listens there.
+    #[must_use]
+    pub fn addresses(&self, node: NodeId, service: &ServiceKey) -> Vec<IpAddr> {
+        let Some(planner) = Planner::new(self.map, node) else { return Vec::new() };
+        let holder = planner.holder_of_host(self).filter(|(holder, _)| holder.service == *service);
+        holder.map_or_else(Vec::new, |(publication, hosts)| planner.host_addresses(publication, hosts))
+    }
+}
+
 /// The service that has a port at a floating address: one that names the address, or else the one with the lowest rank.
 /// The answer is the same on every node.
 #[must_use]
@@ -226,33 +266,27 @@ struct Planner<'a> {
     ingress: &'a NodeIngress,
 }
 
-impl Planner<'_> {
-    /// The service that has a port at the host's own addresses: one that runs here, or else the one with the lowest
-    /// rank.
-    fn holder_of_host<'p>(&self, port: Port, publications: &'p [Publication]) -> Option<&'p Publication> {
-        if self.map.ingress.bound.contains(&(self.me, port)) {
+impl<'a> Planner<'a> {
+    /// Returns `None` for a node that opens no cluster ports.
+    fn new(map: &'a NetworkMap, me: NodeId) -> Option<Self> {
+        Some(Self { map, me, host: map.hosts.get(&me)?, ingress: map.ingress.hosts.get(&me)? })
+    }
+
+    /// The service that has a port at the host's own addresses, with the hosts of its replicas: one that runs here, or
+    /// else the one with the lowest rank.
+    fn holder_of_host<'s>(&self, survey: &'s PortSurvey<'_>) -> Option<(&'s Publication, &'s BTreeSet<NodeId>)> {
+        if self.map.ingress.bound.contains(&(self.me, survey.port)) {
             return None;
         }
-        let mut on_hosts = publications.iter().filter(|publication| !publication.is_floating_only());
-        let local = on_hosts.clone().find(|publication| self.runs_here(publication));
-        local.or_else(|| on_hosts.next().filter(|_| port != SSH))
-    }
-
-    /// The hosts of the replicas that have the port. A host that is down counts, so that the port stays open during a
-    /// failover.
-    fn replica_hosts(&self, publication: &Publication) -> impl Iterator<Item = NodeId> {
-        let service = self.map.services.get(&publication.service);
-        let replicas = service.into_iter().flat_map(|service| service.replicas.iter().chain(&service.stranded));
-        replicas.filter(|replica| publication.targets.contains_key(&replica.alloc)).map(|replica| replica.node)
-    }
-
-    fn runs_here(&self, publication: &Publication) -> bool {
-        self.replica_hosts(publication).any(|node| node == self.me)
+        let all = survey.publications.iter().zip(&survey.hosts);
+        let mut on_hosts = all.filter(|(publication, _)| !publication.is_floating_only());
+        let local = on_hosts.clone().find(|(_, hosts)| hosts.contains(&self.me));
+        local.or_else(|| on_hosts.next().filter(|_| survey.port != SSH))
     }
 
     /// The host's own addresses at which a port opens, unless another program listens there.
-    fn host_addresses(&self, publication: &Publication) -> Vec<IpAddr> {
-        let runs_here = self.runs_here(publication);
+    fn host_addresses(&self, publication: &Publication, replica_hosts: &BTreeSet<NodeId>) -> Vec<IpAddr> {
+        let runs_here = replica_hosts.contains(&self.me);
         let is_open = |interface: &&InterfaceAddress| {
             let is_private = interface.is_published && !is_public(interface.address);
             let is_for_own_replica = interface.is_published || publication.names_wildcard_of(interface.address);
@@ -261,7 +295,7 @@ impl Planner<'_> {
                     PublishScope::Public => true,
                     PublishScope::Private => is_private,
                     PublishScope::Subnet => {
-                        is_private && self.replica_hosts(publication).any(|node| self.shares_subnet(interface, node))
+                        is_private && replica_hosts.iter().any(|node| self.shares_subnet(interface, *node))
                     }
                 }
         };

@@ -352,6 +352,10 @@ impl App {
                 self.polls.peers.is_open = false;
                 self.cluster.peers = rows.into_iter().map(|row| (row.id.clone(), row)).collect();
             }
+            Reply::Locations(rows) => {
+                self.polls.locations.is_open = false;
+                self.cluster.locations = rows;
+            }
             Reply::PastAllocations(result) => self.show_previous_logs(result),
             Reply::Explain(explanation) => {
                 if let View::Page(PageView { content: Content::Details { target, placement }, .. }) = &mut self.view

@@ -5,7 +5,8 @@ use std::rc::Rc;
 
 use dunlin_api::status::PeerSnapshot;
 use dunlin_api::{
-    AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, Topic, UsageRow, read_lenient,
+    AllocationRow, EventRow, LocationRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, Topic, UsageRow,
+    read_lenient,
 };
 use serde_json::{Map, Value};
 
@@ -30,6 +31,8 @@ pub(super) struct Cluster {
     pub(super) usage: BTreeMap<String, UsageRow>,
     /// By node id.
     pub(super) peers: BTreeMap<String, PeerSnapshot>,
+    /// The services of the stack whose ports were on screen last.
+    pub(super) locations: Vec<LocationRow>,
 }
 
 impl Cluster {

@@ -8,7 +8,7 @@ use super::columns::{self, cpu_percent};
 use super::list::natural_key;
 use super::page::{PageLine, add_section, align, field};
 use super::text::{Cell, Clock, Tone, bar, fraction, percent, plain, state};
-use crate::command::{listing, placement};
+use crate::command::{listing, locations, placement};
 use crate::render::table::{or_empty, short_id, yes_no};
 use crate::render::{self, bytes};
 
@@ -30,7 +30,11 @@ pub(super) fn describe(
             add_section(&mut page, "Stack", cluster.stacks.get(&**name).map_or_else(Vec::new, stack))
         }
         Subject::Service(name) => {
-            add_section(&mut page, "Service", cluster.services.get(&**name).map_or_else(Vec::new, service));
+            add_section(
+                &mut page,
+                "Service",
+                cluster.services.get(&**name).map_or_else(Vec::new, |row| service(row, cluster)),
+            );
             if let Some(row) = cluster.rollouts.get(&**name) {
                 add_rollout(&mut page, row, clock);
             }
@@ -86,13 +90,16 @@ fn stack(row: &StackRow) -> Vec<PageLine> {
     ])
 }
 
-fn service(row: &ServiceRow) -> Vec<PageLine> {
+fn service(row: &ServiceRow, cluster: &Cluster) -> Vec<PageLine> {
+    let location = cluster.locations.iter().find(|location| location.service == row.service);
     fields([
         ("state", state(&row.state)),
         ("ready", columns::readiness(row)),
         ("kind", plain(&row.kind)),
         ("runs", plain(&row.workload)),
         ("ports", plain(row.ports.join(", "))),
+        ("url", plain(location.map(locations::describe_urls).unwrap_or_default())),
+        ("note", plain(Vec::from_iter(location.map(locations::notes).unwrap_or_default()).join("; "))),
         ("detail", plain(listing::service_detail(row))),
     ])
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use dunlin_api::status::PeerSnapshot;
 use dunlin_api::{
-    Endpoint as _, ExplainReplica, Explained, GetStatus, ListPastAllocations, ListUsage, OrderRollout,
-    PastAllocationRow, RolloutBody, RolloutWord, Supposed, UsageRow, WhatIf, WhatIfBody, WrittenBody, read_lenient,
+    Endpoint as _, ExplainReplica, Explained, GetStatus, ListLocations, ListPastAllocations, ListUsage, LocationRow,
+    OrderRollout, PastAllocationRow, RolloutBody, RolloutWord, Supposed, UsageRow, WhatIf, WhatIfBody, WrittenBody,
+    read_lenient,
 };
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
@@ -21,6 +22,8 @@ pub(super) enum Request {
     /// The use of CPU and memory on the nodes with these ids.
     Usage(Vec<String>),
     Peers,
+    /// Where the services of this stack are.
+    Locations(String),
     PastAllocations,
     /// The placement of this replica.
     Explain(String),
@@ -36,6 +39,7 @@ pub(super) enum Request {
 pub(super) enum Reply {
     Usage(Vec<UsageRow>),
     Peers(Vec<PeerSnapshot>),
+    Locations(Vec<LocationRow>),
     PastAllocations(Result<Vec<PastAllocationRow>, Failure>),
     Explain(Explained),
     WhatIf { selector: String, result: Result<Supposed, Failure> },
@@ -50,6 +54,9 @@ pub(super) fn send(client: &Client, request: Request) -> Reply {
             Reply::Usage(client.get(ListUsage { nodes: Some(nodes.join(",")) }).unwrap_or_default())
         }
         Request::Peers => Reply::Peers(read_lenient(&client.get(GetStatus.untyped()).unwrap_or_default()["peers"])),
+        Request::Locations(stack) => {
+            Reply::Locations(client.get(ListLocations { stack: Some(stack) }).unwrap_or_default())
+        }
         Request::PastAllocations => Reply::PastAllocations(client.get(ListPastAllocations)),
         Request::Explain(replica) => Reply::Explain(client.get(ExplainReplica { replica }).unwrap_or_default()),
         Request::WhatIf(selector) => {

@@ -47,6 +47,7 @@ fn outcome(result: &Supposed) -> Vec<PageLine> {
     if !result.names_empty.is_empty() {
         lines.push(Tone::Warning.cell(format!("Without any replica meanwhile: {}", result.names_empty.join(", "))));
     }
+    lines.extend(crate::command::placement::describe_reach(result).into_iter().map(|line| Tone::Warning.cell(line)));
     let left = &result.headroom;
     lines.push(plain(format!(
         "Free afterwards: {} CPU, {} of memory.",

@@ -5,6 +5,7 @@ use core::fmt;
 use core::net::Ipv4Addr;
 
 use dunlin_gossip::contract::NoticeLevel;
+use dunlin_gossip::model::{Port, PortHolder};
 use dunlin_gossip::time::Duration;
 use ipnet::Ipv4Net;
 
@@ -23,6 +24,10 @@ coded_enum! {
         "container-move-failed" => MoveFailed { address: Ipv4Addr, error: String, retry_in: Duration },
         /// A service has another virtual address.
         "virtual-address-changed" => VirtualAddressChanged { from: Ipv4Addr, to: Ipv4Addr },
+        /// Another program listens on a cluster port, which therefore stays closed on the node.
+        "port-in-use" => PortTaken { port: Port, holder: Option<PortHolder> },
+        /// No other program keeps that cluster port closed any longer.
+        "port-freed" => PortFreed { port: Port },
         /// The cluster's pools overlap a route of the node's host.
         "route-overlaps" => RouteOverlaps { route: Ipv4Net },
         /// Every default pool overlaps a route of the node's host.
@@ -38,6 +43,8 @@ impl NetworkEvent {
     pub(super) const fn level(&self) -> NoticeLevel {
         match self {
             Self::SubnetClaimed { .. } | Self::Moved { .. } => NoticeLevel::Info,
+            Self::PortFreed { .. } => NoticeLevel::Info,
+            Self::PortTaken { .. } => NoticeLevel::Warn,
             Self::SubnetLost { .. }
             | Self::MoveFailed { .. }
             | Self::VirtualAddressChanged { .. }
@@ -61,6 +68,9 @@ impl fmt::Display for NetworkEvent {
             Self::VirtualAddressChanged { from, to } => {
                 write!(f, "has the virtual address {to} instead of {from}; restart clients that keep the old one")
             }
+            Self::PortTaken { port, holder: Some(holder) } => write!(f, "keeps port {port} closed: {holder} has it"),
+            Self::PortTaken { port, holder: None } => write!(f, "keeps port {port} closed: another program has it"),
+            Self::PortFreed { port } => write!(f, "no longer leaves port {port} to another program"),
             Self::RouteOverlaps { route } => write!(f, "the service network overlaps the route to {route}; {REMEDY}"),
             Self::NoFreePool => write!(f, "every default pool overlaps a route of this host; {REMEDY}"),
             Self::NoFreeSubnet { pool } => {

@@ -16,6 +16,8 @@ const USAGE_INTERVAL_MS: u64 = 15_000;
 const SCROLL_INTERVAL_MS: u64 = 1_000;
 /// The period for the age of news, in milliseconds.
 const PEERS_INTERVAL_MS: u64 = 5_000;
+/// The period for a service's URLs, in milliseconds.
+const LOCATIONS_INTERVAL_MS: u64 = 2_000;
 /// The most nodes that the agent accepts in one request for usage.
 const MAX_USAGE_NODES: usize = 64;
 
@@ -36,6 +38,7 @@ impl Poll {
 pub(super) struct Polls {
     pub(super) usage: Poll,
     pub(super) peers: Poll,
+    pub(super) locations: Poll,
     /// The ids of the nodes in the last poll of usage.
     usage_nodes: BTreeSet<String>,
 }
@@ -47,7 +50,12 @@ impl App {
             return;
         }
         let started = Poll { is_open: true, sent_ms: self.wall_ms };
-        if self.shows_nodes() {
+        if let Some(stack) = self.stack_of_shown_ports() {
+            if self.polls.locations.is_due(self.wall_ms, LOCATIONS_INTERVAL_MS) {
+                self.polls.locations = started;
+                self.send(Request::Locations(stack));
+            }
+        } else if self.shows_nodes() {
             if self.polls.peers.is_due(self.wall_ms, PEERS_INTERVAL_MS) {
                 self.polls.peers = started;
                 self.send(Request::Peers);
@@ -62,6 +70,14 @@ impl App {
                 self.polls.usage_nodes = nodes;
             }
         }
+    }
+
+    /// The stack of the service whose details are on screen, if that service has ports.
+    fn stack_of_shown_ports(&self) -> Option<String> {
+        let View::Page(PageView { content: Content::Details { target, .. }, .. }) = &self.view else { return None };
+        let Subject::Service(name) = &target.subject else { return None };
+        self.cluster.services.get(&**name).filter(|row| !row.ports.is_empty())?;
+        Some(name.split_once('/')?.0.to_owned())
     }
 
     fn shows_nodes(&self) -> bool {

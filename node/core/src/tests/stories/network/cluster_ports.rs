@@ -1,5 +1,7 @@
 //! Cluster ports: their ranks, the replicas that share a node, and which ports the engine binds.
 
+mod locations;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 

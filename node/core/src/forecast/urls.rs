@@ -1,0 +1,189 @@
+//! Predicts where ports open and close: after a deploy, and after nodes are lost or drained.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::net::SocketAddr;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    AllocId, Allocation, PublishScope, Service, ServiceKey, ServiceName, ServiceSpec, StackName, is_public,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::Move;
+use crate::network::open_ports::{OpenPorts, ServicePort, header_of, live_headers};
+use crate::text::{listed, node_name, replica_text};
+use crate::view::View;
+
+/// A URL that would stop answering.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct UrlChange {
+    /// `stack/service`.
+    pub service: String,
+    /// The URL, or `address:port`.
+    pub url: String,
+    /// True if it would answer again once a replacement is ready.
+    pub returns: bool,
+    /// Where the port would be open instead, if the URL does not return.
+    pub instead: Option<String>,
+}
+
+/// A floating address that would lose its owner.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct AddressMove {
+    /// The address.
+    pub address: String,
+    /// The name of its owner.
+    pub from: String,
+    /// The names of the nodes that could take it; empty if none is left.
+    pub candidates: Vec<String>,
+}
+
+/// Names each port of a running service that a deploy opens at more addresses than before.
+pub(super) fn widened_ports(view: &View, stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Vec<String> {
+    let mut widened = Vec::new();
+    for (name, service) in services {
+        let key = ServiceKey { stack: stack.clone(), service: name.clone() };
+        let Some(before) = view.services().get(&key).map(|force| &force.service.spec) else { continue };
+        let scopes = |spec: &ServiceSpec| -> BTreeMap<_, PublishScope> {
+            spec.each_cluster_port().map(|(port, cluster, _)| (port, cluster.scope)).collect()
+        };
+        let old = scopes(before);
+        if scopes(&service.spec).iter().any(|(port, scope)| old.get(port) < Some(scope)) {
+            widened.push((key, before, service));
+        }
+    }
+    if widened.is_empty() {
+        return Vec::new();
+    }
+    let mut after = view.clone();
+    for (key, _, service) in &widened {
+        after.suppose(key, Some((*service).clone()));
+    }
+    let open_before = OpenPorts::new(view);
+    let open_after = OpenPorts::new(&after);
+    let mut warnings = Vec::new();
+    for (key, before, service) in &widened {
+        for new in open_after.of(key, &service.spec) {
+            let Some(port) = new.cluster_port() else { continue };
+            let is_same =
+                |old: &ServicePort<'_>| (old.spec.protocol, old.spec.published) == (port.protocol, Some(port.number));
+            let Some(old) = open_before.of(key, before).find(is_same) else { continue };
+            let places = new_places(view, &old, &new);
+            if !places.is_empty() {
+                let way_out = "x-dunlin.publish: host keeps it on the hosts of its replicas";
+                warnings.push(format!("{key}: port {port} now also opens on {}; {way_out}", listed(places)));
+            }
+        }
+    }
+    warnings
+}
+
+/// Names the addresses and nodes that have the `new` port open and not the `old` one, public addresses first.
+fn new_places(view: &View, old: &ServicePort<'_>, new: &ServicePort<'_>) -> Vec<String> {
+    let floating = new.assigned_floating().into_iter().filter(|address| !old.assigned_floating().contains(address));
+    let mut places: Vec<(u8, String)> = floating.map(|address| (0, address.to_string())).collect();
+    for (node, _) in live_headers(view) {
+        let before = old.on_host(node);
+        let mut added = new.on_host(node);
+        added.retain(|at| !before.contains(at));
+        let name = node_name(view, node);
+        // A binding in the engine covers more addresses of its host than the one that `before` lists.
+        let was_bound = old.hosts.get(&node).is_some_and(|bindings| !bindings.is_empty());
+        match (added.iter().find(|at| is_public(at.ip())), added.first()) {
+            (Some(public), _) => places.push((0, format!("{name} (public address {})", public.ip()))),
+            (None, Some(_)) if was_bound => {}
+            (None, Some(first)) if first.ip().is_loopback() => places.push((2, format!("{name} (localhost)"))),
+            (None, Some(_)) => places.push((1, name)),
+            (None, None) => {}
+        }
+    }
+    places.sort();
+    places.into_iter().map(|(_, place)| place).collect()
+}
+
+/// Predicts the effect of lost and drained nodes on fixed ports. `after` lacks the allocations that `moves` replace.
+///
+/// A port with a floating address is judged at that address. Any other is judged at each node that goes away, and at the
+/// hosts of its replicas.
+pub(super) fn predict(
+    view: &View,
+    mut after: View,
+    gone: &BTreeSet<NodeId>,
+    interrupted: &BTreeSet<ServiceKey>,
+    moves: &[Move],
+) -> (Vec<UrlChange>, Vec<AddressMove>) {
+    add_successors(view, &mut after, moves);
+    let open_before = OpenPorts::new(view);
+    let mut open_after = OpenPorts::new(&after);
+    let mut addresses = Vec::new();
+    for (address, owner) in open_before.owners.iter().filter(|(_, owner)| gone.contains(owner)) {
+        let candidates = open_after.candidates(*address);
+        match candidates.first() {
+            Some(next) => open_after.owners.insert(*address, *next),
+            None => open_after.owners.remove(address),
+        };
+        let mut candidates: Vec<String> = candidates.into_iter().map(|node| node_name(&after, node)).collect();
+        candidates.sort_unstable();
+        addresses.push(AddressMove { address: address.to_string(), from: node_name(view, *owner), candidates });
+    }
+    let mut urls = Vec::new();
+    for (key, force) in view.services() {
+        let spec = &force.service.spec;
+        let ports = open_before.of(key, spec).zip(open_after.of(key, spec));
+        for (old, new) in ports.filter(|(old, _)| old.spec.published.is_some() && !old.hosts.is_empty()) {
+            let instead = new.hosts.keys().next().and_then(|host| new.best(*host));
+            for (at, is_still_open) in judge_addresses(&old, &new, gone) {
+                let returns = is_still_open && !new.hosts.is_empty();
+                if !returns || interrupted.contains(key) {
+                    let instead = instead.filter(|_| !returns).map(|at| new.url(at));
+                    urls.push(UrlChange { service: key.to_string(), url: old.url(at), returns, instead });
+                }
+            }
+        }
+    }
+    (urls, addresses)
+}
+
+/// The addresses of the `old` port that people use, each with whether the `new` port is open there.
+fn judge_addresses(
+    old: &ServicePort<'_>,
+    new: &ServicePort<'_>,
+    gone: &BTreeSet<NodeId>,
+) -> BTreeMap<SocketAddr, bool> {
+    let floating = old.floating();
+    if !floating.is_empty() {
+        return floating.into_iter().map(|at| (at, new.floating().contains(&at))).collect();
+    }
+    let on_hosts = gone.iter().chain(old.hosts.keys()).filter_map(|node| {
+        let at = old.on_host(*node).first().copied().filter(|at| !at.ip().is_loopback())?;
+        Some((at, new.on_host(*node).contains(&at)))
+    });
+    on_hosts.collect()
+}
+
+/// Gives each moved replica with ports an allocation on its new node.
+fn add_successors(view: &View, after: &mut View, moves: &[Move]) {
+    let nodes: BTreeMap<String, NodeId> = live_headers(after).map(|(node, _)| (node_name(after, node), node)).collect();
+    let targets: BTreeMap<&str, NodeId> =
+        moves.iter().filter_map(|change| Some((change.replica.as_str(), *nodes.get(&change.to)?))).collect();
+    for (key, force) in view.services().iter().filter(|(_, force)| !force.service.spec.ports.is_empty()) {
+        for (_, _, alloc) in view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live()) {
+            let Some(to) = targets.get(replica_text(view, &alloc.replica).as_str()).copied() else { continue };
+            let has_ingress = header_of(after, to).is_some_and(|header| header.ingress.is_some());
+            let routed = force.service.spec.each_cluster_port().filter(|_| has_ingress).map(|(port, ..)| port);
+            let successor = Allocation { routed: routed.collect(), ..alloc.clone() };
+            after.set_allocation(to, AllocId::of(&alloc.replica, alloc.epoch, to), Some(Arc::new(successor)));
+        }
+    }
+}
+
+/// The services that have a ready replica in `view` and none in `after`.
+pub(super) fn interrupted(view: &View, after: &View) -> BTreeSet<ServiceKey> {
+    let is_ready = |view: &View, key| view.of_service(key).any(|(node, _, alloc)| alloc.ready && view.is_up(node));
+    view.services().keys().filter(|key| is_ready(view, key) && !is_ready(after, key)).cloned().collect()
+}

@@ -1,0 +1,212 @@
+//! Finds the addresses at which a service's ports are open. Listings, forecasts and problems all use it.
+//!
+//! The planner's own rules answer for cluster ports, with the listeners that the nodes report. Any other port is open
+//! on the hosts of its replicas. One host costs a few lookups, so callers ask only for the hosts that they show.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    Allocation, FloatingStatus, NodeHeader, Phase, Port, PortSpec, Protocol, PublishedPort, Reach, ServiceKey,
+    ServiceSpec, TakenPort, is_public,
+};
+use dunlin_network::{Listener, NetworkMap, PortSurvey, holder_of_floating};
+
+use super::map;
+use crate::view::View;
+
+/// The parts of a view that all ports need.
+pub(crate) struct OpenPorts<'a> {
+    view: &'a View,
+    /// `None` if the cluster has no service network, or nothing uses cluster ports.
+    map: Option<NetworkMap>,
+    /// The live owner of each floating address that has one.
+    pub(crate) owners: BTreeMap<IpAddr, NodeId>,
+}
+
+impl<'a> OpenPorts<'a> {
+    /// Builds the network's map, so the cost is linear in hosts and replicas.
+    pub(crate) fn new(view: &'a View) -> Self {
+        let has_ports = view.services().values().any(|force| !force.service.spec.cluster_ports.is_empty());
+        let map = (has_ports || !view.addressing().floating.is_empty()).then(|| map::build(view)).flatten();
+        let mut owners = BTreeMap::new();
+        for (node, header) in live_headers(view) {
+            let held = header.floating.iter().filter(|(_, status)| match status {
+                FloatingStatus::Owner | FloatingStatus::HookFailed(_) => true,
+                FloatingStatus::InUse(_) | FloatingStatus::Failed(_) => false,
+            });
+            owners.extend(held.map(|(address, _)| (*address, node)));
+        }
+        owners.retain(|address, _| view.addressing().floating.contains_key(address));
+        Self { view, map, owners }
+    }
+
+    /// The live nodes that could own a floating address and are not drained.
+    pub(crate) fn candidates(&self, address: IpAddr) -> Vec<NodeId> {
+        let all = self.map.iter().filter_map(|map| map.ingress.floating.get(&address)).flatten().copied();
+        all.filter(|node| self.view.is_up(*node) && !self.view.is_drained(*node)).collect()
+    }
+
+    /// True if some service has a port at this floating address.
+    pub(crate) fn has_port_at(&self, address: IpAddr) -> bool {
+        let mut ports = self.map.iter().flat_map(|map| map.ingress.ports.values());
+        ports.any(|publications| holder_of_floating(address, publications).is_some())
+    }
+
+    /// The ports of a service's specification, in order.
+    pub(crate) fn of<'s>(
+        &'s self,
+        key: &'s ServiceKey,
+        spec: &'s ServiceSpec,
+    ) -> impl Iterator<Item = ServicePort<'s>> {
+        spec.ports.iter().map(move |port| ServicePort::new(self, key, spec, port))
+    }
+}
+
+/// The headers of the nodes that are up.
+pub(crate) fn live_headers(view: &View) -> impl Iterator<Item = (NodeId, &NodeHeader)> {
+    let live = view.nodes().iter().filter(|(_, known)| view.is_up_state(known.state));
+    live.filter_map(|(node, known)| Some((*node, known.stated()?)))
+}
+
+/// The listener that a node has reported.
+pub(crate) const fn listener(taken: &TakenPort) -> Listener {
+    Listener { port: taken.port, address: taken.address }
+}
+
+/// True if a service's containers run, and none of them has an address in the service network.
+pub(crate) fn is_outside(view: &View, key: &ServiceKey) -> bool {
+    let live = view.of_service(key).filter(|(node, ..)| view.is_up(*node)).map(|(.., alloc)| alloc);
+    let mut running = live.filter(|alloc| runs(alloc)).peekable();
+    running.peek().is_some() && running.all(|alloc| alloc.address.is_none())
+}
+
+/// True if an allocation's workload has started and is not stopping.
+pub(crate) const fn runs(alloc: &Allocation) -> bool {
+    matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
+}
+
+/// One port of a service.
+pub(crate) struct ServicePort<'a> {
+    all: &'a OpenPorts<'a>,
+    key: &'a ServiceKey,
+    pub(crate) spec: &'a PortSpec,
+    /// Set for a cluster port.
+    survey: Option<PortSurvey<'a>>,
+    /// True if no firewall can send clients to a replica, although some run.
+    is_outside: bool,
+    /// The live hosts whose replicas have the port, each with its bindings in the engine or of a process.
+    pub(crate) hosts: BTreeMap<NodeId, BTreeSet<SocketAddr>>,
+}
+
+impl<'a> ServicePort<'a> {
+    fn new(all: &'a OpenPorts<'a>, key: &'a ServiceKey, service: &ServiceSpec, spec: &'a PortSpec) -> Self {
+        let view = all.view;
+        let cluster = service.each_cluster_port().find(|(.., other)| other.name == spec.name);
+        let survey = cluster.zip(all.map.as_ref()).map(|((port, ..), map)| PortSurvey::new(map, port));
+        let mut hosts: BTreeMap<NodeId, BTreeSet<SocketAddr>> = BTreeMap::new();
+        // An older revision may have another number under this name.
+        let is_same = |port: &&PublishedPort| port.name == spec.name && spec.published.is_none_or(|n| n == port.outer);
+        for (node, _, alloc) in
+            view.of_service(key).filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node))
+        {
+            let Some((port, header)) = alloc.ports.iter().find(is_same).zip(header_of(view, node)) else { continue };
+            let bindings = hosts.entry(node).or_default();
+            if !alloc.is_routed(port) {
+                let named = service.host_ips.exclusive(&spec.name).and_then(<[IpAddr]>::first).copied();
+                let address = match port.reach {
+                    Reach::Node => named.unwrap_or(Ipv4Addr::LOCALHOST.into()),
+                    Reach::Cluster => named.filter(|ip| header.has_address(*ip)).unwrap_or(header.service_address),
+                };
+                bindings.insert(SocketAddr::new(address, port.outer));
+            }
+        }
+        Self { all, key, spec, is_outside: survey.is_some() && is_outside(view, key), survey, hosts }
+    }
+
+    /// The port's number, if other nodes open it too.
+    pub(crate) fn cluster_port(&self) -> Option<Port> {
+        self.survey.as_ref()?;
+        Some(Port { protocol: self.spec.protocol, number: self.spec.published? })
+    }
+
+    /// The floating addresses at which this service has the port, whether or not they work.
+    pub(crate) fn assigned_floating(&self) -> Vec<IpAddr> {
+        let Some(survey) = &self.survey else { return Vec::new() };
+        let holder = |address: &IpAddr| holder_of_floating(*address, survey.publications()).map(|it| &it.service);
+        self.all
+            .view
+            .addressing()
+            .floating
+            .keys()
+            .copied()
+            .filter(|address| holder(address) == Some(self.key))
+            .collect()
+    }
+
+    /// The floating addresses that have an owner and lead to the service.
+    pub(crate) fn floating(&self) -> Vec<SocketAddr> {
+        let Some(port) = self.cluster_port().filter(|_| !self.is_outside) else { return Vec::new() };
+        let owned = self.assigned_floating().into_iter().filter(|address| self.all.owners.contains_key(address));
+        owned.map(|address| SocketAddr::new(address, port.number)).collect()
+    }
+
+    /// A live host's own addresses at which the port is open, the most useful first. Loopback addresses come last.
+    pub(crate) fn on_host(&self, node: NodeId) -> Vec<SocketAddr> {
+        let Some(header) = header_of(self.all.view, node).filter(|_| self.all.view.is_up(node)) else {
+            return Vec::new();
+        };
+        let mut open: Vec<SocketAddr> = self.hosts.get(&node).into_iter().flatten().copied().collect();
+        if let Some((survey, port)) = self.survey.as_ref().zip(self.cluster_port()).filter(|_| !self.is_outside) {
+            let taken = || header.taken_ports.iter().filter(|taken| taken.port == port);
+            let mut addresses = survey.addresses(node, self.key);
+            addresses.retain(|address| !taken().any(|taken| listener(taken).covers(*address)));
+            open.extend(addresses.into_iter().map(|address| SocketAddr::new(address, port.number)));
+        }
+        open.sort_by_key(|at| (at.ip().is_loopback(), at.ip() != header.service_address, is_public(at.ip()), at.ip()));
+        open
+    }
+
+    /// The best address for a client of node `me`: a floating one, else that node's, else a replica's host's.
+    pub(crate) fn best(&self, me: NodeId) -> Option<SocketAddr> {
+        if let Some(floating) = self.floating().first() {
+            return Some(*floating);
+        }
+        let nodes = [me].into_iter().chain(self.hosts.keys().copied());
+        let mut firsts = nodes.filter_map(|node| self.on_host(node).first().copied());
+        firsts.clone().find(|at| !at.ip().is_loopback()).or_else(|| firsts.next())
+    }
+
+    /// The service that has this cluster port on the nodes without a replica, if that is another one.
+    pub(crate) fn outranked_by(&self) -> Option<&ServiceKey> {
+        let mut on_hosts = self.survey.as_ref()?.publications().iter().filter(|it| !it.is_floating_only());
+        let first = on_hosts.next()?;
+        on_hosts.any(|it| it.service == *self.key).then_some(&first.service)
+    }
+
+    /// Formats an address of this port. It has a scheme only if the port's name or one of its numbers implies one.
+    pub(crate) fn url(&self, at: SocketAddr) -> String {
+        let has_number = |numbers: [u16; 2]| numbers.iter().any(|n| *n == at.port() || Some(*n) == self.spec.target);
+        let is_named = |name: &str| self.spec.name.eq_ignore_ascii_case(name);
+        let (scheme, default_port) = match self.spec.protocol {
+            Protocol::Udp => return format!("{at}/udp"),
+            Protocol::Tcp if is_named("https") || has_number([443, 8443]) => ("https", 443),
+            Protocol::Tcp if is_named("http") || has_number([80, 8080]) => ("http", 80),
+            Protocol::Tcp => return at.to_string(),
+        };
+        match at.ip() {
+            IpAddr::V4(address) if at.port() == default_port => format!("{scheme}://{address}"),
+            IpAddr::V6(address) if at.port() == default_port => format!("{scheme}://[{address}]"),
+            IpAddr::V4(_) | IpAddr::V6(_) => format!("{scheme}://{at}"),
+        }
+    }
+}
+
+/// The header that a node has published.
+pub(crate) fn header_of(view: &View, node: NodeId) -> Option<&NodeHeader> {
+    view.nodes().get(&node)?.stated()
+}

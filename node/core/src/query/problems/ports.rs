@@ -1,0 +1,90 @@
+//! The problems of cluster ports: another program has one, or a floating address leads to no replica.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{Port, ServiceKey, TakenPort};
+
+use super::ProblemRow;
+use crate::contract::ProblemReason;
+use crate::engine::Node;
+use crate::network::open_ports::{OpenPorts, is_outside, live_headers};
+use crate::text::{listed, node_name};
+use crate::view::{InForce, View};
+
+/// The ports that other programs keep closed, and the floating addresses that carry no port.
+#[must_use]
+pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
+    let view = node.view();
+    let mut rows = Vec::new();
+    for (id, header) in live_headers(view) {
+        // A program often has one socket for each IP family.
+        let taken: BTreeMap<Port, &TakenPort> = header.taken_ports.iter().map(|taken| (taken.port, taken)).collect();
+        for (port, taken) in taken {
+            let name = node_name(view, id);
+            let holder = taken.holder.as_ref().map_or_else(|| "another program".to_string(), ToString::to_string);
+            let text = format!(
+                "keeps the published port {port} closed, because {holder} has it; stop that, or publish another port"
+            );
+            rows.push(ProblemRow {
+                key: format!("{}:{name}:{id}:{port}", ProblemReason::PortTaken.code()),
+                node: Some(name.clone()),
+                ..ProblemRow::new(&ProblemReason::PortTaken, "node", name, text)
+            });
+        }
+    }
+    rows.extend(unused_addresses(view));
+    rows
+}
+
+/// The floating addresses that carry no port although containers publish fixed ports. That happens with a stack that an
+/// earlier release deployed, and with a public address.
+fn unused_addresses(view: &View) -> Vec<ProblemRow> {
+    let floating = &view.addressing().floating;
+    let publishes = |(_, force): &(&ServiceKey, &InForce)| {
+        let spec = &force.service.spec;
+        let mut ports = spec.ports.iter().enumerate();
+        let has_port = ports.any(|(index, port)| {
+            port.published.is_some() && !spec.is_local_port(index) && spec.host_ips.exclusive(&port.name).is_none()
+        });
+        has_port && !spec.workload.is_on_host_network() && force.service.mode.count() != Some(0)
+    };
+    let Some((example, force)) = view.services().iter().filter(|_| !floating.is_empty()).find(publishes) else {
+        return Vec::new();
+    };
+    let open = OpenPorts::new(view);
+    let unused = floating.keys().filter(|address| !open.has_port_at(**address));
+    let rows = unused.map(|address| {
+        let remedy = if force.service.spec.cluster_ports.is_empty() {
+            "deploy it again, without `mode: host` or `publish: host`"
+        } else {
+            "give it x-dunlin.publish: public, or name the address as its host_ip"
+        };
+        let text = format!("no port is open at this floating address; to open those of {example}, {remedy}");
+        ProblemRow::new(&ProblemReason::AddressUnserved, "address", address.to_string(), text)
+    });
+    rows.collect()
+}
+
+/// The problem of a service that has a port at a floating address, and runs only outside the service network.
+pub(super) fn of_service(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
+    let spec = &force.service.spec;
+    if spec.cluster_ports.is_empty() || view.addressing().floating.is_empty() || !is_outside(view, key) {
+        return None;
+    }
+    let open = OpenPorts::new(view);
+    let address = open.of(key, spec).find_map(|port| port.assigned_floating().first().copied())?;
+    let live = view.of_service(key).filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node));
+    let mut nodes: Vec<String> = live.map(|(node, ..)| node_name(view, node)).collect();
+    nodes.sort_unstable();
+    nodes.dedup();
+    let first = nodes.first()?.clone();
+    let text = format!("{address} leads to no replica: they run outside the service network, on {}", listed(nodes));
+    Some(ProblemRow {
+        remedy: super::suggest_doctor(&first),
+        node: Some(first),
+        ..ProblemRow::new(&ProblemReason::AddressUnserved, "service", key.to_string(), text)
+    })
+}
