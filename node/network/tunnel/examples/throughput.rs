@@ -1,6 +1,9 @@
 //! Measures one TCP stream between two network namespaces: without a tunnel, through dunlin's tunnel process, through
 //! Debian's `wireguard-go`, and through the kernel's WireGuard if available. It needs root.
 //!
+//! dunlin's two kinds of device also carry the stream in VXLAN-GPE, like traffic to a published port through another
+//! node.
+//!
 //! `cargo run --release -p dunlin-tunnel --example throughput [SECONDS]`
 
 use std::error::Error;
@@ -12,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use dunlin_tunnel::{Config, DEFAULT_MTU, Kind, Peer, PrivateKey, Tunnel};
+use dunlin_tunnel::{Config, DEFAULT_MTU, Kind, Peer, PrivateKey, Tunnel, vxlan_port};
 use nix::sched::{CloneFlags, setns, unshare};
 use tempfile::TempDir;
 
@@ -23,7 +26,12 @@ const PORT: u16 = 7401;
 /// The unit of processor time in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A host in its own namespace. Host `n` is 192.168.0.`n` on the veth link and 10.176.`n`.1 in the tunnel.
+/// The second host's address on the veth link, in the tunnel, and in VXLAN inside the tunnel.
+const BARE: [u8; 4] = [192, 168, 0, 2];
+const PLAIN: [u8; 4] = [10, 176, 2, 1];
+const WRAPPED: [u8; 4] = [172, 16, 0, 2];
+
+/// A host in its own namespace. Host `n` has the addresses 192.168.0.`n`, 10.176.`n`.1 and 172.16.0.`n`.
 struct Host {
     number: u8,
     namespace: File,
@@ -75,6 +83,19 @@ impl Host {
     fn stop_tunnel(&self) -> Result<()> {
         self.enter()?;
         Ok(dunlin_tunnel::remove(DEVICE, &self.directory.path().join("tunnel"))?)
+    }
+
+    fn add_vxlan(&self, other: &Self) -> Result<()> {
+        let own = self.number;
+        let far = other.number;
+        let port = vxlan_port(PORT).ok_or("the tunnel's port is too high")?;
+        // The wrapping takes 36 bytes of the tunnel's MTU.
+        let mtu = DEFAULT_MTU - 36;
+        self.run(&format!(
+            "ip link add wrap type vxlan external gpe dstport {port}
+             ip address add 172.16.0.{own}/32 dev wrap; ip link set wrap mtu {mtu} up
+             ip route add 172.16.0.{far} encap ip id 1 src 10.176.{own}.1 dst 10.176.{far}.1 dev wrap"
+        ))
     }
 
     fn go_device(&self) -> String {
@@ -147,6 +168,9 @@ fn main() -> Result<()> {
         host.run(&format!("ip address add 192.168.0.{}/24 dev eth0; ip link set eth0 up", host.number))?;
     }
 
+    let has_vxlan =
+        a.add_vxlan(b).and_then(|()| b.add_vxlan(a)).inspect_err(|error| eprintln!("no VXLAN: {error}")).is_ok();
+
     println!("| path | Gbit/s | of bare routes | processor seconds per GB, both hosts |\n|---|---|---|---|");
     let mut bare = None;
     let mut measure = |name: &str, target, processes: Option<&[u32]>| -> Result<()> {
@@ -159,24 +183,31 @@ fn main() -> Result<()> {
         println!("| {name} | {speed:.2} | {:.2} | {cost} |", speed / *bare.get_or_insert(speed));
         Ok(())
     };
-    measure("bare routes", [192, 168, 0, 2], Some(&[]))?;
+    measure("bare routes", BARE, Some(&[]))?;
 
     a.start_tunnel(b, true)?;
     b.start_tunnel(a, true)?;
     let process = |host: &Host| -> Result<u32> {
         Ok(fs::read_to_string(host.directory.path().join("tunnel/lock"))?.trim().parse()?)
     };
-    measure("dunlin in user space", [10, 176, 2, 1], Some(&[process(a)?, process(b)?]))?;
+    let processes = [process(a)?, process(b)?];
+    measure("dunlin in user space", PLAIN, Some(&processes))?;
+    if has_vxlan {
+        measure("dunlin in user space, wrapped", WRAPPED, Some(&processes))?;
+    }
     hosts.iter().try_for_each(Host::stop_tunnel)?;
 
     if [a.start_tunnel(b, false)?, b.start_tunnel(a, false)?] == [Kind::Kernel; 2] {
-        measure("the kernel's WireGuard", [10, 176, 2, 1], None)?;
+        measure("the kernel's WireGuard", PLAIN, None)?;
+        if has_vxlan {
+            measure("the kernel's WireGuard, wrapped", WRAPPED, None)?;
+        }
     }
     hosts.iter().try_for_each(Host::stop_tunnel)?;
 
     if a.run("command -v wireguard-go; command -v wg").is_ok() {
         let children = [a.start_wireguard_go(b)?, b.start_wireguard_go(a)?];
-        let measured = measure("wireguard-go", [10, 176, 2, 1], Some(&children.each_ref().map(Child::id)));
+        let measured = measure("wireguard-go", PLAIN, Some(&children.each_ref().map(Child::id)));
         for (host, mut child) in hosts.iter().zip(children) {
             host.run(&format!("ip link delete {}", host.go_device()))?;
             child.wait()?;

@@ -26,8 +26,8 @@ use self::peers::{Peers, Received};
 use self::relay::Relay;
 use self::socket::{Inbox, Outbox};
 use self::tun::Tun;
-use crate::PrivateKey;
 use crate::control::{self, GREETING, LOCK_FILE, Request, SOCKET_FILE, Summary};
+use crate::{PrivateKey, vxlan_port};
 
 /// How often WireGuard's timers run.
 const TIMER_PERIOD: Duration = Duration::from_millis(500);
@@ -202,15 +202,8 @@ impl UserDevice {
     fn start(name: String, key: PrivateKey, port: u16) -> io::Result<Self> {
         let outbox = Outbox::bind(port)?;
         let tun = Tun::attach(&name)?;
-        Ok(Self {
-            name,
-            port,
-            tun,
-            outbox,
-            peers: Peers::new(key),
-            coalescer: Coalescer::default(),
-            buffer: vec![0; MAX_PACKET],
-        })
+        let coalescer = Coalescer::new(vxlan_port(port).filter(|_| tun.has_wrapped_offload));
+        Ok(Self { name, port, tun, outbox, peers: Peers::new(key), coalescer, buffer: vec![0; MAX_PACKET] })
     }
 
     fn describe(&self) -> String {

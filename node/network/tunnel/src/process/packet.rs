@@ -1,9 +1,16 @@
-//! Fields and checksums of IP and TCP headers. Callers have checked that the headers lie within the packet.
+//! Fields and checksums of IP, TCP and UDP headers. Callers have checked that the headers lie within the packet.
 
 pub(super) const IPV4_HEADER: usize = 20;
 pub(super) const IPV6_HEADER: usize = 40;
 pub(super) const TCP: u8 = 6;
 pub(super) const TCP_HEADER: usize = 20;
+pub(super) const UDP: u8 = 17;
+pub(super) const UDP_HEADER: usize = 8;
+
+/// Offsets in a UDP header.
+pub(super) const UDP_DESTINATION: usize = 2;
+pub(super) const UDP_LENGTH: usize = 4;
+pub(super) const UDP_CHECKSUM: usize = 6;
 
 /// Offsets in a TCP header.
 pub(super) const TCP_SEQUENCE: usize = 4;
@@ -13,6 +20,56 @@ pub(super) const TCP_CHECKSUM: usize = 16;
 pub(super) const FIN: u8 = 0x01;
 pub(super) const PSH: u8 = 0x08;
 pub(super) const ACK: u8 = 0x10;
+
+/// The offsets of the headers in a TCP packet that travels in a UDP tunnel such as VXLAN.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Wrapping {
+    pub(super) udp: usize,
+    pub(super) inner_ip: usize,
+}
+
+/// The offsets of the headers and the payload in a TCP packet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Layout {
+    pub(super) wrapping: Option<Wrapping>,
+    pub(super) tcp: usize,
+    pub(super) payload: usize,
+}
+
+impl Layout {
+    /// Returns `None` unless all headers are complete, and follow each other without overlap.
+    pub(super) fn find(packet: &[u8], wrapping: Option<Wrapping>, tcp: usize) -> Option<Self> {
+        let payload = tcp + usize::from(packet.get(tcp + 12)? >> 4) * 4;
+        let layout = Self { wrapping, tcp, payload };
+        let has_ip_header = |start: usize, end: usize| {
+            start < end && end - start >= if is_ipv4(&packet[start..]) { IPV4_HEADER } else { IPV6_HEADER }
+        };
+        let is_complete = payload >= tcp + TCP_HEADER
+            && payload <= packet.len()
+            && has_ip_header(layout.ip(), tcp)
+            && wrapping.is_none_or(|Wrapping { udp, inner_ip }| udp + UDP_HEADER <= inner_ip && has_ip_header(0, udp));
+        is_complete.then_some(layout)
+    }
+
+    /// The offset of the IP header that precedes the TCP header.
+    pub(super) fn ip(self) -> usize {
+        self.wrapping.map_or(0, |wrapping| wrapping.inner_ip)
+    }
+
+    /// Writes the packet's length into its IP and UDP headers, and the sum of the pseudo header into its TCP header.
+    pub(super) fn set_length(self, packet: &mut [u8]) {
+        let length = packet.len();
+        if let Some(Wrapping { udp, .. }) = self.wrapping {
+            set_ip_length(&mut packet[..udp], length);
+            write_u16(packet, udp + UDP_LENGTH, (length - udp) as u16);
+        }
+        let header = &mut packet[self.ip()..self.tcp];
+        set_ip_length(header, length - self.ip());
+        let addresses = if is_ipv4(header) { &header[12..IPV4_HEADER] } else { &header[8..IPV6_HEADER] };
+        let pseudo_header = sum(addresses, u64::from(TCP) + (length - self.tcp) as u64);
+        write_u16(packet, self.tcp + TCP_CHECKSUM, pseudo_header);
+    }
+}
 
 pub(super) fn is_ipv4(packet: &[u8]) -> bool {
     packet[0] >> 4 == 4
@@ -28,14 +85,6 @@ pub(super) fn read_u32(packet: &[u8], at: usize) -> u32 {
 
 pub(super) fn write_u16(packet: &mut [u8], at: usize, value: u16) {
     packet[at..at + 2].copy_from_slice(&value.to_be_bytes());
-}
-
-/// Returns the offset of the TCP payload. Returns `None` unless a complete IP header precedes offset `tcp`, and a
-/// complete TCP header starts there.
-pub(super) fn find_payload(packet: &[u8], tcp: usize) -> Option<usize> {
-    let payload = tcp + usize::from(packet.get(tcp + 12)? >> 4) * 4;
-    let ip_header = if is_ipv4(packet) { IPV4_HEADER } else { IPV6_HEADER };
-    (tcp >= ip_header && payload >= tcp + TCP_HEADER && payload <= packet.len()).then_some(payload)
 }
 
 /// The one's complement sum of `bytes` and `initial` (RFC 1071).
@@ -56,19 +105,15 @@ fn fold(mut total: u64) -> u16 {
     total as u16
 }
 
-/// Writes the packet's length into its IP header, and the sum of the pseudo header into its TCP header.
-pub(super) fn set_length(packet: &mut [u8], tcp: usize) {
-    let length = packet.len();
-    let addresses = if is_ipv4(packet) {
-        write_u16(packet, 2, length as u16);
-        write_u16(packet, 10, 0);
-        write_u16(packet, 10, !sum(&packet[..tcp], 0));
-        12..IPV4_HEADER
+/// Writes the length of a packet into its IP `header`.
+pub(super) fn set_ip_length(header: &mut [u8], length: usize) {
+    if is_ipv4(header) {
+        write_u16(header, 2, length as u16);
+        write_u16(header, 10, 0);
+        write_u16(header, 10, !sum(header, 0));
     } else {
-        write_u16(packet, 4, (length - IPV6_HEADER) as u16);
-        8..IPV6_HEADER
-    };
-    write_u16(packet, tcp + TCP_CHECKSUM, sum(&packet[addresses], u64::from(TCP) + (length - tcp) as u64));
+        write_u16(header, 4, (length - IPV6_HEADER) as u16);
+    }
 }
 
 /// Completes the checksum at offset `field`. The field must hold the sum of the pseudo header. The checksum covers all

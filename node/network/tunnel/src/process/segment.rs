@@ -1,13 +1,12 @@
 //! Does the work that the kernel left to the device: splits large TCP packets and finishes checksums.
 
 use super::packet::{
-    FIN, PSH, TCP_CHECKSUM, TCP_FLAGS, TCP_SEQUENCE, find_payload, finish_checksum, is_ipv4, read_u16, read_u32,
-    set_length, write_u16,
+    FIN, Layout, PSH, TCP_CHECKSUM, TCP_FLAGS, TCP_SEQUENCE, finish_checksum, is_ipv4, read_u16, read_u32, write_u16,
 };
 use super::tun::{Offload, SEGMENT_NONE, SEGMENT_TCP_V4, SEGMENT_TCP_V6};
 
-/// The maximum combined length of the IP and TCP headers of a packet that is split.
-const MAX_HEADERS: usize = 256;
+/// The maximum combined length of the headers of a packet that is split. Geneve's options alone may have 252 bytes.
+const MAX_HEADERS: usize = 512;
 
 /// Splits `packet` in place, and passes each finished segment to `emit`. Emits nothing if `packet` is malformed.
 pub(super) fn split(offload: Offload, packet: &mut [u8], mut emit: impl FnMut(&[u8])) {
@@ -20,15 +19,17 @@ pub(super) fn split(offload: Offload, packet: &mut [u8], mut emit: impl FnMut(&[
             emit(packet);
         }
         SEGMENT_TCP_V4 | SEGMENT_TCP_V6 if offload.segment_size > 0 => {
-            if let Some(payload) = find_payload(packet, start).filter(|payload| *payload <= MAX_HEADERS) {
-                split_tcp(packet, start, payload, usize::from(offload.segment_size), emit);
+            let layout = Layout::find(packet, offload.wrapping, start);
+            if let Some(layout) = layout.filter(|layout| layout.payload <= MAX_HEADERS) {
+                split_tcp(packet, layout, usize::from(offload.segment_size), emit);
             }
         }
         _ => {}
     }
 }
 
-fn split_tcp(packet: &mut [u8], tcp: usize, payload: usize, size: usize, mut emit: impl FnMut(&[u8])) {
+fn split_tcp(packet: &mut [u8], layout: Layout, size: usize, mut emit: impl FnMut(&[u8])) {
+    let Layout { tcp, payload, .. } = layout;
     let mut headers = [0; MAX_HEADERS];
     let headers = &mut headers[..payload];
     headers.copy_from_slice(&packet[..payload]);
@@ -38,15 +39,18 @@ fn split_tcp(packet: &mut [u8], tcp: usize, payload: usize, size: usize, mut emi
         let end = total.min(offset + payload + size);
         let segment = &mut packet[offset..end];
         segment[..payload].copy_from_slice(headers);
-        if is_ipv4(headers) {
-            write_u16(segment, 4, read_u16(headers, 4).wrapping_add(number as u16));
+        // Number the outer and the inner IP header. Without wrapping they are the same.
+        for ip in [0, layout.ip()] {
+            if is_ipv4(&headers[ip..]) {
+                write_u16(segment, ip + 4, read_u16(headers, ip + 4).wrapping_add(number as u16));
+            }
         }
         let sequence = read_u32(headers, tcp + TCP_SEQUENCE).wrapping_add(offset as u32);
         segment[tcp + TCP_SEQUENCE..][..4].copy_from_slice(&sequence.to_be_bytes());
         if end < total {
             segment[tcp + TCP_FLAGS] &= !(FIN | PSH);
         }
-        set_length(segment, tcp);
+        layout.set_length(segment);
         finish_checksum(segment, tcp, tcp + TCP_CHECKSUM);
         emit(segment);
     }

@@ -7,3 +7,4 @@ mod host;
 mod lifecycle;
 mod nat;
 mod traffic;
+mod wrapped;
