@@ -40,6 +40,9 @@ const NEXT_AFTER: Duration = Duration::from_millis(300);
 /// The interval between loop probes, and a probe's timeout.
 const PROBE_EVERY: Duration = Duration::from_secs(300);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between probes of a resolver that loops. A host's resolver may be its own address: that loops until the
+/// firewall opens a service's port 53 there, and workloads may have no other resolver meanwhile.
+const PROBE_LOOP_EVERY: Duration = Duration::from_secs(5);
 /// The label of the nonexistent name that a loop probe queries. If that query comes back here, the resolver loops.
 const PROBE: &str = "dunlin-loop-probe";
 
@@ -80,6 +83,8 @@ struct Member {
     probe: AtomicU64,
     /// True if it forwards this zone's queries back to this server.
     loops: AtomicBool,
+    /// True if its last loop probe has come back.
+    has_probe_returned: AtomicBool,
     is_fallback: bool,
 }
 
@@ -130,7 +135,13 @@ fn group_by_zone(upstreams: &[Upstream], known: &[Group], sockets: Option<&Arc<d
         let member = member.filter(|member| member.is_fallback == is_fallback).unwrap_or_else(|| {
             let resolver = known.iter().find_map(held).map(|member| Arc::clone(&member.resolver));
             let resolver = resolver.unwrap_or_else(|| Arc::new(Resolver::new(upstream.address, sockets.cloned())));
-            Arc::new(Member { resolver, probe: AtomicU64::new(0), loops: AtomicBool::new(false), is_fallback })
+            Arc::new(Member {
+                resolver,
+                probe: AtomicU64::new(0),
+                loops: AtomicBool::new(false),
+                has_probe_returned: AtomicBool::new(false),
+                is_fallback,
+            })
         });
         match groups.iter_mut().find(|group| group.zone == zone) {
             Some(group) => group.members.push(member),
@@ -304,9 +315,9 @@ impl Forwarder {
         let is_zone = |group: &&Group| group.zone.as_ref().map_or(&[][..], Fqdn::labels) == zone.labels();
         let members = || groups.iter().filter(is_zone).flat_map(|group| &group.members);
         let asked = members().find(|member| member.probe.load(Ordering::Relaxed) == number);
-        if let Some(member) = asked
-            && !member.loops.swap(true, Ordering::Relaxed)
-        {
+        let Some(member) = asked else { return false };
+        member.has_probe_returned.store(true, Ordering::Relaxed);
+        if !member.loops.swap(true, Ordering::Relaxed) {
             let resolver = member.resolver.address;
             if !member.is_fallback && members().any(|other| other.is_fallback) {
                 tracing::debug!(%resolver, %zone, "resolver forwards back to this node; using its fallbacks");
@@ -315,7 +326,7 @@ impl Forwarder {
                     "forwarding loop: skipping this resolver; make it forward only the cluster's zone here");
             }
         }
-        asked.is_some()
+        true
     }
 
     /// Queries the resolvers, healthy ones first. Returns the first answer, or else the last error response, if any. A
@@ -461,21 +472,29 @@ fn cached_sections(cached: &CachedResponse, incoming: &ClientQuery, now: Instant
 
 /// Periodically sends each resolver a loop probe, until the forwarder is dropped.
 async fn watch_for_loops(forwarder: Weak<Forwarder>) {
+    let mut probe_all_at = Instant::now();
     loop {
         let Some(held) = forwarder.upgrade() else { return };
+        let probes_all = Instant::now() >= probe_all_at;
+        if probes_all {
+            probe_all_at = Instant::now() + PROBE_EVERY;
+        }
         let mut probes = Vec::new();
         let groups = held.groups.load_full();
         for (group, member) in groups.iter().flat_map(|group| group.members.iter().map(move |member| (group, member))) {
+            if !probes_all && !member.loops.load(Ordering::Relaxed) {
+                continue;
+            }
             let number = held.draw() | 1;
             let id = u16::try_from(held.draw() & 0xffff).unwrap_or(0);
             let Some(name) = group.probe(number) else { continue };
             member.probe.store(number, Ordering::Relaxed);
-            let did_loop = member.loops.swap(false, Ordering::Relaxed);
+            member.has_probe_returned.store(false, Ordering::Relaxed);
             let key = Key { name, kind: RecordType::A, wants_dnssec: false, checking_disabled: false };
             let member = Arc::clone(member);
             probes.push(tokio::spawn(async move {
                 let _ignored = tokio::time::timeout(PROBE_TIMEOUT, member.resolver.query(&key, id)).await;
-                if did_loop && !member.loops.load(Ordering::Relaxed) {
+                if !member.has_probe_returned.load(Ordering::Relaxed) && member.loops.swap(false, Ordering::Relaxed) {
                     tracing::info!(resolver = %member.resolver.address, "resolver no longer forwards back to this node");
                 }
             }));
@@ -485,7 +504,9 @@ async fn watch_for_loops(forwarder: Weak<Forwarder>) {
         for probe in probes {
             let _ended = probe.await;
         }
-        let _either = tokio::time::timeout(PROBE_EVERY, has_new.notified()).await;
+        if tokio::time::timeout(PROBE_LOOP_EVERY, has_new.notified()).await.is_ok() {
+            probe_all_at = Instant::now();
+        }
     }
 }
 

@@ -25,7 +25,7 @@ mod udp;
 pub use clients::{ClientEntry, ClientUpstreams, ExpectedClient};
 pub use limits::Network;
 pub use listen::{DnsConfig, DnsError, DnsServer, covers};
-pub use resolver::{SocketSource, Transport, Upstream};
+pub use resolver::{FORWARDED_DSCP, SocketSource, Transport, Upstream};
 pub use tally::{DnsAnswers, Forwarded};
 pub use times::AnswerTimes;
 

@@ -9,12 +9,14 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use dunlin_gossip::model::is_public;
 use dunlin_gossip::time::millis;
 use dunlin_names::{Fqdn, MAX_PAYLOAD};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::Name;
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpSocket, TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval_at, timeout};
 
@@ -34,6 +36,11 @@ const MAX_OUTSTANDING: usize = 1_024;
 /// Maximum mismatched responses before an exchange is abandoned.
 const MAX_MISMATCHES: usize = 16;
 const PORT: u16 = 53;
+/// The DSCP of queries to resolvers at private addresses. It is a code point for local use (RFC 2474 section 6).
+///
+/// A service may publish port 53 at a node's address, where this server listens too. That node's firewall sends queries
+/// with this value to the service, and the other queries of nodes to the server.
+pub const FORWARDED_DSCP: u8 = 7;
 
 /// An upstream resolver, optionally for one zone: `192.0.2.53`, `192.0.2.53:5353`, `corp.example=10.0.0.53`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -176,6 +183,17 @@ impl Resolver {
         tokio::task::spawn_blocking(move || sockets.open(transport)).await?.map(Some)
     }
 
+    /// Sets [`FORWARDED_DSCP`]. A failure is ignored, because few resolvers need it.
+    fn label_packets(&self, socket: &SockRef<'_>) {
+        // The two low bits of the field belong to ECN.
+        let class = u32::from(FORWARDED_DSCP) << 2;
+        let _optional = match self.address.ip() {
+            address if is_public(address) => Ok(()),
+            IpAddr::V4(_) => socket.set_tos_v4(class),
+            IpAddr::V6(_) => socket.set_tclass_v6(class),
+        };
+    }
+
     async fn by_udp(&self, question: &[u8], key: &Key, id: u16) -> Option<(Message, usize)> {
         let any =
             if self.address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
@@ -184,6 +202,7 @@ impl Resolver {
             Some(socket) => UdpSocket::from_std(socket.into()).ok()?,
             None => UdpSocket::bind(SocketAddr::new(any, 0)).await.ok()?,
         };
+        self.label_packets(&SockRef::from(&socket));
         socket.connect(self.address).await.ok()?;
         socket.send(question).await.ok()?;
         let mut buffer = vec![0; 4_096];
@@ -210,10 +229,13 @@ impl Resolver {
     }
 
     async fn by_tcp(&self, question: &[u8], key: &Key, id: u16) -> Option<(Message, usize)> {
-        let mut stream = match self.open_special(Transport::Tcp).await.ok()? {
-            Some(socket) => TcpSocket::from_std_stream(socket.into()).connect(self.address).await.ok()?,
-            None => TcpStream::connect(self.address).await.ok()?,
+        let socket = match self.open_special(Transport::Tcp).await.ok()? {
+            Some(socket) => TcpSocket::from_std_stream(socket.into()),
+            None if self.address.is_ipv4() => TcpSocket::new_v4().ok()?,
+            None => TcpSocket::new_v6().ok()?,
         };
+        self.label_packets(&SockRef::from(&socket));
+        let mut stream = socket.connect(self.address).await.ok()?;
         let mut bytes = u16::try_from(question.len()).ok()?.to_be_bytes().to_vec();
         bytes.extend_from_slice(question);
         stream.write_all(&bytes).await.ok()?;

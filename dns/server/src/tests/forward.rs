@@ -357,6 +357,31 @@ async fn looping_resolver_is_detected_and_skipped() {
     assert!(error.contains("itself"), "{error}");
 }
 
+#[tokio::test]
+async fn resolver_that_stops_looping_is_used_again() {
+    let server_address = Arc::new(Mutex::new(None::<SocketAddr>));
+    let loops_to = Arc::clone(&server_address);
+    let resolver = fake(move |message, _| match *loops_to.lock().unwrap() {
+        Some(server) => {
+            let mut query = message.clone();
+            query.metadata.message_type = MessageType::Query;
+            let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+            socket.send_to(&query.to_vec().unwrap(), server).unwrap();
+            let _answered = socket.recv(&mut [0; 2_048]);
+        }
+        None => address(message, 60, 1),
+    });
+    let (mut server, at) = started(config()).await;
+    *server_address.lock().unwrap() = Some(at);
+    server.forward(&[resolver.at.to_string().parse().unwrap()]);
+    let has_healthy = async |count| server.answers().forwarded.healthy == count;
+    until_true("the loop to be found", Duration::from_secs(20), async || has_healthy(0).await).await;
+    *server_address.lock().unwrap() = None;
+    until_true("the loop to end", Duration::from_secs(60), async || has_healthy(1).await).await;
+    assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.1");
+}
+
 /// A resolver that forwards names ending in `end` back to the server (all other names if `others`) and answers the
 /// rest. Send the server's address on the returned sender. The returned receiver signals each handled loop probe.
 fn forwarding_back(end: &'static str, others: bool) -> (Fake, mpsc::Sender<SocketAddr>, mpsc::Receiver<()>) {
