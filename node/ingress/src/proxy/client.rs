@@ -1,6 +1,6 @@
 //! The agent's side of the proxy: starts or adopts its process, and tells it what to serve.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -30,6 +30,7 @@ pub struct Proxy {
     directory: PathBuf,
     command: Vec<OsString>,
     mark: u32,
+    avoided: BTreeSet<u16>,
     /// The process does not exit while this is open.
     connection: Option<BufReader<UnixStream>>,
     has_routes: bool,
@@ -43,7 +44,22 @@ impl Proxy {
     /// backends carry `mark`; any mark but 0 needs `CAP_NET_ADMIN`.
     #[must_use]
     pub const fn new(directory: PathBuf, command: Vec<OsString>, mark: u32) -> Self {
-        Self { directory, command, mark, connection: None, has_routes: false, has_sockets: false, is_incomplete: false }
+        Self {
+            directory,
+            command,
+            mark,
+            avoided: BTreeSet::new(),
+            connection: None,
+            has_routes: false,
+            has_sockets: false,
+            is_incomplete: false,
+        }
+    }
+
+    /// Names the port numbers that no route may listen on, because services publish them. Returns true if they have
+    /// changed; the next [`Self::set_routes`] then moves the routes that are in the way.
+    pub fn avoid_ports(&mut self, ports: BTreeSet<u16>) -> bool {
+        std::mem::replace(&mut self.avoided, ports) != self.avoided
     }
 
     /// Replaces all routes, and returns the port of each by its name. Open TCP connections go on.
@@ -55,7 +71,8 @@ impl Proxy {
     /// [`Error`]. Calling again retries what is missing.
     pub fn set_routes(&mut self, routes: &[Route]) -> Result<BTreeMap<String, u16>, Error> {
         self.has_routes = !routes.is_empty();
-        match self.send(&Request::SetRoutes { routes: routes.to_vec(), mark: self.mark }, self.has_sockets)? {
+        let request = Request::SetRoutes { routes: routes.to_vec(), mark: self.mark, avoided: self.avoided.clone() };
+        match self.send(&request, self.has_sockets)? {
             None => Ok(BTreeMap::new()),
             Some(Reply::Ports(ports)) => Ok(ports),
             Some(other) => Err(reject(other)),

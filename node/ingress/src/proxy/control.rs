@@ -3,7 +3,7 @@
 //! The process outlives upgrades, so a later agent must be able to talk to it. Readers skip unknown fields, and the
 //! process answers an unknown request with [`Reply::Unsupported`]. No version changes the meaning of a message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 use std::path::PathBuf;
 
@@ -16,7 +16,7 @@ pub(super) const MAX_MESSAGE: u64 = 64 << 20;
 /// A port of the proxy, and the replicas that get its traffic.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Route {
-    /// The route keeps its port as long as it has this name and protocol.
+    /// The route keeps its port as long as it has this name and protocol, and that port is not to be avoided.
     pub name: String,
     /// The transport protocol.
     pub protocol: Protocol,
@@ -39,10 +39,11 @@ pub struct SocketRoute {
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Request {
     Ping,
-    /// Replaces all routes. Sockets to backends carry `mark`.
+    /// Replaces all routes. Sockets to backends carry `mark`. No route listens on an `avoided` port.
     SetRoutes {
         routes: Vec<Route>,
         mark: u32,
+        avoided: BTreeSet<u16>,
     },
     /// Replaces all unix sockets.
     SetSockets {
@@ -88,7 +89,7 @@ mod tests {
     fn messages_keep_their_text() {
         for text in [
             r#""ping""#,
-            r#"{"set-routes":{"routes":[{"name":"a","protocol":"Udp","backends":["10.0.0.1:53"]}],"mark":1}}"#,
+            r#"{"set-routes":{"routes":[{"name":"a","protocol":"Udp","backends":["1.2.3.4:5"]}],"mark":1,"avoided":[]}}"#,
             r#"{"set-sockets":{"sockets":[{"listen":"/a","target":"/b","mode":438}]}}"#,
         ] {
             assert_eq!(serde_json::to_string(&serde_json::from_str::<Request>(text).unwrap()).unwrap(), text);

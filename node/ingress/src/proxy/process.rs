@@ -1,7 +1,7 @@
 //! The proxy's process: its control socket, and its tables of routes and unix sockets. One thread does everything.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
@@ -78,7 +78,7 @@ async fn serve_agent(stream: UnixStream, process: Rc<RefCell<Process>>) -> io::R
         }
         let reply = match serde_json::from_str(&line) {
             Ok(Request::Ping) => Reply::Pong,
-            Ok(Request::SetRoutes { routes, mark }) => process.borrow_mut().set_routes(routes, mark),
+            Ok(Request::SetRoutes { routes, mark, avoided }) => process.borrow_mut().set_routes(routes, mark, &avoided),
             Ok(Request::SetSockets { sockets }) => process.borrow_mut().set_sockets(sockets),
             Err(_) => Reply::Unsupported,
         };
@@ -159,12 +159,13 @@ impl Process {
         self.routes.is_empty() && self.sockets.is_empty() && !self.budget.has_connections()
     }
 
-    fn set_routes(&mut self, routes: Vec<Route>, mark: u32) -> Reply {
+    fn set_routes(&mut self, routes: Vec<Route>, mark: u32, avoided: &BTreeSet<u16>) -> Reply {
         let mut previous = std::mem::take(&mut self.routes);
         let mut failure = None;
         for Route { name, protocol, backends } in routes {
-            let kept = previous.remove(&name).filter(|route| route.protocol == protocol);
-            match kept.map_or_else(|| self.open_route(protocol), Ok) {
+            let kept =
+                previous.remove(&name).filter(|route| route.protocol == protocol && !avoided.contains(&route.port));
+            match kept.map_or_else(|| self.open_route(protocol, avoided), Ok) {
                 Ok(route) => {
                     route.backends.set(backends, mark);
                     self.routes.insert(name, route);
@@ -178,13 +179,14 @@ impl Process {
         failure.unwrap_or_else(|| Reply::Ports(ports.collect()))
     }
 
-    fn open_route(&self, protocol: Protocol) -> io::Result<OpenRoute> {
+    fn open_route(&self, protocol: Protocol, avoided: &BTreeSet<u16>) -> io::Result<OpenRoute> {
         let backends = Rc::<Backends>::default();
         let budget = Rc::clone(&self.budget);
-        let (socket, port) = bind_wildcard(match protocol {
+        let kind = match protocol {
             Protocol::Tcp => Type::STREAM,
             Protocol::Udp => Type::DGRAM,
-        })?;
+        };
+        let (socket, port) = bind_outside(kind, avoided)?;
         let listener = match protocol {
             Protocol::Tcp => tcp::listen(socket, Rc::clone(&backends), budget)?,
             Protocol::Udp => udp::listen(socket, Rc::clone(&backends), budget, Rc::clone(&self.sessions))?,
@@ -209,6 +211,17 @@ impl Process {
             let created = self.sockets.iter_mut().filter_map(|(path, socket)| socket.take_is_new().then_some(path));
             Reply::Created(created.cloned().collect())
         })
+    }
+}
+
+/// Binds sockets until one gets a port that is not to be avoided. The others stay open meanwhile, so no port repeats.
+fn bind_outside(kind: Type, avoided: &BTreeSet<u16>) -> io::Result<(Socket, u16)> {
+    let mut rejected = Vec::new();
+    loop {
+        match bind_wildcard(kind)? {
+            (socket, port) if avoided.contains(&port) => rejected.push(socket),
+            bound => return Ok(bound),
+        }
     }
 }
 

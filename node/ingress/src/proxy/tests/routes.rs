@@ -190,6 +190,19 @@ fn flood_of_udp_clients_displaces_only_idle_sessions() {
 }
 
 #[test]
+fn route_leaves_a_port_that_a_service_publishes() {
+    with_proxy(|proxy| {
+        shell("echo 40000 40009 > /proc/sys/net/ipv4/ip_local_port_range");
+        let first = set_route(proxy, Protocol::Udp, &[]);
+        let free = if first == 40_000 { 40_001 } else { 40_000 };
+        let published = || (40_000..40_010).filter(|port| *port != free).collect();
+        assert!(proxy.avoid_ports(published()));
+        assert!(!proxy.avoid_ports(published()));
+        assert_eq!(set_route(proxy, Protocol::Udp, &[]), free);
+    });
+}
+
+#[test]
 fn two_thousand_routes_work_under_the_usual_soft_limit() {
     with_proxy(|proxy| {
         let backends = [tcp_backend(1)];
