@@ -7,6 +7,7 @@ mod doctor;
 mod faults;
 mod half_dead;
 mod lifecycle;
+mod name_server;
 mod nightly_applications;
 mod power;
 mod reach;

@@ -40,8 +40,8 @@ const NEXT_AFTER: Duration = Duration::from_millis(300);
 /// The interval between loop probes, and a probe's timeout.
 const PROBE_EVERY: Duration = Duration::from_secs(300);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The interval between probes of a resolver that loops. A host's resolver may be its own address: that loops until the
-/// firewall opens a service's port 53 there, and workloads may have no other resolver meanwhile.
+/// The interval between probes of a resolver that loops. A node's address loops until the firewall opens a service's
+/// port 53 there, and workloads may have no other resolver meanwhile.
 const PROBE_LOOP_EVERY: Duration = Duration::from_secs(5);
 /// The label of the nonexistent name that a loop probe queries. If that query comes back here, the resolver loops.
 const PROBE: &str = "dunlin-loop-probe";

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::DnsPolicy;
+use dunlin_gossip::model::{DnsPolicy, is_public};
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Fqdn, MemberNames, NameChange, Zone};
 use nix::sys::socket::{setsockopt, sockopt};
@@ -24,7 +24,7 @@ use crate::forward::Forwarder;
 use crate::limits::{Buckets, Network};
 use crate::network::ServiceNetwork;
 use crate::reply::Shared;
-use crate::resolver::Upstream;
+use crate::resolver::{PORT, Upstream};
 use crate::tally::{DnsAnswers, Tally};
 use crate::tcp::{self, Tcp};
 use crate::udp::{self, Udp, Worker};
@@ -139,6 +139,7 @@ pub struct DnsServer {
     udp: Vec<Udp>,
     tcp: Vec<JoinHandle<()>>,
     addresses: Vec<SocketAddr>,
+    is_port_published: bool,
 }
 
 impl std::fmt::Debug for DnsServer {
@@ -160,8 +161,15 @@ impl DnsServer {
             config.listen.iter().map(|address| open(*address, false)).collect();
         let sockets = sockets?;
         let (shared, tally) = new_shared(&config);
-        let mut server =
-            Self { config, shared, tallies: vec![tally], udp: Vec::new(), tcp: Vec::new(), addresses: Vec::new() };
+        let mut server = Self {
+            config,
+            shared,
+            tallies: vec![tally],
+            udp: Vec::new(),
+            tcp: Vec::new(),
+            addresses: Vec::new(),
+            is_port_published: false,
+        };
         for opened in sockets {
             server.serve(opened)?;
         }
@@ -195,10 +203,20 @@ impl DnsServer {
         self.shared.network.store(Some(Arc::new(ServiceNetwork { names: Box::new(names), host_listener })));
     }
 
+    /// Records whether a service publishes port 53. Forwarded queries to this node's address then reach that service,
+    /// so [`Self::forward`] does not skip it. Returns true if this has changed.
+    pub const fn set_port_published(&mut self, is_published: bool) -> bool {
+        std::mem::replace(&mut self.is_port_published, is_published) != is_published
+    }
+
     /// Replaces the upstream resolvers, skipping this server's own addresses. If no default resolver remains, the
     /// previous default resolvers stay.
     pub fn forward(&mut self, upstreams: &[Upstream]) {
-        let is_other = |upstream: &&Upstream| !self.config.is_own(&self.addresses, upstream.address);
+        let is_other = |upstream: &&Upstream| {
+            let at = upstream.address;
+            let is_lan_port = at.port() == PORT && !at.ip().is_loopback() && !is_public(at.ip());
+            self.is_port_published && is_lan_port || !self.config.is_own(&self.addresses, at)
+        };
         let mut others: Vec<Upstream> = upstreams.iter().filter(is_other).cloned().collect();
         if others.iter().all(|upstream| upstream.zone.is_some()) {
             let before = self.config.forward.iter().filter(|upstream| upstream.zone.is_none());

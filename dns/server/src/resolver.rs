@@ -35,7 +35,7 @@ const PLAIN: Duration = Duration::from_secs(300);
 const MAX_OUTSTANDING: usize = 1_024;
 /// Maximum mismatched responses before an exchange is abandoned.
 const MAX_MISMATCHES: usize = 16;
-const PORT: u16 = 53;
+pub(crate) const PORT: u16 = 53;
 /// The DSCP of queries to resolvers at private addresses. It is a code point for local use (RFC 2474 section 6).
 ///
 /// A service may publish port 53 at a node's address, where this server listens too. That node's firewall sends queries

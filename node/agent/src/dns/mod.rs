@@ -18,6 +18,7 @@ use dunlin_drivers::keeper;
 use dunlin_drivers::resolv_conf::PORT;
 use dunlin_drivers::resolvers::Resolvers;
 use dunlin_gossip::id::{ClusterId, NodeId};
+use dunlin_gossip::model::{Port, Protocol};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
@@ -36,6 +37,9 @@ const PAUSE: u32 = 9;
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// How long a shutdown waits for answers in flight.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
+
+// The firewall must recognise the queries that the server forwards.
+const _: () = assert!(dunlin_dns::FORWARDED_DSCP == dunlin_firewall::marks::FORWARDED_DSCP);
 
 /// The DNS server, and the name changes that it has not received yet.
 #[derive(Debug)]
@@ -169,6 +173,10 @@ impl NameServer {
         let here = address.filter(|ip| self.workloads != WorkloadDns::Off && self.listen_in_pool(*ip));
         self.server.set_network(NetworkNames::new(Arc::clone(&map), self.me), self.resolvers.process_server());
         self.resolvers.set_network(&map, self.me, here);
+        let is_published = map.ingress.ports.contains_key(&Port { protocol: Protocol::Udp, number: PORT });
+        if self.server.set_port_published(is_published) && self.follows.is_some() {
+            self.forward_all();
+        }
     }
 
     /// True if the server listens on port 53 of this pool address, which the host may not have yet.

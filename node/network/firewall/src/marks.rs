@@ -19,6 +19,9 @@ pub(crate) const WRAPPED_MASK: u32 = 0xff00_0000;
 /// The bits that hold the number of the other host of a wrapped connection.
 pub(crate) const HOST_MASK: u32 = 0xffff;
 
+/// The DSCP of the queries that dunlin's DNS forwards. Unlike a mark, it reaches the other host.
+pub const FORWARDED_DSCP: u8 = 7;
+
 /// The mark of connections that are wrapped between this host and the host with the pool address `host`.
 ///
 /// A host's number is the position of its subnet in the pool, so it outlives the agent as the connections do.

@@ -9,7 +9,9 @@ use dunlin_network::{OpenPort, VXLAN_PORT};
 use super::{ADDRESS_SET, Builder, HEADERS_LENGTH};
 use crate::Config;
 use crate::config::is_plain;
-use crate::marks::{self, CLUSTER_PORT, CLUSTER_PORT_MASK, FROM_OUTSIDE, HOST_MASK, WRAPPED, WRAPPED_MASK};
+use crate::marks::{
+    self, CLUSTER_PORT, CLUSTER_PORT_MASK, FORWARDED_DSCP, FROM_OUTSIDE, HOST_MASK, WRAPPED, WRAPPED_MASK,
+};
 use crate::table::Contents;
 
 /// The length of the outer IPv4, UDP and VXLAN headers.
@@ -131,10 +133,11 @@ impl Builder<'_> {
             "ip6 daddr ::1 return",
             "ip daddr @floating goto translate_port",
             "ip6 daddr @floating6 goto translate_port",
-            // The workloads of all nodes ask dunlin's DNS at the nodes' addresses.
+            // The workloads of all nodes ask dunlin's DNS at the nodes' addresses. A query that it has forwarded is
+            // meant for the published port.
             "th dport 53 ip daddr @hosts return",
-            "th dport 53 ip daddr @own_dns ip saddr @nodes return",
-            "th dport 53 ip6 daddr @own_dns6 ip6 saddr @nodes6 return",
+            "th dport 53 ip daddr @own_dns ip saddr @nodes ip dscp != {FORWARDED_DSCP} return",
+            "th dport 53 ip6 daddr @own_dns6 ip6 saddr @nodes6 ip6 dscp != {FORWARDED_DSCP} return",
             "th dport 53 ip daddr @own_dns iifname @engine_bridges return",
         ];
         // The plan learns of another program's listener a second later, and never while the agent is away.
@@ -147,8 +150,8 @@ impl Builder<'_> {
         let output = rules![
             "ip daddr @floating goto translate_port",
             "ip6 daddr @floating6 goto translate_port",
-            "th dport 53 ip daddr @own_dns return",
-            "th dport 53 ip6 daddr @own_dns6 return",
+            "th dport 53 ip daddr @own_dns ip dscp != {FORWARDED_DSCP} return",
+            "th dport 53 ip6 daddr @own_dns6 ip6 dscp != {FORWARDED_DSCP} return",
             "goto translate_port",
         ];
         self.contents.add_chain("cluster_ports", prerouting);
