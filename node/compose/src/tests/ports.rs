@@ -227,9 +227,9 @@ fn fixed_ports_of_a_container_without_a_host_address_are_cluster_ports() {
     assert_eq!(indexes(image(mixed)), [0, 5, 6]);
     let modes = "ports: [{target: 80, published: 80, mode: host}, {target: 81, published: 81, mode: ingress}]";
     assert_eq!(indexes(image(modes)), [1]);
-    assert_eq!(indexes(process("ports: ['80:80']")), []);
+    assert_eq!(indexes(process("ports: ['80:80']")), [0_u32; 0]);
     for other in ["x-dunlin: {publish: host}", "network_mode: host", "deploy: {mode: replicated-job}"] {
-        assert_eq!(indexes(image(&format!("ports: ['80:80']\n{other}"))), [], "{other}");
+        assert_eq!(indexes(image(&format!("ports: ['80:80']\n{other}"))), [0_u32; 0], "{other}");
     }
     let internal = "services: {s: {image: i, ports: ['80:80'], networks: [n]}}\nnetworks: {n: {internal: true}}";
     assert!(parse_ok(internal).services.values().all(|service| service.spec.cluster_ports.is_empty()));

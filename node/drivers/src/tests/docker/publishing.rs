@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
-use dunlin_core::contract::{AddressReport, DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{AddressReport, DriverEvent, Exit, RoutedPort, StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, PortHolder};
 use dunlin_test_host::engine::{ContainerCleanup, docker};
 use dunlin_test_host::wait::until_true;
@@ -42,6 +42,22 @@ async fn published_port_answers_on_localhost() {
     let port = free_port();
     host.run(web(&host, &image.name, port).await).await;
     assert!(get(port).contains("run"));
+}
+
+#[tokio::test]
+async fn routed_port_gets_no_binding_and_must_be_free_only_if_the_core_says_so() {
+    let Some(image) = image("routed_port_gets_no_binding_and_must_be_free_only_if_the_core_says_so", &[]) else {
+        return;
+    };
+    let mut host = Host::new().await;
+    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = http(8080, stranger.local_addr().unwrap().port());
+    let web = StartSpec { ports: vec![port.clone()], ..host.spec(1, &image.name, SERVE) };
+    let routed = |must_be_free| vec![RoutedPort { port: port.port(), must_be_free }];
+    host.start(StartSpec { alloc: AllocId(host.alloc().0 ^ 1), routed: routed(true), ..web.clone() });
+    assert!(matches!(host.failure().await, StartFailure::PortTaken(_, Some(PortHolder::Process { .. }))));
+    host.run(StartSpec { routed: routed(false), ..web }).await;
+    assert_eq!(published(&mut host).await, BTreeSet::new());
 }
 
 #[tokio::test]
