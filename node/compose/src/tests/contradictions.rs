@@ -40,7 +40,7 @@ fn contradicting_constraints_are_refused() {
 fn more_replicas_than_named_nodes_can_hold_are_refused() {
     check(&[
         (
-            &pinned(2, "node.hostname == oslo", "ports: ['80:80']"),
+            &pinned(2, "node.hostname == oslo", "ports: ['127.0.0.1:80:80']"),
             &[
                 "8:13: services.s.ports[0]: 2 replicas on one node that its constraints name, each with at most 1 (a published",
             ],

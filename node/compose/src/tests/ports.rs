@@ -139,7 +139,7 @@ fn short_and_long_ports_are_parsed_or_refused() {
     let on = |v: &str| format!("deploy: {{placement: {{constraints: [node.labels.z == {v}]}}}}");
     assert_eq!(warned(two(&on("a"), &on("b"))), [""; 0]);
     assert_eq!(warned(two(&on("a"), &on("a"))), shared);
-    assert_eq!(parse_ok(&wrap("image: i\nports: [{target: 80, mode: ingress}]")).warnings.len(), 1);
+    assert_eq!(parse_ok(&wrap("image: i\nports: [{target: 80, mode: ingress}]")).warnings.len(), 0);
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn publish_sets_the_scope_or_is_reported() {
     }
     let text = |body: &str| problems(&wrap(&format!("image: i\n{body}")));
     let invalid = text("ports: ['80:80']\nx-dunlin: {publish: all}");
-    assert!(invalid.contains("'all' is not a valid value of 'publish'"), "{invalid}");
+    assert!(invalid.contains("\"all\" is not a valid value of 'publish'"), "{invalid}");
     let unused = text("ports: ['80']\nx-dunlin: {publish: public}");
     assert!(unused.contains("'publish' has no effect on any port of this service"), "{unused}");
 }

@@ -36,7 +36,7 @@ fn update_and_rollback_config_are_parsed_or_refused() {
             &["4:49: services.s.deploy.update_config.max_failure_ratio: \"1.5\" is not a valid ratio"],
         ),
         (
-            "ports: ['80:80']\ndeploy: {mode: global, update_config: {order: start-first}}",
+            "ports: ['127.0.0.1:80:80']\ndeploy: {mode: global, update_config: {order: start-first}}",
             &["5:51: services.s.deploy.update_config.order: start-first is impossible for a global service"],
         ),
         (

@@ -199,8 +199,7 @@ fn invalid_mount_or_volume_is_refused() {
     ] {
         check_text(&file("[]", volumes), &[problem]);
     }
-    let text =
-        "services: {s: {image: i, deploy: {replicas: 2}, ports: ['80:80'], volumes: [data:/a]}}\nvolumes: {data: }";
+    let text = "services: {s: {image: i, deploy: {replicas: 2}, ports: ['[::1]:80:80'], volumes: [data:/a]}}\nvolumes: {data: }";
     check_text(text, &["1:57: services.s.ports[0]: 2 replicas on one node that has its data, each with at most 1"]);
 }
 
