@@ -16,11 +16,6 @@ use ipnet::IpNet;
 use crate::peer::{Action, PeerState, PeerUpdate};
 use crate::{PrivateKey, PublicKey};
 
-/// The files in the process's directory. The lock file holds the process's id, and is locked while the process runs.
-pub(crate) const SOCKET_FILE: &str = "control";
-pub(crate) const LOCK_FILE: &str = "lock";
-pub(crate) const LOG_FILE: &str = "log";
-
 pub(crate) const GREETING: &str = "tunnel version=1\n\n";
 const MAX_MESSAGE: u64 = 16 << 20;
 const ACTIONS: [(Action, &str); 4] =

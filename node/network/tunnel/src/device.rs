@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
-use crate::client::{Client, RELEASE_POLL, stop_process};
-use crate::control::{self, LOCK_FILE, LOG_FILE, Request, SOCKET_FILE};
+use crate::client::{Client, stop_process};
+use crate::control::{self, Request};
 use crate::kernel::KernelDevice;
 use crate::peer::{PeerState, PeerUpdate};
 use crate::process::tun::Tun;
@@ -60,17 +60,7 @@ pub fn remove(device: &str, directory: &Path) -> Result<(), Error> {
     if let Some(link) = link {
         routing.delete_link(link.index).map_err(Error::during("delete the tunnel's device"))?;
     }
-    for name in [SOCKET_FILE, LOCK_FILE, LOG_FILE] {
-        match fs::remove_file(directory.join(name)) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                return Err(Error::Io { action: "delete the tunnel's files", source });
-            }
-            _ => {}
-        }
-    }
-    // The directory stays if the caller keeps files of its own there.
-    let _ = fs::remove_dir(directory);
-    Ok(())
+    dunlin_daemon::delete_files(directory).map_err(|source| Error::Io { action: "delete the tunnel's files", source })
 }
 
 /// A device that is up and has its key and port.
@@ -259,7 +249,7 @@ fn retry_while_held<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result
                 if matches!(error.raw_os_error(), Some(libc::EADDRINUSE | libc::EBUSY))
                     && Instant::now() < deadline =>
             {
-                std::thread::sleep(RELEASE_POLL);
+                std::thread::sleep(dunlin_daemon::RELEASE_POLL);
             }
             result => return result,
         }

@@ -10,23 +10,19 @@ mod segment;
 mod socket;
 pub(crate) mod tun;
 
-use std::fs::{self, File};
 use std::io::{self, BufReader, PipeReader, PipeWriter, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
-
-use nix::unistd::{ForkResult, fork, setsid};
 
 use self::coalesce::Coalescer;
 use self::peers::{Peers, Received};
 use self::relay::Relay;
 use self::socket::{Inbox, Outbox};
 use self::tun::Tun;
-use crate::control::{self, GREETING, LOCK_FILE, Request, SOCKET_FILE, Summary};
+use crate::control::{self, GREETING, Request, Summary};
 use crate::{PrivateKey, vxlan_port};
 
 /// How often WireGuard's timers run.
@@ -49,24 +45,10 @@ type Job = (Request, Sender<io::Result<String>>);
 /// # Errors
 /// If another process serves `directory`, or the directory cannot be used.
 pub fn run(directory: &Path) -> io::Result<()> {
-    std::env::set_current_dir(directory)?;
-    let mut lock = File::options().create(true).append(true).open(LOCK_FILE)?;
-    lock.try_lock().map_err(|_| io::Error::other("another tunnel process uses this directory"))?;
-    lock.set_len(0)?;
-    let _ = fs::remove_file(SOCKET_FILE);
-    let listener = UnixListener::bind(SOCKET_FILE)?;
-    fs::set_permissions(SOCKET_FILE, fs::Permissions::from_mode(0o600))?;
-    // SAFETY: the caller has started no thread, so the child finds no lock held.
-    if let ForkResult::Parent { child } = unsafe { fork() }? {
-        return writeln!(lock, "{child}");
-    }
-    let Err(error) = serve(listener);
-    eprintln!("the tunnel's process ends: {error}");
-    std::process::exit(1)
+    dunlin_daemon::detach(directory, serve)
 }
 
 fn serve(listener: UnixListener) -> io::Result<std::convert::Infallible> {
-    setsid()?;
     let (jobs, queue) = mpsc::channel();
     let (wakeups, waker) = io::pipe()?;
     std::thread::Builder::new().spawn(move || {
@@ -156,11 +138,7 @@ impl Process {
         if let Some(relay) = &mut self.relay {
             relay.run_timers(now);
         }
-        // Exit if the control socket is gone, because nobody could control or stop this process any more.
-        match fs::exists(SOCKET_FILE) {
-            Ok(false) => Err(io::Error::other("its directory was deleted")),
-            _ => Ok(()),
-        }
+        dunlin_daemon::check_directory()
     }
 
     fn handle(&mut self, now: Instant, request: Request) -> io::Result<String> {
