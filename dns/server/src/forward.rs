@@ -495,7 +495,7 @@ async fn watch_for_loops(forwarder: Weak<Forwarder>) {
             probes.push(tokio::spawn(async move {
                 let _ignored = tokio::time::timeout(PROBE_TIMEOUT, member.resolver.query(&key, id)).await;
                 if !member.has_probe_returned.load(Ordering::Relaxed) && member.loops.swap(false, Ordering::Relaxed) {
-                    tracing::info!(resolver = %member.resolver.address, "resolver no longer forwards back to this node");
+                    tracing::info!(resolver = %member.resolver.address, "resolver no longer forwards back here");
                 }
             }));
         }

@@ -89,7 +89,10 @@ mod tests {
     fn messages_keep_their_text() {
         for text in [
             r#""ping""#,
-            r#"{"set-routes":{"routes":[{"name":"a","protocol":"Udp","backends":["1.2.3.4:5"]}],"mark":1,"avoided":[]}}"#,
+            concat!(
+                r#"{"set-routes":{"routes":[{"name":"a","protocol":"Udp","backends":["10.0.0.1:53"]}],"#,
+                r#""mark":1,"avoided":[53]}}"#
+            ),
             r#"{"set-sockets":{"sockets":[{"listen":"/a","target":"/b","mode":438}]}}"#,
         ] {
             assert_eq!(serde_json::to_string(&serde_json::from_str::<Request>(text).unwrap()).unwrap(), text);
