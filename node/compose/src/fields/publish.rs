@@ -34,7 +34,7 @@ pub(super) fn cluster_ports(
         };
         log.warn(value.mark(), &value.path, what, remedy);
     }
-    let Some(scope) = publish.map_or(Some(PublishScope::default()), |value| read_scope(value, log)) else {
+    let Some(scope) = publish.map_or(Some(PublishScope::Subnet), |value| read_scope(value, log)) else {
         return Vec::new();
     };
     indexes.into_iter().map(|port| ClusterPort { port, scope, rank: 0 }).collect()
