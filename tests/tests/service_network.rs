@@ -3,6 +3,7 @@
 
 mod addresses;
 mod application;
+mod cluster_ports;
 mod doctor;
 mod faults;
 mod half_dead;

@@ -7,6 +7,7 @@
 //! Each host runs an engine and an agent, at their default paths. The laptop runs neither. The switch is the default
 //! gateway and has no way out. All machines end with the test process, even if it is killed.
 
+mod clients;
 mod daemons;
 mod machine;
 
@@ -14,6 +15,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+pub use clients::{Tally, get_over};
 pub use machine::Machine;
 use tempfile::TempDir;
 

@@ -11,6 +11,7 @@ mod failover;
 mod fresh;
 mod idle;
 mod images;
+mod ingress;
 mod network;
 mod report;
 mod viewers;
@@ -18,7 +19,7 @@ mod viewers;
 use std::time::{Duration, Instant};
 
 use dunlin_tests::env::{has_namespaces, has_program};
-use dunlin_tests::hosts;
+use dunlin_tests::{hosts, site};
 use report::Figure;
 
 /// The default number of runs. Figures that vary little take at most [`FEW`].
@@ -26,9 +27,10 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 10] = ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "images", "viewers"];
+const NAMES: [&str; 11] =
+    ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "ingress", "images", "viewers"];
 const USAGE: &str =
-    "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network|images|viewers]... [--json]";
+    "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network|ingress|images|viewers]... [--json]";
 
 struct Options {
     runs: usize,
@@ -91,6 +93,9 @@ fn measure(options: &Options) -> Vec<Figure> {
     }
     if is_wanted("network") && hosts::can_run("figures of the service network") {
         figures.extend(network::figures(options.runs));
+    }
+    if is_wanted("ingress") && site::can_run("figures of ingress") {
+        figures.extend(ingress::figures(few));
     }
     if is_wanted("images") && hosts::can_run("figures of images") {
         if has_program("skopeo") {
