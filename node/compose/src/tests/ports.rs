@@ -245,8 +245,8 @@ fn publish_sets_the_scope_or_is_reported() {
     let text = |body: &str| problems(&wrap(&format!("image: i\n{body}")));
     let invalid = text("ports: ['80:80']\nx-dunlin: {publish: all}");
     assert!(invalid.contains("\"all\" is not a valid value of 'publish'"), "{invalid}");
-    let unused = text("ports: ['80']\nx-dunlin: {publish: public}");
-    assert!(unused.contains("'publish' has no effect on any port of this service"), "{unused}");
+    let unused = parse_ok(&wrap("image: i\nports: ['80']\nx-dunlin: {publish: public}")).warnings;
+    assert!(unused[0].to_string().contains("'publish' has no effect on any port of this service"), "{unused:?}");
 }
 
 #[test]
@@ -259,5 +259,5 @@ fn ports_that_replicas_can_share_cause_no_contradiction() {
         }
     }
     let apart = "services: {a: {image: i, ports: ['80:80']}, b: {image: i, ports: ['10.0.0.51:80:80']}}";
-    assert_eq!(problems(apart), "");
+    assert_eq!(parse_ok(apart).warnings.len(), 0);
 }
