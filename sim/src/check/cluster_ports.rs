@@ -90,8 +90,9 @@ fn fault(world: &World, all: &[Published], host: &Host, open: &OpenPort) -> Opti
     let Some(published) = all.iter().find(|it| it.service == *service && it.port == *port) else {
         return Some(format!("host {no} opens {port} for {service}, which does not publish it"));
     };
-    // The rules of a host without an agent are frozen, and were checked against its last claims.
-    let has_replica = host.node.as_deref().is_none_or(|node| node_view::holds_replica(node, service, host.id));
+    // The rules of an earlier agent are frozen, and were checked against that agent's claims.
+    let author = host.node.as_deref().filter(|_| !host.network.has_inherited_rules);
+    let has_replica = author.is_none_or(|node| node_view::holds_replica(node, service, host.id));
     for interface in interfaces(host).iter().filter(|it| open.addresses.contains(&it.address)) {
         let is_asked = published.scope == PublishScope::Public || has_replica && interface.is_published;
         let why = if interface.address != host.address && !is_asked {

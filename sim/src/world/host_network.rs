@@ -55,6 +55,8 @@ pub(crate) struct HostNetwork {
     pub(crate) has_listener: bool,
     /// The rules of the last announced map.
     rules: OnceCell<Option<Box<Rules>>>,
+    /// True from the start of an agent until it applies its first map.
+    pub(crate) has_inherited_rules: bool,
     /// The host's power cycle count when that map was announced.
     power: u32,
 }
@@ -68,6 +70,7 @@ impl HostNetwork {
 
     /// Decides whether the agent that starts now takes part.
     pub(crate) fn start_agent(&mut self, scenario: &Scenario, no: HostNo, now: Nanos) {
+        self.has_inherited_rules = true;
         let network = scenario.service_network.as_ref().filter(|network| network.takes_part(no, scenario.hosts, now));
         self.report =
             network.map(|it| RouteReport { routes: Vec::new(), wished_pool: it.configured_pool(scenario.hosts) });
@@ -85,6 +88,7 @@ impl HostNetwork {
     pub(crate) fn apply_map(&mut self, power: u32) {
         self.rules = OnceCell::new();
         self.power = power;
+        self.has_inherited_rules = false;
     }
 
     /// Replaces the rules by those of a map that a test has falsified.
