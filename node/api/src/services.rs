@@ -38,7 +38,7 @@ routes! {
     GET "/v1/locations" ListLocations {
         /// Only the services of this stack.
         stack: Option<String>,
-    } -> Vec<LocationRow>, Read;
+    } -> Vec<LocationRow>, Read, open_to_ui();
 
     /// Add one service to a stack
     POST "/v1/services" AddService(AddBody) -> WrittenBody, Write("dunlin services");

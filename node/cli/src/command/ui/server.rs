@@ -183,8 +183,14 @@ mod tests {
         let open = dunlin_api::all_routes().filter(|route| Route::of(route.method, route.path).is_some());
         let mut open: Vec<String> = open.map(|route| format!("{} {}", route.method, route.path)).collect();
         open.sort();
-        let gets =
-            ["GET /v1/allocations/past", "GET /v1/changes", "GET /v1/explain", "GET /v1/status", "GET /v1/usage"];
+        let gets = [
+            "GET /v1/allocations/past",
+            "GET /v1/changes",
+            "GET /v1/explain",
+            "GET /v1/locations",
+            "GET /v1/status",
+            "GET /v1/usage",
+        ];
         assert_eq!(open, [&gets[..], &["POST /v1/rollouts", "POST /v1/whatif"]].concat());
     }
 
