@@ -284,11 +284,13 @@ impl Agent {
             Report::Routes(routes) => self.handle(Input::Routes(Box::new(routes))),
             Report::Applied { map, has_rules } => {
                 self.names.set_network(Arc::clone(&map));
+                self.network.update_elections(&map, has_rules);
                 if has_rules {
                     self.network.set_applied(map);
                 }
             }
             Report::Probed { node, is_answered } => self.network.record_probe(node, is_answered),
+            Report::Floating(report) => self.handle(Input::Floating(Box::new(report))),
             Report::Event(event) => self.log_event(event),
             Report::Crashed => {
                 let why = "the service network's worker has panicked; start the agent again, and report this";
@@ -333,6 +335,7 @@ impl Agent {
                     status: self.snapshot(),
                     dns: self.names.answers(),
                     tunnel: self.network.tunnel_status(),
+                    addresses: query::addresses(&self.node),
                     problems: query::problems(&self.node, clock::wall()),
                     ports: query::own_ports(&self.node),
                 };

@@ -428,6 +428,7 @@ fn first_header(
         host_addresses: addresses::for_header(settings, at.ip()),
         network: network.header(),
         ingress: network.ingress(),
+        floating: network.held_addresses(),
         ..NodeHeader::named(name)
     }
 }

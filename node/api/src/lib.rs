@@ -23,6 +23,7 @@
 //! The agent may be older or newer than the client. Listings are therefore read with [`read_lenient`], and
 //! [`Endpoint::untyped`] returns a response with the fields that this version does not know.
 
+mod addresses;
 mod client;
 mod content;
 mod error;
@@ -46,6 +47,7 @@ mod upgrade;
 mod volumes;
 mod write;
 
+pub use addresses::*;
 pub use client::{Client, Closer, RequestBody, ResponseBody, SOCKET_NAME, Socket, Transport};
 pub use content::NoBody;
 pub use dunlin_core::lenient::read_lenient;

@@ -6,7 +6,9 @@ use dunlin_core::contract::Rejection;
 
 use crate::content::Content;
 use crate::params::{Param, Params};
-use crate::{events, health, images, network, nodes, registries, replicas, services, trust, upgrade, volumes};
+use crate::{
+    addresses, events, health, images, network, nodes, registries, replicas, services, trust, upgrade, volumes,
+};
 
 /// The placeholder for the last segment of a path. The parameter `id` has its value.
 pub(crate) const ID: &str = "{id}";
@@ -150,6 +152,7 @@ pub fn all_routes() -> impl Iterator<Item = &'static Route> {
 
 pub(crate) fn declarations() -> impl Iterator<Item = &'static Declared> {
     let subjects = [
+        addresses::ROUTES,
         events::ROUTES,
         health::ROUTES,
         images::ROUTES,

@@ -2,6 +2,7 @@
 //!
 //! The first paragraph is an imperative summary that `-h` shows. `--help` shows the other paragraphs too.
 
+mod address;
 mod agent;
 mod compose_hints;
 mod conflicts;
@@ -31,6 +32,7 @@ mod volume;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+pub(crate) use address::{Address, AddressAdd};
 pub(crate) use agent::Agent;
 use clap::{Args, Parser, Subcommand};
 pub(crate) use compose_hints::add_hint;
@@ -279,6 +281,9 @@ pub(crate) enum Command {
     /// Manage the cluster's logins to private image registries
     #[command(subcommand)]
     Registry(Registry),
+    /// Manage floating addresses: addresses that a live node always holds
+    #[command(subcommand)]
+    Address(Address),
     /// Manage the service network: Compose networks, members, subnets
     #[command(subcommand)]
     Network(Network),

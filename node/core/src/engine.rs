@@ -272,6 +272,7 @@ impl Node {
             }
             Input::Routes(report) => self.network.set_routes(*report),
             Input::Paths(report) => self.on_paths(*report),
+            Input::Floating(report) => self.on_floating(*report),
         }
         busy |= self.process_gossip(now, wall, out) || self.gossip.flaps() > self.flaps;
         busy |= self.wake.is_some_and(|at| at <= now);

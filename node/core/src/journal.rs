@@ -71,7 +71,7 @@ impl Touched {
         use DesiredKind::*;
         match DesiredKind::of(id) {
             Some(Finish | Failure) => return,
-            Some(Voters) => {
+            Some(Voters | FloatingAddress) => {
                 self.everything = true;
                 return;
             }
@@ -81,7 +81,7 @@ impl Touched {
                 self.stacks.extend(core::str::from_utf8(&id.key).ok().and_then(|key| StackName::new(key).ok()));
             }
             Some(Token | Staged | Rollout | Revision | Volume | Origin | RegistryLogin) => {}
-            Some(NetworkPools | VirtualAddress | RestingSubnet | FloatingAddress) | None => {}
+            Some(NetworkPools | VirtualAddress | RestingSubnet) | None => {}
         }
         self.registers = true;
     }

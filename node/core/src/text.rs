@@ -25,6 +25,11 @@ pub fn node_name(view: &View, node: NodeId) -> String {
     published_name(view, node).map_or_else(|| node.to_string(), ToString::to_string)
 }
 
+/// Formats a MAC address: `02:00:00:00:00:01`.
+pub(crate) fn mac_text(mac: [u8; 6]) -> String {
+    mac.map(|byte| hex(&[byte])).join(":")
+}
+
 /// Names a replica: `stack/service.slot`. The slot of a global service is the name of its node.
 #[must_use]
 pub fn replica_text(view: &View, replica: &ReplicaKey) -> String {

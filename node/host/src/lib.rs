@@ -3,6 +3,7 @@
 //! In a container, the cgroup's limits count and not the machine's. Otherwise the node would overcommit.
 
 pub mod clock;
+pub mod floating;
 pub mod gpus;
 pub mod open_files;
 pub mod sockets;
@@ -160,8 +161,7 @@ pub fn platform() -> Platform {
 
 /// The IPv4 address of an interface.
 pub fn interface_address(name: &str) -> Option<IpAddr> {
-    let mut interfaces = nix::ifaddrs::getifaddrs().ok()?.filter(|interface| interface.interface_name == name);
-    interfaces.find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip().into()))
+    interfaces().into_iter().find_map(|(found, address)| (found == name && address.is_ipv4()).then_some(address))
 }
 
 /// The addresses of this host; empty if they cannot be read.
@@ -169,14 +169,17 @@ pub fn addresses() -> BTreeSet<IpAddr> {
     interfaces().into_iter().map(|(_, address)| address).collect()
 }
 
-/// Each address of this host, with the name of its interface.
+/// Each address of this host, with the name of its interface. Floating addresses are not the host's own.
 pub fn interfaces() -> Vec<(String, IpAddr)> {
+    let mut held = floating::held();
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| {
         let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
         Some((interface.interface_name, v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))?))
     });
-    interfaces.collect()
+    // A floating address may have come or gone between the lists.
+    held.extend(floating::held());
+    interfaces.filter(|(_, address)| !held.contains(address)).collect()
 }
 
 /// True for a link-local address.
@@ -194,7 +197,8 @@ pub fn own_address(towards: Option<SocketAddr>) -> IpAddr {
     first_source(towards, |target| {
         let socket = UdpSocket::bind((wildcard_of(target.ip()), 0)).ok()?;
         socket.connect(target).ok()?;
-        socket.local_addr().ok().map(|a| a.ip()).filter(|ip| !ip.is_unspecified())
+        // The route to a floating address that this host holds has that address as its source.
+        socket.local_addr().ok().map(|a| a.ip()).filter(|ip| !ip.is_unspecified() && !floating::held().contains(ip))
     })
 }
 

@@ -36,7 +36,13 @@ impl<'a> ConstraintSet<'a> {
     /// Compiles the constraints on node attributes. [`Homes`](super::Homes) checks the constraints on volumes.
     #[must_use]
     pub fn of(spec: &'a ServiceSpec) -> Self {
-        let of_nodes = spec.constraints.iter().filter(|constraint| constraint.data().is_none());
+        Self::new(&spec.constraints)
+    }
+
+    /// Compiles those of these constraints that are on node attributes.
+    #[must_use]
+    pub fn new(constraints: &'a [Constraint]) -> Self {
+        let of_nodes = constraints.iter().filter(|constraint| constraint.data().is_none());
         Self { tests: of_nodes.map(|constraint| (constraint, test(constraint))).collect() }
     }
 

@@ -6,6 +6,7 @@
 //!
 //! [`dunlin_api`] declares the routes. Each file of handlers adds its own to the [`Router`].
 
+mod addresses;
 mod answer;
 pub mod changes;
 mod context;
@@ -81,6 +82,7 @@ pub struct ApiError {
 /// Builds the router, with the handler of every route.
 fn router() -> Router {
     let mut router = Router::default();
+    addresses::add_routes(&mut router);
     changes::add_routes(&mut router);
     deploy::add_routes(&mut router);
     events::add_routes(&mut router);

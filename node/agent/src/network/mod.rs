@@ -9,6 +9,7 @@ mod checkup;
 mod cluster_ports;
 mod dockerd;
 mod engine_watch;
+mod floating;
 mod footprint;
 mod interfaces;
 mod listeners;
@@ -81,6 +82,7 @@ struct Active {
     worker: JoinHandle<()>,
     publisher: watch::Sender<Option<Arc<NetworkMap>>>,
     reachability: Reachability,
+    elections: dunlin_ingress::floating::Elections,
     reports: mpsc::Sender<Report>,
     /// True if the core's map has changed since the worker got it.
     is_stale: bool,
@@ -206,7 +208,8 @@ impl Network {
 
     /// Stops the worker. The device and the rules stay in place.
     pub(crate) async fn stop(self) {
-        if let Ok(Active { wanted, worker, .. }) = self.active {
+        if let Ok(Active { wanted, worker, elections, .. }) = self.active {
+            drop(elections);
             drop(wanted);
             let _either = tokio::time::timeout(LAST_STEP, worker).await;
         }

@@ -154,6 +154,7 @@ impl Network {
             worker: tokio::spawn(worker.run(maps)),
             publisher,
             reachability: Reachability::default(),
+            elections: super::floating::start(me, reports.clone())?,
             reports,
             is_stale: true,
             publish_at: clock::now(),

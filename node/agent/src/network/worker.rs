@@ -63,6 +63,8 @@ pub(crate) enum Report {
     Applied { map: Arc<NetworkMap>, has_rules: bool },
     /// A host has answered a probe, or has missed it.
     Probed { node: NodeId, is_answered: bool },
+    /// The state of the floating addresses on this host.
+    Floating(dunlin_core::contract::FloatingReport),
     /// An event for the operator.
     Event(NodeEvent),
     /// The worker has panicked.

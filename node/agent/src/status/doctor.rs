@@ -1,6 +1,7 @@
 //! The checks of `dunlin doctor`. Each has a verdict, a finding and a remedy. Checks never change anything. Those that
 //! wait, such as a DNS query, run outside the loop.
 
+mod addresses;
 mod cluster_ports;
 mod hosts;
 mod network;
@@ -106,6 +107,7 @@ impl Agent {
         checks.push(hosts::check_faults(&query::host_problems(&self.node), own_name));
         checks.push(network::check_participation(&self.network));
         checks.push(network::check_hosts(&query::network_problems(&self.node), own_name));
+        checks.extend(addresses::check_addresses(&query::addresses(&self.node)));
         checks.extend(network::check_engine_rules(&self.network));
         let own_ports = query::own_ports(&self.node);
         checks.push(cluster_ports::check_cluster_ports(&own_ports, &query::port_problems(&self.node)));

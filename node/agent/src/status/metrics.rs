@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use dunlin_api::status::{Counted, FrameCount, PeerSnapshot, ServiceNetworkStatus, StatusSnapshot};
 use dunlin_core::contract::ProblemReason;
-use dunlin_core::query::{OwnPorts, ProblemRow};
+use dunlin_core::query::{AddressRow, OwnPorts, ProblemRow};
 use dunlin_dns::{AnswerTimes, DnsAnswers};
 use dunlin_gossip::contract::MemberState;
 
@@ -19,6 +19,7 @@ pub(crate) struct Measured {
     pub(crate) status: StatusSnapshot,
     pub(crate) dns: DnsAnswers,
     pub(crate) tunnel: TunnelStatus,
+    pub(crate) addresses: Vec<AddressRow>,
     pub(crate) problems: Vec<ProblemRow>,
     pub(crate) ports: OwnPorts,
 }
@@ -115,6 +116,8 @@ const FAMILIES: &[(&str, Kind, &str)] = &[
     ("dunlin_network_failed", Gauge, "1 while the service network's rules or tunnel are out of date."),
     ("dunlin_network_repairs_total", Counter, "Times that the agent restored a part of the service network."),
     ("dunlin_cluster_ports", Gauge, "Cluster ports of this host: served, without a replica, or taken by a program."),
+    ("dunlin_floating_address_held", Gauge, "1 if this node holds the floating address, 0 if it does not."),
+    ("dunlin_floating_address_candidates", Gauge, "Live nodes that may hold the floating address."),
     ("dunlin_tunnel_peers", Gauge, "Other hosts in the tunnel, by state: answering or silent."),
     ("dunlin_tunnel_last_handshake_seconds", Gauge, "The last handshake with the member, in seconds since 1970."),
     ("dunlin_tunnel_sent_bytes_total", Counter, "Bytes sent to the member through the tunnel."),
@@ -150,6 +153,7 @@ fn samples(family: &str, measured: &Measured) -> Vec<Sample> {
         .or_else(|| names(family, dns))
         .or_else(|| traffic(family, status))
         .or_else(|| service_network(family, &status.service_network, tunnel))
+        .or_else(|| floating(family, &measured.addresses))
         .or_else(|| (family == "cluster_ports").then(|| count_ports(&measured.ports)))
         .unwrap_or_else(|| members(family, status))
 }
@@ -160,6 +164,16 @@ fn count_ports(ports: &OwnPorts) -> Vec<Sample> {
         by("state", "unserved", ports.unserved.len()),
         by("state", "taken", ports.taken),
     ]
+}
+
+/// Samples about the floating addresses.
+fn floating(family: &str, addresses: &[AddressRow]) -> Option<Vec<Sample>> {
+    let value: fn(&AddressRow) -> usize = match family {
+        "floating_address_held" => |row| row.mine.into(),
+        "floating_address_candidates" => |row| row.candidates,
+        _ => return None,
+    };
+    Some(addresses.iter().map(|row| by("address", &row.address, value(row))).collect())
 }
 
 /// One sample for each reason, so that zero differs from a missing value.

@@ -1,5 +1,6 @@
 //! The commands, one module each. They print their results through [`render`](crate::render).
 
+mod address;
 mod agent;
 mod build;
 mod completions;
@@ -92,6 +93,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Network(args) => network::run(&client, &args),
         Command::Image(args) => image::run(&client, &args),
         Command::Volume(args) => volume::run(&client, &args),
+        Command::Address(args) => address::run(&client, &args),
         Command::Registry(args) => registry::run(&client, &args),
         Command::Secret(args) => secret::run(&args),
         Command::Context(args) => context::run(&args),

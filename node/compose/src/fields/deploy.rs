@@ -9,8 +9,9 @@ use dunlin_gossip::model::{Constraint, ConstraintOp, Cron, Job, Mode, Resources,
 use dunlin_gossip::time::Duration;
 
 use super::amounts::{bytes, cpu_milli, duration, positive_duration};
-use crate::diagnostic::Log;
+use crate::diagnostic::{Diagnostic, Log, Mark};
 use crate::schema::{self, Fields};
+use crate::tree::{Kind, Node, Scalar};
 use crate::value::{Place, Value, quoted};
 
 /// Swarm's default delay between two restart attempts.
@@ -284,6 +285,17 @@ pub(super) fn constraint(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constra
         return None;
     }
     Some(Constraint { attribute: attribute.clone(), op, value: normalize_arch(attribute, operand).to_string() })
+}
+
+/// Parses one placement constraint outside a file. Returns `None` if every node meets it.
+///
+/// # Errors
+/// Why the text is no constraint. The position means nothing.
+pub fn parse_constraint(text: &str) -> Result<Option<Constraint>, Diagnostic> {
+    let node = Node { mark: Mark::start(0), kind: Kind::Scalar(Scalar { text: text.to_string(), plain: false }) };
+    let mut log = Log::new("");
+    let parsed = constraint(&Value::new(String::new(), &node), &mut log);
+    log.finish().0.into_iter().next().map_or(Ok(parsed), Err)
 }
 
 /// Maps a Swarm attribute to a node attribute: `engine.labels.X` is read as `node.labels.X`, with a warning.

@@ -31,6 +31,7 @@ mod workload;
 
 pub(crate) use build::builds;
 pub(crate) use depends::Dependencies;
+pub use deploy::parse_constraint;
 pub(crate) use networks::Networks;
 pub(crate) use peers::link_peers;
 pub(crate) use placement::RulePlaces;

@@ -3,13 +3,15 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::net::IpAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{NetworkFaults, NodeHeader, Requester};
+use dunlin_gossip::model::{FloatingStatus, NetworkFaults, NodeHeader, Requester};
 use dunlin_gossip::wire::WireVersion;
+use dunlin_network::floating::Change;
 use ipnet::Ipv4Net;
 
 use super::{DriverEvent, Request, RequestId};
@@ -58,6 +60,17 @@ pub enum Input {
     Routes(Box<RouteReport>),
     /// The state of the host's network, at each change.
     Paths(Box<PathReport>),
+    /// The state of the floating addresses on this host, at each change.
+    Floating(Box<FloatingReport>),
+}
+
+/// The results of this node's elections for floating addresses.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct FloatingReport {
+    /// The addresses that it owns or fails to own, which it publishes in its header.
+    pub statuses: alloc::collections::BTreeMap<IpAddr, FloatingStatus>,
+    /// The addresses that it has taken or released since the last report.
+    pub changes: Vec<(IpAddr, Change)>,
 }
 
 /// The agent's findings about its host's network and about the paths to other hosts.

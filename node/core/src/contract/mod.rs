@@ -22,12 +22,13 @@ pub use event::{
     AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NetworkEvent, NodeEvent, RefusalEvent,
     TrustEvent,
 };
-pub use input::{CurrentRecord, Input, NodeConfig, PathReport, RouteReport};
+pub use input::{CurrentRecord, FloatingReport, Input, NodeConfig, PathReport, RouteReport};
 pub use output::{Output, Outputs};
 pub use problem_reason::ProblemReason;
 pub use rejection::{
-    AgentRejection, ImageRejection, Message, NetworkRejection, NodeRejection, RegistryRejection, Rejection,
-    RejectionCode, RejectionKind, RequestRejection, ServiceRejection, StackRejection, TokenRejection, VolumeRejection,
+    AddressRejection, AgentRejection, ImageRejection, Message, NetworkRejection, NodeRejection, RegistryRejection,
+    Rejection, RejectionCode, RejectionKind, RequestRejection, ServiceRejection, StackRejection, TokenRejection,
+    VolumeRejection,
 };
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,

@@ -21,6 +21,12 @@ coded_enum! {
         "hosts-unreachable" => HostsUnreachable,
         /// Another program has removed the firewall rules of a host's container engine.
         "engine-rules-missing" => EngineRulesMissing,
+        /// A machine outside the cluster has a floating address, so no node takes it.
+        "address-in-use" => AddressInUse,
+        /// No node holds a floating address.
+        "address-unowned" => AddressUnowned,
+        /// The hook of a floating address fails on the node that holds it.
+        "address-hook-failed" => AddressHookFailed,
         /// Replicas have exited at least twice in a row, and are restarted each time.
         "crash-loop" => CrashLoop,
         /// Replicas have failed, and their restart policy does not restart them.

@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Mode, RegistryLogin, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, Taint,
-    TaintEffect, Token, TokenId, VolumeName, Waves,
+    FloatingAddress, Mode, RegistryLogin, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName,
+    StackName, Taint, TaintEffect, Token, TokenId, VolumeName, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -247,6 +247,20 @@ pub enum Request {
     SetNetworkPool {
         /// The range for both pools.
         range: Ipv4Net,
+    },
+    /// Adds a floating address, or replaces its options.
+    AddFloatingAddress {
+        /// The address.
+        address: core::net::IpAddr,
+        /// Its options.
+        options: FloatingAddress,
+    },
+    /// Removes a floating address.
+    RemoveFloatingAddress {
+        /// The address.
+        address: core::net::IpAddr,
+        /// True to remove it although the ports of a service name it.
+        force: bool,
     },
     /// Logs all nodes in to an image registry, or out.
     SetRegistryLogin {

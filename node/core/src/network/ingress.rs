@@ -2,12 +2,12 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{FloatingAddress, Mode, NodeHeader, Port, Protocol, Reach, Service, ServiceKey};
+use dunlin_gossip::model::{Mode, NodeHeader, Port, Protocol, Reach, Service, ServiceKey};
 use dunlin_network::{IngressMap, Publication, VXLAN_PORT};
 
+use super::floating;
 use crate::view::View;
 
 /// Builds the map for these services, which are the deployed ones and the removed ones that still run.
@@ -26,23 +26,16 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
     }
     let headers = || view.nodes().iter().filter_map(|(node, known)| Some((*node, known.stated()?)));
     map.hosts.extend(headers().filter_map(|(node, header)| Some((node, header.ingress.clone()?))));
-    for (address, floating) in &view.addressing().floating {
-        let candidates = headers().filter(|(node, header)| may_own(*address, floating, *node, header));
-        map.floating.insert(*address, candidates.map(|(node, _)| node).collect());
+    for (address, options) in &view.addressing().floating {
+        map.floating.insert(*address, floating::may_own(view, *address, options).collect());
     }
+    map.ownership = floating::ownership(view);
     if !map.ports.is_empty() {
         let own = headers().flat_map(|(node, header)| own_ports(header).map(move |port| (node, port)));
         let bound = own.chain(services.flat_map(|key| bound_ports(view, key)));
         map.bound = bound.filter(|(_, port)| map.ports.contains_key(port)).collect();
     }
     map
-}
-
-/// True if a node could own a floating address, provided that it is alive and not drained.
-fn may_own(address: IpAddr, floating: &FloatingAddress, _node: NodeId, header: &NodeHeader) -> bool {
-    header.ingress.as_ref().is_some_and(|ingress| {
-        floating.is_routed || ingress.addresses.iter().any(|it| it.hardware.is_some() && it.is_on_link(address))
-    })
 }
 
 /// The cluster ports of a service, each with its rank. A port that the revision in force has dropped stays open while a

@@ -4,6 +4,7 @@
 //! on the node. A node takes part if its agent has put a tunnel into the node's header. A node that does not take part
 //! writes network records only on request.
 
+pub(crate) mod floating;
 mod ingress;
 pub(crate) mod map;
 mod moves;

@@ -38,6 +38,8 @@ enum Subject {
     Networks,
     /// The problems of cluster ports. They depend on all headers and specifications.
     Ports,
+    /// The problems of floating addresses, which depend on the headers of all nodes.
+    Addresses,
 }
 
 /// A row with its topic and key.
@@ -139,7 +141,7 @@ impl Feed {
         let known = node.view().nodes().get(&id);
         self.stale_allocations
             .extend(known.iter().flat_map(|known| known.allocations.keys()).map(|alloc| (id, *alloc)));
-        self.stale.extend([Subject::Node(id), Subject::Ports, Subject::Networks]);
+        self.stale.extend([Subject::Node(id), Subject::Addresses, Subject::Ports, Subject::Networks]);
     }
 
     fn mark_service(&mut self, node: &Node, service: &ServiceKey) {
@@ -158,6 +160,9 @@ impl Feed {
                 Subject::Stack(stack) => self.stack_entries(node, stack),
                 Subject::Conflicts => problems::of_conflicts(node).into_iter().map(problem_entry).collect(),
                 Subject::Ports => super::port_problems(node).into_iter().map(problem_entry).collect(),
+                Subject::Addresses => {
+                    problems::addresses::of_addresses(node.view()).into_iter().map(problem_entry).collect()
+                }
                 Subject::Networks => super::network_problems(node).into_iter().map(problem_entry).collect(),
             };
             self.replace(subject, entries);

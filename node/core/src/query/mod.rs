@@ -4,6 +4,7 @@
 //! node can answer for the whole cluster. Ids are lower-case hexadecimal. A service is `stack/service`, and a replica
 //! is `stack/service.slot`.
 
+mod addresses;
 mod allocations;
 pub mod ask;
 mod behind;
@@ -29,6 +30,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+pub use addresses::{AddressPortRow, AddressRow, addresses};
 pub use allocations::{allocations, allocations_of};
 pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};
 pub use conflict_list::{conflict_named, conflicts};

@@ -3,6 +3,7 @@
 //! A service has one row for each kind of problem, however many replicas have it. The row names one affected replica as
 //! an example, and the allocation whose log has the details.
 
+pub(super) mod addresses;
 mod data;
 pub(super) mod hosts;
 pub(super) mod network;
@@ -44,9 +45,9 @@ pub struct ProblemRow {
     pub severity: String,
     /// A stable code, such as `crash-loop`.
     pub reason: String,
-    /// The kind of the subject: `node`, `service`, `stack` or `conflict`.
+    /// The kind of the subject: `node`, `service`, `stack`, `address` or `conflict`.
     pub kind: String,
-    /// The name of the node, service, stack or conflict.
+    /// The name of the node, service, stack or conflict, or the floating address.
     pub subject: String,
     /// How many replicas have the problem; 1 if it is not one of replicas.
     pub count: usize,
@@ -105,6 +106,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(hosts::host_problems(node));
     rows.extend(network::network_problems(node));
     rows.extend(ports::port_problems(node));
+    rows.extend(addresses::of_addresses(view));
     for (key, force) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();
         rows.extend(of_service(node, key, force, &waiting, &rollouts::row(node, key, force), wall));

@@ -36,6 +36,7 @@ use crate::contract::{
 use crate::engine::Node;
 use crate::forecast;
 use crate::lease;
+use crate::network::floating;
 use crate::nodes::{roster, tokens};
 use crate::registries;
 use crate::requests::ack::{AckPolicy, Acks, WriteWait, is_there};
@@ -148,6 +149,13 @@ impl Node {
             }
             Request::SetNetworkPool { range } => {
                 self.write(quiet, self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)
+            }
+            Request::AddFloatingAddress { address, options } => {
+                let (batch, warnings) = floating::add(&self.view, address, &options)?;
+                self.write(asked(warnings), batch, DEFAULT_ACK, now, wall)
+            }
+            Request::RemoveFloatingAddress { address, force } => {
+                self.write(quiet, floating::remove(&self.view, address, force)?, DEFAULT_ACK, now, wall)
             }
             Request::SetRegistryLogin { registry, login } => {
                 let batch = registries::set_login(self.gossip.state(), &registry, login.as_ref())?;

@@ -83,7 +83,19 @@ impl Addressing {
         });
         if has_other_subnets || !is_same_host {
             self.count_change(true);
+        } else if let Some((before, after)) = before.zip(after) {
+            let is_routed_moving = |(address, options): (&IpAddr, &FloatingAddress)| {
+                options.is_routed && before.floating.get(address) != after.floating.get(address)
+            };
+            if before.labels != after.labels || self.floating.iter().any(is_routed_moving) {
+                self.note_candidate();
+            }
         }
+    }
+
+    /// Handles a change that only matters to the choice of a floating address's owner.
+    pub(super) fn note_candidate(&mut self) {
+        self.map_version += u64::from(!self.floating.is_empty());
     }
 
     /// Handles a change of a member's state. A suspicion changes the map only if the node has allocations.

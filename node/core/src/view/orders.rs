@@ -83,6 +83,7 @@ impl View {
         if self.orders.get(&node).map(|known| &**known) == orders.as_ref() {
             return false;
         }
+        self.addressing.note_candidate();
         if orders.as_ref().is_some_and(|orders| orders.drain.is_some()) {
             self.drained.insert(node);
         } else {

@@ -13,6 +13,7 @@ use dunlin_gossip::model::{
 };
 use ipnet::Ipv4Net;
 
+use crate::floating::Ownership;
 use crate::map::{Host, NetworkMap, Service};
 
 /// The UDP port of every host's VXLAN device. Its packets travel inside the tunnel.
@@ -30,6 +31,8 @@ pub struct IngressMap {
     pub hosts: BTreeMap<NodeId, NodeIngress>,
     /// The floating addresses, each with the nodes that translate it: those that could own it, drained or not.
     pub floating: BTreeMap<IpAddr, BTreeSet<NodeId>>,
+    /// The facts that decide which of those nodes owns each floating address.
+    pub ownership: Ownership,
     /// The services that publish each cluster port. The first has the lowest rank.
     pub ports: BTreeMap<Port, Vec<Publication>>,
     /// The numbers of `ports` that a host has given to its agent, to a process or to a binding in the engine.

@@ -11,6 +11,7 @@ extern crate alloc;
 
 mod address_book;
 mod claims;
+pub mod floating;
 mod ingress;
 mod map;
 mod names;

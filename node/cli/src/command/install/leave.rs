@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use dunlin_agent::uninstall::has_peers;
 use dunlin_api::{
-    Endpoint as _, Events, GetStatus, LeaveCluster, ListAllocations, ListEvents, ListNodes, NodeRow, OrderNode,
-    OrderNodeBody, OrderWord, WhatIf, WhatIfBody, default_timeout_ms,
+    Endpoint as _, Events, GetStatus, LeaveCluster, ListAddresses, ListAllocations, ListEvents, ListNodes, NodeRow,
+    OrderNode, OrderNodeBody, OrderWord, WhatIf, WhatIfBody, default_timeout_ms,
 };
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
@@ -19,6 +19,8 @@ use crate::render;
 
 /// The timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(default_timeout_ms());
+/// How long a drained node waits for others to take its floating addresses. They do not if they are drained too.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may take to learn of its removal. It normally takes one round trip.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a removed agent may take to stop its workloads and exit: the node's own limit, and a margin.
@@ -97,6 +99,7 @@ fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure
 
     let remaining = || client.get(ListAllocations::default()).map(|rows| remaining_replicas(&rows, &me.id));
     wait_until(timeout, || Ok(!remaining()?.keys().any(will_move) && !is_needed_as_voter(client)?))?;
+    wait_until(HANDOVER_TIMEOUT, || Ok(!has_address_to_hand_over(client)))?;
     for replica in remaining()?.keys() {
         eprintln!("warning: {replica} has not moved to another node, and stops now");
     }
@@ -104,6 +107,11 @@ fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure
         eprintln!("warning: too few voters remain for `partition: majority`; see `dunlin node new-voters --help`");
     }
     Ok(())
+}
+
+/// True if this node holds a floating address that another could take. An older agent has none.
+fn has_address_to_hand_over(client: &Client) -> bool {
+    client.get(ListAddresses).is_ok_and(|rows| rows.iter().any(|row| row.mine && row.candidates > 1))
 }
 
 /// True if this node is a voter, and the other live voters are no majority.

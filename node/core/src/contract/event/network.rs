@@ -2,11 +2,12 @@
 
 use alloc::string::String;
 use core::fmt;
-use core::net::Ipv4Addr;
+use core::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::{Port, PortHolder};
 use dunlin_gossip::time::Duration;
+use dunlin_network::floating::{ReleaseReason, TakeReason};
 use ipnet::Ipv4Net;
 
 use crate::contract::codes::coded_enum;
@@ -36,6 +37,16 @@ coded_enum! {
         "no-free-subnet" => NoFreeSubnet { pool: Ipv4Net },
         /// A service needs a virtual address and none is free.
         "no-free-virtual-address" => NoFreeVirtualAddress { pool: Ipv4Net },
+        /// The node has become the owner of a floating address.
+        "address-taken" => AddressTaken { address: IpAddr, why: TakeReason },
+        /// The node no longer holds a floating address.
+        "address-released" => AddressReleased { address: IpAddr, why: ReleaseReason },
+        /// The node could not put a floating address on its interface.
+        "address-not-taken" => AddressNotTaken { address: IpAddr, error: String },
+        /// A machine outside the cluster answers for a floating address.
+        "address-conflict" => AddressInUse { address: IpAddr, mac: String },
+        /// The hook of a floating address has failed on its owner.
+        "address-hook-error" => HookFailed { address: IpAddr, error: String },
     }
 }
 
@@ -45,6 +56,8 @@ impl NetworkEvent {
             Self::SubnetClaimed { .. } | Self::Moved { .. } => NoticeLevel::Info,
             Self::PortFreed { .. } => NoticeLevel::Info,
             Self::PortTaken { .. } => NoticeLevel::Warn,
+            Self::AddressTaken { .. } | Self::AddressReleased { .. } => NoticeLevel::Info,
+            Self::AddressNotTaken { .. } | Self::AddressInUse { .. } | Self::HookFailed { .. } => NoticeLevel::Warn,
             Self::SubnetLost { .. }
             | Self::MoveFailed { .. }
             | Self::VirtualAddressChanged { .. }
@@ -72,6 +85,11 @@ impl fmt::Display for NetworkEvent {
             Self::PortTaken { port, holder: None } => write!(f, "keeps port {port} closed: another program has it"),
             Self::PortFreed { port } => write!(f, "no longer leaves port {port} to another program"),
             Self::RouteOverlaps { route } => write!(f, "the service network overlaps the route to {route}; {REMEDY}"),
+            Self::AddressTaken { address, why } => write!(f, "took the address {address}: {why}"),
+            Self::AddressReleased { address, why } => write!(f, "released the address {address}: {why}"),
+            Self::AddressNotTaken { address, error } => write!(f, "cannot take the address {address}: {error}"),
+            Self::AddressInUse { address, mac } => write!(f, "a machine outside the cluster ({mac}) has {address}"),
+            Self::HookFailed { address, error } => write!(f, "the hook of {address} failed, and is retried: {error}"),
             Self::NoFreePool => write!(f, "every default pool overlaps a route of this host; {REMEDY}"),
             Self::NoFreeSubnet { pool } => {
                 write!(f, "no subnet of {pool} is free here, so containers run outside the service network; {REMEDY}")

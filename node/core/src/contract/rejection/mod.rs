@@ -3,6 +3,7 @@
 //! Each subject has one file here. To add a rejection, add a row to the table of its subject, under an existing code if
 //! one fits. Code that reacts to a rejection matches on the variant or its kind and never on the text.
 
+mod address;
 mod agent;
 mod image;
 mod network;
@@ -19,6 +20,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
+pub use address::AddressRejection;
 pub use agent::AgentRejection;
 pub use image::ImageRejection;
 pub use network::NetworkRejection;
@@ -94,6 +96,8 @@ rejection_subjects! {
     Token(TokenRejection),
     /// A login at an image registry.
     Registry(RegistryRejection),
+    /// A floating address.
+    Address(AddressRejection),
     /// A volume.
     Volume(VolumeRejection),
     /// The service network.

@@ -5,6 +5,7 @@
 mod addresses;
 mod cluster_ports;
 mod faults;
+mod floating;
 mod subnets;
 
 use std::collections::BTreeSet;

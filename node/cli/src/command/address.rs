@@ -1,0 +1,111 @@
+//! `dunlin address`: the cluster's floating addresses.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use dunlin_api::{AddAddress, AddressBody, AddressRow, ListAddresses, RemoveAddress, WrittenBody, default_timeout_ms};
+use dunlin_core::contract::ProblemReason;
+use serde::Serialize;
+
+use super::listing::{fetch, show};
+use super::{CommandResult, write};
+use crate::args::{Address, AddressAdd};
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+use crate::render;
+use crate::render::table::{Table, cell};
+
+const WRITE_TIMEOUT: Duration = Duration::from_millis(default_timeout_ms());
+/// How long `add` waits for an owner. That normally takes two seconds, and four for a routed address.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long `add` watches a new owner for an error of its hook. A missing program fails at once.
+const HOOK_WATCH: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The output of `add --json`.
+#[derive(Serialize)]
+struct Added<'a> {
+    #[serde(flatten)]
+    written: &'a WrittenBody,
+    address: &'a AddressRow,
+}
+
+pub(super) fn run(client: &Client, args: &Address) -> CommandResult {
+    match args {
+        Address::Add(args) => add(client, args),
+        Address::Ls(listing) => show(&fetch(client, ListAddresses, listing)?, listing, print_addresses),
+        Address::Rm { address, force, json } => {
+            let written = client.call(RemoveAddress { id: address.to_string(), force: *force }, WRITE_TIMEOUT)?;
+            write::report(&written, &format!("{address} removed"), *json)
+        }
+    }
+}
+
+fn add(client: &Client, args: &AddressAdd) -> CommandResult {
+    let address = args.address.to_string();
+    let is_new = client.get(ListAddresses)?.iter().all(|row| row.address != address);
+    let body = AddressBody {
+        address: address.clone(),
+        routed: args.routed,
+        hook: args.hook.clone(),
+        constraints: args.constraints.clone(),
+    };
+    let written = client.send(AddAddress, &body, WRITE_TIMEOUT)?;
+    let row = wait_for_outcome(&client.at_least(Some(written.hlc)), &address)?;
+    let problem = format!("{address} {}", cell(&row.detail));
+    if row.state == ProblemReason::AddressInUse.code() {
+        if is_new {
+            client.call(RemoveAddress { id: address, force: true }, WRITE_TIMEOUT)?;
+        }
+        return Err(Failure::new(Kind::Failed, problem, "choose a free address outside the router's DHCP range"));
+    }
+    let code = if args.json {
+        render::json(&Added { written: &written, address: &row })?;
+        write::code(&written)
+    } else {
+        let holder = row.owners.first().map_or_else(|| "added".to_owned(), |owner| format!("is held by {owner}"));
+        write::report(&written, &format!("{address} {holder}"), false)?
+    };
+    check_outcome(&row, problem, code)
+}
+
+/// Fails if an address that stays added does not work yet.
+fn check_outcome(row: &AddressRow, problem: String, code: ExitCode) -> CommandResult {
+    if row.detail.is_empty() {
+        return Ok(code);
+    }
+    let kind = if row.owners.is_empty() { Kind::TimedOut } else { Kind::Failed };
+    Err(Failure::new(kind, problem, "the nodes keep trying; see `dunlin address ls`"))
+}
+
+/// Returns the row of an address once it has an owner or a lasting problem, or at the timeout.
+fn wait_for_outcome(client: &Client, address: &str) -> Result<AddressRow, Failure> {
+    let mut deadline = Instant::now() + OWNER_TIMEOUT;
+    loop {
+        let row = client.get(ListAddresses)?.into_iter().find(|row| row.address == address);
+        let row = row.ok_or_else(|| Failure::failed(format!("{address} was removed meanwhile")))?;
+        let is_decided = row.state != ProblemReason::AddressUnowned.code();
+        if is_decided {
+            let watch = if row.hook.is_some() && row.detail.is_empty() { HOOK_WATCH } else { Duration::ZERO };
+            deadline = deadline.min(Instant::now() + watch);
+        }
+        if Instant::now() >= deadline {
+            return Ok(row);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn print_addresses(rows: Vec<AddressRow>) -> Result<(), Failure> {
+    let mut table = Table::new(&["ADDRESS", "OWNER", "NEXT", "PORTS", "STATE"]);
+    for row in &rows {
+        let ports: Vec<String> = row.ports.iter().map(|open| format!("{} {}", open.port, open.service)).collect();
+        let mut state = vec![if row.detail.is_empty() { row.state.clone() } else { row.detail.clone() }];
+        state.extend(row.routed.then(|| "routed".to_owned()));
+        state.extend(row.hook.iter().map(|hook| format!("hook {hook}")));
+        state.extend(row.constraints.iter().map(|constraint| format!("on {constraint}")));
+        let list = |items: &[String]| if items.is_empty() { "-".to_owned() } else { cell(&items.join(", ")) };
+        table.row(vec![cell(&row.address), list(&row.owners), list(&row.next), list(&ports), list(&state)]);
+    }
+    table.print("no floating addresses; add one with: dunlin address add ADDRESS")
+}

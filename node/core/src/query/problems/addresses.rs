@@ -1,0 +1,49 @@
+//! Turns what nodes report about floating addresses into problems.
+
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+use dunlin_gossip::model::{FloatingAddress, FloatingStatus};
+
+use super::ProblemRow;
+use crate::contract::ProblemReason;
+use crate::network::floating::{may_own, statuses};
+use crate::text::{mac_text, node_name};
+use crate::view::View;
+
+/// The problems of all floating addresses.
+pub(in crate::query) fn of_addresses(view: &View) -> Vec<ProblemRow> {
+    view.addressing().floating.iter().filter_map(|(address, options)| of_address(view, *address, options)).collect()
+}
+
+/// The problem of an address. What other nodes report does not matter while one serves it.
+pub(in crate::query) fn of_address(view: &View, address: IpAddr, options: &FloatingAddress) -> Option<ProblemRow> {
+    let telling = statuses(view, address).min_by_key(|(_, status)| match status {
+        FloatingStatus::Owner => 0,
+        FloatingStatus::HookFailed(_) => 1,
+        FloatingStatus::InUse(_) => 2,
+        FloatingStatus::Failed(_) => 3,
+    });
+    let node = telling.map(|(node, _)| node_name(view, node));
+    let name = node.as_deref().unwrap_or_default();
+    let (reason, text) = match telling.map(|(_, status)| status) {
+        Some(FloatingStatus::Owner) => return None,
+        Some(FloatingStatus::HookFailed(error)) => {
+            (ProblemReason::AddressHookFailed, format!("is on {name}, but its hook fails there: {error}"))
+        }
+        Some(FloatingStatus::InUse(mac)) => {
+            (ProblemReason::AddressInUse, format!("is in use by a machine outside the cluster ({})", mac_text(*mac)))
+        }
+        Some(FloatingStatus::Failed(error)) => {
+            (ProblemReason::AddressUnowned, format!("has no owner: {name} cannot take it: {error}"))
+        }
+        None if may_own(view, address, options).any(|node| view.is_up(node)) => {
+            (ProblemReason::AddressUnowned, "has no owner: no node has taken it yet".to_string())
+        }
+        None => (ProblemReason::AddressUnowned, "has no owner: no live node may hold it".to_string()),
+    };
+    let remedy = "dunlin address ls".to_string();
+    Some(ProblemRow { node, remedy, ..ProblemRow::new(&reason, "address", address.to_string(), text) })
+}

@@ -1,0 +1,79 @@
+//! The rules of an address that only its hook moves.
+
+use dunlin_gossip::model::FloatingAddress;
+
+use super::world::World;
+
+pub(super) fn routed_world(hosts: usize, seed: u64) -> World {
+    let mut world = World::new(hosts, seed);
+    world.options = FloatingAddress { is_routed: true, hook: Some("/hook".into()), constraints: Vec::new() };
+    world
+}
+
+#[test]
+fn next_node_takes_over_and_keeps_the_address_when_the_owner_returns() {
+    for hosts in [2, 3] {
+        let mut world = routed_world(hosts, 1);
+        let order = world.settle();
+        assert_eq!(world.holders(), [order[0]]);
+        world.hosts[order[0]].is_off = true;
+        world.run_ms(7_000);
+        assert_eq!(world.hook_runs, [order[1]]);
+        world.hosts[order[0]].is_off = false;
+        world.run_ms(200_000);
+        assert_eq!(world.holders(), [order[1]]);
+        assert_eq!(world.hook_runs, [order[1]]);
+        assert_eq!(world.frames, 0);
+    }
+}
+
+#[test]
+fn address_stays_while_its_agent_restarts() {
+    let mut world = routed_world(3, 1);
+    let order = world.settle();
+    world.hosts[order[0]].lacks_agent = true;
+    world.run_ms(20_000);
+    world.hosts[order[0]].lacks_agent = false;
+    world.run_ms(60_000);
+    assert_eq!(world.changes, []);
+}
+
+#[test]
+fn minority_runs_its_hook_once_and_the_majority_undoes_that() {
+    let mut world = routed_world(3, 1);
+    let order = world.settle();
+    world.plug(order[1], 1);
+    world.run_ms(60_000);
+    assert!(world.hook_runs.is_empty());
+    world.run_ms(600_000);
+    assert_eq!(world.hook_runs, [order[1], order[0]]);
+    world.plug(order[1], 0);
+    world.run_ms(200_000);
+    assert_eq!(world.holders(), [order[0]]);
+    assert_eq!(world.hook_runs, [order[1], order[0], order[0]]);
+}
+
+#[test]
+fn newer_owner_wins_after_a_partition_and_runs_its_hook_again() {
+    for hosts in [2, 3] {
+        let mut world = routed_world(hosts, 1);
+        let order = world.settle();
+        world.plug(order[0], 1);
+        world.run_ms(200_000);
+        world.plug(order[0], 0);
+        world.run_ms(200_000);
+        assert_eq!(world.holders(), [order[1]]);
+        assert_eq!(world.hook_runs, [order[1], order[1]]);
+    }
+}
+
+#[test]
+fn drained_owner_hands_over_with_one_run_of_the_hook() {
+    let mut world = routed_world(3, 1);
+    let order = world.settle();
+    world.hosts[order[0]].is_drained = true;
+    world.run_ms(5_000);
+    assert_eq!(world.holders(), [order[1]]);
+    assert_eq!(world.hook_runs, [order[1]]);
+    assert!(world.outage.is_zero());
+}
