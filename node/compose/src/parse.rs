@@ -246,6 +246,7 @@ fn read_services(
         }
     }
     fields::link_peers(services, &mut found, log);
+    fields::mark_together(&mut found);
     let (_, _, order, _) = given;
     order.check_and_link(&mut found, log);
     // A reference to an unreadable service would cause a misleading second error.

@@ -55,6 +55,7 @@ pub mod view;
 
 pub use boot::Base;
 pub use counts::Counts;
+pub use dunlin_placement::TOGETHER;
 pub use engine::Node;
 pub use journal::Touched;
 pub use poison::PLANTED_PANIC;

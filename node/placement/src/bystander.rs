@@ -10,6 +10,7 @@ use dunlin_gossip::model::{NodeHeader, NodeOrders, Slot};
 
 use super::affinity::{self, AntiAffinities};
 use super::filter::{Candidate, misfit, orders_misfit};
+use super::group::talks_through_host;
 use super::rank::{pair_hash, rank_of, replica_hash};
 use super::room::Room;
 use super::{K, Plan, WaitingReplica};
@@ -89,5 +90,6 @@ fn is_plain(waiting: &WaitingReplica<'_>, avoided: &AntiAffinities) -> bool {
         && spec.ports.iter().all(|port| port.published.is_none())
         && spec.port_ranges.is_empty()
         && !affinity::has_rules(&spec.placing)
+        && !talks_through_host(spec)
         && avoided.against(&replica.service).is_empty()
 }

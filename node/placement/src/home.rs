@@ -4,13 +4,14 @@
 //! share a home; otherwise they could end up on two nodes, and that service could run on neither. Slots of global
 //! services are exempt, because each has its own data.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ReplicaKey, ServiceKey, ServiceSpec, Slot, VolumeName};
+use dunlin_gossip::model::{ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName};
 
 use super::filter::Misfit;
+use super::group::Group;
 
 /// The volumes that must have their home on a replica's node.
 pub fn required_volumes<'a>(replica: &'a ReplicaKey, spec: &'a ServiceSpec) -> impl Iterator<Item = VolumeName> {
@@ -50,6 +51,10 @@ pub struct Homes {
     implicit: BTreeMap<ServiceKey, Vec<VolumeName>>,
     /// The node that has the unnamed volumes of a replica that may also run without them.
     preferred: BTreeMap<ReplicaKey, NodeId>,
+    /// The node that becomes the home of a new folder if it can, and of the volumes that are tied to the folder.
+    intended: BTreeMap<VolumeName, NodeId>,
+    /// The services of each stack that run on one node.
+    groups: BTreeMap<StackName, Group>,
 }
 
 impl Homes {
@@ -59,6 +64,8 @@ impl Homes {
         of_users: BTreeMap::new(),
         implicit: BTreeMap::new(),
         preferred: BTreeMap::new(),
+        intended: BTreeMap::new(),
+        groups: BTreeMap::new(),
     };
 
     /// Takes the recorded homes, and the groups of volumes that one service mounts together.
@@ -82,26 +89,58 @@ impl Homes {
         Self { implicit, preferred, ..self }
     }
 
-    /// True for a service that is tied to data which its specification does not name: its own, or that of its users.
+    /// Adds the node that is preferred as the home of each of these new folders.
+    pub fn with_new_folders(self, folders: BTreeMap<VolumeName, NodeId>) -> Self {
+        if folders.is_empty() {
+            return self;
+        }
+        Self { intended: Self::new(folders, self.tied.clone()).at, ..self }
+    }
+
+    /// Adds the rule that the members of each group run on one node.
+    pub fn with_groups(self, groups: BTreeMap<StackName, Group>) -> Self {
+        Self { groups, ..self }
+    }
+
+    fn group_of(&self, service: &ServiceKey) -> Option<&Group> {
+        self.groups.get(&service.stack).filter(|group| group.members.contains(service))
+    }
+
+    /// True for a service with ties that its specification does not name: data of its own or of its users, or a group.
     pub(super) fn has_unnamed_ties(&self, service: &ServiceKey) -> bool {
-        self.of_users.contains_key(service) || self.implicit.contains_key(service)
+        self.of_users.contains_key(service) || self.implicit.contains_key(service) || self.group_of(service).is_some()
     }
 
     /// The node that takes a replica if it can.
-    pub(super) fn preferred_node(&self, replica: &ReplicaKey) -> Option<NodeId> {
-        self.preferred.get(replica).copied()
+    pub(super) fn preferred_node(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
+        // The preferences that the file states count for more than the place of a new folder.
+        if self.intended.is_empty() || spec.placing.affinities.iter().any(|affinity| affinity.weight.is_some()) {
+            return self.preferred.get(replica).copied();
+        }
+        let of_users = self.of_users.get(&replica.service).into_iter().flatten();
+        let of_group = self.group_of(&replica.service).into_iter().flat_map(|group| &group.volumes);
+        let mut volumes = required_volumes(replica, spec).chain(of_users.chain(of_group).cloned());
+        self.preferred.get(replica).or_else(|| volumes.find_map(|volume| self.intended.get(&volume))).copied()
     }
 
-    /// Why a replica cannot be on a node, if its data is on another.
+    /// Why a replica cannot be on a node, if its data or its group is on another.
     pub fn elsewhere(&self, replica: &ReplicaKey, spec: &ServiceSpec, node: NodeId) -> Option<Misfit> {
         let home = |volume: &VolumeName| self.at.get(volume).copied();
         let implicit = self.implicit.get(&replica.service).into_iter().flatten().cloned();
         elsewhere(required_volumes(replica, spec).chain(implicit), node, home)
             .or_else(|| first_home_elsewhere(self.of_users.get(&replica.service)?, node, home))
+            .or_else(|| {
+                let group = self.group_of(&replica.service)?;
+                first_home_elsewhere(&group.volumes, node, home).or_else(|| group.misfit(&replica.service, node))
+            })
     }
 
     /// Assigns a replica to a node, which becomes the home of its volumes that have none.
     pub(super) fn assign(&mut self, replica: &ReplicaKey, spec: &ServiceSpec, node: NodeId) {
+        let group = self.groups.get_mut(&replica.service.stack);
+        if let Some(group) = group.filter(|group| group.members.contains(&replica.service)) {
+            group.nodes = BTreeSet::from([node]);
+        }
         let before = self.at.len();
         for volume in required_volumes(replica, spec) {
             self.at.entry(volume).or_insert(node);

@@ -344,7 +344,7 @@ impl<'a> PlanLedger<'a> {
                 || !waiting.refused_by.is_empty()
                 || matches!(waiting.replica.slot, Slot::Node(_));
         let only = if let Slot::Node(node) = waiting.replica.slot { self.index_of(node) } else { None };
-        let preferred = self.homes.preferred_node(waiting.replica).and_then(|node| self.index_of(node));
+        let preferred = self.homes.preferred_node(waiting.replica, waiting.spec).and_then(|node| self.index_of(node));
         PreparedReplica { waiting: *waiting, hash, spec_id, service, only, preferred, is_special }
     }
 

@@ -18,6 +18,7 @@ pub mod device;
 mod eligible;
 mod filter;
 mod fit;
+mod group;
 mod home;
 mod ledger;
 mod mix;
@@ -38,6 +39,7 @@ pub use constraints::{ConstraintSet, attribute, find_contradiction, value_error,
 use dunlin_gossip::id::NodeId;
 pub use filter::{Candidate, Misfit, misfit, orders_misfit, request_text};
 pub use fit::{Score, ScoredCandidate};
+pub use group::{Group, TOGETHER, is_bound_to_group, talks_through_host};
 pub use home::{Homes, elsewhere, first_home_elsewhere, required_volumes};
 pub use ledger::{PlanInput, PlanLedger, PreparedReplica};
 pub use mix::{DEVICE_PARTS, WorkloadMix};

@@ -57,11 +57,11 @@ fn forecast(
     options: &DeployOptions,
 ) -> Result<Planned, Rejection> {
     let removals = node.check_replacement(stack, &decided.services, options)?;
-    let view = node.view().with_homes(decided);
+    let view = node.view().with_homes(decided).with_origin(stack, options);
     let mut plan = ask::plan(&view, &node.voters().voters, stack, &decided.services, policies)?;
     plan.warnings.splice(..0, decided.warnings());
     plan.warnings.extend(removals);
-    plan.notes = decided.remarks().collect();
+    plan.notes.splice(..0, decided.remarks());
     Ok(plan)
 }
 
@@ -73,15 +73,15 @@ async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection
     let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
     let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
-    if !decided.homes.is_empty() || !decided.detached.is_empty() {
+    let mut notes: Vec<String> = decided.remarks().collect();
+    if !decided.homes.is_empty() || !decided.detached.is_empty() || ask::may_have_notes(&stack, &decided.services) {
         // A deploy that the core would refuse must change no homes.
         let stack = stack.clone();
         let decided = decided.clone();
         let policies = policies.clone();
         let options = options.clone();
-        context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??;
+        notes = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??.notes;
     }
-    let mut notes: Vec<String> = decided.remarks().collect();
     let data_warnings: Vec<String> = decided.warnings().collect();
     let Decided { services, homes, detached, .. } = decided;
     record_homes(context, by, homes).await?;

@@ -158,6 +158,13 @@ const fn attachment(network: NetworkRef) -> Attachment {
     Attachment { network, aliases: Vec::new(), fixed_address: None, is_internal: false }
 }
 
+/// `container_name` as written, if the service's networks do not have it so: it has upper-case letters, or is the
+/// service's own name.
+pub(super) fn cased_container_name(service: &str, fields: &Fields<'_>) -> Option<String> {
+    let name = fields.get("container_name")?.node.text();
+    (name.eq_ignore_ascii_case(service) || name.bytes().any(|byte| byte.is_ascii_uppercase())).then(|| name.to_string())
+}
+
 fn default_attachment() -> Attachment {
     attachment(NetworkRef::Own(NetworkRef::DEFAULT_KEY.to_string()))
 }

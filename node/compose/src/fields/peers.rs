@@ -179,7 +179,7 @@ const fn options_mut(service: &mut Service) -> Option<&mut Vec<ContainerOption>>
     }
 }
 
-/// Replaces `container:NAME` by the service with that `container_name`, since dunlin names containers itself.
+/// Replaces `container:NAME` by the service with that `container_name`, wherever it runs.
 fn resolve(peer: &mut Peer, services: &BTreeMap<&str, ServiceName>, at: &Value<'_>, log: &mut Log<'_>) {
     let Peer::Container(name) = peer else { return };
     match services.get(name.as_str()) {

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::wire::codec;
 
 use super::depends::Dependencies;
-use super::networks::Networks;
+use super::networks::{Networks, cased_container_name};
 use super::placement::RulePlaces;
 use super::ports::{Port, PortContext, Span, address_constraints, expose, host_ips, ports, service_range};
 use super::publish::cluster_ports;
@@ -112,6 +112,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
         depends_on,
         networks: networks.of_service(member.name, &fields, deploy_fields.as_ref(), log),
         caches,
+        cased_container_name: cased_container_name(member.name, &fields),
         ..ServiceSpec::bare(workload?)
     };
     if !fits_in_record(&spec, member, log) {

@@ -20,6 +20,7 @@ mod ports;
 mod projects;
 mod pulls;
 mod rollouts;
+mod together;
 mod volumes;
 mod workloads;
 

@@ -112,3 +112,13 @@ fn malformed_or_undeclared_network_is_refused() {
     let found = read(text).expect_err("there is no such network");
     assert_eq!((found[0].column, found[0].remedy.as_str()), (37, "did you mean 'front'?"));
 }
+
+#[test]
+fn container_name_keeps_its_spelling() {
+    let cased = |name: &str| super::image(&format!("container_name: {name}")).spec.cased_container_name;
+    assert_eq!(cased("My-App").as_deref(), Some("My-App"));
+    assert_eq!(cased("my-app"), None, "the service's networks have it");
+    let project = super::parse_ok("services: {pihole: {image: i, container_name: pihole}}");
+    let names = project.services.values().map(|service| service.spec.cased_container_name.as_deref());
+    assert!(names.eq([Some("pihole")]), "the service's own name is no alias, but names the container");
+}

@@ -340,6 +340,7 @@ impl Node {
             replica: own.record.replica.clone(),
             node: self.me,
             workload: spec.workload.clone(),
+            names: super::names::names_for_start(self.snapshot(), own),
             labels: spec.labels.clone(),
             environment: environment(id, &own.record, spec, &self.config.header),
             default_variables: default_variables(&own.record, spec),
@@ -420,6 +421,7 @@ impl Node {
         }
         self.scheduler.mark_draining(&self.view, &own.record.replica.service, now);
         self.release_dependents(Some(&own.record.replica.service));
+        self.scheduler.mark_group(&self.view, &own.record.replica.service);
         self.owned.users_of(&own.record.replica.service).for_each(|user| self.scheduler.mark(user.clone()));
         self.release_lease_if_unused(&own.record.replica);
         self.scheduler.mark(own.record.replica);

@@ -12,6 +12,7 @@ mod fetch;
 pub(crate) mod learn;
 mod linger;
 mod loser;
+mod names;
 pub(crate) mod outage;
 pub(crate) mod past;
 mod peers;

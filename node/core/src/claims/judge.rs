@@ -96,6 +96,7 @@ impl Scheduler {
         match find_rivals(cluster, id, own, force, now) {
             Rivals::Winner(node) => Judgement::Yield(node),
             Rivals::SuccessorReady => stop("the new revision is ready elsewhere"),
+            Rivals::None if is_current && !is_leaving => judge_group(cluster, replica, &force.service),
             Rivals::None | Rivals::SuccessorStarting if is_current || is_leaving => Judgement::Keep,
             // This host could not start the new revision.
             Rivals::None
@@ -175,6 +176,15 @@ impl Scheduler {
         } else {
             stop(CANNOT_REPLACE)
         }
+    }
+}
+
+/// Stops a replica whose group runs on another node, as can happen after a partition. A job finishes where it is.
+fn judge_group(cluster: Snapshot<'_>, replica: &ReplicaKey, service: &Service) -> Judgement {
+    let Snapshot { me, view, .. } = cluster;
+    match view.group_elsewhere(&replica.service, &service.spec, me).filter(|_| service.mode.job().is_none()) {
+        Some(node) => Judgement::Stop(format!("the services that it talks to run on {}", node_name(view, node))),
+        None => Judgement::Keep,
     }
 }
 

@@ -88,6 +88,15 @@ impl Scheduler {
         own.filter(|replica| is_selected(replica)).for_each(|replica| self.mark(replica.clone()));
     }
 
+    /// Marks the services that talk to this one through their host: the node of their group may have changed.
+    pub(crate) fn mark_group(&mut self, view: &View, service: &ServiceKey) {
+        if view.is_together(service) {
+            for member in view.together_in(&service.stack) {
+                self.mark(ReplicaKey { service: member.clone(), slot: Slot::Number(1) });
+            }
+        }
+    }
+
     /// Marks every replica that this node has claimed.
     pub(crate) fn mark_all_own(&mut self, owned: &OwnAllocations) {
         self.mark_own(owned, |_| true);

@@ -126,6 +126,8 @@ pub struct StartSpec {
     pub node: NodeId,
     /// The program or container to run.
     pub workload: Workload,
+    /// The names that its container takes, and that other containers lose.
+    pub names: ContainerNames,
     /// The service's labels, for drivers that support labels.
     pub labels: BTreeMap<String, String>,
     /// The whole environment that dunlin gives it.
@@ -163,6 +165,15 @@ pub struct StartSpec {
     pub may_be_done: bool,
     /// When the keeper kills it unless the lease is extended, on the host's clock. None if it needs no lease.
     pub lease: Option<Instant>,
+}
+
+/// The names from `container_name` that a start concerns.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ContainerNames {
+    /// The name that the container gets instead of the standard one, if it is available.
+    pub custom: Option<String>,
+    /// Names that this node's containers must give up, because the starting stack means its own services by them.
+    pub revoked: BTreeSet<String>,
 }
 
 /// The facts that a driver needs for the mounts that become data when a container writes to them.

@@ -13,9 +13,9 @@ mod request;
 mod wait;
 
 pub use driver::{
-    AddressReport, Adopted, DataOrigin, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit, FETCH_PATIENCE,
-    FetchOutcome, HostReport, ImplicitMounts, ProbeOutcome, ProbeRequest, RoutedPort, StartFailure, StartSpec,
-    WrittenData,
+    AddressReport, Adopted, ContainerNames, DataOrigin, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit,
+    FETCH_PATIENCE, FetchOutcome, HostReport, ImplicitMounts, ProbeOutcome, ProbeRequest, RoutedPort, StartFailure,
+    StartSpec, WrittenData,
 };
 pub(crate) use event::outcome_text;
 pub use event::{

@@ -136,6 +136,7 @@ impl Node {
         if matches!(replica.slot, Slot::Run(..)) {
             self.crons.mark(&replica.service);
         }
+        self.scheduler.mark_group(&self.view, &replica.service);
         self.scheduler.watch_rollout(&self.view, &replica.service, now);
         self.scheduler.mark_outdated(snapshot!(self), &replica.service);
         self.scheduler.mark_draining(&self.view, &replica.service, now);

@@ -6,6 +6,7 @@
 pub(crate) mod misses;
 mod plan;
 pub(crate) mod ports;
+mod together;
 mod turns;
 mod urls;
 mod whatif;
@@ -27,6 +28,7 @@ pub(crate) use plan::warnings_of;
 pub use plan::{Planned, plan};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use together::may_have_notes;
 use turns::StopFirstQueue;
 pub use urls::{AddressMove, UrlChange};
 pub use whatif::{Change, Supposed, suppose};

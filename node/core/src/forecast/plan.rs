@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::turns::{StopFirstQueue, queue_kept, replace_in_place};
 use super::{
-    Headroom, Move, QueuedReplica, empty_ledger, headroom, place_all, ports, refusals, take_leaseless, untaken, waiting,
+    Headroom, Move, QueuedReplica, empty_ledger, headroom, place_all, ports, refusals, take_leaseless, together,
+    untaken, waiting,
 };
 use crate::contract::Rejection;
 use crate::network;
@@ -124,7 +125,9 @@ pub fn plan(
     warnings.extend(ports::closed_warning(view, stack, services, &changes));
     let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
     warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));
-    Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ledger), changes, warnings, notes: Vec::new() })
+    warnings.extend(together::warnings(&after, stack));
+    let notes = together::notes(&after, stack, &changes);
+    Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ledger), changes, warnings, notes })
 }
 
 /// Checks a stack to which the service `key` was added, and returns only the warnings about that service.

@@ -22,7 +22,9 @@ use crate::allocation::learn::{initial_reservation, is_learnable};
 use crate::contract::{Rejection, ServiceRejection};
 use crate::engine::Node;
 use crate::forecast::misses::{describe_data_home, describe_misfit};
-pub use crate::forecast::{AddressMove, Change, Headroom, Move, Planned, Supposed, UrlChange, plan, suppose};
+pub use crate::forecast::{
+    AddressMove, Change, Headroom, Move, Planned, Supposed, UrlChange, may_have_notes, plan, suppose,
+};
 use crate::forecast::{due, empty_ledger, index_of, refusal_text, untaken};
 use crate::rollout::dependency;
 use crate::text::{bytes, cpus, node_name, replica_text};

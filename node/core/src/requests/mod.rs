@@ -286,7 +286,8 @@ impl Node {
         cluster_ports::resolve(&self.view, stack, &mut services);
         let services = &services;
         let removals = self.check_replacement(stack, services, options)?;
-        let mut warnings = forecast::plan(&self.view, &self.voters().voters, stack, services, policies)?.warnings;
+        let view = self.view.clone().with_origin(stack, options);
+        let mut warnings = forecast::plan(&view, &self.voters().voters, stack, services, policies)?.warnings;
         lease::admit::check(stack, services)?;
         validate::naming(stack, services)?;
         validate::order(stack, services, |_| true)?;

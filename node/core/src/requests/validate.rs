@@ -94,7 +94,13 @@ pub(crate) fn rollouts(
     let warning = |(name, _): (&ServiceName, &RolloutPolicy)| {
         format!("{stack}/{name} has its data in a volume, so a replica's old process stops before the new one starts")
     };
-    Ok(stop_first.map(warning).collect())
+    let mut warnings: Vec<String> = stop_first.map(warning).collect();
+    for (name, _) in policies.iter().filter(|(name, policy)| starts_first(policy) && !has_data(name)) {
+        if services.get(name).is_some_and(placement::is_bound_to_group) {
+            warnings.push(format!("{stack}/{name} talks through its host, so it stops before its new version starts"));
+        }
+    }
+    Ok(warnings)
 }
 
 /// True if a replica would have a fixed port to itself on some node that can run it.

@@ -93,12 +93,13 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 20] = [
+const LOADED: [Kind; 21] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
     Kind::FINISH,
     Kind::ROLLOUT,
+    Kind::ORIGIN,
     Kind::SERVICE,
     Kind::STACK,
     Kind::STAGED,
@@ -117,9 +118,8 @@ const LOADED: [Kind; 20] = [
 ];
 
 /// The kinds that are read from the state when they are needed.
-const NOT_LOADED: [Kind; 12] = [
+const NOT_LOADED: [Kind; 11] = [
     Kind::VOTERS,
-    Kind::ORIGIN,
     Kind::REGISTRY_LOGIN,
     Kind::HOURS,
     Kind::AWAY,
@@ -223,7 +223,8 @@ impl View {
             | DesiredKind::VirtualAddress
             | DesiredKind::RestingSubnet
             | DesiredKind::FloatingAddress => self.apply_network(state, id),
-            DesiredKind::Voters | DesiredKind::Origin | DesiredKind::RegistryLogin => Change::Nothing,
+            DesiredKind::Origin => self.apply_origin(id, record),
+            DesiredKind::Voters | DesiredKind::RegistryLogin => Change::Nothing,
         }
     }
 
@@ -339,6 +340,11 @@ impl View {
         } else {
             self.with_peers.remove(service);
         }
+        if spec.is_some_and(placement::talks_through_host) {
+            self.together.insert(service.clone());
+        } else {
+            self.together.remove(service);
+        }
     }
 
     /// The placement rules of the services that have hard rules or volumes.
@@ -353,6 +359,9 @@ impl View {
 
     /// True if the placement of this service's replicas restricts where replicas of any service can run.
     pub(crate) fn affects_placement(&self, service: &ServiceKey) -> bool {
+        if self.is_together(service) {
+            return true;
+        }
         self.rules().any(|(key, placing)| {
             // Anti-affinity is symmetric.
             let is_own = |a: &Affinity| a.anti && key == service;

@@ -9,6 +9,7 @@ mod cron;
 mod damage;
 mod dependency;
 mod faults;
+pub(crate) mod groups;
 pub(crate) mod implicit;
 mod in_force;
 mod job;
@@ -16,6 +17,7 @@ mod manifest;
 pub(crate) mod network;
 mod node;
 mod orders;
+mod origins;
 mod peers;
 mod refusal;
 mod rollout;
@@ -81,6 +83,10 @@ pub struct View {
     constrained: BTreeSet<ServiceKey>,
     /// The services that use the namespaces or volumes of another service.
     with_peers: BTreeSet<ServiceKey>,
+    /// The services that talk through their host.
+    together: BTreeSet<ServiceKey>,
+    /// The node whose host has each stack's Compose file.
+    origins: BTreeMap<StackName, NodeId>,
     /// Services with `depends_on` whose revision in force has no known claim yet. True once they may start.
     dependents: BTreeMap<ServiceKey, bool>,
     nodes: PagedMap<NodeId, KnownNode>,
@@ -130,6 +136,8 @@ impl View {
             services: BTreeMap::new(),
             constrained: BTreeSet::new(),
             with_peers: BTreeSet::new(),
+            together: BTreeSet::new(),
+            origins: BTreeMap::new(),
             dependents: BTreeMap::new(),
             nodes: PagedMap::new(),
             absent: BTreeSet::new(),

@@ -305,11 +305,13 @@ impl View {
     }
 
     /// True if a replica's old process must stop before the new one starts: it needs a lease, or both would write the
-    /// same data.
+    /// same data, or both would need the same port on their group's node.
     pub(crate) fn is_lone(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
         spec.prefer == Prefer::Majority
             || spec.data(&service.stack).next().is_some()
             || self.has_implicit_data(service, spec)
+            || (self.is_together(service)
+                && self.services.get(service).is_some_and(|force| dunlin_placement::is_bound_to_group(&force.service)))
     }
 
     fn rollout_changed(&mut self, service: ServiceKey) -> Change {

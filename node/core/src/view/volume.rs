@@ -70,7 +70,10 @@ impl View {
             tied.push(group);
             !has_own
         });
-        Homes::new(at, tied).with_peers(of_users).with_implicit_data(implicit, self.preferred_nodes())
+        let groups = self.groups();
+        tied.extend(groups.values().map(|group| group.volumes.clone()));
+        let homes = Homes::new(at, tied).with_peers(of_users).with_implicit_data(implicit, self.preferred_nodes());
+        homes.with_new_folders(self.new_folders()).with_groups(groups)
     }
 
     /// Why a replica cannot be on a node, if its data is on another.

@@ -18,6 +18,7 @@ mod labels;
 mod logins;
 mod long_calls;
 mod lookup;
+mod names;
 mod pulls;
 mod queue;
 mod raw;

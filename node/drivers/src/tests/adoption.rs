@@ -249,6 +249,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
             working_dir: None,
             options: Vec::new(),
         }),
+        names: Default::default(),
         labels: BTreeMap::new(),
         environment: BTreeMap::new(),
         ports: Vec::new(),

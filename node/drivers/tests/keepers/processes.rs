@@ -220,6 +220,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         routed: Vec::new(),
         network_address: None,
         host_ips: Default::default(),
+        names: Default::default(),
         labels: BTreeMap::new(),
         replica: ReplicaKey {
             service: ServiceKey { stack: StackName::new("test").unwrap(), service: ServiceName::new("web").unwrap() },

@@ -30,6 +30,7 @@ mod replacing;
 mod restarts;
 mod rollouts;
 mod stand_ins;
+mod together;
 mod tokens;
 mod ttl;
 mod versions;

@@ -4,6 +4,7 @@ use bollard::models::{ContainerCreateBody, HostConfig, PortMap};
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{Image, Logging, Workload};
 
+use super::names::compose_labels;
 use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, image_env, start_failure};
 use crate::container::calls::{status, text};
 use crate::container::{bridge, logging, options};
@@ -52,6 +53,7 @@ impl Engine {
                     self.remove(&made.id).await;
                     return Err(error);
                 }
+                self.name_container(&docker, spec, &made.id).await;
                 self.warnings.record(&spec.replica.service, &made.warnings);
                 if is_pulled {
                     self.retain_image(&image.image).await;
@@ -87,7 +89,9 @@ impl Engine {
             entrypoint: image.entrypoint.clone(),
             working_dir: image.working_dir.clone(),
             env: Some(spec.environment.iter().map(|(key, value)| format!("{key}={value}")).collect()),
-            labels: Some(spec.labels.clone().into_iter().chain(labels).collect()),
+            labels: Some(
+                compose_labels(&spec.replica.service).into_iter().chain(spec.labels.clone()).chain(labels).collect(),
+            ),
             exposed_ports: Some(super::bindings::exposed_ports(spec).into_iter().collect()),
             stop_signal: (spec.stop.signal != DEFAULT_SIGNAL).then(|| spec.stop.signal.clone()),
             // The engine stops containers by itself when it shuts down.

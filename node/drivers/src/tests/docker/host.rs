@@ -161,6 +161,7 @@ impl Host {
             routed: Vec::new(),
             network_address: None,
             host_ips: Default::default(),
+            names: Default::default(),
             labels: BTreeMap::new(),
             replica: ReplicaKey {
                 service: ServiceKey { stack: StackName::new("t").unwrap(), service: ServiceName::new("web").unwrap() },

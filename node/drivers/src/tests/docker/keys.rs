@@ -11,6 +11,7 @@ use dunlin_gossip::model::{
 use dunlin_test_host::engine::{containers, docker};
 use dunlin_test_host::wait::until_true;
 
+use super::compose::name_of;
 use super::host::{Host, TIMEOUT, collect, free_port, get, http, image};
 
 const LOOP_SCRIPT: &str = "trap 'echo signal; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
@@ -201,7 +202,7 @@ async fn container_without_network_has_only_loopback_and_a_named_container_can_b
     host.run(with(host.spec(1, &image.name, LOOP_SCRIPT), vec![ContainerOption::NoNetwork])).await;
     assert_eq!(inside(&host, "ls /sys/class/net | grep -E '^(lo|eth)'"), "lo");
 
-    let named = ContainerOption::NetworkOf(Peer::Container(format!("dunlin-{}-1", host.alloc())));
+    let named = ContainerOption::NetworkOf(Peer::Container(name_of(&host.containers()[0])));
     let second = user_of_peer(&host, with(host.spec(1, &image.name, "readlink /proc/self/ns/net"), vec![named]));
     host.run(second.clone()).await;
     host.exit(1).await;

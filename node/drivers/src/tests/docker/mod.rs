@@ -1,6 +1,7 @@
 //! Tests the docker driver with a real engine and images built from Debian's `busybox-static`. If either is missing,
 //! each test reports a skip.
 
+mod compose;
 mod configs;
 mod digests;
 mod engine;

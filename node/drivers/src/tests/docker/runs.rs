@@ -7,6 +7,7 @@ use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, PortHolder, Probe, Resources};
 use dunlin_test_host::engine::docker;
 
+use super::compose::name_of;
 use super::host::{Host, TIMEOUT, collect, free_port, get, http, image};
 
 #[tokio::test]
@@ -140,8 +141,9 @@ async fn ports_are_published_at_the_service_address() {
     web.alloc = AllocId(host.alloc().0 ^ 1);
     web.attempt = 1;
     host.start(web.clone());
-    let previous = PortHolder::PreviousContainer(format!("dunlin-{}-1", host.alloc()));
-    assert_eq!(host.failure().await, StartFailure::PortTaken(outer, Some(previous)));
+    let failure = host.failure().await;
+    let previous = PortHolder::PreviousContainer(name_of(&host.containers()[0]));
+    assert_eq!(failure, StartFailure::PortTaken(outer, Some(previous)));
     // The same port is free at another address of this host.
     web.address = "127.9.8.7".parse().unwrap();
     let alloc = web.alloc;

@@ -25,7 +25,7 @@ fn mounting(mut spec: StartSpec, mounts: Vec<Mount>) -> StartSpec {
 }
 
 /// Removes a volume when dropped, so that a failed test leaves none behind.
-struct VolumeCleanup(String);
+pub(super) struct VolumeCleanup(pub(super) String);
 
 impl Drop for VolumeCleanup {
     fn drop(&mut self) {

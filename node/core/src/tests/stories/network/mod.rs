@@ -4,6 +4,7 @@
 
 mod addresses;
 mod cluster_ports;
+mod container_names;
 mod faults;
 mod floating;
 mod subnets;

@@ -1,0 +1,147 @@
+//! Finds the node of a stack's *group*: its services that talk through their host, and have one replica each.
+//!
+//! The group's node is not recorded. It is where the members' data is, or else where a member runs. If the members can
+//! never share a node, they form no group and are placed like other services.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Affinity, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName};
+use dunlin_placement::{self as placement, Candidate, ConstraintSet, Group, Room, WaitingReplica};
+
+use super::View;
+
+/// A service of a group.
+type Member<'a> = (&'a ServiceKey, &'a ServiceSpec);
+
+/// Why services that talk through their host cannot share a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Apart {
+    /// Two of them publish this port.
+    SamePort(u16),
+    /// One must avoid another, or must be near a service outside the group.
+    Affinity,
+    /// They have data on several nodes.
+    Data,
+    /// No node meets the constraints of all, and has their data.
+    Constraints,
+}
+
+impl View {
+    /// The groups of all stacks.
+    pub(super) fn groups(&self) -> BTreeMap<StackName, Group> {
+        let stacks: BTreeSet<&StackName> = self.together.iter().map(|key| &key.stack).collect_set();
+        stacks.into_iter().filter_map(|stack| Some((stack.clone(), self.find_group(stack)?.ok()?))).collect_map()
+    }
+
+    /// The services of a stack that talk through their host, whatever their number of replicas.
+    pub(crate) fn together_in<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = &'a ServiceKey> {
+        self.together.range(ServiceKey::before_all(stack)..).take_while(move |key| key.stack == *stack)
+    }
+
+    /// True if a service talks through its host.
+    pub(crate) fn is_together(&self, service: &ServiceKey) -> bool {
+        self.together.contains(service)
+    }
+
+    /// The group of a stack, or the reason why its members stay apart. None if it has fewer than two members.
+    pub(crate) fn find_group(&self, stack: &StackName) -> Option<Result<Group, Apart>> {
+        let services = self.together_in(stack).filter_map(|key| Some((key, &self.services.get(key)?.service)));
+        let single = services.filter(|(_, service)| service.mode.count() == Some(1));
+        let members: Vec<Member<'_>> = single.map(|(key, service)| (key, &service.spec)).collect();
+        (members.len() > 1).then(|| self.locate_group(&members))
+    }
+
+    fn locate_group(&self, members: &[Member<'_>]) -> Result<Group, Apart> {
+        check_compatible(members)?;
+        let mut of_users = self.volumes_of_users();
+        let mut volumes: Vec<VolumeName> = Vec::new();
+        for (key, spec) in members {
+            volumes.extend(self.ties(key, spec));
+            volumes.extend(of_users.remove(*key).into_iter().flatten());
+        }
+        let homes = volumes.iter().filter_map(|volume| self.volumes.get(volume));
+        let homes: BTreeSet<NodeId> = homes.map(|home| home.node).collect_set();
+        if homes.len() > 1 {
+            return Err(Apart::Data);
+        }
+        let constraints: Vec<ConstraintSet<'_>> = members.iter().map(|(_, spec)| ConstraintSet::of(spec)).collect();
+        // A node that is down counts too. Otherwise the members would part while it is away.
+        let suits = |node: &NodeId| {
+            let header = self.nodes.get(node).and_then(|known| known.header.as_deref());
+            homes.iter().all(|home| home == node)
+                && header.is_some_and(|header| constraints.iter().all(|set| set.violated(*node, header).is_none()))
+        };
+        let mut claimed = members.iter().map(|(key, _)| self.staying_on(key).filter(suits).collect_set());
+        let nodes = match claimed.find(|nodes: &BTreeSet<NodeId>| !nodes.is_empty()) {
+            Some(nodes) => nodes,
+            None => self.prefer_room(members, self.nodes.iter().map(|(node, _)| *node).filter(suits).collect_set()),
+        };
+        if nodes.is_empty() {
+            return Err(Apart::Constraints);
+        }
+        Ok(Group { members: members.iter().map(|(key, _)| (*key).clone()).collect(), volumes, nodes })
+    }
+
+    /// The nodes with a valid claim of a service that is not about to leave.
+    fn staying_on<'a>(&'a self, service: &'a ServiceKey) -> impl Iterator<Item = NodeId> + 'a {
+        let claims = self.of_service(service).filter(|(node, _, alloc)| alloc.phase.is_live() && self.is_up(*node));
+        claims.filter(|(node, _, alloc)| !self.is_leaving(*node, alloc)).map(|(node, ..)| node)
+    }
+
+    /// Those of `nodes` that can take all members now, or all of `nodes` if none can.
+    fn prefer_room(&self, members: &[Member<'_>], nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let needed = members.iter().fold(Room::default(), |sum, (_, spec)| sum.plus(&Room::needed(spec)));
+        let takes_all = |candidate: &Candidate<'_>| {
+            nodes.contains(&candidate.node)
+                && candidate.room.holds(&needed)
+                && members.iter().all(|member| fits(*member, candidate))
+        };
+        let roomy: BTreeSet<NodeId> = self.each_candidate().filter(takes_all).map(|it| it.node).collect_set();
+        if roomy.is_empty() { nodes } else { roomy }
+    }
+
+    /// The node to which a member must move from `node`, because its group is there. None if it would not fit there.
+    pub(crate) fn group_elsewhere(&self, service: &ServiceKey, spec: &ServiceSpec, node: NodeId) -> Option<NodeId> {
+        if !self.is_together(service) {
+            return None;
+        }
+        let group = self.find_group(&service.stack)?.ok()?;
+        if !group.members.contains(service) || group.nodes.contains(&node) {
+            return None;
+        }
+        let mut occupied = group.members.iter().flat_map(|member| self.staying_on(member));
+        occupied.find(|other| {
+            let candidate = self.nodes.get(other).and_then(|known| self.candidate(*other, known));
+            group.nodes.contains(other) && candidate.is_some_and(|candidate| fits((service, spec), &candidate))
+        })
+    }
+}
+
+fn fits((service, spec): Member<'_>, candidate: &Candidate<'_>) -> bool {
+    let replica = ReplicaKey { service: service.clone(), slot: Slot::Number(1) };
+    placement::misfit(&WaitingReplica { replica: &replica, spec, refused_by: &[] }, candidate).is_none()
+}
+
+/// Checks that the members' ports and affinities let them share a node.
+fn check_compatible(members: &[Member<'_>]) -> Result<(), Apart> {
+    let mut publishers = BTreeMap::new();
+    for (key, spec) in members {
+        for (protocol, number) in spec.ports.iter().filter_map(|port| Some((port.protocol, port.published?))) {
+            if publishers.insert((protocol, number), key).is_some_and(|other| other != key) {
+                return Err(Apart::SamePort(number));
+            }
+        }
+        let is_in_the_way = |affinity: &Affinity| {
+            let target = affinity.target(&key.stack);
+            let is_member = members.iter().any(|(other, _)| **other == target);
+            affinity.weight.is_none() && target != **key && affinity.anti == is_member
+        };
+        if spec.placing.affinities.iter().any(is_in_the_way) {
+            return Err(Apart::Affinity);
+        }
+    }
+    Ok(())
+}
