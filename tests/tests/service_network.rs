@@ -4,6 +4,7 @@
 mod addresses;
 mod application;
 mod cluster_ports;
+mod docker_socket;
 mod doctor;
 mod faults;
 mod half_dead;

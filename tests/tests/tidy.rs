@@ -17,8 +17,8 @@ const MAX_FUNCTION: usize = 100;
 const LONGER: &[(&str, &str, usize)] = &[];
 
 /// Packages that may do no I/O, by folder.
-const PURE: [&str; 6] =
-    ["gossip/core", "dns/names", "node/network/plan", "node/placement", "node/core", "node/compose"];
+const PURE: [&str; 7] =
+    ["gossip/core", "dns/names", "node/network/plan", "node/placement", "node/core", "node/compose", "node/docker"];
 
 /// Crates that must not be in a pure package's dependency tree: runtimes, sockets, entropy.
 const FORBIDDEN: [&str; 6] = ["tokio", "mio", "socket2", "quinn", "getrandom", "hickory-proto"];

@@ -11,6 +11,7 @@ mod addresses;
 pub mod api;
 pub mod disk;
 pub mod dns;
+mod docker;
 mod engines;
 mod error;
 mod exec;

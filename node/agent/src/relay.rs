@@ -130,7 +130,7 @@ pub(crate) async fn serve_logs(drivers: Arc<Drivers>, request: Logs, incoming: I
 }
 
 /// Forwards the bytes of `from` as a stream. Drops `send` when `from` ends or the stream is dropped.
-fn forward(from: impl AsyncRead + Send + Unpin + 'static, send: impl Send + 'static) -> Output {
+pub(crate) fn forward(from: impl AsyncRead + Send + Unpin + 'static, send: impl Send + 'static) -> Output {
     let (to, read) = mpsc::channel(QUEUE);
     tokio::spawn(pump(from, send, to));
     pieces(read).boxed()

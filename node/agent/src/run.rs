@@ -37,7 +37,7 @@ use queue::{Work, answer_listing};
 use samples::Samples;
 use sources::Wake;
 pub(crate) use sources::{Sources, StopSignals};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::disk::{Disk, Progress};
 use crate::dns::NameServer;
@@ -98,6 +98,8 @@ pub(crate) struct Agent {
     pub(crate) counters: Counters,
     pub(crate) upgrader: Arc<Upgrader>,
     changes: Hub,
+    /// Wakes the task of the Docker sockets.
+    pub(crate) replicas_version: watch::Sender<u64>,
     pub(crate) samples: Samples,
     pulse: Arc<Pulse>,
     at_hand: CurrentRecord,
@@ -143,6 +145,7 @@ impl Agent {
             counters: Counters::new(clock::wall()),
             upgrader,
             changes: Hub::new(),
+            replicas_version: watch::Sender::new(0),
             samples: Samples::default(),
             pulse,
             at_hand,
@@ -202,6 +205,8 @@ impl Agent {
             self.names.publish(self.node.has_come_up());
             self.names.measure(began, || self.net.quic_stats().rtt);
             self.changes.run(&mut self.node, &self.events);
+            let version = self.node.replicas_version();
+            self.replicas_version.send_if_modified(|last| std::mem::replace(last, version) != version);
             self.counters.record_renewals(began, self.node.gossip().renewals());
             let took = clock::now().since(began);
             self.counters.record_turn(took);

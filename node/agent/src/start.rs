@@ -207,6 +207,7 @@ async fn agent(
     let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(handle.clone(), Arc::clone(&agent.drivers)));
     let releases =
         tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.images), Arc::clone(&agent.drivers)));
+    let sockets = tokio::spawn(crate::docker::serve(&agent, handle.clone(), settings));
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
     let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
@@ -219,7 +220,7 @@ async fn agent(
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }
-    for task in [seeds, beacons, engine_watch, prober, sweeper, releases] {
+    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets] {
         task.abort();
     }
     api.stop();

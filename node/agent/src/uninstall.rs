@@ -26,6 +26,7 @@ pub const STATE_FILES: &[&str] = &[
     "dunlin.lock",
     "dunlin.sock",
     "arriving",
+    "docker",
     "guards",
     "images",
     "network",
@@ -107,6 +108,7 @@ pub fn remove_workloads_and_network(data: &Path) -> Result<(), UninstallError> {
         return Ok(());
     }
     remove_workloads(data)?;
+    crate::docker::remove(data).map_err(system_error(data))?;
     if network::has_network(data) {
         network::remove_network(data)?;
     }

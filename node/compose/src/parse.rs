@@ -245,6 +245,7 @@ fn read_services(
             found.insert(name, (service, rollout));
         }
     }
+    fields::set_docker_views(services, &mut found, log);
     fields::link_peers(services, &mut found, log);
     fields::mark_together(&mut found);
     let (_, _, order, _) = given;

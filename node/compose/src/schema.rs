@@ -303,6 +303,7 @@ pub(crate) const DUNLIN: Table = Table {
         ("devices", Used),
         ("disk", Used),
         ("dns_ttl", Used),
+        ("docker", Used),
         ("healthcheck", Used),
         ("job", Used),
         ("max_skew", Used),

@@ -256,6 +256,7 @@ fn about(view: &View, service: &ServiceKey, force: &InForce) -> ServiceInfo {
         let mut labels = service.spec.labels.clone();
         // DNS clients must not learn which images run.
         labels.remove(crate::images::WRITTEN_LABEL);
+        labels.remove(crate::docker::EXPOSE_LABEL);
         (revision, labels)
     });
     let labels = labels.filter(|(_, labels)| !labels.is_empty()).collect();

@@ -28,6 +28,7 @@ mod conflicts;
 pub mod contract;
 mod counts;
 mod dns_names;
+pub mod docker;
 mod engine;
 pub mod engines;
 mod event_log;

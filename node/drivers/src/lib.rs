@@ -40,7 +40,7 @@ use container::adopt::find_containers;
 pub use container::bridge::EngineSurvey;
 use container::engine::Engine;
 pub use container::engine::LOOKUP_TIMEOUT;
-pub use container::engine::Login;
+pub use container::engine::{Login, SocketOffers};
 use container::guard::Guards;
 pub use container::network::{AppliedMap, EngineObstacle, NameTag};
 pub use container::network::{NetworkLink, remove_docker_networks};

@@ -13,7 +13,7 @@ use super::Agent;
 use super::exec_events::ExecRequest;
 use super::samples;
 use crate::storage::survey;
-use crate::{engines, images, relay, upgrade};
+use crate::{docker, engines, images, relay, upgrade};
 
 /// A closure runs within a turn of the loop, and its future on a task of its own.
 pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
@@ -53,6 +53,10 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     });
     router.serve(&upgrade::peers::UPGRADE, |agent, request, incoming| {
         Arc::clone(&agent.upgrader).serve(request, incoming)
+    });
+    router.answer(&docker::peers::DETAILS, |agent, allocs| docker::peers::inspect(Arc::clone(&agent.drivers), allocs));
+    router.serve(&docker::peers::OUTPUT, |agent, request, incoming| {
+        docker::peers::serve_output(Arc::clone(&agent.drivers), request, incoming)
     });
     router
 });
@@ -137,6 +141,13 @@ mod tests {
 
         // After 0.2.0.
         golden.check_query(&engines::ENGINE, r#"{"engine":{"networks":["a"]}}"#, r#"{"unenforced":[],"networks":[]}"#);
+        let details = concat!(
+            r#"[null,{"id":"0f","image_id":"sha256:0f","image_labels":{"a":"b"},"exposed":["80/tcp"],"#,
+            r#""environment":["HSTS=off"],"program":"sh","hostname":"h","has_tty":true,"started_ms":9,"#,
+            r#""address":"10.0.0.2"}]"#,
+        );
+        golden.check_query(&docker::peers::DETAILS, r#"{"docker-details":[7,8]}"#, details);
+        golden.check(&docker::peers::OUTPUT, r#"{"docker-output":{"alloc":7,"output":"logs","query":"tail=1"}}"#);
 
         assert_eq!(golden.0, ROUTER.names().map(str::to_owned).collect());
     }

@@ -41,7 +41,7 @@ pub(super) fn mac_address(value: &Value<'_>, log: &mut Log<'_>) -> Option<String
 /// `use_api_socket`.
 pub(super) fn api_socket(value: &Value<'_>, log: &mut Log<'_>) -> Option<ContainerOption> {
     value.boolean(log)?.then(|| {
-        let what = "the container gets the socket of its node's engine, but not your registry credentials";
+        let what = "the container gets a Docker socket, but not your registry credentials";
         value.warn_once(log, what, "mount a config.json as a secret if it needs them");
         ContainerOption::EngineSocket
     })

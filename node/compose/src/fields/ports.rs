@@ -365,7 +365,7 @@ fn publish_at_target(draft: &mut Draft, log: &mut Log<'_>) -> bool {
     is_there
 }
 
-/// `expose` only documents ports, in Docker Compose too. This checks that it is a list of scalars.
+/// Checks that `expose` is a list of scalars. It opens no port; the module `docker` keeps it for reverse proxies.
 pub(super) fn expose(value: &Value<'_>, log: &mut Log<'_>) {
     const FORM: &str = "write a list of ports, as in [\"3306\", \"53/udp\"]";
     for item in value.list(log, FORM).unwrap_or_default() {

@@ -6,6 +6,7 @@ mod contents;
 mod contradictions;
 mod corpus;
 mod depends;
+mod docker;
 mod document;
 mod engine;
 mod files;

@@ -356,6 +356,7 @@ impl Node {
             data: homes::data_here(self.snapshot(), &own.record.replica, spec),
             implicit: implicit::mounts_for_start(self.snapshot(), &own.record.replica, &service),
             peers: own.joined.iter().map(|(service, run)| (service.clone(), run.alloc)).collect(),
+            has_cluster_socket: spec.docker_view != dunlin_gossip::model::DockerView::Host,
             stop: spec.stop.clone(),
             may_be_done: service.mode.job().is_some() || spec.restart.condition != RestartCondition::Any,
             lease,

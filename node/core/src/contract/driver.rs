@@ -158,6 +158,8 @@ pub struct StartSpec {
     pub implicit: ImplicitMounts,
     /// The allocations on this node whose namespaces or volumes it uses, by their service.
     pub peers: BTreeMap<ServiceName, AllocId>,
+    /// True if it gets the cluster's Docker socket wherever it mounts the engine's.
+    pub has_cluster_socket: bool,
     /// How the keeper stops it, if the keeper has to.
     pub stop: StopPolicy,
     /// True if exit code 0 is final. The driver must then not report that code for an exit caused by the engine going

@@ -49,7 +49,7 @@ fn host(view: &View, node: NodeId, known: &KnownNode) -> Option<Host> {
     })
 }
 
-fn service(view: &View, key: &ServiceKey) -> Service {
+pub(crate) fn service(view: &View, key: &ServiceKey) -> Service {
     let spec = view.network_spec(key).map(|service| &service.spec);
     let mut service = spec.map_or_else(Service::default, |spec| Service::new(&key.stack, &spec.networks));
     let (owner, namespace) = spec.map_or((None, Namespace::Unreachable), |spec| namespace_owner(view, key, spec));

@@ -3,14 +3,17 @@
 use alloc::string::String;
 
 use dunlin_gossip::model::{
-    ContainerOption, DataOwner, HostPath, Mount, MountSource, Purpose, ServiceSpec, Volume, Workload,
+    ContainerOption, DataOwner, DockerView, HostPath, Mount, MountSource, Purpose, ServiceSpec, Volume, Workload,
 };
 
 use super::facts::{is_within, normalize};
+use crate::docker::is_engine_socket;
 
-/// Returns the bind mounts, each with its [`normalize`]d host path.
+/// Returns the bind mounts, each with its [`normalize`]d host path. The cluster's Docker socket is none: every node
+/// provides it.
 pub(super) fn binds(spec: &ServiceSpec) -> impl Iterator<Item = (String, &HostPath, &Mount)> {
     spec.workload.mounts().iter().filter_map(|mount| match &mount.source {
+        MountSource::Host(_) if spec.docker_view != DockerView::Host && is_engine_socket(mount) => None,
         MountSource::Host(host) => Some((normalize(&host.path), host, mount)),
         MountSource::Volume(_) | MountSource::Memory { .. } => None,
     })

@@ -314,6 +314,13 @@ fn paths_present_on_all_nodes_leave_the_service_unchanged() {
 }
 
 #[test]
+fn docker_socket_of_the_cluster_needs_no_path_on_any_node() {
+    let world = World::new().mount("web", "/run/docker.sock", ABSOLUTE);
+    let world = world.with("web", |web| web.spec.docker_view = dunlin_gossip::model::DockerView::Networks);
+    assert_eq!(world.decide().services, world.deploy.services);
+}
+
+#[test]
 fn file_that_differs_on_every_node_is_not_shipped() {
     let world = config("/p/id:ro").local(1, "/p/id", Kind::File, b"1").on(2, "/p/id", Kind::File, b"2");
     assert_eq!(world.decide().shipped("web").len(), 1, "the file must be shipped while one node lacks it");

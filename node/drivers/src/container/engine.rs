@@ -7,6 +7,7 @@
 mod bindings;
 mod bounds;
 mod cached;
+mod cluster_socket;
 mod connect;
 mod create;
 mod description;
@@ -43,6 +44,7 @@ use bollard::query_parameters::{
     WaitContainerOptions,
 };
 use bytes::Bytes;
+pub use cluster_socket::SocketOffers;
 pub(crate) use connect::host_from_environment;
 pub(crate) use digests::with_default_tag;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
@@ -53,7 +55,7 @@ use futures_util::{Stream, StreamExt};
 pub use logins::Login;
 pub use lookup::LOOKUP_TIMEOUT;
 use pulls::Pulls;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::bridge;
@@ -87,6 +89,7 @@ pub(crate) struct Engine {
     warnings: warnings::Warnings,
     pulls: Pulls,
     logins: logins::Logins,
+    sockets: watch::Sender<SocketOffers>,
     publish_on: PublishOn,
     /// The GPUs of this host, by number.
     gpus: Vec<Gpu>,
@@ -177,6 +180,7 @@ impl Engine {
             warnings: warnings::Warnings::new(),
             pulls,
             logins: logins::Logins::default(),
+            sockets: watch::Sender::default(),
             publish_on,
             gpus,
             resolvers,

@@ -101,6 +101,12 @@ impl Drivers {
         timeout(CHECK_TIMEOUT, engine.check_for_network()).await.unwrap_or(if_slow)
     }
 
+    /// The map that the host's rules enforce. `None` on a node that is not in the service network.
+    #[must_use]
+    pub fn watch_applied_map(&self) -> Option<AppliedMap> {
+        self.shared.engine.link().ok().map(|link| link.applied.clone())
+    }
+
     /// Lets containers into the network. The agent calls it once, before the first command.
     pub fn join_network(&self, link: NetworkLink) {
         let engine = Arc::clone(&self.shared.engine);

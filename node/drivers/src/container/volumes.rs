@@ -204,7 +204,8 @@ impl Engine {
             return Err(StartFailure::Other("volume.subpath needs Docker Engine 26 or later".to_owned()));
         }
         self.await_arrivals(docker, spec).await?;
-        let spec = self.unpack(spec).await?;
+        let mut spec = self.unpack(spec).await?;
+        self.mount_cluster_socket(&mut spec).await?;
         self.check_mounts(docker, &spec).await?;
         Ok(spec)
     }

@@ -266,6 +266,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
         peers: BTreeMap::new(),
         default_variables: BTreeSet::new(),
         stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::ZERO },
+        has_cluster_socket: false,
         may_be_done: false,
         lease: None,
     }

@@ -243,6 +243,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         peers: BTreeMap::new(),
         default_variables: BTreeSet::new(),
         stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(5) },
+        has_cluster_socket: false,
         may_be_done: false,
         lease: None,
     }

@@ -189,6 +189,7 @@ impl Host {
             peers: BTreeMap::new(),
             default_variables: BTreeSet::new(),
             stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(5) },
+            has_cluster_socket: false,
             may_be_done: true,
             lease: None,
         }
