@@ -16,6 +16,9 @@ use super::interfaces::Interfaces;
 use super::listeners::Listeners;
 use crate::settings::Settings;
 
+// The tunnel recognises the firewall's packets by their port.
+const _: () = assert!(dunlin_tunnel::VXLAN_PORT == dunlin_network::VXLAN_PORT);
+
 /// The worker's state for cluster ports. All calls block.
 pub(super) struct ClusterPorts {
     me: NodeId,
@@ -109,7 +112,9 @@ impl ClusterPorts {
             backends: open.backends.clone(),
         };
         let routes: Vec<Route> = plan.ports.iter().filter(needs_proxy).map(route).collect();
-        if self.proxied.as_ref().is_none_or(|(proxied, _)| *proxied != routes) {
+        let published = plan.ports.iter().map(|open| open.port).chain(plan.yielded_to.iter().map(|it| it.port));
+        let has_other_numbers = self.proxy.avoid_ports(published.map(|port| port.number).collect());
+        if has_other_numbers || self.proxied.as_ref().is_none_or(|(proxied, _)| *proxied != routes) {
             self.proxied = None;
             let ports = self.proxy.set_routes(&routes)?;
             self.proxied = Some((routes, ports));

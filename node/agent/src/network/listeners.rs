@@ -47,7 +47,7 @@ impl Listeners {
         let new = found.iter().filter(|(listener, socket)| !is_known(listener, socket));
         let mut processes: BTreeMap<_, _> = new.map(|(listener, socket)| (*listener, socket.find_process())).collect();
         if processes.values().any(Option::is_none) {
-            // A socket without a process is the kernel's, or has been closed since: the drivers bind ports to test them.
+            // A socket without a process is the kernel's, or was closed since: drivers bind ports to test them.
             let again = read(ports);
             found.retain(|listener, _| again.contains_key(listener));
         }

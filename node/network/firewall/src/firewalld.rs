@@ -1,7 +1,7 @@
 //! Makes firewalld accept the tunnel's traffic. The engine configures firewalld for the bridges.
 //!
-//! This module adds the tunnel's and the VXLAN device to the zone `trusted`, and opens dunlin's ports in the default zone.
-//! Both are runtime changes, so firewalld's configuration files stay untouched.
+//! This module adds the tunnel's and the VXLAN device to the zone `trusted`, and opens dunlin's ports in the default
+//! zone. Both are runtime changes, so firewalld's configuration files stay untouched.
 
 use dunlin_netlink::Socket;
 

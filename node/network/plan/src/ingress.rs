@@ -291,7 +291,7 @@ impl<'a> Planner<'a> {
     fn host_addresses(&self, publication: &Publication, replica_hosts: &BTreeSet<NodeId>) -> Vec<IpAddr> {
         let runs_here = replica_hosts.contains(&self.me);
         let is_open = |interface: &&InterfaceAddress| {
-            let is_private = interface.is_published && !is_public(interface.address);
+            let is_private = interface.is_published && !self.faces_internet(interface);
             let is_for_own_replica = interface.is_published || publication.names_wildcard_of(interface.address);
             runs_here && is_for_own_replica
                 || match publication.scope {
@@ -307,6 +307,14 @@ impl<'a> Planner<'a> {
             .into_iter()
             .filter(|address| self.ingress.opens_loopback || runs_here && publication.names_wildcard_of(*address));
         interfaces.chain(loopback).filter(|address| publication.covers(*address)).collect()
+    }
+
+    /// True for a public address, and for an Ethernet address of a node behind a cloud's NAT. Such a node advertises a
+    /// public address that none of its interfaces has.
+    fn faces_internet(&self, interface: &InterfaceAddress) -> bool {
+        let advertised = self.host.service_address;
+        let is_behind_nat = is_public(advertised) && self.ingress.addresses.iter().all(|own| own.address != advertised);
+        is_public(interface.address) || is_behind_nat && interface.hardware.is_some()
     }
 
     /// True if another host is in the subnet of one of this host's addresses.

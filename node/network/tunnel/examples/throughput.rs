@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use dunlin_tunnel::{Config, DEFAULT_MTU, Kind, Peer, PrivateKey, Tunnel, vxlan_port};
+use dunlin_tunnel::{Config, DEFAULT_MTU, Kind, Peer, PrivateKey, Tunnel, VXLAN_PORT};
 use nix::sched::{CloneFlags, setns, unshare};
 use tempfile::TempDir;
 
@@ -88,7 +88,7 @@ impl Host {
     fn add_vxlan(&self, other: &Self) -> Result<()> {
         let own = self.number;
         let far = other.number;
-        let port = vxlan_port(PORT).ok_or("the tunnel's port is too high")?;
+        let port = VXLAN_PORT;
         // The wrapping takes 36 bytes of the tunnel's MTU.
         let mtu = DEFAULT_MTU - 36;
         self.run(&format!(

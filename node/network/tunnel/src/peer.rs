@@ -16,10 +16,8 @@ pub fn relay_port(tunnel_port: u16) -> Option<u16> {
     tunnel_port.checked_add(1)
 }
 
-/// The UDP port of the VXLAN-GPE packets that hosts exchange inside the tunnel, given the port of the tunnel.
-pub fn vxlan_port(tunnel_port: u16) -> Option<u16> {
-    tunnel_port.checked_add(2)
-}
+/// The UDP port of the VXLAN-GPE packets that hosts exchange inside the tunnel. It is the same on all hosts.
+pub const VXLAN_PORT: u16 = 7403;
 
 /// Another host.
 #[derive(Clone, Debug, PartialEq, Eq)]

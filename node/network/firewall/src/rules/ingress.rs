@@ -246,9 +246,8 @@ impl Builder<'_> {
         ];
         // With the whole mark, the outer packet would be routed into the device again.
         let unwrapped_bits = !(WRAPPED ^ CLUSTER_PORT);
-        let unmark = rules![
-            "oifname {vxlan} meta mark & {WRAPPED_MASK:#x} == {WRAPPED:#x} meta mark set meta mark & {unwrapped_bits:#x}"
-        ];
+        let is_wrapped = format!("meta mark & {WRAPPED_MASK:#x} == {WRAPPED:#x}");
+        let unmark = rules!["oifname {vxlan} {is_wrapped} meta mark set meta mark & {unwrapped_bits:#x}"];
         self.contents.add_base_chain("unwrap", RAW_PREROUTING, unwrap);
         self.contents.add_base_chain("wrap", RAW_OUTPUT, wrap);
         self.contents.add_base_chain("unmark", AFTER_NAT, unmark);

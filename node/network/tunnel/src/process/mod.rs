@@ -23,7 +23,7 @@ use self::relay::Relay;
 use self::socket::{Inbox, Outbox};
 use self::tun::Tun;
 use crate::control::{self, GREETING, Request, Summary};
-use crate::{PrivateKey, vxlan_port};
+use crate::{PrivateKey, VXLAN_PORT};
 
 /// How often WireGuard's timers run.
 const TIMER_PERIOD: Duration = Duration::from_millis(500);
@@ -180,7 +180,7 @@ impl UserDevice {
     fn start(name: String, key: PrivateKey, port: u16) -> io::Result<Self> {
         let outbox = Outbox::bind(port)?;
         let tun = Tun::attach(&name)?;
-        let coalescer = Coalescer::new(vxlan_port(port).filter(|_| tun.has_wrapped_offload));
+        let coalescer = Coalescer::new(tun.has_wrapped_offload.then_some(VXLAN_PORT));
         Ok(Self { name, port, tun, outbox, peers: Peers::new(key), coalescer, buffer: vec![0; MAX_PACKET] })
     }
 

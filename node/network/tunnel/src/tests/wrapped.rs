@@ -3,15 +3,15 @@
 use std::fs;
 
 use crate::tests::host::{
-    DEVICE, Device, Host, PORT, assert_carries_data, connected_pair, devices, plugged_pair, wait_until_connected,
+    DEVICE, Device, Host, assert_carries_data, connected_pair, devices, plugged_pair, wait_until_connected,
 };
-use crate::{DEFAULT_MTU, vxlan_port};
+use crate::{DEFAULT_MTU, VXLAN_PORT};
 
 /// Sends data between a client behind `a` and a server behind `b`, in VXLAN-GPE like traffic to a published port.
 fn assert_forwards_wrapped(a: &Host, b: &Host) {
     let client = Host::new(3, Device::UserSpace);
     let server = Host::new(4, Device::UserSpace);
-    let port = vxlan_port(PORT).unwrap();
+    let port = VXLAN_PORT;
     for (host, behind, net, far) in [(a, &client, 1, b), (b, &server, 2, a)] {
         host.plug(&format!("172.16.{net}.1/24"), behind, &format!("172.16.{net}.2/24"));
         behind.run(&format!("ip route add default via 172.16.{net}.1 advmss 1204"));
