@@ -108,8 +108,8 @@ fn new_places(view: &View, old: &ServicePort<'_>, new: &ServicePort<'_>) -> Vec<
 
 /// Predicts the effect of lost and drained nodes on fixed ports. `after` lacks the allocations that `moves` replace.
 ///
-/// A port with a floating address is judged at that address. Any other is judged at each node that goes away, and at the
-/// hosts of its replicas.
+/// A port with a floating address is judged at that address. Any other is judged at each node that goes away, and at
+/// the hosts of its replicas.
 pub(super) fn predict(
     view: &View,
     mut after: View,
