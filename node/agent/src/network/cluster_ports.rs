@@ -31,8 +31,10 @@ pub(super) struct ClusterPorts {
     opens_loopback: bool,
     listeners: Listeners,
     proxy: Proxy,
-    /// The routes that the proxy has, with their ports by name. `None` if that is unknown.
-    proxied: Option<(Vec<Route>, BTreeMap<String, u16>)>,
+    /// The routes that the proxy has. `None` if that is unknown.
+    proxied: Option<Vec<Route>>,
+    /// The proxy's port for each route, by name. A route keeps its port while another fails.
+    proxy_ports: BTreeMap<String, u16>,
 }
 
 impl ClusterPorts {
@@ -50,6 +52,7 @@ impl ClusterPorts {
             listeners: Listeners::default(),
             proxy: Proxy::new(footprint::proxy_folder(&settings.data_dir), command, marks::CLUSTER_PORT),
             proxied: None,
+            proxy_ports: BTreeMap::new(),
         };
         ports.read_interfaces(&BTreeSet::new());
         ports
@@ -114,10 +117,10 @@ impl ClusterPorts {
         let routes: Vec<Route> = plan.ports.iter().filter(needs_proxy).map(route).collect();
         let published = plan.ports.iter().map(|open| open.port).chain(plan.yielded_to.iter().map(|it| it.port));
         let has_other_numbers = self.proxy.avoid_ports(published.map(|port| port.number).collect());
-        if has_other_numbers || self.proxied.as_ref().is_none_or(|(proxied, _)| *proxied != routes) {
+        if has_other_numbers || self.proxied.as_ref() != Some(&routes) {
             self.proxied = None;
-            let ports = self.proxy.set_routes(&routes)?;
-            self.proxied = Some((routes, ports));
+            self.proxy_ports = self.proxy.set_routes(&routes)?;
+            self.proxied = Some(routes);
         }
         Ok(())
     }
@@ -126,6 +129,7 @@ impl ClusterPorts {
     pub(super) fn repair_proxy(&mut self) -> Result<bool, proxy::Error> {
         let is_new = self.proxy.repair()?;
         if is_new {
+            self.proxy_ports.clear();
             self.proxied = None;
         }
         Ok(is_new)
@@ -133,10 +137,8 @@ impl ClusterPorts {
 
     /// What the firewall needs besides the plan.
     pub(super) fn local_facts(&self, plan: &IngressPlan) -> LocalFacts {
-        let proxy_port = |open: &OpenPort| {
-            let (_, ports) = self.proxied.as_ref()?;
-            Some(((open.port, open.service.clone()), *ports.get(&route_name(open))?))
-        };
+        let proxy_port =
+            |open: &OpenPort| Some(((open.port, open.service.clone()), *self.proxy_ports.get(&route_name(open))?));
         let own_dns: Vec<IpAddr> = self.listeners.own_dns().collect();
         let is_dns = |address: &IpAddr| {
             own_dns.iter().any(|own| own == address || own.is_unspecified() && own.is_ipv4() == address.is_ipv4())

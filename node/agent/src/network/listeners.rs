@@ -1,7 +1,7 @@
 //! Finds the sockets that other programs have on the numbers of cluster ports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::model::{Port, PortHolder, Protocol};
@@ -55,6 +55,9 @@ impl Listeners {
             let sighting = self.0.entry(listener).or_insert(Sighting { socket, process: None, first: now, last: now });
             sighting.socket = socket;
             sighting.last = now;
+            if !may_return(listener.port) {
+                sighting.first = now;
+            }
             if let Some(process) = processes.remove(&listener) {
                 sighting.process = process;
             }
@@ -93,8 +96,7 @@ fn read(ports: &BTreeSet<Port>) -> BTreeMap<Listener, Socket> {
             let port = Port { protocol, number: socket.port };
             if ports.contains(&port) {
                 found.insert(Listener { port, address: socket.ip }, socket);
-                // A socket on `::` takes IPv4 too, unless it has an option that `/proc` does not show.
-                if socket.ip == Ipv6Addr::UNSPECIFIED {
+                if socket.ip == Ipv6Addr::UNSPECIFIED && !is_free_for_ipv4(port) {
                     found.entry(Listener { port, address: Ipv4Addr::UNSPECIFIED.into() }).or_insert(socket);
                 }
             }
@@ -103,9 +105,18 @@ fn read(ports: &BTreeSet<Port>) -> BTreeMap<Listener, Socket> {
     found
 }
 
+/// A socket on `::` takes IPv4 too, unless it has an option that `/proc` does not show. No program binds the address of
+/// this trial, so only a wildcard makes it fail.
+fn is_free_for_ipv4(port: Port) -> bool {
+    let unused = (Ipv4Addr::new(127, 0, 255, 254), port.number);
+    match port.protocol {
+        Protocol::Tcp => TcpListener::bind(unused).is_ok(),
+        Protocol::Udp => UdpSocket::bind(unused).is_ok(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
     use std::os::fd::OwnedFd;
     use std::process::{Child, Command, Stdio};
 
@@ -141,6 +152,20 @@ mod tests {
             assert!(remembered_for == 0 || is_foreign_at(seen_for + remembered_for, 0));
             assert!(!is_foreign_at(seen_for + remembered_for, 1));
         }
+    }
+
+    #[test]
+    fn listener_that_was_seen_while_the_engine_had_the_port_is_not_remembered() {
+        let (mut child, listener) = start_listener();
+        let ports = BTreeSet::from([listener.port]);
+        let start = Instant::now();
+        let mut listeners = Listeners::default();
+        for seconds in [0, 30] {
+            listeners.scan(&ports, |_| false, start + Duration::from_secs(seconds));
+        }
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(!listeners.0[&listener].is_remembered(start + Duration::from_secs(31)));
     }
 
     #[test]

@@ -115,10 +115,10 @@ fn malformed_or_undeclared_network_is_refused() {
 
 #[test]
 fn container_name_keeps_its_spelling() {
-    let cased = |name: &str| super::image(&format!("container_name: {name}")).spec.cased_container_name;
+    let cased = |name: &str| image(&format!("container_name: {name}")).spec.cased_container_name;
     assert_eq!(cased("My-App").as_deref(), Some("My-App"));
     assert_eq!(cased("my-app"), None, "the service's networks have it");
-    let project = super::parse_ok("services: {pihole: {image: i, container_name: pihole}}");
+    let project = parse_ok("services: {pihole: {image: i, container_name: pihole}}");
     let names = project.services.values().map(|service| service.spec.cased_container_name.as_deref());
     assert!(names.eq([Some("pihole")]), "the service's own name is no alias, but names the container");
 }

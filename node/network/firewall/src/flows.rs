@@ -98,8 +98,8 @@ impl Judge<'_> {
             return matches!(flow.server, IpAddr::V4(server) if self.is_gone(server));
         }
         let open = open.or_else(|| {
-            let is_container = matches!(flow.client, IpAddr::V4(client) if is_local(self.plan, client));
-            ingress.entries_of(port).iter().find(|open| is_container && open.is_open_to_containers)
+            let is_from_inside = flow.mark == marks::CLUSTER_PORT;
+            ingress.entries_of(port).iter().find(|open| is_from_inside && open.is_open_to_containers)
         });
         !open.is_some_and(|open| self.leads_to(open, flow))
     }

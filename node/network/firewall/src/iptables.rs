@@ -101,9 +101,10 @@ impl Backend {
                 // The engine drops traffic between its networks, even to a published port.
                 format!("-i {bridges}+ -m conntrack --ctstate DNAT"),
                 format!("-o {bridges}+ -m conntrack --ctstate RELATED,ESTABLISHED"),
-                cluster_port,
             ];
             wanted.extend(matches.map(|matches| (chain, matches)));
+            // Operators restrict published ports in `DOCKER-USER`, so this rule comes after that chain.
+            wanted.push(("FORWARD", cluster_port));
         }
         wanted
     }
@@ -133,7 +134,12 @@ impl Backend {
         }
         let mut script = vec!["*filter".to_owned()];
         script.extend(own_rules.iter().map(|rule| format!("-D {rule}")));
-        let insert = |(chain, matches)| format!("-I {chain} {matches} -m comment --comment {} -j ACCEPT", config.table);
+        let mut forward = others.iter().filter(|line| line.starts_with("-A FORWARD "));
+        let after_user_rules = forward.position(|line| line.ends_with(DOCKER_USER)).map_or(1, |index| index + 2);
+        let insert = |(chain, matches)| {
+            let position = if chain == "FORWARD" { after_user_rules } else { 1 };
+            format!("-I {chain} {position} {matches} -m comment --comment {} -j ACCEPT", config.table)
+        };
         script.extend(wanted.into_iter().rev().map(insert));
         restore.run(&["--noflush", "--wait", "2"], &(script.join("\n") + "\nCOMMIT\n"))?;
         Ok(is_missing)

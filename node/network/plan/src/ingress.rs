@@ -14,7 +14,7 @@ use dunlin_gossip::model::{
 use ipnet::Ipv4Net;
 
 use crate::floating::Ownership;
-use crate::map::{Host, NetworkMap, Service};
+use crate::map::{Host, NetworkMap, Readiness, Service};
 
 /// The UDP port of every host's VXLAN device. Its packets travel inside the tunnel.
 pub const VXLAN_PORT: u16 = 7403;
@@ -306,7 +306,9 @@ impl<'a> Planner<'a> {
         let loopback = LOOPBACK
             .into_iter()
             .filter(|address| self.ingress.opens_loopback || runs_here && publication.names_wildcard_of(*address));
-        interfaces.chain(loopback).filter(|address| publication.covers(*address)).collect()
+        // The header of an agent that has just started may list a floating address that its host holds.
+        let own = interfaces.filter(|address| !self.map.ingress.floating.contains_key(address));
+        own.chain(loopback).filter(|address| publication.covers(*address)).collect()
     }
 
     /// True for a public address, and for an Ethernet address of a node behind a cloud's NAT. Such a node advertises a
@@ -336,6 +338,12 @@ impl<'a> Planner<'a> {
         with_port.replicas.retain(|replica| {
             publication.targets.contains_key(&replica.alloc) && self.map.address_from(self.me, replica).is_some()
         });
+        if with_port.serving().next().is_none() {
+            // A replica that is given up still answers until its stop signal, which waits for the other hosts.
+            for replica in with_port.replicas.iter_mut().filter(|replica| replica.readiness == Readiness::Stopping) {
+                replica.readiness = Readiness::Running;
+            }
+        }
         let is_own_only = publication.prefers_own_host && with_port.serving().any(|replica| replica.node == self.me);
         let serving = with_port.serving().filter(|replica| !is_own_only || replica.node == self.me);
         let backends: BTreeSet<SocketAddrV4> = serving

@@ -152,7 +152,10 @@ impl Builder<'_> {
             "ip6 daddr @floating6 goto translate_port",
             "th dport 53 ip daddr @own_dns ip dscp != {FORWARDED_DSCP} return",
             "th dport 53 ip6 daddr @own_dns6 ip6 dscp != {FORWARDED_DSCP} return",
-            "goto translate_port",
+            "jump translate_port",
+            // The host's own programs reach the port at its bridges' addresses too, such as `host-gateway`.
+            "th dport 53 return",
+            "ip daddr != 127.0.0.0/8 fib daddr type local meta l4proto . th dport vmap @ports_for_containers",
         ];
         self.contents.add_chain("cluster_ports", prerouting);
         self.contents.add_chain("cluster_ports_for_host", output);

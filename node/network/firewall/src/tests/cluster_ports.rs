@@ -107,6 +107,7 @@ fn host_and_containers_reach_a_replica_on_another_host_from_the_pool_address() {
     assert_eq!(near.open("192.0.2.1:80", &server).seen_as, ip("10.200.1.1"));
     assert_eq!(near.open("10.200.1.1:80", &server).seen_as, ip("10.200.1.1"), "host-gateway");
     far.open("10.200.2.1:80", &server);
+    lab.one.net.open("10.200.1.1:80", &server);
     assert!(near.is_refused("10.200.2.2:8000"), "the port does not join the two networks");
     lab.edit(|plan| plan.internal.extend([ip(NEAR)]));
     lab.apply();
@@ -281,4 +282,15 @@ fn taken_vxlan_port_is_reported_and_leaves_the_other_rules_in_force() {
     lab.one.repair();
     assert!(!lab.one.net.run("nft list tables").contains("dltv"), "the other program gets its packets");
     lab.lan.open("192.0.2.1:80", &near.listen(8000));
+}
+
+#[test]
+fn operators_rule_in_docker_user_closes_a_cluster_port() {
+    let (mut lab, _near, far) = lab!(with_containers());
+    lab.one.net.run("iptables-nft -I DOCKER-USER -i eth0 -j DROP");
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    let server = far.listen(8000);
+    assert!(lab.lan.is_dropped("192.0.2.1:80"));
+    lab.one.net.run("iptables-nft -D DOCKER-USER -i eth0 -j DROP");
+    lab.lan.open("192.0.2.1:80", &server);
 }

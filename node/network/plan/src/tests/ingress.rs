@@ -253,3 +253,31 @@ fn loss_of_a_backend_moves_only_its_own_buckets() {
     let share = before.iter().filter(|backend| **backend == lost).count();
     assert!((60..110).contains(&share), "{share} of 256");
 }
+
+#[test]
+fn node_behind_a_clouds_nat_opens_no_private_port_of_another_host() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.0.hosts.get_mut(&node(3)).unwrap().service_address = ip("198.51.100.3");
+    cluster.publish("shop/web", 80, &[1]).scope = PublishScope::Private;
+    assert_eq!(cluster.open("shop/web"), ["192.168.1.1", "192.168.1.2"]);
+}
+
+#[test]
+fn stopping_replica_gets_clients_only_while_no_other_runs() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.publish("shop/web", 80, &[1, 2]);
+    cluster.0.services.get_mut(&key("shop/web")).unwrap().replicas[0].readiness = Readiness::Stopping;
+    assert_eq!(cluster.backends(2), ["10.176.2.11:8080"]);
+    cluster.0.services.get_mut(&key("shop/web")).unwrap().replicas[1].readiness = Readiness::Starting;
+    assert_eq!(cluster.backends(2), ["10.176.1.10:8080"]);
+}
+
+#[test]
+fn floating_address_in_a_header_is_not_one_of_the_hosts_own() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.add_host(2, &["192.168.1.2", FLOATING]);
+    cluster.add_floating(FLOATING);
+    cluster.publish("shop/web", 80, &[1]);
+    cluster.publish("blog/web", 80, &[2]);
+    assert_eq!(cluster.open("blog/web"), ["192.168.1.2"]);
+}
