@@ -65,7 +65,8 @@ fn docker_client_sees_the_cluster_through_a_mounted_socket() {
     assert_eq!(container(&hosts.all[0], "s/edge.1"), edge, "the socket has outlived the agent");
 
     let processes = hosts.all[0].processes();
-    let (proxy, _) = processes.iter().find(|(_, line)| line.trim_end().ends_with("/docker")).expect("the proxy");
+    let (proxy, _) =
+        processes.iter().find(|(_, line)| line.contains(" proxy ") && line.ends_with("/docker ")).expect("the proxy");
     kill(*proxy, Signal::SIGKILL).expect("a signal");
     expect_names(&hosts.all[0], "s/edge.1", &neighbours);
 
@@ -142,7 +143,16 @@ fn traefik_routes_by_labels_to_all_hosts() {
     hosts.deploy("s", &compose("far"));
     let client = container(&hosts.all[0], "s/near.1");
     let expect_site = |name: &str, page: &str| {
-        let get = ["timeout", "5", "wget", "-qO-", "--header", &format!("Host: {name}"), "http://traefik:8000"];
+        let get = [
+            "timeout",
+            "5",
+            "/bin/busybox",
+            "wget",
+            "-qO-",
+            "--header",
+            &format!("Host: {name}"),
+            "http://traefik:8000",
+        ];
         expect(name, &Ok(page.to_owned()), || client.run(&get));
     };
     expect_site("near", "near");
