@@ -1,7 +1,7 @@
 //! Renders [`StatusSnapshot`] for `/metrics` in the Prometheus text format (0.0.4). It needs no library: a table and a
 //! loop are enough.
 //!
-//! Label values are members or fixed words, so the number of series is bounded by the number of members. A test
+//! Label values are members, floating addresses or fixed words, so the number of series is bounded. A test
 //! compares the table with the reference page.
 
 use std::fmt::Write as _;

@@ -29,7 +29,7 @@ function problemCard(problem, hasExcerpt) {
       h('h3', hasView ? rowLink(kind, { name: subject }, subject) : subject),
       badge(problemTone(problem), problemLabel(problem)),
       since ? h('span.since', 'for ', age(since), h('span.wide', `, since ${clock(since)}`)) : null),
-    h('p', kind === 'node' || kind === 'conflict' ? `${subject} ${problem.text}` : capitalize(problem.text)),
+    h('p', ['node', 'address', 'conflict'].includes(kind) ? `${subject} ${problem.text}` : capitalize(problem.text)),
     hasExcerpt && excerpt(problem),
     h('div.actions',
       problem.allocation && logsLink(logs, 'Open the log', 'button'),

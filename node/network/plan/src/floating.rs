@@ -25,7 +25,7 @@ pub use wire::{Frame, FrameKind};
 
 use crate::map::NetworkMap;
 
-/// The most floating addresses of a cluster. Each costs 60 small frames a second.
+/// The most floating addresses of a cluster. Each costs about 60 small frames a second.
 pub const MAX_ADDRESSES: usize = 16;
 /// The lifetime of the address on its owner's interface. It ends an address whose agent does not come back.
 pub const LIFETIME: Duration = Duration::from_secs(30);
