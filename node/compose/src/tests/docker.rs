@@ -61,7 +61,7 @@ fn stated_view_overrides_the_default_without_a_warning() {
 #[test]
 fn stated_view_needs_a_known_word_and_the_socket() {
     check(&[
-        ("x-dunlin: {docker: all}", &["4:24: services.s.x-dunlin.docker: 'all' is not a view"]),
+        ("x-dunlin: {docker: all}", &["4:24: services.s.x-dunlin.docker: \"all\" is not a view"]),
         ("x-dunlin: {docker: cluster}", &["4:24: services.s.x-dunlin.docker: the service does not mount"]),
     ]);
 }
