@@ -58,7 +58,8 @@ rejections! {
         }
         /// The cluster has no such floating address.
         "no-such-address" (NotFound) {
-            NoSuchAddress { address: IpAddr } => error("{address} is not a floating address") remedy("dunlin address ls"),
+            NoSuchAddress { address: IpAddr } =>
+                error("{address} is not a floating address") remedy("dunlin address ls"),
         }
         /// A service publishes a port at the floating address.
         "address-still-named" (BadRequest) {
