@@ -36,6 +36,8 @@ pub(super) struct Routed {
     doubt_until: Option<Instant>,
     /// Since when another live node has held the address too.
     conflict_since: Option<Instant>,
+    /// When to run the hook again after a heal. A node on the other side may have run it and released since.
+    rerun_at: Option<Instant>,
 }
 
 fn count_live(plan: &FloatingPlan) -> usize {
@@ -45,7 +47,14 @@ fn count_live(plan: &FloatingPlan) -> usize {
 impl Routed {
     pub(super) fn new(plan: &FloatingPlan, is_held: bool, now: Instant) -> Self {
         let doubt_until = is_held.then(|| now + REASSERT_AFTER);
-        Self { tick_at: now, live: count_live(plan), vacant_since: None, doubt_until, conflict_since: None }
+        Self {
+            tick_at: now,
+            live: count_live(plan),
+            vacant_since: None,
+            doubt_until,
+            conflict_since: None,
+            rerun_at: None,
+        }
     }
 
     pub(super) const fn next_deadline(&self) -> Instant {
@@ -64,11 +73,13 @@ impl Routed {
         } else if self.live > before {
             // Members return one by one, and the owner may be the next.
             self.vacant_since = None;
+            self.rerun_at = Some(now + LONG_CONFLICT);
         }
     }
 
     pub(super) fn begin_owning(&mut self, plan: &FloatingPlan, now: Instant) {
         self.doubt_until = self.is_in_minority(plan).then(|| now + REASSERT_AFTER);
+        self.rerun_at = None;
         self.tick_at = now;
     }
 
@@ -78,6 +89,10 @@ impl Routed {
 
     pub(super) fn tick(&mut self, situation: Situation<'_>) -> Option<Verdict> {
         let Situation { plan, now, .. } = situation;
+        // A node that has stalled has not seen who came and went meanwhile.
+        if now >= self.tick_at + VACANCY {
+            self.rerun_at = Some(now + LONG_CONFLICT);
+        }
         self.tick_at = now + TICK;
         // A drained owner is no rival of an undrained node: it waits to be replaced.
         let has_rival =
@@ -108,7 +123,8 @@ impl Routed {
     }
 
     fn reassert_if_due(&mut self, plan: &FloatingPlan, now: Instant) -> Option<Verdict> {
-        if self.conflict_since.take().is_some() {
+        if self.conflict_since.take().is_some() || self.rerun_at.is_some_and(|at| at <= now) {
+            self.rerun_at = None;
             return Some(Verdict::Reassert);
         }
         // Half of the candidates is not enough, or the two halves would both reassert. The doubt then lasts until the

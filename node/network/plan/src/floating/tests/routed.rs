@@ -22,7 +22,7 @@ fn next_node_takes_over_and_keeps_the_address_when_the_owner_returns() {
         world.hosts[order[0]].is_off = false;
         world.run_ms(200_000);
         assert_eq!(world.holders(), [order[1]]);
-        assert_eq!(world.hook_runs, [order[1]]);
+        assert_eq!(world.hook_runs, [order[1], order[1]]);
         assert_eq!(world.frames, 0);
     }
 }
