@@ -144,7 +144,7 @@ fn gap(world: &World, host: &Host, rivals: &[Published]) -> Option<String> {
     let no = host.no;
     let node = host.node.as_deref()?;
     let local = rivals.iter().find(|it| node_view::holds_replica(node, &it.service, host.id));
-    let Published { service, port, scope, .. } = local.or(rivals.first())?;
+    let Published { service, port, scope, .. } = local.or_else(|| rivals.first())?;
     // A container that started before its node took part keeps its binding in the engine.
     if node_view::binds(node, *port, host.id) {
         return None;

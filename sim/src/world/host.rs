@@ -146,7 +146,7 @@ impl Host {
             no,
             id: node_id(own),
             name: node_name(no, 0, own_name.as_ref()),
-            address: IpAddr::V4(in_lan.unwrap_or(Ipv4Addr::new(10, a, b, c))),
+            address: IpAddr::V4(in_lan.unwrap_or_else(|| Ipv4Addr::new(10, a, b, c))),
             capacity: line.map_or(scenario.capacity, |line| line.capacity),
             labels: line.map_or_else(BTreeMap::new, |line| line.labels_in(scenario.zone_of(no))),
             supply: line.map(|line| line.supply.clone()).unwrap_or_default(),

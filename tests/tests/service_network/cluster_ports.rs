@@ -19,7 +19,7 @@ fn at_80(address: impl Into<IpAddr>) -> SocketAddr {
 
 /// A file with one service that publishes port 80 and serves its own name.
 fn file(name: &str, deploy: &str, keys: &str) -> String {
-    let check = "healthcheck: {test: [CMD, wget, -qO-, 'http://127.0.0.1/'], interval: 500ms}";
+    let check = "healthcheck: {test: [CMD, /bin/busybox, wget, -qO-, 'http://127.0.0.1/'], interval: 500ms}";
     let service = server_with_deploy(name, deploy, &format!("ports: ['80:80'], {check}, {keys}"));
     format!("services:\n{}", service.replace("{monitor: 100ms}", "{monitor: 100ms, order: start-first}"))
 }

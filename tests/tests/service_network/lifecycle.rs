@@ -26,7 +26,7 @@ fn network_survives_restarts_and_leaves_nothing_when_removed() {
     hosts.import_busybox();
     hosts.form_cluster(&[], &USER_SPACE);
     let compose = [
-        server("client", "h1", "ports: ['8080:80']"),
+        server("client", "h1", "ports: ['8080:80'], x-dunlin: {publish: host}"),
         server("db", "h2", ""),
         server("alone", "h2", "networks: [own]"),
     ];
@@ -108,7 +108,8 @@ fn published_port_starts_without_the_engines_rules_which_are_reported(hosts: &Ho
     expect_check(first, "firewall", "fail", "Docker's firewall rules are gone");
     expect_check(second, "paths", "warn", "h1 has lost Docker's firewall rules");
     assert!(second.json(&["ps"]).expect("ps").to_string().contains("its ports may not work"));
-    hosts.deploy("blog", &format!("services:\n{}", server("web", "h1", "ports: ['8081:80']")));
+    let web = server("web", "h1", "ports: ['8081:80'], x-dunlin: {publish: host}");
+    hosts.deploy("blog", &format!("services:\n{web}"));
     expect_page(&container(second, "shop/db.1"), &format!("http://{}:8081/", first.address), "web");
     assert!(first.dunlin(&["rm", "blog"]).status.success());
 }

@@ -119,7 +119,7 @@ impl<'a> ServicePort<'a> {
             if !alloc.is_routed(port) {
                 let named = service.host_ips.exclusive(&spec.name).and_then(<[IpAddr]>::first).copied();
                 let address = match port.reach {
-                    Reach::Node => named.unwrap_or(Ipv4Addr::LOCALHOST.into()),
+                    Reach::Node => named.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
                     Reach::Cluster => named.filter(|ip| header.has_address(*ip)).unwrap_or(header.service_address),
                 };
                 bindings.insert(SocketAddr::new(address, port.outer));

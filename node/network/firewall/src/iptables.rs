@@ -103,6 +103,9 @@ impl Backend {
                 format!("-o {bridges}+ -m conntrack --ctstate RELATED,ESTABLISHED"),
             ];
             wanted.extend(matches.map(|matches| (chain, matches)));
+            // The engine drops traffic from its other networks. Clients from outside have another mark.
+            let from_engine = ["docker0", "br-+"].map(|device| format!("-i {device} -m mark --mark {CLUSTER_PORT:#x}"));
+            wanted.extend(from_engine.map(|matches| (chain, matches)));
             // Operators restrict published ports in `DOCKER-USER`, so this rule comes after that chain.
             wanted.push(("FORWARD", cluster_port));
         }

@@ -176,9 +176,12 @@ fn user_space_device_works_with_wireguard_go() {
     command.args(["--foreground", &name]).stdout(Stdio::null()).stderr(Stdio::null());
     let mut other = Killed(b.enter(|| command.spawn().unwrap()));
     let peer = format!("peer {} allowed-ips 10.176.1.0/24", a.config.key.public_key());
+    // `wg` deletes a socket that exists and does not listen yet, so it must not be the first to try.
+    let socket = format!("/var/run/wireguard/{name}.sock");
     wait::until("wireguard-go starts", PATIENCE, || {
-        b.try_run(&format!("wg set {name} private-key key listen-port {PORT} {peer}"))
+        std::os::unix::net::UnixStream::connect(&socket).map_err(|error| error.to_string())
     });
+    b.run(&format!("wg set {name} private-key key listen-port {PORT} {peer}"));
     b.run(&format!("ip address add 10.176.2.1/12 dev {name}; ip link set {name} mtu 1280 up"));
     a.start(&[b.at(&["192.168.0.2"])]);
     wait_until_connected(&[&a, &b]);

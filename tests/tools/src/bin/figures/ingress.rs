@@ -33,7 +33,7 @@ fn stack(constraint: &str, version: u32) -> String {
     image: busybox
     command: [sh, -c, 'echo {version} >/index.html; exec httpd -f -h /']
     ports: ['80:80']
-    healthcheck: {{test: [CMD, wget, -qO-, 'http://127.0.0.1/'], interval: 2s}}
+    healthcheck: {{test: [CMD, /bin/busybox, wget, -qO-, 'http://127.0.0.1/'], interval: 2s}}
     stop_grace_period: 1s
     deploy:
       replicas: 2

@@ -176,7 +176,7 @@ impl World {
         for host in &mut self.hosts {
             host.expires_at = host.expires_at.filter(|at| *at > self.now && !host.is_off);
             let since = host.reachable_since.filter(|(segment, _)| *segment == host.segment);
-            host.reachable_since = host.expires_at.and(since.or(Some((host.segment, self.now))));
+            host.reachable_since = host.expires_at.map(|_| since.unwrap_or((host.segment, self.now)));
             if host.is_off || host.lacks_agent {
                 host.election = None;
                 host.view.clear();
