@@ -129,7 +129,8 @@ fn lose_keepalived_master(site: &mut Site, runs: usize) -> Figure {
     );
     let start = |host: &Machine| {
         host.write("/etc/keepalived.conf", &config);
-        host.start_daemon("vrrp", &["keepalived", "--dont-fork", "--vrrp", "--use-file", "/etc/keepalived.conf"]);
+        // keepalived writes /run/keepalived.pid and /run/vrrp.pid itself, so the daemon needs another name.
+        host.start_daemon("peer", &["keepalived", "--dont-fork", "--vrrp", "--use-file", "/etc/keepalived.conf"]);
     };
     for host in &site.hosts[1..] {
         start(host);
@@ -143,7 +144,7 @@ fn lose_keepalived_master(site: &mut Site, runs: usize) -> Figure {
         start(&site.hosts[master]);
     }
     for host in &site.hosts[1..] {
-        host.stop("vrrp", Signal::SIGTERM);
+        host.stop("peer", Signal::SIGTERM);
     }
     Figure::new("keepalived's master loses power: outage", "s", [None, None], outages)
 }
