@@ -155,7 +155,7 @@ pub struct FloatingAddress {
     pub constraints: Vec<Constraint>,
 }
 
-/// What a node has to say about a floating address.
+/// A node's status for one floating address.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FloatingStatus {
     /// Its host holds the address.

@@ -117,9 +117,10 @@ pub struct ServiceSpec {
     pub caches: Vec<String>,
     /// The ports that other nodes open too, in the order of `ports`.
     pub cluster_ports: Vec<ClusterPort>,
-    /// What it sees through the engine's socket.
+    /// The containers that it sees through the engine's socket.
     pub docker_view: DockerView,
-    /// `container_name` as written, if it has upper-case letters. `networks` has it in lower case.
+    /// `container_name` as written, if `networks` lacks that spelling: it has upper-case letters, or is the service's
+    /// own name.
     pub cased_container_name: Option<String>,
 }
 

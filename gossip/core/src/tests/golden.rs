@@ -675,6 +675,27 @@ fn address_of_an_allocation_keeps_its_bytes() {
 }
 
 #[test]
+fn cluster_ports_and_floating_addresses_keep_their_bytes() {
+    let cluster_port = ClusterPort { port: 1, scope: PublishScope::Public, rank: 3 };
+    extends(&hello(), &[], |s| s.cluster_ports = vec![cluster_port], "eeeeef01030401010203");
+    extends(&hello(), &[], |s| s.docker_view = DockerView::Cluster, "eeeeef01040102");
+    extends(&hello(), &[], |s| s.cased_container_name = Some("A".into()), "eeeeef010503010141");
+    let port = Port { protocol: Protocol::Udp, number: 53 };
+    extends(&claim(), &[], |a| a.routed = vec![port], "eeeeef010303010135");
+
+    let header = NodeHeader::named(NodeName::new("a").unwrap());
+    let address = IpAddr::from([10, 0, 0, 1]);
+    let hardware = Some([1, 2, 3, 4, 5, 6]);
+    let interface = InterfaceAddress { address, prefix_len: 24, is_published: true, hardware, is_wireless: false };
+    let ingress = NodeIngress { addresses: vec![interface], opens_loopback: true, has_vxlan: true };
+    extends(&header, &[], |h| h.ingress = Some(ingress.clone()), "eeeeef0104130101000a000001180101010203040506000101");
+    let taken = TakenPort { port, address, holder: None };
+    extends(&header, &[], |h| h.taken_ports = vec![taken.clone()], "eeeeef010509010135000a00000100");
+    extends(&header, &[], |h| h.floating = [(address, FloatingStatus::Owner)].into(), "eeeeef01060701000a00000100");
+    golden(&FloatingAddress { is_routed: true, hook: Some("h".into()), constraints: vec![] }, "0101016800");
+}
+
+#[test]
 fn only_an_unknown_tag_marks_a_service_as_newer() {
     let coverage = |section: &str| {
         let payload = [codec::encode(&Service { mode: Mode::Global, spec: hello() }), bytes(section)].concat();

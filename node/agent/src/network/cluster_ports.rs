@@ -135,7 +135,7 @@ impl ClusterPorts {
         Ok(is_new)
     }
 
-    /// What the firewall needs besides the plan.
+    /// The facts that the firewall needs besides the plan.
     pub(super) fn local_facts(&self, plan: &IngressPlan) -> LocalFacts {
         let proxy_port =
             |open: &OpenPort| Some(((open.port, open.service.clone()), *self.proxy_ports.get(&route_name(open))?));

@@ -74,7 +74,7 @@ pub(super) fn describe_urls(row: &LocationRow) -> String {
     join(&urls.collect::<Vec<_>>(), " ")
 }
 
-/// What limits the ports of a service, without repetitions.
+/// The limitations of a service's ports, without repetitions.
 pub(super) fn notes(row: &LocationRow) -> BTreeSet<&str> {
     row.ports.iter().flat_map(|port| &port.notes).map(String::as_str).collect()
 }

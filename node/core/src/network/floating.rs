@@ -43,7 +43,7 @@ pub(crate) fn may_own<'a>(
     })
 }
 
-/// What the nodes that are up say about an address.
+/// The statuses that the live nodes report for an address.
 pub(crate) fn statuses(view: &View, address: IpAddr) -> impl Iterator<Item = (NodeId, &FloatingStatus)> {
     let all = headers(view).filter_map(move |(node, header)| Some((node, header.floating.get(&address)?)));
     all.filter(|(node, _)| view.is_up(*node))

@@ -70,7 +70,7 @@ pub struct PortRow {
     pub open: Vec<OpenRow>,
     /// True if it is open on further nodes.
     pub open_on_more: bool,
-    /// What limits it, as sentences for people.
+    /// The port's limitations, as sentences for people.
     pub notes: Vec<String>,
 }
 

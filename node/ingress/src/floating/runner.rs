@@ -57,7 +57,7 @@ pub(super) struct Runner<'a> {
     reported: Option<BTreeMap<IpAddr, FloatingStatus>>,
 }
 
-/// What the effects of all elections need.
+/// The resources that the effects of all elections share.
 struct Host<'a> {
     observer: &'a dyn Observer,
     owner: Owner,

@@ -1,4 +1,4 @@
-//! What stays together: services that talk through their host, and new folders with their Compose file.
+//! Tests that services which talk through their host share one, and that new folders lie beside their Compose file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
