@@ -51,6 +51,9 @@ fn published_port_53_serves_the_lan_and_the_hosts_while_nodes_still_reach_dunlin
     }
     expect_answer(second, "@127.0.0.53 nas.home.example", Ipv4Addr::new(192, 0, 2, 1));
     expect_answer(first, "nas.home.example", ANSWER);
+    let outside_the_network =
+        "docker run --rm busybox /bin/busybox nslookup -type=a h2.node.dunlin.internal 172.17.0.1";
+    assert!(first.sh(outside_the_network).contains(&second.address.to_string()));
     for replica in ["shop/plain.1", "shop/own.1"] {
         let client = until(replica, TIMEOUT, || first.container(replica));
         expect(replica, &vec![ANSWER], || client.resolve("printer.home.example"));

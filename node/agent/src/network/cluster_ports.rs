@@ -146,7 +146,7 @@ impl ClusterPorts {
         let at_port_53 = plan.ports.iter().filter(|open| open.port.number == 53).flat_map(|open| &open.addresses);
         LocalFacts {
             proxy_ports: plan.ports.iter().filter_map(proxy_port).collect(),
-            dns: at_port_53.copied().filter(is_dns).collect(),
+            dns: at_port_53.chain(&self.interfaces.bridge_addresses).copied().filter(is_dns).collect(),
             engine_bridges: self.interfaces.engine_bridges.clone(),
         }
     }

@@ -16,6 +16,8 @@ pub(super) struct Interfaces {
     pub(super) addresses: Vec<InterfaceAddress>,
     /// The names of the engine's bridges, apart from dunlin's.
     pub(super) engine_bridges: BTreeSet<String>,
+    /// The host's addresses on those bridges.
+    pub(super) bridge_addresses: Vec<IpAddr>,
 }
 
 impl Interfaces {
@@ -35,6 +37,7 @@ impl Interfaces {
             };
             if is_engine_bridge(name) {
                 interfaces.engine_bridges.insert(name.to_owned());
+                interfaces.bridge_addresses.push(address);
                 continue;
             }
             let is_inner = tag.owns(name) || address.is_loopback() || dunlin_host::is_link_local(address);

@@ -169,6 +169,24 @@ mod tests {
     }
 
     #[test]
+    fn listener_on_the_ipv6_wildcard_counts_for_ipv4_unless_it_is_ipv6_only() {
+        use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrIn6, sockopt};
+        use nix::sys::socket::{bind, listen, setsockopt, socket};
+        use std::os::fd::AsRawFd as _;
+
+        for is_ipv6_only in [false, true] {
+            let descriptor = socket(AddressFamily::Inet6, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
+            setsockopt(&descriptor, sockopt::Ipv6V6Only, &is_ipv6_only).unwrap();
+            bind(descriptor.as_raw_fd(), &"[::]:0".parse::<SockaddrIn6>().unwrap()).unwrap();
+            listen(&descriptor, Backlog::MAXCONN).unwrap();
+            let listener = TcpListener::from(descriptor);
+            let port = Port { protocol: Protocol::Tcp, number: listener.local_addr().unwrap().port() };
+            let has_ipv4 = read(&[port].into()).contains_key(&Listener { port, address: Ipv4Addr::UNSPECIFIED.into() });
+            assert_eq!(has_ipv4, !is_ipv6_only);
+        }
+    }
+
+    #[test]
     fn socket_of_the_agent_itself_is_not_foreign() {
         let socket = TcpListener::bind("127.4.3.3:0").unwrap();
         let port = Port { protocol: Protocol::Tcp, number: socket.local_addr().unwrap().port() };
