@@ -26,7 +26,7 @@ const OPEN: usize = 20;
 const REQUESTS: usize = 20_000;
 
 /// Two replicas on the hosts that `constraint` allows.
-fn stack(constraint: &str, version: u32) -> String {
+fn stack(constraint: &str, version: usize) -> String {
     format!(
         "services:
   web:
@@ -55,7 +55,7 @@ pub(crate) fn figures(runs: usize) -> Vec<Figure> {
         eprintln!("skipped: keepalived, which is not installed");
     }
     figures.push(lose_replica(&mut site, runs));
-    figures.extend(count_lost_requests(&site));
+    figures.extend(count_lost_requests(&site, runs));
     figures
 }
 
@@ -170,32 +170,35 @@ fn lose_replica(site: &mut Site, runs: usize) -> Figure {
     )
 }
 
-fn count_lost_requests(site: &Site) -> [Figure; 3] {
+fn count_lost_requests(site: &Site, runs: usize) -> [Figure; 3] {
     let target = SocketAddr::from((FLOATING, 80));
     let first = &site.hosts[0];
     first.deploy("shop", &stack("node.hostname != h1", 1));
     until("the page", TIMEOUT, || site.laptop.get(target, "/"));
-    let count = |what: &str, work: &dyn Fn()| {
-        let tally = site.laptop.request_during(target, REQUESTS, work);
-        let what = format!("lost of {} requests: {what}", tally.sent);
-        if let Some(error) = tally.errors.first() {
-            eprintln!("{what}: {error}");
-        }
-        Figure::new(&what, "count", [Some(0.0), None], vec![tally.errors.len() as f64])
+    let count = |what: &str, work: &dyn Fn(usize)| {
+        let what = format!("lost of {REQUESTS} requests or more: {what}");
+        let run = |run: usize| {
+            let tally = site.laptop.request_during(target, REQUESTS, || work(run));
+            if let Some(error) = tally.errors.first() {
+                eprintln!("{what}: {error}");
+            }
+            tally.errors.len() as f64
+        };
+        Figure::new(&what, "count", [Some(0.0), Some(0.0)], (0..runs).map(run).collect())
     };
-    let update = count("a rolling update", &|| {
-        first.deploy("shop", &stack("node.hostname != h1", 2));
+    let update = count("a rolling update", &|run| {
+        first.deploy("shop", &stack("node.hostname != h1", 2 + run));
     });
-    let restart = count("a restart of each agent", &|| {
+    let restart = count("a restart of each agent", &|_| {
         for host in &site.hosts {
             host.stop("agent", Signal::SIGTERM);
             host.start_agent();
             site.wait_for_engines();
         }
     });
-    let drain = count("a drain of the address's owner", &|| {
-        let owner = &site.hosts[find_holder(site, FLOATING)];
-        first.sh(&format!("dunlin node drain {} --wait", owner.name));
+    let drain = count("a drain of the address's owner", &|_| {
+        let owner = &site.hosts[find_holder(site, FLOATING)].name;
+        first.sh(&format!("dunlin node drain {owner} --wait; dunlin node undrain {owner}"));
     });
     [update, restart, drain]
 }
