@@ -29,8 +29,8 @@ impl Observer for Reports {
         }
     }
 
-    fn forget_flows_to(&self, address: IpAddr) {
-        if let Err(error) = dunlin_firewall::forget_flows_to(address) {
+    fn release_flows_to(&self, address: IpAddr) {
+        if let Err(error) = dunlin_firewall::release_flows_to(address) {
             tracing::warn!(%error, %address, "open connections may break as this host releases a floating address");
         }
     }

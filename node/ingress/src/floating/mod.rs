@@ -31,10 +31,10 @@ pub trait Observer: Send + 'static {
     /// Receives this node's status for each address, and its changes since the last report. Returns false if the report
     /// must be repeated later.
     fn report(&self, statuses: &BTreeMap<IpAddr, FloatingStatus>, changes: &[(IpAddr, Change)]) -> bool;
-    /// Deletes the tracked connections that entered at the host with the pool address `entry`.
+    /// Deletes the tracked UDP flows that entered at the host with the pool address `entry`.
     fn forget_flows_from(&self, pools: Pools, entry: Ipv4Addr);
-    /// Deletes the tracked connections to a floating address.
-    fn forget_flows_to(&self, address: IpAddr);
+    /// Prepares the tracked connections to a floating address for entering at another host.
+    fn release_flows_to(&self, address: IpAddr);
     /// Learns that the thread has panicked.
     fn report_crash(&self);
 }

@@ -282,7 +282,7 @@ impl Seat {
                 Effect::Release => {
                     self.hook = None;
                     release(self.interface, address);
-                    host.observer.forget_flows_to(address);
+                    host.observer.release_flows_to(address);
                 }
                 Effect::ForgetFlowsFrom(entry) => {
                     if let Some(pools) = host.pools {

@@ -74,7 +74,7 @@ impl Observer for Log {
         self.forgotten.lock().unwrap().push(entry.into());
     }
 
-    fn forget_flows_to(&self, address: IpAddr) {
+    fn release_flows_to(&self, address: IpAddr) {
         self.forgotten.lock().unwrap().push(address);
     }
 

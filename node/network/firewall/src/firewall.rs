@@ -11,6 +11,7 @@ use crate::flows::Sweeper;
 use crate::iptables::{self, LegacyFingerprint, Mode};
 use crate::kernel::nftables::{self, Family};
 use crate::ports::Ports;
+use crate::reroute::Rerouter;
 use crate::rules::ingress::{self, LocalFacts};
 use crate::rules::{self, Features, NetworkNumbers};
 use crate::sysctl::{self, Sysctl};
@@ -76,6 +77,12 @@ pub struct Firewall {
     is_vxlan_up: Option<bool>,
     /// The table that guards the VXLAN device's socket.
     vxlan_table: Table,
+    /// Runs while the VXLAN device is up.
+    rerouter: Option<Rerouter>,
+    /// The table that guards the proxy's ports.
+    proxy_table: Table,
+    /// Whether that table is wanted. `None` until the first plan.
+    has_proxy_table: Option<bool>,
     ports: Ports,
     /// The table that restricts each bridge port to its container's address. `None` if the kernel lacks the `bridge`
     /// family.
@@ -113,6 +120,7 @@ impl Firewall {
             features: Features {
                 has_timeouts: table.check(&rules::timeouts()).is_ok(),
                 has_socket_match: table.check(&ingress::socket_match()).is_ok(),
+                has_packet_log: table.check(&ingress::packet_log()).is_ok(),
             },
             facts: LocalFacts::default(),
             has_new_facts: false,
@@ -120,6 +128,9 @@ impl Firewall {
             vxlan,
             is_vxlan_up: None,
             vxlan_table: vxlan_table(&config),
+            rerouter: None,
+            proxy_table: proxy_table(&config),
+            has_proxy_table: None,
             table,
             postponed: None,
             postponed_calls: 0,
@@ -167,6 +178,10 @@ impl Firewall {
             if self.vxlan_stand_in().is_some() {
                 self.vxlan_table.stage(ingress::vxlan_guard(&self.config));
             }
+            if let Some(guard) = ingress::proxy_guard(&self.facts) {
+                self.proxy_table.stage(guard);
+                self.has_proxy_table = Some(true);
+            }
         }
         // The plan is in force once its rules filter all packets. `repair` retries and reports the other steps.
         let converged = self.converge();
@@ -203,6 +218,8 @@ impl Firewall {
         let results = [
             self.filter_bridges(),
             self.update_vxlan(),
+            self.update_rerouter(),
+            self.remove_unused_proxy_table(),
             self.sweep(),
             self.correct_sysctls(),
             self.open_other_firewalls(generation),
@@ -228,7 +245,9 @@ impl Firewall {
         let mut generation = nftables::generation(&mut self.socket).map_err(Error::io("ask nftables for changes"))?;
         if self.intact_at != Some(generation) {
             let mut is_damaged = false;
-            for table in [&mut self.vxlan_table, &mut self.table].into_iter().chain(&mut self.port_table) {
+            for table in
+                [&mut self.vxlan_table, &mut self.proxy_table, &mut self.table].into_iter().chain(&mut self.port_table)
+            {
                 is_damaged |= table.detect_damage(&mut self.socket)?;
             }
             if is_damaged {
@@ -236,7 +255,9 @@ impl Firewall {
             }
         }
         self.needs_sweep |= self.table.is_pending();
-        for table in [&mut self.vxlan_table, &mut self.table].into_iter().chain(&mut self.port_table) {
+        for table in
+            [&mut self.vxlan_table, &mut self.proxy_table, &mut self.table].into_iter().chain(&mut self.port_table)
+        {
             if table.load(&mut self.socket)? {
                 // Count this transaction as already seen, so that it does not trigger a check of iptables and
                 // firewalld.
@@ -268,6 +289,23 @@ impl Firewall {
             self.vxlan.remove().map_err(Error::io("remove the VXLAN device"))?;
             self.vxlan_table.delete(&mut self.socket)?;
             self.is_vxlan_up = Some(false);
+        }
+        Ok(())
+    }
+
+    fn update_rerouter(&mut self) -> Result<(), Error> {
+        let running = self.rerouter.take();
+        if self.features.has_packet_log && self.vxlan_stand_in().is_some() {
+            let rerouter = running.map_or_else(Rerouter::start, Rerouter::check);
+            self.rerouter = Some(rerouter.map_err(Error::io("follow connections that enter at another host"))?);
+        }
+        Ok(())
+    }
+
+    fn remove_unused_proxy_table(&mut self) -> Result<(), Error> {
+        if self.facts.proxy_ports.is_empty() && self.has_proxy_table != Some(false) {
+            self.proxy_table.delete(&mut self.socket)?;
+            self.has_proxy_table = Some(false);
         }
         Ok(())
     }
@@ -369,6 +407,7 @@ pub fn remove(config: &Config) -> Result<(), Error> {
         iptables::update(config, Mode::Remove).map(drop),
         firewalld::close(config, &mut socket),
         remove_vxlan(config, &mut socket),
+        proxy_table(config).delete(&mut socket),
         Table::new(Family::Bridge, &config.table).delete(&mut socket),
         Table::new(Family::Inet, &config.table).delete(&mut socket),
     ];
@@ -382,6 +421,10 @@ fn remove_vxlan(config: &Config, socket: &mut Socket) -> Result<(), Error> {
 
 fn vxlan_table(config: &Config) -> Table {
     Table::new(Family::Inet, &config.vxlan_device())
+}
+
+fn proxy_table(config: &Config) -> Table {
+    Table::new(Family::Inet, &format!("{}-proxy", config.table))
 }
 
 pub(crate) fn open_socket() -> Result<Socket, Error> {

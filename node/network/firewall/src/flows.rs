@@ -16,26 +16,36 @@ use crate::kernel::conntrack::{self, Flow};
 use crate::rules::{host_addresses, is_local};
 use crate::{Error, LocalFacts, marks};
 
-/// Forgets the connections that came to this host's containers through the host with the pool address `entry`. Call it
-/// before taking a floating address from that host. `pool` is the container pool.
+/// Forgets the UDP flows that came to this host's containers through the host with the pool address `entry`. Call it
+/// on taking a floating address from that host. `pool` is the container pool.
 ///
 /// Their next packets come straight from the clients. The kernel would tell those apart from the old entries by
-/// changing the source port, and the containers would answer with resets.
+/// changing the source port, and the containers would see new clients.
 ///
 /// # Errors
 /// If the kernel refuses.
 pub fn forget_flows_from(pool: Ipv4Net, entry: Ipv4Addr) -> Result<(), Error> {
     let mark = marks::wrapped_with(pool, entry);
-    delete(&mut open_socket()?, |flow| flow.mark == mark && flow.server == flow.target)
+    delete(&mut open_socket()?, |flow| is_udp(flow) && flow.mark == mark && flow.server == flow.target)
 }
 
-/// Forgets the connections that entered this host at a floating address. Call it on releasing the address: those that
-/// lead to this host's containers come back through the next owner.
+/// Prepares the connections that entered this host at a floating address for entering elsewhere. Call it on releasing
+/// the address.
+///
+/// UDP flows to this host's containers are forgotten, because they come back through the next owner. TCP entries stay
+/// for the replies that are on their way. They stop checking sequence numbers, because the address may return.
 ///
 /// # Errors
 /// If the kernel refuses.
-pub fn forget_flows_to(floating: IpAddr) -> Result<(), Error> {
-    delete(&mut open_socket()?, |flow| flow.target == floating && flow.mark == marks::FROM_OUTSIDE)
+pub fn release_flows_to(floating: IpAddr) -> Result<(), Error> {
+    let mut socket = open_socket()?;
+    delete(&mut socket, |flow| is_udp(flow) && flow.target == floating && flow.mark == marks::FROM_OUTSIDE)?;
+    conntrack::loosen_flows(&mut socket, |flow| flow.protocol == libc::IPPROTO_TCP && flow.target == floating)
+        .map_err(Error::io("change tracked connections"))
+}
+
+const fn is_udp(flow: &Flow) -> bool {
+    flow.protocol == libc::IPPROTO_UDP
 }
 
 fn delete(socket: &mut Socket, is_stale: impl Fn(&Flow) -> bool) -> Result<(), Error> {

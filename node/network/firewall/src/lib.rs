@@ -4,7 +4,8 @@
 //! its container's address. `flows` deletes stale tracked connections. `iptables` and `firewalld` make the host's other
 //! firewalls accept dunlin's traffic. [`Firewall`] drives these modules, and [`diagnose()`] reports what still blocks
 //! traffic. `bridges` sends the frames of dunlin's bridges through the rules, and `engine_rules` watches the engine's
-//! own rules. `vxlan` keeps the device through which cluster ports reach other hosts.
+//! own rules. `vxlan` keeps the device through which cluster ports reach other hosts, and `reroute` keeps connections
+//! that change their entry host.
 //!
 //! All calls block, and act in the network namespace of the calling thread. The rules outlive the process.
 
@@ -21,6 +22,7 @@ mod kernel;
 pub mod marks;
 mod ports;
 mod program;
+mod reroute;
 mod rules;
 mod sysctl;
 mod table;
@@ -34,6 +36,6 @@ pub use diagnose::{Culprit, Finding, Traffic, diagnose, diagnose_port};
 pub use engine_rules::EngineRules;
 pub use error::Error;
 pub use firewall::{Firewall, Repair, check_prerequisites, remove};
-pub use flows::{forget_flows_from, forget_flows_to};
+pub use flows::{forget_flows_from, release_flows_to};
 pub use rules::ingress::LocalFacts;
 pub use sysctl::Sysctl;

@@ -28,3 +28,7 @@ pub const FORWARDED_DSCP: u8 = 7;
 pub(crate) fn wrapped_with(pool: Ipv4Net, host: Ipv4Addr) -> u32 {
     WRAPPED | (host.to_bits() & pool.hostmask().to_bits()) >> 8 & HOST_MASK
 }
+
+pub(crate) const fn is_wrapped(mark: u32) -> bool {
+    mark & WRAPPED_MASK == WRAPPED
+}

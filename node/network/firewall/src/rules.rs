@@ -74,6 +74,8 @@ pub(crate) struct Features {
     pub(crate) has_timeouts: bool,
     /// True if it accepts [`ingress::socket_match`].
     pub(crate) has_socket_match: bool,
+    /// True if it accepts [`ingress::packet_log`].
+    pub(crate) has_packet_log: bool,
 }
 
 /// The contents of the `inet` table for a plan.

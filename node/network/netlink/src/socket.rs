@@ -1,7 +1,7 @@
 //! The socket, and the framing of its messages.
 
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 
 use nix::errno::Errno;
 use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, sockopt};
@@ -13,6 +13,7 @@ use crate::attributes::{Body, bytes_at};
 const HEADER: usize = 16;
 /// The kernel puts at most 32 KiB of a dump into one datagram. A single message can be larger.
 const MAX_DATAGRAM: usize = 64 * 1024;
+const MAX_BATCH: usize = 1024;
 const ANSWER_TIMEOUT: TimeVal = TimeVal::new(10, 0);
 
 /// Flag of a request: create the object if it does not exist.
@@ -103,6 +104,17 @@ impl Socket {
         }
     }
 
+    /// Calls `visit` with the body of each waiting notification. A flood ends the call after 1,024 datagrams.
+    pub fn receive_notifications(&mut self, mut visit: impl FnMut(&[u8])) {
+        for _ in 0..MAX_BATCH {
+            match socket::recv(self.descriptor.as_raw_fd(), &mut self.buffer, MsgFlags::MSG_DONTWAIT) {
+                Ok(length) => messages(&self.buffer[..length]).for_each(|message| visit(message.body)),
+                Err(Errno::ENOBUFS) => {}
+                Err(_) => return,
+            }
+        }
+    }
+
     /// Discards all waiting notifications. Returns true if there were any, or if some were lost.
     pub fn discard_notifications(&mut self) -> bool {
         let mut has_any = false;
@@ -112,6 +124,12 @@ impl Socket {
             has_any = true;
         }
         has_any
+    }
+}
+
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.descriptor.as_fd()
     }
 }
 

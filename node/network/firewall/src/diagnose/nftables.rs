@@ -8,14 +8,15 @@ use super::walk::{Action, Chain, Condition, Field, ForeignTable, Hook, Rule};
 use crate::Error;
 use crate::program::Program;
 
-/// Reads the tables that see IPv4 packets. Skips dunlin's own table, and the `known` tables that `iptables` has listed.
+/// Reads the tables that see IPv4 packets. Skips dunlin's own tables, and the `known` tables that `iptables` has listed.
 pub(super) fn read(own_table: Option<&str>, known: &[ForeignTable]) -> Result<Vec<ForeignTable>, Error> {
     let nft = Program::nft()?;
     let mut tables = Vec::new();
     for line in nft.run(&["list", "tables"], "")?.lines() {
         let ["table", family @ ("ip" | "inet"), name] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
         let is_known = family == "ip" && known.iter().any(|table| table.name == format!("iptables {name}"));
-        if is_known || Some(name) == own_table || !name.chars().all(|c| crate::config::is_plain(c) || c == '.') {
+        let is_own = own_table.is_some_and(|own| name.starts_with(own));
+        if is_known || is_own || !name.chars().all(|c| crate::config::is_plain(c) || c == '.') {
             continue;
         }
         // A table that was deleted in the meantime counts as empty.

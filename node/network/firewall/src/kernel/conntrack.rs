@@ -1,11 +1,12 @@
-//! Lists and deletes entries of the kernel's connection tracking.
+//! Lists, changes and deletes entries of the kernel's connection tracking.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
-use dunlin_netlink::{Attributes, Body, Socket};
+use dunlin_netlink::{Attributes, Body, CREATE, EXCLUSIVE, Socket};
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8;
+const NEW: u16 = SUBSYSTEM;
 const GET: u16 = SUBSYSTEM | 1;
 const DELETE: u16 = SUBSYSTEM | 2;
 const HEADER_LENGTH: usize = 4;
@@ -14,8 +15,11 @@ const HEADER_LENGTH: usize = 4;
 const ORIGINAL_TUPLE: u16 = 1;
 const REPLY_TUPLE: u16 = 2;
 const STATUS: u16 = 3;
+const PROTOCOL_INFO: u16 = 4;
+const TIMEOUT: u16 = 7;
 const MARK: u16 = 8;
 const ID: u16 = 12;
+const DESTINATION_NAT: u16 = 13;
 const ZONE: u16 = 18;
 // Attributes of a tuple.
 const ADDRESSES: u16 = 1;
@@ -29,8 +33,21 @@ const DESTINATION_V6: u16 = 4;
 const PROTOCOL: u16 = 1;
 const SOURCE_PORT: u16 = 2;
 const DESTINATION_PORT: u16 = 3;
-/// The bit of `STATUS` that the first reply sets.
+// Attributes nested in `PROTOCOL_INFO`.
+const TCP: u16 = 1;
+const TCP_STATE: u16 = 1;
+const TCP_ORIGINAL_FLAGS: u16 = 4;
+const TCP_REPLY_FLAGS: u16 = 5;
+// Attributes nested in `DESTINATION_NAT`.
+const NAT_ADDRESS: u16 = 1;
+const NAT_PORTS: u16 = 3;
+const NAT_PORT: u16 = 1;
+// Bits of `STATUS`.
 const SEEN_REPLY: u32 = 2;
+const ASSURED: u32 = 4;
+const CONFIRMED: u32 = 8;
+/// The flags and the mask that turn off the check of sequence numbers.
+const BE_LIBERAL: [u8; 2] = [8, 8];
 
 /// A tracked connection.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +56,8 @@ pub(crate) struct Flow<Address = IpAddr> {
     pub(crate) protocol: i32,
     /// The sender of the first packet.
     pub(crate) client: Address,
+    /// The port that the client sends from; none for ICMP.
+    pub(crate) client_port: Option<u16>,
     /// The address that the client sends to.
     pub(crate) target: Address,
     /// The port that the client sends to; none for ICMP.
@@ -55,28 +74,68 @@ pub(crate) struct Flow<Address = IpAddr> {
 impl Flow {
     /// This connection, if it uses IPv4.
     pub(crate) const fn to_ipv4(self) -> Option<Flow<Ipv4Addr>> {
-        let Self { protocol, client, target, port, server, server_port, mark, is_answered } = self;
+        let Self { protocol, client, client_port, target, port, server, server_port, mark, is_answered } = self;
         let (IpAddr::V4(client), IpAddr::V4(target), IpAddr::V4(server)) = (client, target, server) else {
             return None;
         };
-        Some(Flow { protocol, client, target, port, server, server_port, mark, is_answered })
+        Some(Flow { protocol, client, client_port, target, port, server, server_port, mark, is_answered })
     }
+}
+
+/// The way on which a client's packets reach this host.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Path {
+    /// The destination that they arrive with.
+    pub(crate) target: SocketAddrV4,
+    pub(crate) mark: u32,
 }
 
 /// Deletes the entries that `is_stale` selects.
 pub(crate) fn delete_flows(socket: &mut Socket, is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
-    let requests = socket.list(GET, &Body::new(&[0; HEADER_LENGTH]), |body| {
-        let entry = Attributes::after(HEADER_LENGTH, body);
-        if is_stale(&parse(entry)?) { delete_request(*body.first()?, entry) } else { None }
-    })?;
-    for request in requests {
-        match socket.request(DELETE, 0, &request) {
-            // An entry may expire between the dump and the request.
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+    for request in list(socket, |flow, _, request| is_stale(flow).then(request)?)? {
+        change(socket, DELETE, 0, &request)?;
     }
     Ok(())
+}
+
+/// Makes the TCP entries that `is_selected` selects accept any sequence number.
+pub(crate) fn loosen_flows(socket: &mut Socket, is_selected: impl Fn(&Flow) -> bool) -> io::Result<()> {
+    for request in list(socket, |flow, _, request| is_selected(flow).then(request)?)? {
+        change(socket, NEW, 0, &request.with_nested(PROTOCOL_INFO, &liberal_tcp(Body::default())))?;
+    }
+    Ok(())
+}
+
+/// Replaces each TCP entry for which `find_path` returns a path. The new entry has the same client and server.
+pub(crate) fn replace_flows(socket: &mut Socket, find_path: impl Fn(&Flow) -> Option<Path>) -> io::Result<()> {
+    let requests = list(socket, |flow, entry, request| {
+        let creation = create_request(&flow.to_ipv4()?, entry, find_path(flow)?)?;
+        Some((request()?, creation))
+    })?;
+    for (deletion, creation) in requests {
+        change(socket, DELETE, 0, &deletion)?;
+        change(socket, NEW, CREATE | EXCLUSIVE, &creation)?;
+    }
+    Ok(())
+}
+
+/// Collects the results of `select` for all entries. Its last argument builds a request that names the entry.
+fn list<T>(
+    socket: &mut Socket,
+    select: impl Fn(&Flow, Attributes<'_>, &dyn Fn() -> Option<Body>) -> Option<T>,
+) -> io::Result<Vec<T>> {
+    socket.list(GET, &Body::new(&[0; HEADER_LENGTH]), |body| {
+        let entry = Attributes::after(HEADER_LENGTH, body);
+        select(&parse(entry)?, entry, &|| name_entry(*body.first()?, entry))
+    })
+}
+
+fn change(socket: &mut Socket, kind: u16, flags: u16, request: &Body) -> io::Result<()> {
+    match socket.request(kind, flags, request) {
+        // Since the dump, an entry may have expired, or a packet may have created one.
+        Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 fn parse(entry: Attributes<'_>) -> Option<Flow> {
@@ -88,6 +147,7 @@ fn parse(entry: Attributes<'_>) -> Option<Flow> {
     Some(Flow {
         protocol: u8::from_be_bytes(transport.bytes(PROTOCOL)?).into(),
         client: source(addresses)?,
+        client_port: transport.bytes(SOURCE_PORT).map(u16::from_be_bytes),
         target: addresses.address(DESTINATION).or_else(|| addresses.address(DESTINATION_V6))?,
         port: transport.bytes(DESTINATION_PORT).map(u16::from_be_bytes),
         server: source(reply.get(ADDRESSES)?)?,
@@ -97,8 +157,8 @@ fn parse(entry: Attributes<'_>) -> Option<Flow> {
     })
 }
 
-/// Builds the request that deletes this entry. The request must include a tuple, or the kernel deletes all entries.
-fn delete_request(family: u8, entry: Attributes<'_>) -> Option<Body> {
+/// Builds a request that names this entry. A deletion without a tuple would delete all entries.
+fn name_entry(family: u8, entry: Attributes<'_>) -> Option<Body> {
     let mut request =
         Body::new(&[family, 0, 0, 0]).with_nested(ORIGINAL_TUPLE, &Body::new(entry.get(ORIGINAL_TUPLE)?.0));
     for kind in [ID, ZONE] {
@@ -107,4 +167,39 @@ fn delete_request(family: u8, entry: Attributes<'_>) -> Option<Body> {
         }
     }
     Some(request)
+}
+
+/// Builds the request that creates an entry in the state of `old`, for packets that arrive on `path`.
+fn create_request(flow: &Flow<Ipv4Addr>, old: Attributes<'_>, path: Path) -> Option<Body> {
+    let client = SocketAddrV4::new(flow.client, flow.client_port?);
+    let server = SocketAddrV4::new(flow.server, flow.server_port?);
+    let status = u32::from_be_bytes(old.bytes(STATUS)?) & (SEEN_REPLY | ASSURED | CONFIRMED);
+    let state = Body::default().with(TCP_STATE, old.get(PROTOCOL_INFO)?.get(TCP)?.get(TCP_STATE)?.0);
+    let request = Body::new(&[libc::AF_INET as u8, 0, 0, 0])
+        .with_nested(ORIGINAL_TUPLE, &tcp_tuple(client, path.target))
+        .with_nested(REPLY_TUPLE, &tcp_tuple(path.target, client))
+        .with(STATUS, &status.to_be_bytes())
+        .with(TIMEOUT, old.get(TIMEOUT)?.0)
+        .with(MARK, &path.mark.to_be_bytes())
+        .with_nested(PROTOCOL_INFO, &liberal_tcp(state));
+    if path.target == server {
+        return Some(request);
+    }
+    let port = Body::default().with(NAT_PORT, &server.port().to_be_bytes());
+    let translation = Body::default().with(NAT_ADDRESS, &server.ip().octets()).with_nested(NAT_PORTS, &port);
+    Some(request.with_nested(DESTINATION_NAT, &translation))
+}
+
+fn tcp_tuple(from: SocketAddrV4, to: SocketAddrV4) -> Body {
+    let addresses = Body::default().with(SOURCE, &from.ip().octets()).with(DESTINATION, &to.ip().octets());
+    let transport = Body::default()
+        .with(PROTOCOL, &[libc::IPPROTO_TCP as u8])
+        .with(SOURCE_PORT, &from.port().to_be_bytes())
+        .with(DESTINATION_PORT, &to.port().to_be_bytes());
+    Body::default().with_nested(ADDRESSES, &addresses).with_nested(TRANSPORT, &transport)
+}
+
+/// The value of `PROTOCOL_INFO` for an entry that has not seen all packets of its connection.
+fn liberal_tcp(state: Body) -> Body {
+    Body::default().with_nested(TCP, &state.with(TCP_ORIGINAL_FLAGS, &BE_LIBERAL).with(TCP_REPLY_FLAGS, &BE_LIBERAL))
 }

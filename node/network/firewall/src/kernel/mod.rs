@@ -2,4 +2,5 @@
 
 pub(crate) mod conntrack;
 pub(crate) mod nftables;
+pub(crate) mod packet_log;
 pub(crate) mod route;

@@ -6,12 +6,13 @@ use std::net::IpAddr;
 use dunlin_gossip::model::{Port, ServiceKey, is_public};
 use dunlin_network::{OpenPort, VXLAN_PORT};
 
-use super::{ADDRESS_SET, Builder, HEADERS_LENGTH};
+use super::{ADDRESS_SET, Builder, FILTER_INPUT, HEADERS_LENGTH};
 use crate::Config;
 use crate::config::is_plain;
 use crate::marks::{
     self, CLUSTER_PORT, CLUSTER_PORT_MASK, FORWARDED_DSCP, FROM_OUTSIDE, HOST_MASK, WRAPPED, WRAPPED_MASK,
 };
+use crate::reroute::LOG_GROUP;
 use crate::table::Contents;
 
 /// The length of the outer IPv4, UDP and VXLAN headers.
@@ -54,6 +55,25 @@ pub(crate) fn vxlan_guard(config: &Config) -> Contents {
     contents
 }
 
+/// A table that refuses clients who address the proxy's ports themselves. `None` if the proxy has no port.
+///
+/// It is a table of its own, because an agent of release 0.2.0 replaces the main table and leaves the proxy running.
+pub(crate) fn proxy_guard(facts: &LocalFacts) -> Option<Contents> {
+    let ports = facts.proxy_ports.iter().map(|((port, _), number)| format!("{} . {number}", port.protocol.as_str()));
+    let guard = rules!["ct status dnat accept", "ct state new meta l4proto . th dport @ports reject"];
+    let mut contents = Contents::default();
+    contents.add_set("ports", "type inet_proto . inet_service", ports);
+    contents.add_base_chain("input", FILTER_INPUT, guard);
+    (!facts.proxy_ports.is_empty()).then_some(contents)
+}
+
+/// A table with nothing but a rule that logs packets. Not every kernel has that.
+pub(crate) fn packet_log() -> Contents {
+    let mut contents = Contents::default();
+    contents.add_base_chain("postrouting", AFTER_NAT, rules!["log group {LOG_GROUP}"]);
+    contents
+}
+
 /// A table with nothing but a rule that looks for a socket. Not every kernel has that.
 pub(crate) fn socket_match() -> Contents {
     let mut contents = Contents::default();
@@ -79,6 +99,9 @@ impl Builder<'_> {
         self.add_steering();
         if !self.plan.ingress.vxlan_peers.is_empty() {
             self.add_wrapping();
+            if self.features.has_packet_log {
+                self.add_rerouting();
+            }
         }
     }
 
@@ -87,7 +110,6 @@ impl Builder<'_> {
     fn add_ports(&mut self) {
         let mut by_address = [Vec::new(), Vec::new()];
         let mut for_containers = Vec::new();
-        let mut proxy_ports = Vec::new();
         let mut previous: Option<(Port, usize)> = None;
         for open in &self.plan.ingress.ports {
             let position = previous.filter(|(port, _)| *port == open.port).map_or(0, |(_, position)| position + 1);
@@ -96,8 +118,8 @@ impl Builder<'_> {
             let key = format!("{protocol} . {}", open.port.number);
             let to_replica = format!("port_{protocol}_{}_{position}", open.port.number);
             let to_proxy = format!("proxy_{protocol}_{}_{position}", open.port.number);
-            let proxy_port = self.facts.proxy_port(open);
-            let redirect = proxy_port.map(|port| format!("meta l4proto {protocol} redirect to :{port}"));
+            let redirect =
+                self.facts.proxy_port(open).map(|port| format!("meta l4proto {protocol} redirect to :{port}"));
             self.contents.add_chain(&to_replica, mark_and_translate(choose_replica(open)));
             self.contents.add_chain(&to_proxy, mark_and_translate(redirect));
             for address in &open.addresses {
@@ -105,13 +127,11 @@ impl Builder<'_> {
                 by_address[usize::from(address.is_ipv6())].push(format!("{address} . {key} : goto {chain}"));
             }
             for_containers.extend(open.is_open_to_containers.then(|| format!("{key} : goto {to_replica}")));
-            proxy_ports.extend(proxy_port.map(|port| format!("{protocol} . {port}")));
         }
         let [ipv4, ipv6] = by_address;
         self.contents.add_set("ports", "type ipv4_addr . inet_proto . inet_service : verdict", ipv4);
         self.contents.add_set("ports6", "type ipv6_addr . inet_proto . inet_service : verdict", ipv6);
         self.contents.add_set("ports_for_containers", "type inet_proto . inet_service : verdict", for_containers);
-        self.contents.add_set("proxy_ports", "type inet_proto . inet_service", proxy_ports);
     }
 
     fn add_translation(&mut self) {
@@ -138,6 +158,7 @@ impl Builder<'_> {
             "th dport 53 ip daddr @hosts return",
             "th dport 53 ip daddr @own_dns ip saddr @nodes ip dscp != {FORWARDED_DSCP} return",
             "th dport 53 ip6 daddr @own_dns6 ip6 saddr @nodes6 ip6 dscp != {FORWARDED_DSCP} return",
+            "th dport 53 ip daddr @own_dns iifname {bridges} return",
             "th dport 53 ip daddr @own_dns iifname @engine_bridges return",
         ];
         // The plan learns of another program's listener a second later, and never while the agent is away.
@@ -199,7 +220,6 @@ impl Builder<'_> {
         let input = rules![
             "iifname {vxlan} ct state != {{ established, related }} drop",
             "ct state new jump check_cluster_port",
-            "ct state new meta l4proto . th dport @proxy_ports goto refuse",
         ];
         let output = rules!["{is_own_packet} accept", "{is_cluster_port} accept"];
         self.contents.add_chain("check_cluster_port", check);
@@ -259,6 +279,23 @@ impl Builder<'_> {
         self.contents.prepend("forward", clamp);
         self.contents.prepend("input", rules!["{arriving} accept"]);
         self.contents.prepend("postrouting", rules!["oifname {vxlan} accept"]);
+    }
+
+    /// Passes the packets of connections that have changed their entry host to [`crate::reroute`].
+    fn add_rerouting(&mut self) {
+        let bridges = &self.bridges;
+        let pool = self.plan.pools.containers;
+        let is_mid_stream = "ct state new tcp flags & syn == 0";
+        let is_from_outside = format!("{} ct mark != {CLUSTER_PORT:#x}", is_marked("ct"));
+        let restore = "tcp sport set ct original proto-src tcp dport set ct original proto-dst \
+                       ip daddr set ct original ip daddr meta mark set ct mark";
+        // No rule translates the source of such a packet, so the kernel did that to avoid an existing entry.
+        let log = format!("log group {LOG_GROUP} snaplen 64");
+        let reroute = rules!["{is_mid_stream} {is_from_outside} oifname {bridges} ct status snat {restore} {log} drop"];
+        self.contents.add_base_chain("reroute", AFTER_NAT, reroute);
+        // While an entry is being replaced, the container's packet would be masqueraded and get a reset.
+        let is_reply = format!("iifname {bridges} ip daddr != {pool} ip saddr . meta l4proto . th sport @targets");
+        self.contents.prepend("forward", rules!["{is_mid_stream} {is_reply} drop"]);
     }
 }
 

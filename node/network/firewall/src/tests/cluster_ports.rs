@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, TcpListener, TcpStream};
 
 use dunlin_gossip::model::{Port, Protocol, ServiceKey};
 use dunlin_network::{OpenPort, VXLAN_PORT};
 use dunlin_test_host::wait;
 
 use super::lab::{Lab, VXLAN_ID, ip};
-use super::namespace::{Namespace, PATIENCE, SILENCE, exchange_udp, is_reset, receive};
+use super::namespace::{Connection, Namespace, PATIENCE, SILENCE, exchange_udp, is_reset, receive};
 use crate::{LocalFacts, Repair};
 
 const HOST: &str = "192.0.2.1";
@@ -174,9 +174,9 @@ fn udp_flow_moves_when_its_backend_leaves_and_tcp_stays_until_the_container_ends
     assert!(is_reset(&connection.client));
 }
 
-#[test]
-fn connections_follow_a_floating_address_to_another_host() {
-    let (mut lab, near, far) = lab!(with_containers());
+/// Puts both hosts on the client's LAN, gives host 1 the floating address, and opens connections to a replica on each
+/// host.
+fn connect_to_floating(lab: &mut Lab, containers: [&Namespace; 2]) -> Vec<Connection> {
     lab.lan.run(&format!(
         "ip link add eth1 type veth peer name eth0 netns {}; ip link set eth1 up
          echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter",
@@ -185,20 +185,73 @@ fn connections_follow_a_floating_address_to_another_host() {
     lab.two.net.run("ip address add 192.0.2.2/24 dev eth0; ip link set eth0 up");
     lab.one.net.run("ip address add 192.0.2.50/32 dev eth0");
     lab.edit(|plan| plan.ingress.floating.extend([IpAddr::from(ip(FLOATING))]));
-    publish(&mut lab, Protocol::Tcp, 80, &[FLOATING], &[NEAR, FAR]);
-    let servers = [near.listen(8000), far.listen(8000)];
-    let connections: Vec<_> = (0..40).map(|_| lab.lan.open_any("192.0.2.50:80", &servers)).collect();
-    let reached: BTreeSet<_> = connections.iter().map(|it| it.server.local_addr().expect("an address")).collect();
-    assert_eq!(reached.len(), 2, "both replicas get clients");
+    publish(lab, Protocol::Tcp, 80, &[FLOATING, HOST], &[NEAR, FAR]);
+    let servers = containers.map(|container| container.listen(8000));
+    let mut connections = Vec::new();
+    // The kernel would use one port for both addresses now and then, and the entry host would have to change it.
+    for (target, ports) in [("192.0.2.50:80", "40000 49999"), ("192.0.2.1:80", "50000 59999")] {
+        lab.lan.run(&format!("echo {ports} > /proc/sys/net/ipv4/ip_local_port_range"));
+        connections.extend((0..40).map(|_| lab.lan.open_any(target, &servers)));
+    }
+    let reached: BTreeSet<_> =
+        connections.iter().map(|it| (it.client.peer_addr().ok(), it.server.local_addr().ok())).collect();
+    assert_eq!(reached.len(), 4, "both replicas get clients through both addresses");
+    connections
+}
 
-    lab.one.net.run("ip address del 192.0.2.50/32 dev eth0");
-    lab.one.net.enter(|| crate::forget_flows_to(ip(FLOATING).into())).expect("the releaser forgets");
-    let pool = lab.two.plan.pools.containers;
-    lab.two.net.enter(|| crate::forget_flows_from(pool, ip("10.200.1.1"))).expect("the taker forgets");
-    lab.two.net.run("ip address add 192.0.2.50/32 dev eth0");
-    lab.lan.run("ip route add 192.0.2.50 dev eth1 src 192.0.2.9");
-    for connection in &connections {
-        connection.exchange().expect("the connection goes on");
+/// Moves the floating address to the host with this number.
+fn move_floating(lab: &Lab, number: u8) {
+    let (old, new) = if number == 1 { (&lab.two, &lab.one) } else { (&lab.one, &lab.two) };
+    let entry = old.plan.address.expect("a pool address");
+    new.net.run("ip address add 192.0.2.50/32 dev eth0");
+    new.net.enter(|| crate::forget_flows_from(new.plan.pools.containers, entry)).expect("the taker forgets");
+    lab.lan.run(&format!("ip route replace 192.0.2.50 dev eth{} src 192.0.2.9", number - 1));
+    old.net.run("ip address del 192.0.2.50/32 dev eth0");
+    old.net.enter(|| crate::release_flows_to(ip(FLOATING).into())).expect("the old owner releases");
+}
+
+/// Sends `size` bytes from one end of each connection to the other.
+fn transfer<'a>(ends: impl Iterator<Item = (&'a TcpStream, &'a TcpStream)>, size: usize) {
+    std::thread::scope(|scope| {
+        for (mut from, mut to) in ends {
+            from.set_write_timeout(Some(PATIENCE)).expect("a stream");
+            scope.spawn(move || from.write_all(&vec![7; size]).expect("the bytes are sent"));
+            scope.spawn(move || to.read_exact(&mut vec![0; size]).expect("the bytes arrive"));
+        }
+    });
+}
+
+#[test]
+fn connections_follow_a_floating_address_there_and_back_whichever_end_speaks_first() {
+    for is_server_first in [false, true] {
+        let (mut lab, near, far) = lab!(with_containers());
+        let connections = connect_to_floating(&mut lab, [&near, &far]);
+        for owner in [2, 1, 2] {
+            move_floating(&lab, owner);
+            for is_reply in [is_server_first, !is_server_first] {
+                let ends = connections.iter().map(|it| (&it.client, &it.server));
+                // More than a window, so that an entry which misses these bytes falls out of step.
+                transfer(
+                    ends.map(|(client, server)| if is_reply { (server, client) } else { (client, server) }),
+                    1 << 18,
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn udp_client_keeps_its_port_when_a_floating_address_moves() {
+    let (mut lab, near, far) = lab!(with_containers());
+    connect_to_floating(&mut lab, [&near, &far]);
+    for (container, address, owner) in [(&near, NEAR, 2), (&far, FAR, 1)] {
+        publish(&mut lab, Protocol::Udp, 80, &[FLOATING], &[address]);
+        let server = container.bind_udp("0.0.0.0:8000");
+        let client = lab.lan.connect_udp("192.0.2.50:80");
+        exchange_udp(&client, &server);
+        move_floating(&lab, owner);
+        client.send(b"x").expect("a datagram");
+        assert_eq!(receive(&server, PATIENCE).ok(), client.local_addr().ok());
     }
 }
 
@@ -219,6 +272,12 @@ fn localhost_and_ipv6_are_redirected_to_the_proxy_which_nobody_reaches_directly(
     lab.lan.open("[fd00::1]:80", &proxy);
     assert!(lab.lan.is_refused("192.0.2.1:40000"));
     assert!(lab.lan.is_refused("[fd00::1]:40000"));
+    assert_eq!(lab.one.diagnose(), []);
+    lab.one.net.run("nft delete table inet dunlin-1a2b");
+    assert!(lab.lan.is_refused("192.0.2.1:40000"), "an agent of 0.2.0 replaces only the main table");
+    lab.one.firewall.set_local_facts(LocalFacts::default());
+    lab.apply();
+    assert!(!lab.one.net.run("nft list tables").contains("proxy"));
 }
 
 #[test]
@@ -231,6 +290,7 @@ fn published_port_53_serves_the_lan_while_nodes_and_containers_reach_dunlins_dns
     assert_eq!(exchange_udp(&lab.lan.connect_udp("192.0.2.1:53"), &far.bind_udp("0.0.0.0:8000")), ip(CLIENT));
     exchange_udp(&lab.one.net.connect_udp("192.0.2.1:53"), &own);
     exchange_udp(&near.connect_udp("10.200.1.1:53"), &in_pool);
+    exchange_udp(&near.connect_udp("192.0.2.1:53"), &own);
     lab.edit(|plan| plan.ingress.node_addresses.extend([IpAddr::from(ip(CLIENT))]));
     lab.apply();
     exchange_udp(&lab.lan.connect_udp("192.0.2.1:53"), &own);

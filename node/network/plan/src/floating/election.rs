@@ -44,9 +44,9 @@ pub enum Input {
 pub enum Effect {
     /// Put the address on the interface for [`LIFETIME`], or renew it.
     Hold,
-    /// Remove the address, delete the tracked connections to it, and stop a hook that still runs.
+    /// Remove the address, release the tracked connections to it, and stop a hook that still runs.
     Release,
-    /// Delete the tracked connections that entered at the host with this pool address.
+    /// Delete the tracked UDP flows that entered at the host with this pool address.
     ForgetFlowsFrom(Ipv4Addr),
     /// Ask who has an address.
     Ask {

@@ -138,7 +138,7 @@ impl Wire {
     }
 
     pub(super) fn begin_owning(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        // Connections that entered at the old owner would collide with their own packets, which now enter here.
+        // UDP flows that entered at the old owner would collide with their own packets, which now enter here.
         let old_owner = self.holder.take().and_then(|holder| holder.station?.pool_address);
         out.extend(old_owner.map(Effect::ForgetFlowsFrom));
         self.burst = BURST;
