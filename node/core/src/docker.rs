@@ -7,7 +7,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, DockerView, Mount, MountSource, Service, ServiceKey, Workload};
+use dunlin_gossip::model::{
+    AllocId, Allocation, DockerView, Mount, MountSource, Service, ServiceKey, ServiceSpec, Workload,
+};
 use dunlin_network::{NetworkMap, Replica};
 
 use crate::engine::Node;
@@ -23,6 +25,13 @@ pub const EXPOSE_LABEL: &str = "dunlin.expose";
 pub fn is_engine_socket(mount: &Mount) -> bool {
     let MountSource::Host(host) = &mount.source else { return false };
     matches!(host.path.rsplit('/').next(), Some("docker.sock" | "podman.sock"))
+}
+
+/// True if a service has the labels or the variable by which a reverse proxy finds it.
+#[must_use]
+pub fn has_routes(spec: &ServiceSpec) -> bool {
+    spec.labels.keys().any(|label| label.to_ascii_lowercase().starts_with("traefik.") || label.starts_with("caddy"))
+        || spec.environment.keys().any(|name| name.starts_with("VIRTUAL_HOST"))
 }
 
 /// A well-known user of the engine's socket.

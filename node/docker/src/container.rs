@@ -32,8 +32,14 @@ pub(crate) fn network_id(name: &NetworkName) -> String {
 
 impl Container {
     pub(crate) fn new(run: &Arc<Run>, details: Arc<Details>, scope: Option<&BTreeSet<NetworkName>>) -> Self {
-        let networks = run.service.networks.keys().filter(|name| scope.is_none_or(|scope| scope.contains(*name)));
-        Self { run: Arc::clone(run), details, networks: networks.cloned().collect() }
+        let own = run.service.networks.keys();
+        let networks = match scope {
+            // Proxies read an address only from a network that they are in.
+            Some(scope) if run.service.is_host_site => scope.iter().cloned().collect(),
+            Some(scope) => own.filter(|name| scope.contains(*name)).cloned().collect(),
+            None => own.cloned().collect(),
+        };
+        Self { run: Arc::clone(run), details, networks }
     }
 
     /// Its name, without Docker's leading slash.

@@ -102,7 +102,10 @@ impl Inventory {
         let mut catalogs = BTreeMap::new();
         for (client, scope) in listing.scopes.iter().filter(|_| self.was_complete) {
             let scope = scope.as_ref();
-            let seen = listing.runs.iter().filter(|run| sees(client, scope, &run.service.key, &run.service.networks));
+            let seen = listing
+                .runs
+                .iter()
+                .filter(|run| run.service.is_host_site || sees(client, scope, &run.service.key, &run.service.networks));
             let containers = seen.filter_map(|run| Some(Container::new(run, self.find_details(run, listing)?, scope)));
             catalogs.insert(client.clone(), Catalog::new(client.clone(), containers));
         }

@@ -7,7 +7,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use dunlin_core::docker::{Client, Deployed, DeployedReplica, EXPOSE_LABEL, Program};
+use dunlin_core::docker::{Client, Deployed, DeployedReplica, EXPOSE_LABEL, Program, has_routes};
 use dunlin_core::images::as_written;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, EndpointMode, NetworkName, Phase, PublishedPort, ServiceKey, Slot};
@@ -30,6 +30,8 @@ pub(crate) struct Service {
     /// The ports of `ports` and `expose`, as in `80/tcp`.
     pub(crate) exposed: BTreeSet<String>,
     pub(crate) networks: BTreeMap<NetworkName, Membership>,
+    /// True if it is on its host's network and has a proxy's labels.
+    pub(crate) is_host_site: bool,
 }
 
 /// Docker's word for the readiness of a container. Proxies send requests only to a healthy one.
@@ -95,9 +97,10 @@ impl Listing {
         }
         let mut runs = Vec::new();
         for deployed in all {
-            let is_seen = scopes
-                .iter()
-                .any(|(client, scope)| sees(client, scope.as_ref(), deployed.key, &deployed.network.networks));
+            let is_seen = is_host_site(deployed)
+                || scopes
+                    .iter()
+                    .any(|(client, scope)| sees(client, scope.as_ref(), deployed.key, &deployed.network.networks));
             let Some(service) = is_seen.then(|| describe(deployed)).flatten().map(Arc::new) else { continue };
             for replica in &deployed.replicas {
                 let Some(health) = judge_health(replica) else { continue };
@@ -130,6 +133,12 @@ pub(crate) fn sees(
     client.service == *service || scope.is_none_or(|scope| networks.keys().any(|name| scope.contains(name)))
 }
 
+/// True for a site on its host's network. It can join no network of a proxy, so every client sees it.
+fn is_host_site(deployed: &Deployed<'_>) -> bool {
+    let spec = &deployed.service.spec;
+    spec.workload.is_on_host_network() && has_routes(spec)
+}
+
 /// The networks of a client. A socket proxy also gets those of the reverse proxies that can reach it.
 fn list_networks(client: &ServiceKey, all: &[Deployed<'_>]) -> BTreeSet<NetworkName> {
     let program = |deployed: &Deployed<'_>| Program::of(&deployed.service.spec.workload);
@@ -159,6 +168,7 @@ fn describe(deployed: &Deployed<'_>) -> Option<Service> {
         environment: public.map(|(name, value)| format!("{name}={value}")).collect(),
         exposed: targets.chain(exposed).collect(),
         networks: deployed.network.networks.clone(),
+        is_host_site: is_host_site(deployed),
     })
 }
 

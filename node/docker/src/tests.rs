@@ -7,8 +7,8 @@ use std::sync::Arc;
 use dunlin_core::docker::{Client, Deployed, DeployedReplica, EXPOSE_LABEL};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Endpoint, EndpointMode, Epoch, Image, Mode, NetworkName, NodeName, Phase, ReplicaKey,
-    RevisionId, Service, ServiceKey, ServiceSpec, Slot, Workload,
+    AllocId, Allocation, ContainerOption, Endpoint, EndpointMode, Epoch, Image, Mode, NetworkName, NodeName, Phase,
+    ReplicaKey, RevisionId, Service, ServiceKey, ServiceSpec, Slot, Workload,
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_network::{Host, Location, Membership, NetworkMap, Pools, Readiness, Replica};
@@ -210,6 +210,19 @@ fn container_on_the_hosts_network_has_its_hosts_address() {
     replica.location = Location::Host;
     record.endpoint = Some(Endpoint { instance: None, node: [192, 168, 1, 2].into(), ports: Vec::new() });
     assert_eq!(address(&catalog(&sites, false), "s-web-2"), "192.168.1.2");
+}
+
+#[test]
+fn site_on_the_hosts_network_is_seen_from_another_stack_if_it_has_a_proxys_labels() {
+    let mut sites = vec![site("edge", "traefik", &["front"], &[ME]), site("plex", "plex", &["media"], &[OTHER])];
+    let Workload::Docker(image) = &mut sites[1].service.spec.workload else { panic!("a container") };
+    image.options.push(ContainerOption::HostNetwork);
+    let (replica, record) = &mut sites[1].replicas[0];
+    replica.location = Location::Host;
+    record.endpoint = Some(Endpoint { instance: None, node: [192, 168, 1, 2].into(), ports: Vec::new() });
+    assert_eq!(names(&catalog(&sites, false), ""), ["s-edge-1"]);
+    sites[1].service.spec.labels.insert("traefik.enable".into(), "true".into());
+    assert_eq!(address(&catalog(&sites, false), "s-plex-1"), "192.168.1.2");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_core::docker::{EXPOSE_LABEL, Program, is_engine_socket};
+use dunlin_core::docker::{EXPOSE_LABEL, Program, has_routes, is_engine_socket};
 use dunlin_gossip::model::{ContainerOption, DockerView, ServiceName, ServiceSpec};
 
 use crate::diagnostic::Log;
@@ -144,12 +144,6 @@ fn serves_only_reverse_proxies(name: &ServiceName, spec: &ServiceSpec, services:
         }
     }
     has_reverse_proxy && !allows_writes
-}
-
-/// True if a service has the labels or the variable by which a reverse proxy finds it.
-fn has_routes(spec: &ServiceSpec) -> bool {
-    spec.labels.keys().any(|label| label.starts_with("traefik.") || label.starts_with("caddy"))
-        || spec.environment.keys().any(|name| name.starts_with("VIRTUAL_HOST"))
 }
 
 /// The ports of `expose`, as in `80/tcp,53/udp`. A range counts with its first port, which is the one that proxies use.
