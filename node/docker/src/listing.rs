@@ -203,7 +203,7 @@ fn choose_address(
     map: Option<&NetworkMap>,
 ) -> Address {
     let is_routed = map.and_then(|map| map.hosts.get(&me)?.pool_address()).is_some();
-    let is_sticky = deployed.service.spec.labels.keys().any(|label| label.contains(".loadbalancer.sticky"));
+    let is_sticky = deployed.service.spec.labels.keys().any(|label| chooses_replicas(label));
     let is_balanced = deployed.network.endpoint_mode == EndpointMode::Virtual && !is_sticky;
     match replica.replica.location {
         Location::Container(own) if is_routed => {
@@ -213,4 +213,10 @@ fn choose_address(
         Location::Container(_) | Location::Outside if replica.replica.node == me => Address::Local,
         Location::Container(_) | Location::Outside => Address::Unreachable,
     }
+}
+
+/// True if a label tells Traefik, nginx-proxy or Caddy how to choose among replicas. Traefik ignores the case.
+fn chooses_replicas(label: &str) -> bool {
+    let label = label.to_ascii_lowercase();
+    [".loadbalancer.sticky", ".nginx-proxy.loadbalance", ".lb_policy"].iter().any(|part| label.contains(part))
 }

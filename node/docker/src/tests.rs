@@ -198,9 +198,16 @@ fn address_is_the_services_unless_the_proxy_must_tell_replicas_apart() {
     let mut sites = shop();
     sites[1].network.endpoint_mode = EndpointMode::Replicas;
     assert_eq!(address(&catalog(&sites, false), "s-web-2"), "10.64.0.2");
-    let mut sites = shop();
-    sites[1].service.spec.labels.insert("traefik.http.services.a.loadbalancer.sticky.cookie".into(), "true".into());
-    assert_eq!(address(&catalog(&sites, false), "s-web-2"), "10.64.0.2");
+    for label in [
+        "traefik.http.services.a.loadbalancer.sticky.cookie",
+        "traefik.http.services.a.loadBalancer.sticky.cookie",
+        "com.github.nginx-proxy.nginx-proxy.loadbalance",
+        "caddy.reverse_proxy.lb_policy",
+    ] {
+        let mut sites = shop();
+        sites[1].service.spec.labels.insert(label.into(), "x".into());
+        assert_eq!(address(&catalog(&sites, false), "s-web-2"), "10.64.0.2", "{label}");
+    }
 }
 
 #[test]
