@@ -35,7 +35,7 @@ pub(crate) fn is_public(name: &str) -> bool {
     PUBLIC_NAMES.contains(&name) || (has_prefix && !SECRET_WORDS.iter().any(|word| name.contains(word)))
 }
 
-/// The part of an inspection that leaves a container's host. Nodes exchange it as JSON.
+/// The part of an inspection that leaves a container's host. Nodes exchange and save it as JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Details {

@@ -1,6 +1,7 @@
 //! Keeps the [`Details`] of the listed containers, and decides which host to ask for which.
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -26,7 +27,7 @@ type RunKey = (AllocId, u32);
 enum Entry {
     /// The first question is under way. The container is not shown yet, because its id is unknown.
     Asked,
-    /// The host has not told. The container is shown with what the view knows.
+    /// The host has not told. The container is shown with restored details, or with what the view knows.
     Missing {
         retry_at: Instant,
     },
@@ -55,9 +56,34 @@ pub struct Inventory {
     entries: BTreeMap<RunKey, Entry>,
     /// True once no first question was open.
     was_complete: bool,
+    /// The details that an earlier agent saved. They stand in while a host does not answer.
+    restored: BTreeMap<RunKey, Arc<Details>>,
+    has_unsaved: bool,
 }
 
 impl Inventory {
+    /// Starts from a text of [`Self::take_unsaved`]. A damaged text counts as empty.
+    #[must_use]
+    pub fn restore(saved: &str) -> Self {
+        let rows: Vec<(u64, u32, Details)> = serde_json::from_str(saved).unwrap_or_default();
+        let restored = rows.into_iter().map(|(alloc, restarts, it)| ((AllocId(alloc), restarts), Arc::new(it)));
+        Self { restored: restored.collect(), ..Self::default() }
+    }
+
+    /// The details of the listed containers as a text for the next agent, if some have arrived since the last call.
+    pub fn take_unsaved(&mut self) -> Option<String> {
+        if !core::mem::take(&mut self.has_unsaved) {
+            return None;
+        }
+        let rows = self.entries.keys().filter_map(|key| Some((key.0.0, key.1, &**self.find_known(*key)?)));
+        serde_json::to_string(&rows.collect::<Vec<_>>()).ok()
+    }
+
+    /// Forgets all answers. The next catalogs wait for first questions again.
+    pub fn clear(&mut self) {
+        *self = Self { restored: core::mem::take(&mut self.restored), ..Self::default() };
+    }
+
     /// Forgets the containers that have gone, and returns the questions that are due.
     pub fn update(&mut self, listing: &Listing, now: Instant) -> Vec<Question> {
         let mut before = core::mem::take(&mut self.entries);
@@ -90,6 +116,7 @@ impl Inventory {
         for key in &question.runs {
             let details = answer.next().flatten();
             if let Some(entry @ (Entry::Asked | Entry::Missing { .. })) = self.entries.get_mut(key) {
+                self.has_unsaved |= details.is_some();
                 *entry = details.map_or(Entry::Missing { retry_at: now + RETRY }, |it| Entry::Known(Arc::new(it)));
             }
         }
@@ -113,27 +140,32 @@ impl Inventory {
     }
 
     fn find_details(&self, run: &Run, listing: &Listing) -> Option<Arc<Details>> {
-        match self.entries.get(&(run.alloc, run.restarts))? {
-            Entry::Asked => None,
-            Entry::Known(details) => Some(Arc::clone(details)),
-            Entry::Missing { .. } => Some(Arc::new(self.guess_details(run, listing))),
+        let key = (run.alloc, run.restarts);
+        match (self.find_known(key), self.entries.get(&key)?) {
+            (Some(details), _) => Some(Arc::clone(details)),
+            (None, Entry::Asked) => None,
+            (None, _) => Some(Arc::new(self.guess_details(run, listing))),
+        }
+    }
+
+    fn find_known(&self, key: RunKey) -> Option<&Arc<Details>> {
+        match self.entries.get(&key)? {
+            Entry::Known(details) => Some(details),
+            Entry::Asked | Entry::Missing { .. } => self.restored.get(&key),
         }
     }
 
     /// Makes up an id, and takes the facts about the image from another container of the service.
     fn guess_details(&self, run: &Run, listing: &Listing) -> Details {
         let mut siblings = listing.runs.iter().filter(|other| Arc::ptr_eq(&other.service, &run.service));
-        let known = siblings.find_map(|other| match self.entries.get(&(other.alloc, other.restarts))? {
-            Entry::Known(details) => Some(Details::clone(details)),
-            Entry::Asked | Entry::Missing { .. } => None,
-        });
+        let known = siblings.find_map(|other| self.find_known((other.alloc, other.restarts)));
         Details {
             id: alloc::format!("{}{:048x}", run.alloc, run.restarts),
             environment: run.service.environment.clone(),
             hostname: run.name.clone(),
             started_ms: run.since.0,
             address: None,
-            ..known.unwrap_or_default()
+            ..known.map(|details| Details::clone(details)).unwrap_or_default()
         }
     }
 }

@@ -274,6 +274,28 @@ fn container_of_a_silent_host_is_listed_from_the_view_and_asked_for_again() {
 }
 
 #[test]
+fn restarted_agent_shows_saved_details_while_hosts_are_silent() {
+    let listing = list(&shop(), false, Some(&map()));
+    let mut first = Inventory::default();
+    let before = complete(&mut first, &listing, &[ME, OTHER], Instant::ZERO);
+    let saved = first.take_unsaved().unwrap();
+    assert!(!saved.contains("hunter2"), "{saved}");
+    assert_eq!(first.take_unsaved(), None);
+
+    let mut second = Inventory::restore(&saved);
+    second.clear();
+    assert_eq!(complete(&mut second, &listing, &[], Instant::ZERO), before);
+    complete(&mut second, &listing, &[ME], Instant::ZERO + RETRY);
+    assert_eq!(second.take_unsaved(), Some(saved), "the silent host's details are saved again");
+}
+
+#[test]
+fn damaged_saved_details_count_as_none() {
+    let seen = complete(&mut Inventory::restore("[[1,"), &list(&shop(), false, None), &[], Instant::ZERO);
+    assert_eq!(names(&seen, ""), ["s-edge-1", "s-web-1", "s-web-2"]);
+}
+
+#[test]
 fn restarted_container_is_inspected_again() {
     let mut sites = shop();
     let mut inventory = Inventory::default();

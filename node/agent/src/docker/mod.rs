@@ -52,7 +52,7 @@ async fn follow(
     mut sockets: Sockets,
 ) {
     let mut applied = drivers.watch_applied_map().unwrap_or_else(|| watch::channel(None).1);
-    let mut inventory = Inventory::default();
+    let mut inventory = Inventory::restore(&sockets.load_details().await);
     let mut questions: JoinSet<(Question, Vec<Option<Details>>)> = JoinSet::new();
     loop {
         version.mark_unchanged();
@@ -74,8 +74,11 @@ async fn follow(
                 });
             }
             sockets.publish(inventory.build_catalogs(&listing));
+            if let Some(details) = inventory.take_unsaved() {
+                sockets.save_details(details).await;
+            }
         } else {
-            inventory = Inventory::default();
+            inventory.clear();
         }
         sleep(pause).await;
         tokio::select! {

@@ -24,6 +24,10 @@ use crate::relay;
 
 /// How long a host has to describe its containers. A silent host delays a restarted agent's first listing by this.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the engine has for each container of such a question. A slow one does not cost the others their answer.
+const ENGINE_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// How long this host's engine has. nginx-proxy fails without its own real id, so a longer wait is the smaller harm.
+const OWN_ENGINE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a host has to begin an output. One sample of statistics takes the engine 2 s.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most outputs that are open from one host. Its connection has 64 streams, and other requests need some.
@@ -68,10 +72,10 @@ impl Hosts {
     /// Asks a host for details. The answer is empty if the host is silent, or runs a release without this request.
     pub(super) async fn inspect(&self, node: NodeId, allocs: Vec<AllocId>) -> Vec<Option<Details>> {
         let allocs = allocs.iter().map(|alloc| alloc.0).collect();
+        if node == self.me {
+            return inspect_within(&self.drivers, allocs, OWN_ENGINE_TIMEOUT).await;
+        }
         let answer = async {
-            if node == self.me {
-                return inspect(Arc::clone(&self.drivers), allocs).await;
-            }
             let answer = DETAILS.ask(&self.net, node, &allocs).await;
             answer.inspect_err(|why| tracing::debug!(%node, %why, "no details of its containers")).unwrap_or_default()
         };
@@ -97,8 +101,13 @@ impl Hosts {
 
 /// Answers [`DETAILS`].
 pub(crate) async fn inspect(drivers: Arc<Drivers>, allocs: Vec<u64>) -> Vec<Option<Details>> {
-    let inspections = join_all(allocs.into_iter().map(|alloc| drivers.inspect_container(AllocId(alloc)))).await;
-    inspections.into_iter().map(|found| found.and_then(|(it, image)| Details::from_engine(&it, &image))).collect()
+    inspect_within(&drivers, allocs, ENGINE_TIMEOUT).await
+}
+
+async fn inspect_within(drivers: &Drivers, allocs: Vec<u64>, limit: Duration) -> Vec<Option<Details>> {
+    let inspections = allocs.into_iter().map(|alloc| timeout(limit, drivers.inspect_container(AllocId(alloc))));
+    let inspections = join_all(inspections).await.into_iter().map(|found| found.ok().flatten());
+    inspections.map(|found| found.and_then(|(it, image)| Details::from_engine(&it, &image))).collect()
 }
 
 async fn open(drivers: &Drivers, request: &OutputRequest) -> io::Result<(Head, relay::Output)> {

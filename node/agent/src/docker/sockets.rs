@@ -11,7 +11,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dunlin_atomic_file::ignore_missing;
+use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::docker::Client;
 use dunlin_docker::Catalog;
 use dunlin_drivers::Drivers;
@@ -29,6 +29,8 @@ use crate::settings::Settings;
 
 /// The folder of the sockets, in the data directory.
 const FOLDER: &str = "docker";
+/// The file in that folder with the details of the listed containers. They hold no variables but the public ones.
+const DETAILS_FILE: &str = "details.json";
 /// A container may run as any user.
 const MODE: u32 = 0o666;
 
@@ -119,6 +121,20 @@ impl Sockets {
         Ok(Served { catalog, _task: task })
     }
 
+    /// The details that the last agent saved, or an empty text.
+    pub(super) async fn load_details(&self) -> String {
+        tokio::fs::read_to_string(self.folder.join(DETAILS_FILE)).await.unwrap_or_default()
+    }
+
+    /// Saves details for the next agent. Without them it would list a silent host's containers without their ports.
+    pub(super) async fn save_details(&self, details: String) {
+        let path = self.folder.join(DETAILS_FILE);
+        let write = move || AtomicFile::new(&path).private().write(details.as_bytes(), Durability::Unsynced);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(%error, "cannot save the details of the cluster's containers");
+        }
+    }
+
     /// Gives each socket its new catalog.
     pub(super) fn publish(&self, catalogs: BTreeMap<Client, Catalog>) {
         for (client, catalog) in catalogs {
@@ -151,5 +167,6 @@ fn bind(folder: &Path, client: &Client) -> io::Result<std::os::unix::net::UnixLi
 /// Stops the proxy process of a data directory, if it has one.
 pub(crate) fn remove(data: &Path) -> io::Result<()> {
     let folder = data.join(FOLDER);
+    ignore_missing(fs::remove_file(folder.join(DETAILS_FILE)))?;
     if folder.exists() { proxy::remove(&folder).map_err(io::Error::other) } else { Ok(()) }
 }
