@@ -98,6 +98,12 @@ impl Node {
         self.view.addressing().map_version + u64::from(!self.view.grace) + u64::from(self.has_come_up())
     }
 
+    /// True if the cluster has address pools. Without them no node builds a map of the service network.
+    #[must_use]
+    pub const fn has_pools(&self) -> bool {
+        self.view.addressing().pools.is_some()
+    }
+
     /// The allocations of this node that need the cluster's socket.
     #[must_use]
     pub fn docker_clients(&self) -> BTreeMap<AllocId, Client> {

@@ -97,7 +97,7 @@ async fn follow(
 fn read(node: &Node, map: Option<&NetworkMap>, lacks_map: bool) -> (BTreeMap<AllocId, Client>, Option<Listing>) {
     let clients = node.docker_clients();
     let distinct: BTreeSet<Client> = clients.values().cloned().collect();
-    if distinct.is_empty() || !node.has_come_up() || lacks_map {
+    if distinct.is_empty() || !node.has_come_up() || (lacks_map && node.has_pools()) {
         return (clients, None);
     }
     let deployed: Vec<_> = node.deployed(map).collect();
