@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, DockerView, Mount, MountSource, Service, ServiceKey, ServiceSpec, Workload,
+    AllocId, Allocation, DockerView, Mount, MountSource, Resources, Service, ServiceKey, ServiceSpec, Workload,
 };
 use dunlin_network::{NetworkMap, Replica};
 
@@ -102,6 +102,13 @@ impl Node {
     #[must_use]
     pub const fn has_pools(&self) -> bool {
         self.view.addressing().pools.is_some()
+    }
+
+    /// The processors and memory that the live nodes offer together.
+    #[must_use]
+    pub fn total_allocatable(&self) -> Resources {
+        let live = self.view.nodes().values().filter(|known| self.view.is_up_state(known.state));
+        live.filter_map(|known| known.stated()).fold(Resources::default(), |sum, header| sum.plus(&header.allocatable))
     }
 
     /// The allocations of this node that need the cluster's socket.

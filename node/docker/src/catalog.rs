@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use dunlin_core::docker::Client;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::NetworkName;
+use dunlin_gossip::model::{NetworkName, Resources};
 use dunlin_gossip::time::Wall;
 use serde_json::{Map, Value, json};
 
@@ -20,13 +20,18 @@ use crate::route::Refusal;
 #[derive(PartialEq, Eq, Debug)]
 pub struct Catalog {
     client: Client,
+    capacity: Resources,
     /// By id.
     pub(crate) containers: BTreeMap<String, Container>,
 }
 
 impl Catalog {
-    pub(crate) fn new(client: Client, containers: impl Iterator<Item = Container>) -> Self {
-        Self { client, containers: containers.map(|container| (container.details.id.clone(), container)).collect() }
+    pub(crate) fn new(client: Client, capacity: Resources, containers: impl Iterator<Item = Container>) -> Self {
+        Self {
+            client,
+            capacity,
+            containers: containers.map(|container| (container.details.id.clone(), container)).collect(),
+        }
     }
 
     /// True if it has a container of the client on this node. nginx-proxy and Caddy look themselves up at their start.
@@ -44,6 +49,8 @@ impl Catalog {
             "ServerVersion": env!("CARGO_PKG_VERSION"),
             "OperatingSystem": "dunlin cluster",
             "OSType": "linux",
+            "NCPU": self.capacity.cpu_milli.div_ceil(1_000),
+            "MemTotal": self.capacity.memory_bytes,
             "Containers": self.containers.len(),
             "ContainersRunning": self.containers.len(),
             "Swarm": {"LocalNodeState": "inactive"},

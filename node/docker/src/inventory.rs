@@ -134,7 +134,7 @@ impl Inventory {
                 .iter()
                 .filter(|run| run.service.is_host_site || sees(client, scope, &run.service.key, &run.service.networks));
             let containers = seen.filter_map(|run| Some(Container::new(run, self.find_details(run, listing)?, scope)));
-            catalogs.insert(client.clone(), Catalog::new(client.clone(), containers));
+            catalogs.insert(client.clone(), Catalog::new(client.clone(), listing.capacity, containers));
         }
         catalogs
     }

@@ -10,7 +10,7 @@ use core::net::IpAddr;
 use dunlin_core::docker::{Client, Deployed, DeployedReplica, EXPOSE_LABEL, Program, has_routes};
 use dunlin_core::images::as_written;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, EndpointMode, NetworkName, Phase, PublishedPort, ServiceKey, Slot};
+use dunlin_gossip::model::{AllocId, EndpointMode, NetworkName, Phase, PublishedPort, Resources, ServiceKey, Slot};
 use dunlin_gossip::time::Wall;
 use dunlin_network::{Location, Membership, NetworkMap, Readiness};
 
@@ -84,12 +84,20 @@ pub struct Listing {
     /// The networks that each client sees. `None` stands for the whole cluster.
     pub(crate) scopes: BTreeMap<Client, Option<BTreeSet<NetworkName>>>,
     pub(crate) runs: Vec<Arc<Run>>,
+    /// The processors and memory of the cluster.
+    pub(crate) capacity: Resources,
 }
 
 impl Listing {
     /// Lists what the clients on node `me` see. `map` is its service network, if it takes part in that.
     #[must_use]
-    pub fn new(me: NodeId, clients: BTreeSet<Client>, all: &[Deployed<'_>], map: Option<&NetworkMap>) -> Self {
+    pub fn new(
+        me: NodeId,
+        clients: BTreeSet<Client>,
+        all: &[Deployed<'_>],
+        map: Option<&NetworkMap>,
+        capacity: Resources,
+    ) -> Self {
         let mut scopes = BTreeMap::new();
         for client in clients {
             let networks = (!client.sees_all).then(|| list_networks(&client.service, all));
@@ -119,7 +127,7 @@ impl Listing {
                 }));
             }
         }
-        Self { scopes, runs }
+        Self { scopes, runs, capacity }
     }
 }
 

@@ -8,7 +8,7 @@ use dunlin_core::docker::{Client, Deployed, DeployedReplica, EXPOSE_LABEL};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Allocation, ContainerOption, Endpoint, EndpointMode, Epoch, Image, Mode, NetworkName, NodeName, Phase,
-    ReplicaKey, RevisionId, Service, ServiceKey, ServiceSpec, Slot, Workload,
+    ReplicaKey, Resources, RevisionId, Service, ServiceKey, ServiceSpec, Slot, Workload,
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_network::{Host, Location, Membership, NetworkMap, Pools, Readiness, Replica};
@@ -84,7 +84,8 @@ fn list(sites: &[Site], sees_all: bool, map: Option<&NetworkMap>) -> Listing {
         });
         all.push(Deployed { key, service, network: network.clone(), replicas: replicas.collect() });
     }
-    Listing::new(ME, BTreeSet::from([Client { service: sites[0].key.clone(), sees_all }]), &all, map)
+    let capacity = Resources { cpu_milli: 7_500, memory_bytes: 1 << 30 };
+    Listing::new(ME, BTreeSet::from([Client { service: sites[0].key.clone(), sees_all }]), &all, map, capacity)
 }
 
 fn details(alloc: AllocId) -> Option<Details> {
@@ -154,6 +155,13 @@ fn client_of_cluster_sees_all_containers_and_their_output() {
     let seen = catalog(&shop(), true);
     assert_eq!(names(&seen, ""), ["s-db-1", "s-edge-1", "s-web-1", "s-web-2"]);
     assert_eq!(seen.find_for_output("s-db-1").unwrap().location().0, OTHER);
+}
+
+#[test]
+fn info_has_the_processors_and_memory_of_the_cluster() {
+    let info = catalog(&shop(), true).describe();
+    assert_eq!(info["NCPU"], 8);
+    assert_eq!(info["MemTotal"], 1 << 30);
 }
 
 #[test]

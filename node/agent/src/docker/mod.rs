@@ -101,5 +101,5 @@ fn read(node: &Node, map: Option<&NetworkMap>, lacks_map: bool) -> (BTreeMap<All
         return (clients, None);
     }
     let deployed: Vec<_> = node.deployed(map).collect();
-    (clients, Some(Listing::new(node.view().me(), distinct, &deployed, map)))
+    (clients, Some(Listing::new(node.view().me(), distinct, &deployed, map, node.total_allocatable())))
 }
