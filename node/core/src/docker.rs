@@ -11,6 +11,7 @@ use dunlin_gossip::model::{
     AllocId, Allocation, DockerView, Mount, MountSource, Resources, Service, ServiceKey, ServiceSpec, Workload,
 };
 use dunlin_network::{NetworkMap, Replica};
+pub use dunlin_placement::cluster_socket_constraint;
 
 use crate::engine::Node;
 use crate::images::Reference;

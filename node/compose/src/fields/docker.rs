@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_core::docker::{EXPOSE_LABEL, Program, has_routes, is_engine_socket};
+use dunlin_core::docker::{EXPOSE_LABEL, Program, cluster_socket_constraint, has_routes, is_engine_socket};
 use dunlin_gossip::model::{ContainerOption, DockerView, ServiceName, ServiceSpec};
 
 use crate::diagnostic::Log;
@@ -31,7 +31,8 @@ pub(crate) fn set_docker_views(written: &Value<'_>, services: &mut Services, log
                 "use --providers.docker without swarmMode; containers have the labels of deploy.labels",
             );
         }
-        let view = match entry.value.get("x-dunlin").and_then(|dunlin| dunlin.get("docker")) {
+        let stated = entry.value.get("x-dunlin").and_then(|dunlin| dunlin.get("docker"));
+        let view = match stated {
             Some(node) => read_view(&Value::new(format!("services.{name}.x-dunlin.docker"), node), spec, log),
             None if has_socket(spec) => choose_view(name, spec, services).unwrap_or_else(|(what, remedy)| {
                 warn(what, remedy);
@@ -41,6 +42,10 @@ pub(crate) fn set_docker_views(written: &Value<'_>, services: &mut Services, log
         };
         if let Some((service, _)) = services.get_mut(name) {
             service.spec.docker_view = view;
+            // A file that states a read-only view relies on it. By default a proxy had its host's socket before.
+            if stated.is_some() && view != DockerView::Host {
+                service.spec.constraints.push(cluster_socket_constraint());
+            }
         }
     }
     let has_client = services.values().any(|(service, _)| service.spec.docker_view != DockerView::Host);

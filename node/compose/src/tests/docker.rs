@@ -1,6 +1,6 @@
 //! The users of the engine's socket, and `x-dunlin.docker`.
 
-use dunlin_core::docker::EXPOSE_LABEL;
+use dunlin_core::docker::{EXPOSE_LABEL, cluster_socket_constraint};
 use dunlin_gossip::model::DockerView;
 
 use super::{check, parse_ok, wrap};
@@ -56,6 +56,18 @@ fn stated_view_overrides_the_default_without_a_warning() {
     ] {
         assert_eq!(view_of(image, &format!("{SOCKET}\nx-dunlin: {{docker: {word}}}")), (view, Vec::new()));
     }
+}
+
+#[test]
+fn only_a_stated_read_only_view_needs_a_node_that_serves_it() {
+    let constraints = |keys: &str| {
+        let project = parse_ok(&wrap(&format!("image: traefik\n{SOCKET}\n{keys}")));
+        project.services.into_values().next().expect("a service").spec.constraints
+    };
+    assert_eq!(constraints("x-dunlin: {docker: cluster}"), [cluster_socket_constraint()]);
+    assert_eq!(constraints("x-dunlin: {docker: networks}"), [cluster_socket_constraint()]);
+    assert_eq!(constraints("x-dunlin: {docker: host}"), []);
+    assert_eq!(constraints(""), []);
 }
 
 #[test]

@@ -326,3 +326,15 @@ fn port_variable_names_the_first_tcp_port_of_a_service_with_cluster_ports() {
         assert_eq!(runs(&cluster)[0].environment["PORT"], expected);
     }
 }
+
+#[test]
+fn cluster_socket_needs_no_service_network_but_a_node_of_this_release() {
+    let constraints = [crate::docker::cluster_socket_constraint()];
+    let constraints = dunlin_placement::ConstraintSet::new(&constraints);
+    let fits = |header: &_| constraints.violated(dunlin_gossip::id::NodeId([1; 16]), header).is_none();
+    let mut cluster = cluster_opening(2, 1);
+    assert!(fits(&cluster.hosts[0].header));
+    assert!(!fits(&cluster.hosts[1].header));
+    cluster.hosts[1].header.network = None;
+    assert!(fits(&cluster.hosts[1].header));
+}
