@@ -47,13 +47,16 @@ pub enum Program {
 }
 
 impl Program {
-    /// Recognises a program by the last part of its image's name.
+    /// Recognises a program by the last part of its image's name, and Traefik also by its flags.
     #[must_use]
     pub fn of(workload: &Workload) -> Option<Self> {
-        match Reference::parse(&workload.image()?.image).repository.rsplit('/').next()? {
+        let image = workload.image()?;
+        let is_traefik_flag = |word: &String| word.to_ascii_lowercase().starts_with("--providers.docker");
+        match Reference::parse(&image.image).repository.rsplit('/').next()? {
             "traefik" | "nginx-proxy" | "docker-gen" | "caddy-docker-proxy" => Some(Self::ReverseProxy),
             "docker-socket-proxy" | "socket-proxy" => Some(Self::SocketProxy),
             "watchtower" => Some(Self::Watchtower),
+            _ if image.command.iter().flatten().any(is_traefik_flag) => Some(Self::ReverseProxy),
             _ => None,
         }
     }

@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_core::docker::{EXPOSE_LABEL, Program, cluster_socket_constraint, has_routes, is_engine_socket};
-use dunlin_gossip::model::{ContainerOption, DockerView, ServiceName, ServiceSpec};
+use dunlin_gossip::model::{ContainerOption, DockerView, MountSource, NetworkRef, ServiceName, ServiceSpec};
 
 use crate::diagnostic::Log;
 use crate::parse::Services;
@@ -16,6 +16,21 @@ use crate::value::{Value, quoted};
 
 const VIEWS: &str = "write cluster, networks or host";
 const CHOOSE: &str = "set x-dunlin.docker to cluster for a read-only view of all hosts, or to host to keep this";
+/// Parts of the names of images that write to the socket, which `:ro` does not prevent.
+const WRITERS: [&str; 12] = [
+    "autoheal",
+    "backup",
+    "companion",
+    "cron",
+    "deunhealth",
+    "dockge",
+    "letsencrypt",
+    "ofelia",
+    "portainer",
+    "runner",
+    "sablier",
+    "wud",
+];
 
 /// Sets the view of each service that mounts the engine's socket, and warns of those that see only their host.
 pub(crate) fn set_docker_views(written: &Value<'_>, services: &mut Services, log: &mut Log<'_>) {
@@ -34,6 +49,13 @@ pub(crate) fn set_docker_views(written: &Value<'_>, services: &mut Services, log
         let stated = entry.value.get("x-dunlin").and_then(|dunlin| dunlin.get("docker"));
         let view = match stated {
             Some(node) => read_view(&Value::new(format!("services.{name}.x-dunlin.docker"), node), spec, log),
+            None if seems_reverse_proxy(name, spec, services) => {
+                warn(
+                    "the service seems to be the file's reverse proxy, so it gets a read-only socket of all hosts",
+                    "set x-dunlin.docker to networks to keep this, or to host for its host's own Docker socket",
+                );
+                DockerView::Networks
+            }
             None if has_socket(spec) => choose_view(name, spec, services).unwrap_or_else(|(what, remedy)| {
                 warn(what, remedy);
                 DockerView::Host
@@ -109,6 +131,36 @@ fn choose_view(
         )),
         None => Err(("the service gets its host's Docker socket, and sees only that host's containers", CHOOSE)),
     }
+}
+
+/// True if a service of an unknown image must be the proxy that the labels of the file's other services are for.
+///
+/// No other service can be that proxy: none mounts the socket, and no other stack shares a network with the sites.
+fn seems_reverse_proxy(name: &ServiceName, spec: &ServiceSpec, services: &Services) -> bool {
+    let others = || services.iter().filter(|(other, _)| *other != name).map(|(_, (service, _))| &service.spec);
+    let is_shared =
+        |site: &ServiceSpec| site.networks.attachments.iter().any(|it| matches!(it.network, NetworkRef::Named(_)));
+    only_reads_socket(spec)
+        && !has_routes(spec)
+        && others().any(has_routes)
+        && !others().any(|other| has_socket(other) || Program::of(&other.workload).is_some())
+        && !others().any(|other| has_routes(other) && is_shared(other))
+}
+
+/// True if a service of an unknown image mounts the socket read-only, and nothing suggests that it needs its host's.
+fn only_reads_socket(spec: &ServiceSpec) -> bool {
+    let Some(image) = spec.workload.image() else { return false };
+    let mounts = spec.workload.mounts();
+    // A monitor such as cAdvisor matches the engine's containers with what it finds in these folders.
+    let watches_host = mounts.iter().any(|mount| match &mount.source {
+        MountSource::Host(host) => ["", "/proc", "/sys", "/var/lib/docker"].contains(&host.path.trim_end_matches('/')),
+        MountSource::Volume(_) | MountSource::Memory { .. } => false,
+    });
+    mounts.iter().any(|mount| is_engine_socket(mount) && mount.read_only)
+        && Program::of(&spec.workload).is_none()
+        && !WRITERS.iter().any(|writer| image.image.contains(writer))
+        && !spec.workload.is_on_host_network()
+        && !watches_host
 }
 
 /// The words of a container's entry point and command.

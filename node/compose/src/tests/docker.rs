@@ -27,6 +27,7 @@ fn assert_warns(found: (DockerView, Vec<String>), view: DockerView, start: &str)
 fn reverse_proxy_with_the_socket_sees_its_networks() {
     for (image, keys) in [
         ("traefik", SOCKET),
+        ("mine", "use_api_socket: true\ncommand: --providers.docker=true"),
         ("registry.example.com:5000/library/traefik:v3.7", "use_api_socket: true"),
         ("nginxproxy/nginx-proxy:1.6", "volumes: ['/var/run/docker.sock:/tmp/docker.sock:ro']"),
         ("lucaslorentz/caddy-docker-proxy", "volumes: ['/run/user/1000/podman/podman.sock:/var/run/docker.sock']"),
@@ -45,6 +46,33 @@ fn other_user_of_the_socket_keeps_its_host_and_gets_one_warning() {
     assert_warns(view_of("traefik", &on_host), DockerView::Host, "a reverse proxy on the host's network");
     let notifying = format!("{SOCKET}\ncommand: -notify-sighup nginx -watch a b");
     assert_warns(view_of("nginxproxy/docker-gen", &notifying), DockerView::Host, "docker-gen signals");
+}
+
+const SITE: &str = "  site: {image: i, labels: {traefik.enable: 'true'}}\n";
+
+#[test]
+fn only_reader_of_the_socket_beside_labelled_sites_is_taken_for_their_proxy() {
+    let text = wrap(&format!("image: busybox\n{SOCKET}")) + SITE;
+    assert_warns(view_in(&text), DockerView::Networks, "the service seems to be the file's reverse proxy");
+}
+
+#[test]
+fn tool_beside_labelled_sites_keeps_its_hosts_socket() {
+    let shared = SITE.to_owned() + "networks: {default: {name: proxy, external: true}}\n";
+    for (image, keys, others) in [
+        ("mine", SOCKET.replace(":ro", ""), SITE.to_owned()),
+        ("mine", SOCKET.replace(']', ", '/sys:/sys:ro']"), SITE.to_owned()),
+        ("mine", format!("{SOCKET}\nlabels: [traefik.enable=true]"), SITE.to_owned()),
+        ("mine", format!("{SOCKET}\nnetwork_mode: host"), SITE.to_owned()),
+        ("offen/docker-volume-backup", SOCKET.to_owned(), SITE.to_owned()),
+        ("containrrr/watchtower", SOCKET.to_owned(), SITE.to_owned()),
+        ("mine", SOCKET.to_owned(), format!("{SITE}  t: {{image: traefik}}\n")),
+        ("mine", SOCKET.to_owned(), format!("{SITE}  t: {{image: other, {SOCKET}}}\n")),
+        ("mine", SOCKET.to_owned(), shared),
+    ] {
+        let text = wrap(&format!("image: {image}\n{keys}")) + &others;
+        assert_eq!(view_in(&text).0, DockerView::Host, "{text}");
+    }
 }
 
 #[test]
