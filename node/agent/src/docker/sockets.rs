@@ -104,7 +104,6 @@ impl Sockets {
         let routes: Vec<SocketRoute> = self.served.keys().map(route).collect();
         let proxy = Arc::clone(&self.proxy);
         let set = move || {
-            // The driver compares files instead of reading which ones are new, because an agent may stop in between.
             proxy.lock().unwrap_or_else(PoisonError::into_inner).set_sockets(&routes).map_err(io::Error::other)?;
             unused.iter().try_for_each(|path| ignore_missing(fs::remove_file(path)))
         };

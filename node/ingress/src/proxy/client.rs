@@ -25,6 +25,8 @@ pub enum Error {
 }
 
 /// Controls the proxy process of one directory. Dropping it leaves that process running.
+///
+/// A directory's process serves either routes or unix sockets.
 #[derive(Debug)]
 pub struct Proxy {
     directory: PathBuf,
@@ -33,9 +35,9 @@ pub struct Proxy {
     avoided: BTreeSet<u16>,
     /// The process does not exit while this is open.
     connection: Option<BufReader<UnixStream>>,
-    has_routes: bool,
-    has_sockets: bool,
-    /// True if a new process has not got the routes or the sockets, and `repair` has not reported that yet.
+    /// True if there are routes or sockets.
+    is_needed: bool,
+    /// True if `repair` has started a process, and has not reported that yet.
     is_incomplete: bool,
 }
 
@@ -50,8 +52,7 @@ impl Proxy {
             mark,
             avoided: BTreeSet::new(),
             connection: None,
-            has_routes: false,
-            has_sockets: false,
+            is_needed: false,
             is_incomplete: false,
         }
     }
@@ -70,59 +71,51 @@ impl Proxy {
     /// # Errors
     /// [`Error`]. Calling again retries what is missing.
     pub fn set_routes(&mut self, routes: &[Route]) -> Result<BTreeMap<String, u16>, Error> {
-        self.has_routes = !routes.is_empty();
+        self.is_needed = !routes.is_empty();
         let request = Request::SetRoutes { routes: routes.to_vec(), mark: self.mark, avoided: self.avoided.clone() };
-        match self.send(&request, self.has_sockets)? {
+        match self.send(&request)? {
             None => Ok(BTreeMap::new()),
             Some(Reply::Ports(ports)) => Ok(ports),
             Some(other) => Err(reject(other)),
         }
     }
 
-    /// Replaces all unix sockets, and returns those whose files are new. A container that has mounted an earlier file
-    /// at such a path must restart. The files of sockets that are no longer listed are deleted.
+    /// Replaces all unix sockets. The files of sockets that are no longer listed are deleted.
     ///
     /// # Errors
-    /// [`Error`]. Calling again retries what is missing, and returns the files that the failed call created too.
-    pub fn set_sockets(&mut self, sockets: &[SocketRoute]) -> Result<Vec<PathBuf>, Error> {
-        self.has_sockets = !sockets.is_empty();
-        match self.send(&Request::SetSockets { sockets: sockets.to_vec() }, self.has_routes)? {
-            None => Ok(Vec::new()),
-            Some(Reply::Created(paths)) => Ok(paths),
+    /// [`Error`]. Calling again retries what is missing.
+    pub fn set_sockets(&mut self, sockets: &[SocketRoute]) -> Result<(), Error> {
+        self.is_needed = !sockets.is_empty();
+        match self.send(&Request::SetSockets { sockets: sockets.to_vec() })? {
+            None | Some(Reply::Done) => Ok(()),
             Some(other) => Err(reject(other)),
         }
     }
 
-    /// Replaces a process that has died or hangs. Call it once a second. If it returns true, set the routes and the
-    /// sockets again.
+    /// Replaces a process that has died or hangs. Call it once a second. If it returns true, set the routes again.
     ///
     /// # Errors
     /// If no new process starts. The next call tries again.
     pub fn repair(&mut self) -> Result<bool, Error> {
-        if self.is_needed() {
-            self.send(&Request::Ping, true)?;
+        if self.is_needed {
+            self.send(&Request::Ping)?;
         }
         Ok(std::mem::take(&mut self.is_incomplete))
     }
 
-    const fn is_needed(&self) -> bool {
-        self.has_routes || self.has_sockets
-    }
-
     /// Sends a request, to a new process if necessary. Returns `None` if no process runs and none is needed.
-    /// `leaves_gap` is true if a new process needs more than this request.
-    fn send(&mut self, request: &Request, leaves_gap: bool) -> io::Result<Option<Reply>> {
-        let request = control::encode(request)?;
-        if let Ok(reply) = self.exchange(&request) {
+    fn send(&mut self, request: &Request) -> io::Result<Option<Reply>> {
+        let line = control::encode(request)?;
+        if let Ok(reply) = self.exchange(&line) {
             return Ok(Some(reply));
         }
         dunlin_daemon::stop(&self.directory)?;
-        if !self.is_needed() {
+        if !self.is_needed {
             return Ok(None);
         }
         dunlin_daemon::start(&self.command, &self.directory)?;
-        self.is_incomplete |= leaves_gap;
-        self.exchange(&request).map(Some)
+        self.is_incomplete |= matches!(request, Request::Ping);
+        self.exchange(&line).map(Some)
     }
 
     /// A failure closes the connection, so that a late reply is not mistaken for the reply to the next request.
@@ -135,7 +128,7 @@ impl Proxy {
         let mut line = String::new();
         connection.by_ref().take(MAX_MESSAGE).read_line(&mut line)?;
         let reply = serde_json::from_str(&line)?;
-        self.connection = self.is_needed().then_some(connection);
+        self.connection = self.is_needed.then_some(connection);
         Ok(reply)
     }
 }

@@ -57,8 +57,8 @@ pub(super) enum Reply {
     Pong,
     /// The port of each route.
     Ports(BTreeMap<String, u16>),
-    /// The sockets whose files are new.
-    Created(Vec<PathBuf>),
+    /// All sockets listen.
+    Done,
     /// One route or socket cannot listen. The others are set.
     Failed {
         name: String,
@@ -100,7 +100,7 @@ mod tests {
         for text in [
             r#""pong""#,
             r#"{"ports":{"a":40000}}"#,
-            r#"{"created":["/a"]}"#,
+            r#""done""#,
             r#"{"failed":{"name":"a","errno":24}}"#,
             r#""unsupported""#,
         ] {

@@ -207,10 +207,7 @@ impl Process {
                 failure = Some(Reply::failed(route.listen.display().to_string(), &error));
             }
         }
-        failure.unwrap_or_else(|| {
-            let created = self.sockets.iter_mut().filter_map(|(path, socket)| socket.take_is_new().then_some(path));
-            Reply::Created(created.cloned().collect())
-        })
+        failure.unwrap_or(Reply::Done)
     }
 }
 

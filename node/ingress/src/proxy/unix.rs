@@ -27,7 +27,6 @@ pub(super) struct OpenSocket {
     path: PathBuf,
     file: Metadata,
     target: Rc<RefCell<PathBuf>>,
-    is_new: bool,
     _listener: Task,
 }
 
@@ -40,7 +39,7 @@ impl OpenSocket {
         let file = fs::metadata(path)?;
         let target = Rc::<RefCell<PathBuf>>::default();
         let task = Task::spawn(accept(listener, Rc::clone(&target), budget));
-        Ok(Self { path: path.to_owned(), file, target, is_new: true, _listener: task })
+        Ok(Self { path: path.to_owned(), file, target, _listener: task })
     }
 
     pub(super) fn configure(&self, target: PathBuf, mode: u32) -> io::Result<()> {
@@ -51,11 +50,6 @@ impl OpenSocket {
     /// False if somebody has deleted or replaced the file.
     pub(super) fn has_its_file(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|file| file.dev() == self.file.dev() && file.ino() == self.file.ino())
-    }
-
-    /// True at the first call only.
-    pub(super) fn take_is_new(&mut self) -> bool {
-        std::mem::take(&mut self.is_new)
     }
 }
 

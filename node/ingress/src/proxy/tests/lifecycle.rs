@@ -5,7 +5,6 @@ use std::io::{BufRead as _, BufReader};
 use dunlin_test_host::wait;
 
 use super::*;
-use crate::proxy::SocketRoute;
 
 fn wait_for_exit(lock: &fs::File) {
     wait::until("the process's exit", PATIENCE, || lock.try_lock().map_err(|error| error.to_string()));
@@ -20,7 +19,7 @@ fn no_process_starts_without_routes_and_sockets() {
     let fixture = Fixture::new();
     let mut proxy = fixture.client(0);
     assert!(proxy.set_routes(&[]).unwrap().is_empty());
-    assert!(proxy.set_sockets(&[]).unwrap().is_empty());
+    proxy.set_sockets(&[]).unwrap();
     assert!(!proxy.repair().unwrap());
     assert!(!fixture.directory().exists());
 }
@@ -55,19 +54,6 @@ fn dead_or_hung_process_is_replaced() {
             assert_eq!(ask(&mut connect(port)).unwrap(), 1);
             assert!(!proxy.repair().unwrap());
         }
-    });
-}
-
-#[test]
-fn repair_reports_routes_that_were_lost_while_setting_sockets() {
-    in_namespace(|| {
-        let fixture = Fixture::new();
-        let mut proxy = fixture.client(MARK);
-        set_route(&mut proxy, Protocol::Tcp, &[]);
-        dunlin_daemon::stop(&fixture.directory()).unwrap();
-        let listen = fixture.root.path().join("socket");
-        proxy.set_sockets(&[SocketRoute { listen, target: fixture.root.path().join("target"), mode: 0o600 }]).unwrap();
-        assert!(proxy.repair().unwrap());
     });
 }
 

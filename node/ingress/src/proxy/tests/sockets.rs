@@ -28,7 +28,7 @@ fn mounted_file_reaches_a_server_that_restarts() {
     let fixture = Fixture::new();
     let sockets = [socket_in(fixture.root.path())];
     let SocketRoute { listen, target, .. } = &sockets[0];
-    assert_eq!(fixture.client(0).set_sockets(&sockets).unwrap(), [listen.as_path()]);
+    fixture.client(0).set_sockets(&sockets).unwrap();
     assert_eq!(fs::metadata(listen).unwrap().mode() & 0o777, 0o666);
     // A hard link holds the inode, as a mount does.
     let mounted = fixture.root.path().join("mounted");
@@ -38,13 +38,13 @@ fn mounted_file_reaches_a_server_that_restarts() {
 
     fs::remove_file(target).unwrap();
     let mut waiting = dial_socket(&mounted);
-    assert!(fixture.client(0).set_sockets(&sockets).unwrap().is_empty());
+    fixture.client(0).set_sockets(&sockets).unwrap();
     serve_once(target, 2);
     assert_eq!(ask(&mut waiting).unwrap(), 2);
 }
 
 #[test]
-fn socket_is_reported_as_new_after_its_file_or_its_process_was_lost() {
+fn socket_listens_again_after_its_file_or_its_process_was_lost() {
     let fixture = Fixture::new();
     let sockets = [socket_in(fixture.root.path())];
     let listen = sockets[0].listen.as_path();
@@ -52,20 +52,23 @@ fn socket_is_reported_as_new_after_its_file_or_its_process_was_lost() {
     proxy.set_sockets(&sockets).unwrap();
     fs::remove_file(listen).unwrap();
     fs::create_dir(listen).unwrap();
-    assert_eq!(proxy.set_sockets(&sockets).unwrap(), [listen]);
+    proxy.set_sockets(&sockets).unwrap();
+    dial_socket(listen);
     dunlin_daemon::stop(&fixture.directory()).unwrap();
-    assert_eq!(proxy.set_sockets(&sockets).unwrap(), [listen]);
+    proxy.set_sockets(&sockets).unwrap();
+    dial_socket(listen);
     proxy.set_sockets(&[]).unwrap();
     assert!(!listen.exists());
 }
 
 #[test]
-fn socket_created_beside_a_failure_is_reported_by_the_next_call() {
+fn socket_that_cannot_listen_leaves_the_others_open() {
     let fixture = Fixture::new();
-    let sockets = [socket_in(fixture.root.path()), socket_in(&fixture.root.path().join("missing"))];
+    let sockets = [socket_in(&fixture.root.path().join("missing")), socket_in(fixture.root.path())];
     let mut proxy = fixture.client(0);
     assert!(matches!(proxy.set_sockets(&sockets), Err(Error::Listen { name, .. }) if name.contains("missing")));
-    assert_eq!(proxy.set_sockets(&sockets[..1]).unwrap(), [sockets[0].listen.as_path()]);
+    serve_once(&sockets[1].target, 1);
+    assert_eq!(ask(&mut dial_socket(&sockets[1].listen)).unwrap(), 1);
 }
 
 #[test]
