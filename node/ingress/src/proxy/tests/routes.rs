@@ -203,6 +203,21 @@ fn route_leaves_a_port_that_a_service_publishes() {
 }
 
 #[test]
+fn route_that_finds_only_avoided_ports_fails_and_leaves_the_others_in_force() {
+    with_proxy(|proxy| {
+        shell("echo 40000 40099 > /proc/sys/net/ipv4/ip_local_port_range");
+        let port = set_route(proxy, Protocol::Tcp, &[tcp_backend(1)]);
+        proxy.avoid_ports((40_000..40_100).filter(|other| *other != port).collect());
+        let routes = [route("new", Protocol::Tcp, &[]), route("only", Protocol::Tcp, &[tcp_backend(2)])];
+        assert!(matches!(proxy.set_routes(&routes), Err(Error::Listen { name, .. }) if name == "new"));
+        assert_eq!(ask(&mut connect(port)).unwrap(), 2);
+
+        proxy.avoid_ports([].into());
+        assert_eq!(proxy.set_routes(&routes).unwrap()["only"], port);
+    });
+}
+
+#[test]
 fn two_thousand_routes_work_under_the_usual_soft_limit() {
     with_proxy(|proxy| {
         let backends = [tcp_backend(1)];
