@@ -16,6 +16,8 @@ use crate::value::{Value, quoted};
 
 const VIEWS: &str = "write cluster, networks or host";
 const CHOOSE: &str = "set x-dunlin.docker to cluster for a read-only view of all hosts, or to host to keep this";
+/// Parts of the names of images that read logs or statistics, which the view `networks` does not have.
+const MONITORS: [&str; 8] = ["agent", "alloy", "beat", "collector", "dozzle", "logspout", "promtail", "vector"];
 /// Parts of the names of images that write to the socket, which `:ro` does not prevent.
 const WRITERS: [&str; 12] = [
     "autoheal",
@@ -158,7 +160,7 @@ fn only_reads_socket(spec: &ServiceSpec) -> bool {
     });
     mounts.iter().any(|mount| is_engine_socket(mount) && mount.read_only)
         && Program::of(&spec.workload).is_none()
-        && !WRITERS.iter().any(|writer| image.image.contains(writer))
+        && !WRITERS.iter().chain(&MONITORS).any(|part| image.image.contains(part))
         && !spec.workload.is_on_host_network()
         && !watches_host
 }

@@ -65,6 +65,7 @@ fn tool_beside_labelled_sites_keeps_its_hosts_socket() {
         ("mine", format!("{SOCKET}\nlabels: [traefik.enable=true]"), SITE.to_owned()),
         ("mine", format!("{SOCKET}\nnetwork_mode: host"), SITE.to_owned()),
         ("offen/docker-volume-backup", SOCKET.to_owned(), SITE.to_owned()),
+        ("timberio/vector", SOCKET.to_owned(), SITE.to_owned()),
         ("containrrr/watchtower", SOCKET.to_owned(), SITE.to_owned()),
         ("mine", SOCKET.to_owned(), format!("{SITE}  t: {{image: traefik}}\n")),
         ("mine", SOCKET.to_owned(), format!("{SITE}  t: {{image: other, {SOCKET}}}\n")),
