@@ -164,6 +164,11 @@ impl FloatingPlan {
         self.candidates.iter().filter(|candidate| candidate.node != self.me.node)
     }
 
+    /// How many candidates are not down.
+    fn count_live(&self) -> usize {
+        self.candidates.iter().filter(|candidate| !candidate.is_down).count()
+    }
+
     /// How many candidates come before this node. The present `owner` does not count.
     fn rank(&self, owner: Option<NodeId>) -> u32 {
         let before = self.candidates.iter().take_while(|candidate| candidate.node != self.me.node);

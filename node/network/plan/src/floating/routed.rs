@@ -16,8 +16,8 @@ const STAGGER: Duration = Duration::from_secs(5);
 /// The further wait of a node that sees fewer than half of the candidates. The others may be dead, so it takes the
 /// address in the end.
 const MINORITY_WAIT: Duration = Duration::from_secs(60);
-/// This long after it lost sight of a candidate, an owner in the majority runs its hook again. That undoes the hook of
-/// a minority, which runs only once.
+/// While a candidate is down, an owner in the majority runs its hook this often. That undoes the hook of a node that is
+/// cut off, which may boot and run it at any time.
 const REASSERT_AFTER: Duration = Duration::from_secs(90);
 /// Of two owners, one that may have been replaced releases after this time. A header can be out of date for a moment.
 const SHORT_CONFLICT: Duration = Duration::from_secs(2);
@@ -38,10 +38,8 @@ pub(super) struct Routed {
     conflict_since: Option<Instant>,
     /// When to run the hook again after a heal. A node on the other side may have run it and released since.
     rerun_at: Option<Instant>,
-}
-
-fn count_live(plan: &FloatingPlan) -> usize {
-    plan.candidates.iter().filter(|candidate| !candidate.is_down).count()
+    /// Set while a candidate is down and this owner sees a majority: the time of the hook's next periodic run.
+    repeat_at: Option<Instant>,
 }
 
 impl Routed {
@@ -49,11 +47,12 @@ impl Routed {
         let doubt_until = is_held.then(|| now + REASSERT_AFTER);
         Self {
             tick_at: now,
-            live: count_live(plan),
+            live: plan.count_live(),
             vacant_since: None,
             doubt_until,
             conflict_since: None,
             rerun_at: None,
+            repeat_at: None,
         }
     }
 
@@ -67,7 +66,7 @@ impl Routed {
     }
 
     pub(super) fn follow(&mut self, plan: &FloatingPlan, now: Instant) {
-        let before = core::mem::replace(&mut self.live, count_live(plan));
+        let before = core::mem::replace(&mut self.live, plan.count_live());
         if self.live < before {
             self.doubt_until = Some(now + REASSERT_AFTER);
         } else if self.live > before {
@@ -125,14 +124,19 @@ impl Routed {
     fn reassert_if_due(&mut self, plan: &FloatingPlan, now: Instant) -> Option<Verdict> {
         if self.conflict_since.take().is_some() || self.rerun_at.is_some_and(|at| at <= now) {
             self.rerun_at = None;
+            self.repeat_at = None;
             return Some(Verdict::Reassert);
         }
         // Half of the candidates is not enough, or the two halves would both reassert. The doubt then lasts until the
         // other half is back, and its owner's header has had time to arrive.
-        if self.live * 2 <= plan.candidates.len() {
+        let has_majority = self.live * 2 > plan.candidates.len();
+        if !has_majority {
             self.doubt_until = self.doubt_until.map(|at| at.max(now + LONG_CONFLICT));
         }
-        self.doubt_until.take_if(|at| *at <= now).map(|_| Verdict::Reassert)
+        let is_due = self.doubt_until.take_if(|at| *at <= now).or(self.repeat_at).is_some_and(|at| at <= now);
+        let is_repeating = has_majority && self.live < plan.candidates.len();
+        self.repeat_at = is_repeating.then(|| self.repeat_at.filter(|_| !is_due).unwrap_or(now + REASSERT_AFTER));
+        is_due.then_some(Verdict::Reassert)
     }
 
     fn take_if_due(&mut self, situation: Situation<'_>) -> Option<Verdict> {

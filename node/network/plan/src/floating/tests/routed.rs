@@ -45,12 +45,27 @@ fn minority_runs_its_hook_once_and_the_majority_undoes_that() {
     world.plug(order[1], 1);
     world.run_ms(60_000);
     assert!(world.hook_runs.is_empty());
-    world.run_ms(600_000);
-    assert_eq!(world.hook_runs, [order[1], order[0]]);
+    world.run_ms(150_000);
+    assert_eq!(world.hook_runs, [order[1], order[0], order[0]]);
+    world.hook_runs.clear();
     world.plug(order[1], 0);
     world.run_ms(200_000);
     assert_eq!(world.holders(), [order[0]]);
-    assert_eq!(world.hook_runs, [order[1], order[0], order[0]]);
+    assert_eq!(world.hook_runs, [order[0]]);
+}
+
+#[test]
+fn majority_undoes_the_hook_of_a_node_that_boots_while_cut_off() {
+    let mut world = routed_world(3, 1);
+    let order = world.settle();
+    world.hosts[order[1]].is_off = true;
+    world.run_ms(600_000);
+    world.plug(order[1], 1);
+    world.hosts[order[1]].is_off = false;
+    world.run_ms(70_000);
+    assert_eq!(world.hook_runs.last(), Some(&order[1]));
+    world.run_ms(90_000);
+    assert_eq!(world.hook_runs.last(), Some(&order[0]));
 }
 
 #[test]
@@ -59,7 +74,7 @@ fn newer_owner_wins_after_a_partition_and_runs_its_hook_again() {
         let mut world = routed_world(hosts, 1);
         let order = world.settle();
         world.plug(order[0], 1);
-        world.run_ms(200_000);
+        world.run_ms(80_000);
         world.plug(order[0], 0);
         world.run_ms(200_000);
         assert_eq!(world.holders(), [order[1]]);
