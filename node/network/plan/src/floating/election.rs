@@ -221,6 +221,11 @@ impl Election {
                 if plan.hook != self.plan.hook && self.held_at.is_some() {
                     self.hook.request(now);
                 }
+                // A candidate that returns may have run the hook, and released the address since.
+                let has_returned = plan.count_live() > self.plan.count_live();
+                if has_returned && self.held_at.is_some() && matches!(self.arbiter, Arbiter::Wire(_)) {
+                    self.hook.request(now);
+                }
                 self.plan = *plan;
                 match &mut self.arbiter {
                     Arbiter::Wire(wire) => wire.wake(now),
@@ -273,7 +278,14 @@ impl Election {
                 self.taking = Some(reason);
                 out.push(Effect::Hold);
             }
-            Some(Verdict::Release(reason)) => self.release(reason, now, out),
+            Some(Verdict::Release(reason)) => {
+                // The other owner may not have heard this one yet, and must run its hook again. An offer would make a
+                // watcher take the address.
+                if reason == ReleaseReason::OtherOwner && matches!(self.arbiter, Arbiter::Wire(_)) {
+                    out.push(Effect::Announce { is_offer: false });
+                }
+                self.release(reason, now, out);
+            }
             Some(Verdict::Reassert) => {
                 // Another program may have removed the address, which made the other node take it.
                 out.push(Effect::Hold);

@@ -144,6 +144,40 @@ fn later_of_two_owners_releases_after_a_partition() {
 }
 
 #[test]
+fn remaining_owner_runs_its_hook_again_whichever_announces_first_after_a_partition() {
+    for tenths in 0..10 {
+        let mut world = World::new(4, 1);
+        world.options.hook = Some("/hook".into());
+        let order = world.settle();
+        world.has_frozen_views = true;
+        for n in &order[2..] {
+            world.plug(*n, 1);
+        }
+        world.run_ms(10_000 + tenths * 100);
+        world.changes.clear();
+        world.hook_runs.clear();
+        for n in &order[2..] {
+            world.plug(*n, 0);
+        }
+        world.run_ms(2_500);
+        assert_eq!(world.changes, [(order[2], Change::Released(ReleaseReason::OtherOwner))]);
+        assert_eq!(world.hook_runs.last(), Some(&order[0]));
+    }
+}
+
+#[test]
+fn owner_runs_its_hook_again_when_a_candidate_returns() {
+    let mut world = World::new(2, 1);
+    world.options.hook = Some("/hook".into());
+    let (mut world, owner, next) = settled(world);
+    world.hosts[next[0]].is_off = true;
+    world.run_ms(10_000);
+    world.hosts[next[0]].is_off = false;
+    world.run_ms(10_000);
+    assert_eq!(world.hook_runs, [owner]);
+}
+
+#[test]
 fn drained_owner_hands_over_without_a_gap() {
     let (mut world, owner, next) = settled(World::new(3, 1));
     world.hosts[owner].is_drained = true;
