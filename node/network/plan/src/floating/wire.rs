@@ -74,7 +74,7 @@ struct Holder {
 pub(super) struct Wire {
     tick_at: Instant,
     routers: Vec<IpAddr>,
-    /// The last machine that was heard. It is the witness when the router and all other nodes are off.
+    /// The last machine that was heard, other than a router or a node. It is the witness when all of those are off.
     neighbour: Option<IpAddr>,
     /// The ticks since any machine was heard.
     quiet: u32,
@@ -162,7 +162,8 @@ impl Wire {
         }
         self.quiet = 0;
         if frame.address != Some(plan.address) {
-            self.neighbour = frame.address.or(self.neighbour);
+            let stranger = frame.address.filter(|address| station.is_none() && !self.routers.contains(address));
+            self.neighbour = stranger.or(self.neighbour);
             return None;
         }
         let holder = Holder { mac: frame.from, station, heard_at: now };
@@ -219,14 +220,16 @@ impl Wire {
     }
 
     fn own(&mut self, plan: &FloatingPlan, now: Instant, out: &mut Vec<Effect>) -> Option<Verdict> {
-        // Without a router, the survivor of two could not tell the other's death from a pulled cable.
-        if !self.routers.is_empty() && plan.others().next().is_some() {
-            if self.quiet >= ALONE_TICKS {
-                return Some(Verdict::Release(ReleaseReason::Alone));
-            }
-            if self.quiet > 0 && self.quiet.is_multiple_of(QUIET_TICKS) {
-                self.ask_witnesses(plan, out);
-            }
+        // Without a router, the survivor of two could not tell the other's death from a pulled cable. Without another
+        // live candidate, silence may be a router that reboots, and nobody would take the address.
+        if self.routers.is_empty() || plan.others().all(|other| other.is_down) {
+            self.quiet = 0;
+        }
+        if self.quiet >= ALONE_TICKS {
+            return Some(Verdict::Release(ReleaseReason::Alone));
+        }
+        if self.quiet > 0 && self.quiet.is_multiple_of(QUIET_TICKS) {
+            self.ask_witnesses(plan, out);
         }
         let is_offer = plan.me.is_drained || (!self.is_able && now >= self.is_able_since + OFFER_AFTER);
         if self.burst > 0 || now >= self.announce_at || is_offer != self.is_offering {

@@ -3,7 +3,7 @@
 use dunlin_gossip::model::FloatingStatus;
 use dunlin_gossip::time::Duration;
 
-use super::world::{ADDRESS, FOREIGN, World};
+use super::world::{ADDRESS, FOREIGN, PRINTER, ROUTER, World};
 use crate::floating::{Change, Frame, FrameKind, Input, ReleaseReason, TakeReason};
 
 /// A settled world, its owner, and the other hosts in their order.
@@ -123,6 +123,30 @@ fn survivor_of_two_takes_over_on_a_subnet_without_a_router() {
     let (mut world, owner, next) = settled(world);
     world.hosts[owner].is_off = true;
     world.run_ms(60_000);
+    assert_eq!(world.changes, [(next[0], Change::Taken(TakeReason::OwnerIsSilent))]);
+}
+
+#[test]
+fn last_live_candidate_keeps_the_address_while_the_router_is_off() {
+    let (mut world, _, next) = settled(World::new(2, 1));
+    world.hosts[next[0]].is_off = true;
+    world.run_ms(10_000);
+    world.has_router = false;
+    world.run_ms(60_000);
+    world.hosts[next[0]].is_off = false;
+    world.run_ms(10_000);
+    assert_eq!(world.changes, []);
+}
+
+#[test]
+fn another_machine_is_the_witness_if_the_router_dies_with_the_owner() {
+    let (mut world, owner, next) = settled(World::new(2, 1));
+    for (from, address) in [([8; 6], PRINTER), ([6; 6], ROUTER)] {
+        world.handle(next[0], Input::Heard(Frame { from, address: Some(address), kind: FrameKind::Plain }));
+    }
+    world.has_router = false;
+    world.hosts[owner].is_off = true;
+    world.run_ms(10_000);
     assert_eq!(world.changes, [(next[0], Change::Taken(TakeReason::OwnerIsSilent))]);
 }
 
@@ -281,6 +305,7 @@ fn hook_of_a_flapping_address_is_rate_limited() {
     let mut world = World::new(2, 1);
     world.options.hook = Some("/hook".into());
     world.hosts[1].is_off = true;
+    world.has_frozen_views = true;
     for _ in 0..20 {
         world.run_ms(3_000);
         world.plug(0, 1);

@@ -19,7 +19,9 @@ use crate::floating::{
 use crate::{Host, IngressMap, NetworkMap, Pools};
 
 pub(super) const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 250));
-const ROUTER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 254));
+pub(super) const ROUTER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 254));
+/// A machine on segment 0 that only answers.
+pub(super) const PRINTER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 253));
 pub(super) const FOREIGN: Mac = [4; 6];
 /// One step of time, which is also the delay of a frame.
 const STEP: Duration = Duration::from_millis(10);
@@ -221,7 +223,9 @@ impl World {
                 answers.push(mac(n));
             }
         }
-        for (is_present, mac, address) in [(self.has_router, [6; 6], ROUTER), (self.has_foreign, FOREIGN, ADDRESS)] {
+        let machines =
+            [(self.has_router, [6; 6], ROUTER), (true, [8; 6], PRINTER), (self.has_foreign, FOREIGN, ADDRESS)];
+        for (is_present, mac, address) in machines {
             if is_present && sent.segment == 0 && is_for(mac) && sent.target == Some(address) {
                 answers.push(mac);
             }
