@@ -131,7 +131,9 @@ fn check_address(view: &View, address: IpAddr) -> Result<(), AddressRejection> {
     if let Some(pool) = pools.map(IpNet::from).find(|pool| pool.contains(&address)) {
         return Err(AddressRejection::InPool { address, pool });
     }
-    for (_, header) in headers(view) {
+    // A hook may have put a floating address on an interface, and its options must stay changeable.
+    let is_new = !view.addressing().floating.contains_key(&address);
+    for (_, header) in headers(view).filter(|_| is_new) {
         let mut interfaces = header.ingress.iter().flat_map(|ingress| &ingress.addresses);
         if header.has_address(address) || interfaces.any(|interface| interface.address == address) {
             return Err(AddressRejection::OfNode { address, node: header.name.to_string() });

@@ -28,9 +28,16 @@ fn describe(interface: u32, address: IpAddr) -> Body {
 ///
 /// The kernel does not choose it as a source: IPv6 avoids an address whose preferred lifetime is over, and IPv4 takes
 /// the address in the next hop's subnet.
-pub(super) fn hold(interface: u32, address: IpAddr) -> io::Result<()> {
-    if list_assigned()?.iter().any(|it| it.address == address && !it.is_floating) {
+///
+/// A hook or a cloud's agent may put a routed address on the host too. Such a copy is never changed.
+pub(super) fn hold(interface: u32, address: IpAddr, is_routed: bool) -> io::Result<()> {
+    let mut copies = list_assigned()?;
+    copies.retain(|it| it.address == address && !it.is_floating);
+    if !is_routed && !copies.is_empty() {
         return Err(io::Error::other("another program has put the address on this host"));
+    }
+    if copies.iter().any(|copy| copy.interface == interface) {
+        return Ok(());
     }
     let lifetimes = [0, LIFETIME.as_secs() as u32, 0, 0].map(u32::to_ne_bytes);
     // The election has asked for duplicates already.

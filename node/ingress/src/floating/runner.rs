@@ -276,7 +276,8 @@ impl Seat {
             let mut further = Vec::new();
             match effect {
                 Effect::Hold => {
-                    let held = kernel::hold(self.interface, address).map_err(|error| error.to_string());
+                    let is_routed = self.link.is_none();
+                    let held = kernel::hold(self.interface, address, is_routed).map_err(|error| error.to_string());
                     self.election.handle(clock::now(), Input::Held(held), &mut further);
                 }
                 Effect::Release => {

@@ -308,3 +308,22 @@ fn routed_address_is_held_and_a_missing_hook_is_reported() {
         assert!(lan.holds(0));
     });
 }
+
+#[test]
+fn routed_address_is_held_beside_another_programs_copy_and_leaves_that_alone() {
+    Lan::each(|lan| {
+        let floating = lan.address(FLOATING);
+        let net = &lan.hosts[0].net;
+        let hold = |is_routed| net.enter(|| super::kernel::hold(1, floating, is_routed));
+        lan.assign(net, FLOATING);
+        assert!(hold(false).is_err());
+        hold(true).unwrap();
+        assert!(lan.holds(0));
+
+        net.enter(remove_all).unwrap();
+        net.run(&format!("ip address add {floating} dev lo"));
+        hold(true).unwrap();
+        net.enter(remove_all).unwrap();
+        assert_eq!(net.run(&format!("ip -oneline address show to {floating}")).lines().count(), 2);
+    });
+}
