@@ -18,8 +18,10 @@ use crate::render::table::{Table, cell};
 const WRITE_TIMEOUT: Duration = Duration::from_millis(default_timeout_ms());
 /// How long `add` waits for an owner. That normally takes two seconds, and four for a routed address.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long `add` watches a new owner for an error of its hook. A missing program fails at once.
-const HOOK_WATCH: Duration = Duration::from_secs(2);
+/// How much longer it waits for the owner's hook, which the agent ends after 30 s.
+pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(35);
+/// How long the nodes get to act on an address's new options. Their reports do not say which options they are about.
+const CHANGE_DELAY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The output of `add --json`.
@@ -51,6 +53,9 @@ fn add(client: &Client, args: &AddressAdd) -> CommandResult {
         constraints: args.constraints.clone(),
     };
     let written = client.send(AddAddress, &body, WRITE_TIMEOUT)?;
+    if !is_new {
+        std::thread::sleep(CHANGE_DELAY);
+    }
     let row = wait_for_outcome(&client.at_least(Some(written.hlc)), &address)?;
     let problem = format!("{address} {}", cell(&row.detail));
     if row.state == ProblemReason::AddressInUse.code() {
@@ -71,6 +76,10 @@ fn add(client: &Client, args: &AddressAdd) -> CommandResult {
 
 /// Fails if an address that stays added does not work yet.
 fn check_outcome(row: &AddressRow, problem: String, code: ExitCode) -> CommandResult {
+    if row.state == AddressRow::HOOK_RUNNING {
+        let problem = format!("the hook of {} has not ended yet", row.address);
+        return Err(Failure::new(Kind::TimedOut, problem, "see `dunlin address ls`"));
+    }
     if row.detail.is_empty() {
         return Ok(code);
     }
@@ -78,18 +87,18 @@ fn check_outcome(row: &AddressRow, problem: String, code: ExitCode) -> CommandRe
     Err(Failure::new(kind, problem, "the nodes keep trying; see `dunlin address ls`"))
 }
 
-/// Returns the row of an address once it has an owner or a lasting problem, or at the timeout.
+/// Returns the row of an address once it has an owner whose hook has ended, or a lasting problem, or at the timeout.
 fn wait_for_outcome(client: &Client, address: &str) -> Result<AddressRow, Failure> {
-    let mut deadline = Instant::now() + OWNER_TIMEOUT;
+    let start = Instant::now();
     loop {
         let row = client.get(ListAddresses)?.into_iter().find(|row| row.address == address);
         let row = row.ok_or_else(|| Failure::failed(format!("{address} was removed meanwhile")))?;
-        let is_decided = row.state != ProblemReason::AddressUnowned.code();
-        if is_decided {
-            let watch = if row.hook.is_some() && row.detail.is_empty() { HOOK_WATCH } else { Duration::ZERO };
-            deadline = deadline.min(Instant::now() + watch);
-        }
-        if Instant::now() >= deadline {
+        let patience = match row.state.as_str() {
+            AddressRow::HOOK_RUNNING => OWNER_TIMEOUT + HOOK_TIMEOUT,
+            state if state == ProblemReason::AddressUnowned.code() => OWNER_TIMEOUT,
+            _ => Duration::ZERO,
+        };
+        if start.elapsed() >= patience {
             return Ok(row);
         }
         std::thread::sleep(POLL_INTERVAL);

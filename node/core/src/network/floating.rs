@@ -9,7 +9,7 @@ use core::net::IpAddr;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus, NodeHeader, ServiceKey, is_public};
 use dunlin_gossip::wire::{RecordId, codec};
-use dunlin_network::floating::{Change, MAX_ADDRESSES, Ownership, interface_for};
+use dunlin_network::floating::{Change, HOOK_PENDING, MAX_ADDRESSES, Ownership, interface_for};
 use dunlin_placement::{ConstraintSet, value_error};
 use ipnet::IpNet;
 
@@ -63,8 +63,13 @@ pub(super) fn ownership(view: &View) -> Ownership {
     let mut ownership =
         Ownership { addresses: addresses.clone(), drained: view.drained().clone(), ..Ownership::default() };
     for (address, _) in addresses.iter().filter(|(_, options)| options.is_routed) {
-        let owners = headers(view).filter(|(_, header)| header.floating.get(address).is_some_and(is_holding));
-        ownership.routed_owners.extend(owners.map(|(node, _)| (*address, node)));
+        for (node, header) in headers(view) {
+            let Some(status) = header.floating.get(address).filter(|status| is_holding(status)) else { continue };
+            ownership.routed_owners.insert((*address, node));
+            if *status != FloatingStatus::Owner {
+                ownership.unconfirmed.insert((*address, node));
+            }
+        }
     }
     ownership
 }
@@ -195,6 +200,7 @@ impl Node {
         for (&address, status) in self.config.header.floating.iter().filter(|(at, it)| before.get(at) != Some(it)) {
             let event = match status {
                 FloatingStatus::Owner => continue,
+                FloatingStatus::HookFailed(_) if *status == HOOK_PENDING => continue,
                 FloatingStatus::HookFailed(error) => NetworkEvent::HookFailed { address, error: error.clone() },
                 FloatingStatus::InUse(mac) => NetworkEvent::AddressInUse { address, mac: mac_text(*mac) },
                 FloatingStatus::Failed(error) => NetworkEvent::AddressNotTaken { address, error: error.clone() },

@@ -7,7 +7,7 @@ use core::net::IpAddr;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::FloatingAddress;
-use dunlin_network::floating::candidates;
+use dunlin_network::floating::{HOOK_PENDING, candidates};
 use dunlin_network::{NetworkMap, holder_of_floating};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,9 +26,10 @@ const MAX_NEXT: usize = 3;
 pub struct AddressRow {
     /// The address.
     pub address: String,
-    /// `held`, or the code of its problem: `address-unowned`, `address-in-use` or `address-hook-failed`.
+    /// `held`, `hook-running`, or the code of its problem: `address-unowned`, `address-in-use` or
+    /// `address-hook-failed`.
     pub state: String,
-    /// The text of its problem; empty if it is `held`.
+    /// The text of its problem; empty if it has none.
     pub detail: String,
     /// The names of the nodes that hold it. There are two for a moment after a takeover, and during a partition.
     pub owners: Vec<String>,
@@ -46,6 +47,11 @@ pub struct AddressRow {
     pub constraints: Vec<String>,
     /// The ports that are open at it.
     pub ports: Vec<AddressPortRow>,
+}
+
+impl AddressRow {
+    /// The state of an address whose owner has not ended the first run of its hook.
+    pub const HOOK_RUNNING: &str = "hook-running";
 }
 
 /// A port that is open at a floating address.
@@ -82,7 +88,9 @@ fn row(view: &View, map: Option<&NetworkMap>, address: IpAddr, options: &Floatin
         Some(AddressPortRow { port: port.to_string(), service })
     });
     let problem = of_address(view, address, options);
-    let (state, detail) = problem.map_or_else(|| ("held".into(), String::new()), |row| (row.reason, row.text));
+    let is_pending = floating::statuses(view, address).any(|(_, status)| *status == HOOK_PENDING);
+    let state = if is_pending { AddressRow::HOOK_RUNNING } else { "held" };
+    let (state, detail) = problem.map_or_else(|| (state.into(), String::new()), |row| (row.reason, row.text));
     AddressRow {
         address: address.to_string(),
         state,

@@ -18,7 +18,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{FloatingAddress, InterfaceAddress, NodeIngress};
+use dunlin_gossip::model::{FloatingAddress, FloatingStatus, InterfaceAddress, NodeIngress};
 use dunlin_gossip::time::Duration;
 pub use election::{Change, Effect, Election, Input, ReleaseReason, TakeReason};
 pub use wire::{Frame, FrameKind};
@@ -29,6 +29,8 @@ use crate::map::NetworkMap;
 pub const MAX_ADDRESSES: usize = 16;
 /// The lifetime of the address on its owner's interface. It ends an address whose agent does not come back.
 pub const LIFETIME: Duration = Duration::from_secs(30);
+/// The status of an owner whose hook has not ended its first run. A hook's error is never empty.
+pub const HOOK_PENDING: FloatingStatus = FloatingStatus::HookFailed(String::new());
 
 /// A MAC address.
 pub type Mac = [u8; 6];
@@ -42,6 +44,8 @@ pub struct Ownership {
     pub drained: BTreeSet<NodeId>,
     /// The nodes whose headers say that they hold a routed address. For other addresses the wire says it.
     pub routed_owners: BTreeSet<(IpAddr, NodeId)>,
+    /// The entries of `routed_owners` whose hook is pending or fails.
+    pub unconfirmed: BTreeSet<(IpAddr, NodeId)>,
 }
 
 /// The interface on which a host would hold an address that is not routed. A wired one is preferred.
@@ -66,6 +70,8 @@ pub struct Candidate {
     pub is_silent: bool,
     /// True if the address is routed, and the node's header says that it holds it.
     pub is_stated_owner: bool,
+    /// True if it is a stated owner, and its hook is pending or fails.
+    pub is_unconfirmed: bool,
 }
 
 impl Candidate {
@@ -96,6 +102,7 @@ pub fn candidates(map: &NetworkMap, address: IpAddr) -> Vec<Candidate> {
             is_down: host.is_down,
             is_silent: host.is_silent,
             is_stated_owner: ownership.routed_owners.contains(&(address, *node)),
+            is_unconfirmed: ownership.unconfirmed.contains(&(address, *node)),
         })
     };
     let mut all: Vec<Candidate> =

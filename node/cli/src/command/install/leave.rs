@@ -5,14 +5,15 @@ use std::time::{Duration, Instant};
 
 use dunlin_agent::uninstall::has_peers;
 use dunlin_api::{
-    Endpoint as _, Events, GetStatus, LeaveCluster, ListAddresses, ListAllocations, ListEvents, ListNodes, NodeRow,
-    OrderNode, OrderNodeBody, OrderWord, WhatIf, WhatIfBody, default_timeout_ms,
+    AddressRow, Endpoint as _, Events, GetStatus, LeaveCluster, ListAddresses, ListAllocations, ListEvents, ListNodes,
+    NodeRow, OrderNode, OrderNodeBody, OrderWord, WhatIf, WhatIfBody, default_timeout_ms,
 };
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
 
 use super::{POLL_INTERVAL, is_agent_running};
 use crate::client::Client;
+use crate::command::address::HOOK_TIMEOUT;
 use crate::command::node_edit::remaining_replicas;
 use crate::failure::{Failure, Kind};
 use crate::render;
@@ -99,7 +100,7 @@ fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure
 
     let remaining = || client.get(ListAllocations::default()).map(|rows| remaining_replicas(&rows, &me.id));
     wait_until(timeout, || Ok(!remaining()?.keys().any(will_move) && !is_needed_as_voter(client)?))?;
-    wait_until(HANDOVER_TIMEOUT, || Ok(!has_address_to_hand_over(client)))?;
+    hand_over_addresses(client)?;
     for replica in remaining()?.keys() {
         eprintln!("warning: {replica} has not moved to another node, and stops now");
     }
@@ -109,9 +110,17 @@ fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure
     Ok(())
 }
 
-/// True if this node holds a floating address that another could take. An older agent has none.
-fn has_address_to_hand_over(client: &Client) -> bool {
-    client.get(ListAddresses).is_ok_and(|rows| rows.iter().any(|row| row.mine && row.candidates > 1))
+/// Waits until other nodes serve this node's floating addresses. An older agent has none.
+fn hand_over_addresses(client: &Client) -> Result<(), Failure> {
+    let held = || client.get(ListAddresses).into_iter().flatten().filter(|row| row.mine);
+    wait_until(HANDOVER_TIMEOUT, || Ok(!held().any(|row| row.candidates > 1)))?;
+    // This node keeps a routed address until its successor's hook has succeeded.
+    let has_successor = |row: &AddressRow| row.owners.len() > 1;
+    wait_until(HOOK_TIMEOUT, || Ok(!held().any(|row| has_successor(&row))))?;
+    for row in held().filter(has_successor) {
+        eprintln!("warning: no hook has moved {} to another node; see `dunlin address ls` there", row.address);
+    }
+    Ok(())
 }
 
 /// True if this node is a voter, and the other live voters are no majority.

@@ -191,7 +191,7 @@ impl Election {
     #[must_use]
     pub fn status(&self) -> Option<FloatingStatus> {
         if self.held_at.is_some() {
-            return Some(self.hook.error().map_or(FloatingStatus::Owner, |it| FloatingStatus::HookFailed(it.into())));
+            return Some(if self.plan.hook.is_some() { self.hook.status() } else { FloatingStatus::Owner });
         }
         let foreign = match &self.arbiter {
             Arbiter::Wire(wire) => wire.foreign_holder(&self.plan),
@@ -219,6 +219,8 @@ impl Election {
         match input {
             Input::Plan(plan) => {
                 if plan.hook != self.plan.hook && self.held_at.is_some() {
+                    // The old program's error and its use of the rate limit say nothing about the new one.
+                    self.hook = HookSchedule::default();
                     self.hook.request(now);
                 }
                 // A candidate that returns may have run the hook, and released the address since.
@@ -298,7 +300,7 @@ impl Election {
     /// Renews the address and starts the hook, if those are due.
     fn maintain(&mut self, now: Instant, out: &mut Vec<Effect>) {
         let Some(held_at) = self.held_at else { return };
-        let is_contested = matches!(&self.arbiter, Arbiter::Routed(routed) if routed.may_have_to_yield());
+        let is_contested = matches!(&self.arbiter, Arbiter::Routed(routed) if routed.may_have_to_yield(&self.plan));
         match &self.plan.hook {
             Some(program) if !is_contested && self.hook.start(now) => out.push(Effect::RunHook(program.clone())),
             Some(_) => {}

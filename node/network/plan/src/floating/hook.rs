@@ -2,7 +2,10 @@
 
 use alloc::string::String;
 
+use dunlin_gossip::model::FloatingStatus;
 use dunlin_gossip::time::{Duration, Instant};
+
+use super::HOOK_PENDING;
 
 /// The pause after the first failure. It doubles with each further one.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
@@ -18,16 +21,22 @@ pub(super) struct HookSchedule {
     /// When the next run is wanted.
     due: Option<Instant>,
     is_running: bool,
-    /// The failures in a row, and the last one's error.
+    /// The failures in a row.
     failures: u32,
-    error: Option<String>,
+    /// The result of the last run that has ended.
+    result: Option<Result<(), String>>,
     /// When the whole burst is available again.
     refilled_at: Instant,
 }
 
 impl HookSchedule {
-    pub(super) fn error(&self) -> Option<&str> {
-        self.error.as_deref()
+    /// The status of an owner with this hook.
+    pub(super) fn status(&self) -> FloatingStatus {
+        match &self.result {
+            None => HOOK_PENDING,
+            Some(Ok(())) => FloatingStatus::Owner,
+            Some(Err(error)) => FloatingStatus::HookFailed(error.clone()),
+        }
     }
 
     /// Asks for a run that starts after this moment.
@@ -52,9 +61,11 @@ impl HookSchedule {
     }
 
     pub(super) fn finish(&mut self, result: Result<(), String>, now: Instant) {
-        self.is_running = false;
-        self.error = result.err();
-        if self.error.is_none() {
+        // The operator has replaced the program of this run.
+        if !core::mem::take(&mut self.is_running) {
+            return;
+        }
+        if self.result.insert(result).is_ok() {
             self.failures = 0;
             return;
         }

@@ -61,8 +61,8 @@ impl Routed {
     }
 
     /// True while this owner must not run its hook, because it is about to lose a conflict.
-    pub(super) const fn may_have_to_yield(&self) -> bool {
-        self.conflict_since.is_some() && self.doubt_until.is_some()
+    pub(super) const fn may_have_to_yield(&self, plan: &FloatingPlan) -> bool {
+        self.conflict_since.is_some() && (self.doubt_until.is_some() || plan.me.is_drained)
     }
 
     pub(super) fn follow(&mut self, plan: &FloatingPlan, now: Instant) {
@@ -108,6 +108,12 @@ impl Routed {
     }
 
     fn settle_conflict(&mut self, plan: &FloatingPlan, now: Instant) -> Option<Verdict> {
+        // A drained owner gets the clients until its successor's hook has succeeded.
+        let mut rivals = plan.others().filter(|other| other.is_stated_owner && !other.is_down);
+        if plan.me.is_drained && rivals.all(|rival| !rival.is_drained && rival.is_unconfirmed) {
+            self.conflict_since = Some(now);
+            return None;
+        }
         let since = *self.conflict_since.get_or_insert(now);
         let mut before = plan.candidates.iter().take_while(|candidate| candidate.node != plan.me.node);
         let is_later = before.any(|candidate| candidate.is_stated_owner);

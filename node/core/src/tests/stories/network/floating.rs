@@ -6,7 +6,7 @@ use dunlin_gossip::model::{
     ClusterPort, Constraint, ConstraintOp, FloatingAddress, FloatingStatus, InterfaceAddress, NodeIngress, PortSpec,
     Protocol, PublishScope,
 };
-use dunlin_network::floating::{Change, MAX_ADDRESSES, TakeReason, candidates};
+use dunlin_network::floating::{Change, HOOK_PENDING, MAX_ADDRESSES, TakeReason, candidates};
 
 use super::*;
 use crate::contract::{FloatingReport, OrderEdit};
@@ -136,6 +136,21 @@ fn row_and_problem_follow_the_reports_of_live_nodes() {
 
     cluster.kill_agent(1);
     cluster.until("the owner is down", 30, |f| rows(f)[0].owners.is_empty());
+}
+
+#[test]
+fn row_follows_the_successors_hook_while_the_old_owner_holds_the_address() {
+    let mut cluster = cluster_on_lan();
+    written(&add_address(&mut cluster, ADDRESS, routed()));
+    report(&mut cluster, 1, FloatingStatus::Owner, Vec::new());
+    let logged = events(&cluster, 2).len();
+    report(&mut cluster, 2, HOOK_PENDING, Vec::new());
+    assert_eq!(rows(&cluster)[0].state, "hook-running");
+    assert_eq!(events(&cluster, 2).len(), logged);
+    assert_eq!(map(&cluster, 1).ingress.ownership.unconfirmed, [(ADDRESS, id(2))].into());
+
+    report(&mut cluster, 2, FloatingStatus::HookFailed("bad token".into()), Vec::new());
+    assert_eq!(rows(&cluster)[0].state, "address-hook-failed");
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! The rules of an address that only its hook moves.
 
-use dunlin_gossip::model::FloatingAddress;
+use dunlin_gossip::model::{FloatingAddress, FloatingStatus};
 
 use super::world::World;
+use crate::floating::{HOOK_PENDING, Input};
 
 pub(super) fn routed_world(hosts: usize, seed: u64) -> World {
     let mut world = World::new(hosts, seed);
@@ -91,4 +92,35 @@ fn drained_owner_hands_over_with_one_run_of_the_hook() {
     assert_eq!(world.holders(), [order[1]]);
     assert_eq!(world.hook_runs, [order[1]]);
     assert!(world.outage.is_zero());
+}
+
+#[test]
+fn drained_owner_keeps_the_address_until_its_successors_hook_has_succeeded() {
+    let mut world = routed_world(3, 1);
+    let order = world.settle();
+    world.hosts[order[1]].has_slow_hook = true;
+    world.hosts[order[0]].is_drained = true;
+    world.run_ms(25_000);
+    assert_eq!(world.status(order[1]), Some(HOOK_PENDING));
+    world.handle(order[1], Input::HookEnded(Err("no".into())));
+    world.run_ms(25_000);
+    assert_eq!(world.status(order[0]), Some(FloatingStatus::Owner));
+    world.handle(order[1], Input::HookEnded(Ok(())));
+    world.run_ms(5_000);
+    assert_eq!(world.holders(), [order[1]]);
+    assert_eq!(world.hook_runs, [order[1], order[1]]);
+}
+
+#[test]
+fn new_hook_runs_at_once_and_has_none_of_the_old_ones_errors() {
+    let mut world = routed_world(1, 1);
+    world.hosts[0].has_failing_hook = true;
+    world.run_ms(35_000);
+    world.hosts[0].has_failing_hook = false;
+    world.options.hook = Some("/right".into());
+    world.replan(0);
+    world.handle(0, Input::HookEnded(Err("of the old hook".into())));
+    assert_eq!(world.status(0), Some(HOOK_PENDING));
+    world.run_ms(500);
+    assert_eq!(world.status(0), Some(FloatingStatus::Owner));
 }

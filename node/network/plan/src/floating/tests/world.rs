@@ -50,6 +50,7 @@ struct Known {
     is_drained: bool,
     is_excluded: bool,
     is_owner: bool,
+    is_unconfirmed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +67,8 @@ pub(super) struct SimHost {
     pub(super) lacks_rules: bool,
     pub(super) refuses_address: bool,
     pub(super) has_failing_hook: bool,
+    /// True if its hook runs until the test passes the result.
+    pub(super) has_slow_hook: bool,
     /// When it last changed its segment.
     moved_at: Instant,
     /// When the kernel drops the address.
@@ -260,6 +263,9 @@ impl World {
                     is_drained: host.is_drained,
                     is_excluded: host.is_excluded,
                     is_owner: self.options.is_routed && (is_owner || is_starting),
+                    is_unconfirmed: self.options.is_routed
+                        && is_owner
+                        && self.status(other) != Some(FloatingStatus::Owner),
                 };
                 self.hosts[n].gossip_at[other] = self.now;
             } else if self.now >= own.gossip_at[other] + DOWN_AFTER {
@@ -273,6 +279,11 @@ impl World {
             self.hosts[n].had_rules = !self.hosts[n].lacks_rules;
             self.follow(n, plan);
         }
+    }
+
+    /// Gives a host a plan with the present options.
+    pub(super) fn replan(&mut self, n: usize) {
+        self.follow(n, FloatingPlan::all(&self.map(&self.hosts[n].view), self.id(n)).pop());
     }
 
     fn follow(&mut self, n: usize, plan: Option<FloatingPlan>) {
@@ -323,6 +334,7 @@ impl World {
             eligible.extend((!known.is_excluded).then_some(node));
             ingress.ownership.drained.extend(known.is_drained.then_some(node));
             ingress.ownership.routed_owners.extend(known.is_owner.then_some((ADDRESS, node)));
+            ingress.ownership.unconfirmed.extend(known.is_unconfirmed.then_some((ADDRESS, node)));
         }
         ingress.floating.insert(ADDRESS, eligible);
         ingress.ownership.addresses.insert(ADDRESS, self.options.clone());
@@ -358,6 +370,7 @@ impl World {
                     let kind = if is_offer { FrameKind::Offer } else { FrameKind::Announcement };
                     self.send(n, None, None, Some(ADDRESS), kind);
                 }
+                Effect::RunHook(_) if self.hosts[n].has_slow_hook => self.hook_runs.push(n),
                 Effect::RunHook(_) => {
                     self.hook_runs.push(n);
                     let result = if self.hosts[n].has_failing_hook { Err("no".into()) } else { Ok(()) };
