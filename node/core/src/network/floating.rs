@@ -10,13 +10,14 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus, NodeHeader, ServiceKey, is_public};
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_network::floating::{Change, HOOK_PENDING, MAX_ADDRESSES, Ownership, interface_for};
+use dunlin_network::is_behind_nat;
 use dunlin_placement::{ConstraintSet, value_error};
 use ipnet::IpNet;
 
 use crate::contract::{AddressRejection, FloatingReport, NetworkEvent};
 use crate::engine::Node;
 use crate::snapshot::Batch;
-use crate::text::{listed, mac_text};
+use crate::text::{listed, mac_text, node_name};
 use crate::view::View;
 
 /// The longest path of a hook, which is Linux's limit.
@@ -40,6 +41,17 @@ pub(crate) fn may_own<'a>(
         let ingress = header.ingress.as_ref()?;
         let is_on_subnet = options.is_routed || interface_for(address, ingress).is_some();
         (is_on_subnet && constraints.violated(node, header).is_none()).then_some(node)
+    })
+}
+
+/// A node behind a cloud's NAT that may own a routed address. The cloud may map a public address to that one too.
+pub(super) fn candidate_behind_nat(view: &View, address: IpAddr, options: &FloatingAddress) -> Option<NodeId> {
+    if !options.is_routed {
+        return None;
+    }
+    may_own(view, address, options).find(|node| {
+        let header = view.nodes().get(node).and_then(|known| known.header.as_deref());
+        header.is_some_and(|it| it.ingress.as_ref().is_some_and(|host| is_behind_nat(it.service_address, host)))
     })
 }
 
@@ -95,10 +107,11 @@ pub(crate) fn add(
         1 => warnings.push(format!("only one node may hold {address}, so the address is lost with that node")),
         _ => {}
     }
+    let rule = "only ports that name it, or have `x-dunlin.publish: public`, are open there";
     if is_public(address) {
-        warnings.push(format!(
-            "{address} is public, so only ports that name it, or have `x-dunlin.publish: public`, are open there"
-        ));
+        warnings.push(format!("{address} is public, so {rule}"));
+    } else if let Some(node) = candidate_behind_nat(view, address, options) {
+        warnings.push(format!("{address} counts as public, because {} is behind NAT: {rule}", node_name(view, node)));
     }
     Ok((Vec::from([(RecordId::floating_address(address), Some(codec::encode(options)))]), warnings))
 }

@@ -28,6 +28,7 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
     map.hosts.extend(headers().filter_map(|(node, header)| Some((node, header.ingress.clone()?))));
     for (address, options) in &view.addressing().floating {
         map.floating.insert(*address, floating::may_own(view, *address, options).collect());
+        map.behind_nat.extend(floating::candidate_behind_nat(view, *address, options).map(|_| *address));
     }
     map.ownership = floating::ownership(view);
     if !map.ports.is_empty() {

@@ -14,7 +14,7 @@ use dunlin_gossip::model::{
     Allocation, FloatingStatus, NodeHeader, Phase, Port, PortSpec, Protocol, PublishedPort, Reach, ServiceKey,
     ServiceSpec, TakenPort, is_public,
 };
-use dunlin_network::{Listener, NetworkMap, PortSurvey, holder_of_floating};
+use dunlin_network::{Listener, NetworkMap, PortSurvey};
 
 use super::map;
 use crate::view::View;
@@ -53,8 +53,8 @@ impl<'a> OpenPorts<'a> {
 
     /// True if some service has a port at this floating address.
     pub(crate) fn has_port_at(&self, address: IpAddr) -> bool {
-        let mut ports = self.map.iter().flat_map(|map| map.ingress.ports.values());
-        ports.any(|publications| holder_of_floating(address, publications).is_some())
+        let Some(NetworkMap { ingress, .. }) = &self.map else { return false };
+        ingress.ports.values().any(|publications| ingress.holder_of_floating(address, publications).is_some())
     }
 
     /// The ports of a service's specification, in order.
@@ -136,16 +136,9 @@ impl<'a> ServicePort<'a> {
 
     /// The floating addresses at which this service has the port, whether or not they work.
     pub(crate) fn assigned_floating(&self) -> Vec<IpAddr> {
-        let Some(survey) = &self.survey else { return Vec::new() };
-        let holder = |address: &IpAddr| holder_of_floating(*address, survey.publications()).map(|it| &it.service);
-        self.all
-            .view
-            .addressing()
-            .floating
-            .keys()
-            .copied()
-            .filter(|address| holder(address) == Some(self.key))
-            .collect()
+        let (Some(survey), Some(map)) = (&self.survey, &self.all.map) else { return Vec::new() };
+        let holder = |address| map.ingress.holder_of_floating(address, survey.publications()).map(|it| &it.service);
+        map.ingress.floating.keys().copied().filter(|address| holder(*address) == Some(self.key)).collect()
     }
 
     /// The floating addresses that have an owner and lead to the service.

@@ -7,8 +7,8 @@ use core::net::IpAddr;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::FloatingAddress;
+use dunlin_network::NetworkMap;
 use dunlin_network::floating::{HOOK_PENDING, candidates};
-use dunlin_network::{NetworkMap, holder_of_floating};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -84,7 +84,7 @@ fn row(view: &View, map: Option<&NetworkMap>, address: IpAddr, options: &Floatin
     live.retain(|candidate| !candidate.is_down);
     let next = live.iter().map(|candidate| candidate.node).filter(|node| !owners.contains(node));
     let ports = map.into_iter().flat_map(|map| &map.ingress.ports).filter_map(|(port, publications)| {
-        let service = holder_of_floating(address, publications)?.service.to_string();
+        let service = map?.ingress.holder_of_floating(address, publications)?.service.to_string();
         Some(AddressPortRow { port: port.to_string(), service })
     });
     let problem = of_address(view, address, options);

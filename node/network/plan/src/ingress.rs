@@ -31,12 +31,32 @@ pub struct IngressMap {
     pub hosts: BTreeMap<NodeId, NodeIngress>,
     /// The floating addresses, each with the nodes that translate it: those that could own it, drained or not.
     pub floating: BTreeMap<IpAddr, BTreeSet<NodeId>>,
+    /// The routed addresses that a node behind a cloud's NAT may own. They count as public.
+    pub behind_nat: BTreeSet<IpAddr>,
     /// The facts that decide which of those nodes owns each floating address.
     pub ownership: Ownership,
     /// The services that publish each cluster port. The first has the lowest rank.
     pub ports: BTreeMap<Port, Vec<Publication>>,
     /// The numbers of `ports` that a host has given to its agent, to a process or to a binding in the engine.
     pub bound: BTreeSet<(NodeId, Port)>,
+}
+
+impl IngressMap {
+    /// True if clients on the internet may reach a floating address.
+    fn faces_internet(&self, address: IpAddr) -> bool {
+        is_public(address) || self.behind_nat.contains(&address)
+    }
+
+    /// The service that has a port at a floating address: one that names the address, or else the one with the lowest
+    /// rank. The answer is the same on every node.
+    #[must_use]
+    pub fn holder_of_floating<'a>(&self, address: IpAddr, publications: &'a [Publication]) -> Option<&'a Publication> {
+        let named = publications.iter().find(|publication| publication.host_ips.contains(&address));
+        let is_allowed = |publication: &&Publication| {
+            publication.covers(address) && (!self.faces_internet(address) || publication.scope == PublishScope::Public)
+        };
+        named.or_else(|| publications.iter().find(is_allowed))
+    }
 }
 
 /// One service's use of a cluster port.
@@ -94,6 +114,8 @@ pub struct IngressPlan {
     pub ports: Vec<OpenPort>,
     /// The floating addresses that this host translates, whether or not it owns them.
     pub floating: BTreeSet<IpAddr>,
+    /// The entries of `floating` that clients on the internet may reach.
+    pub public_floating: BTreeSet<IpAddr>,
     /// The subnets of the other hosts with which this host exchanges packets that keep the client's address, each with
     /// that host's pool address.
     pub vxlan_peers: BTreeMap<Ipv4Net, Ipv4Addr>,
@@ -141,6 +163,7 @@ impl IngressPlan {
         let Some(planner) = Planner::new(map, me) else { return Self::default() };
         let floating = map.ingress.floating.iter().filter(|(_, nodes)| nodes.contains(&me));
         let mut plan = Self { floating: floating.map(|(address, _)| *address).collect(), ..Self::default() };
+        plan.public_floating = plan.floating.iter().copied().filter(|it| map.ingress.faces_internet(*it)).collect();
         for port in map.ingress.ports.keys() {
             let listeners: Vec<Listener> = listeners.iter().filter(|it| it.port == *port).copied().collect();
             let survey = PortSurvey::new(map, *port);
@@ -165,7 +188,8 @@ impl IngressPlan {
                 is_open_to_containers: false,
                 backends: planner.backends(publication),
             };
-            open.addresses.retain(|address| holder_of_floating(*address, survey.publications) == Some(publication));
+            let holder = |address| planner.map.ingress.holder_of_floating(address, survey.publications);
+            open.addresses.retain(|address| holder(*address) == Some(publication));
             if let Some((_, hosts)) = on_host.filter(|(holder, _)| holder.service == publication.service) {
                 for address in planner.host_addresses(publication, hosts) {
                     match listeners.iter().find(|listener| listener.covers(address)) {
@@ -245,15 +269,10 @@ impl<'a> PortSurvey<'a> {
     }
 }
 
-/// The service that has a port at a floating address: one that names the address, or else the one with the lowest rank.
-/// The answer is the same on every node.
+/// True for a node behind a cloud's NAT. Such a node advertises a public address that none of its interfaces has.
 #[must_use]
-pub fn holder_of_floating(address: IpAddr, publications: &[Publication]) -> Option<&Publication> {
-    let named = publications.iter().find(|publication| publication.host_ips.contains(&address));
-    let is_allowed = |publication: &&Publication| {
-        publication.covers(address) && (!is_public(address) || publication.scope == PublishScope::Public)
-    };
-    named.or_else(|| publications.iter().find(is_allowed))
+pub fn is_behind_nat(advertised: IpAddr, host: &NodeIngress) -> bool {
+    is_public(advertised) && host.addresses.iter().all(|own| own.address != advertised)
 }
 
 fn node_addresses(map: &NetworkMap) -> BTreeSet<IpAddr> {
@@ -311,12 +330,10 @@ impl<'a> Planner<'a> {
         own.chain(loopback).filter(|address| publication.covers(*address)).collect()
     }
 
-    /// True for a public address, and for an Ethernet address of a node behind a cloud's NAT. Such a node advertises a
-    /// public address that none of its interfaces has.
+    /// True for a public address, and for an Ethernet address of a node behind a cloud's NAT.
     fn faces_internet(&self, interface: &InterfaceAddress) -> bool {
-        let advertised = self.host.service_address;
-        let is_behind_nat = is_public(advertised) && self.ingress.addresses.iter().all(|own| own.address != advertised);
-        is_public(interface.address) || is_behind_nat && interface.hardware.is_some()
+        is_public(interface.address)
+            || is_behind_nat(self.host.service_address, self.ingress) && interface.hardware.is_some()
     }
 
     /// True if another host is in the subnet of one of this host's addresses.

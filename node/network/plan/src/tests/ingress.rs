@@ -134,6 +134,18 @@ fn public_floating_address_carries_only_ports_that_ask() {
 }
 
 #[test]
+fn floating_address_behind_a_clouds_nat_counts_as_public() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.add_floating(FLOATING);
+    cluster.0.ingress.behind_nat.insert(ip(FLOATING));
+    cluster.publish("shop/db", 5432, &[3]);
+    cluster.publish("shop/web", 80, &[3]).scope = PublishScope::Public;
+    let plan = cluster.plan(1);
+    assert_eq!([5432, 80].map(|port| plan.find(ip(FLOATING), tcp(port)).is_some()), [false, true]);
+    assert_eq!(plan.public_floating, [ip(FLOATING)].into());
+}
+
+#[test]
 fn equal_private_range_at_another_site_is_no_shared_subnet() {
     let mut cluster = Cluster::on_two_lans();
     cluster.add_host(4, &["198.51.100.4", "192.168.1.4"]);

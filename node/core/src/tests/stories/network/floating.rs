@@ -17,6 +17,10 @@ const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 1, 50));
 
 /// Three hosts in 192.168.1.0/24, and a fourth in another subnet.
 fn cluster_on_lan() -> Cluster {
+    cluster_with(|_, _| {})
+}
+
+fn cluster_with(prepare: impl Fn(usize, &mut Host)) -> Cluster {
     let mut cluster = Cluster::prepared(4, |n, host| {
         let interface = InterfaceAddress {
             address: [192, 168, if n < 3 { 1 } else { 2 }, n as u8 + 1].into(),
@@ -28,6 +32,7 @@ fn cluster_on_lan() -> Cluster {
         host.header.drivers.push(DriverKind::Docker);
         host.header.ingress = Some(NodeIngress { addresses: vec![interface], ..NodeIngress::default() });
         add_tunnel(host);
+        prepare(n, host);
     });
     cluster.until("all know the pools", 5, |f| f.hosts.iter().all(|host| host.map.is_some()));
     cluster
@@ -93,6 +98,19 @@ fn add_warns_of_a_public_address_and_stops_at_the_limit() {
     }
     assert!(refused(&add_address(&mut cluster, ADDRESS, routed())).1.contains("at most 16"));
     written(&add_address(&mut cluster, [203, 0, 113, 0].into(), routed()));
+}
+
+#[test]
+fn routed_address_counts_as_public_if_a_candidate_is_behind_nat() {
+    let mut cluster = cluster_with(|n, host| {
+        if n == 2 {
+            host.header.service_address = [198, 51, 100, 3].into();
+        }
+    });
+    assert_eq!(written(&add_address(&mut cluster, ADDRESS, FloatingAddress::default())).warnings, [""; 0]);
+    assert!(map(&cluster, 0).ingress.behind_nat.is_empty());
+    assert!(written(&add_address(&mut cluster, ADDRESS, routed())).warnings[0].contains("n2 is behind NAT"));
+    assert_eq!(map(&cluster, 0).ingress.behind_nat, [ADDRESS].into());
 }
 
 #[test]
