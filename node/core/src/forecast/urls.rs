@@ -122,7 +122,11 @@ pub(super) fn predict(
     let mut open_after = OpenPorts::new(&after);
     let mut addresses = Vec::new();
     for (address, owner) in open_before.owners.iter().filter(|(_, owner)| gone.contains(owner)) {
-        let candidates = open_after.candidates(*address);
+        let candidates = open_after.successors(*address);
+        // A drained owner keeps the address while no undrained node could take it.
+        if candidates.contains(owner) {
+            continue;
+        }
         match candidates.first() {
             Some(next) => open_after.owners.insert(*address, *next),
             None => open_after.owners.remove(address),

@@ -6,11 +6,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus, NodeHeader, ServiceKey, is_public};
 use dunlin_gossip::wire::{RecordId, codec};
-use dunlin_network::floating::{Change, HOOK_PENDING, MAX_ADDRESSES, Ownership, interface_for};
-use dunlin_network::is_behind_nat;
+use dunlin_network::floating::{Candidate, Change, HOOK_PENDING, MAX_ADDRESSES, Ownership, candidates, interface_for};
+use dunlin_network::{NetworkMap, is_behind_nat};
 use dunlin_placement::{ConstraintSet, value_error};
 use ipnet::IpNet;
 
@@ -61,8 +62,25 @@ pub(crate) fn statuses(view: &View, address: IpAddr) -> impl Iterator<Item = (No
     all.filter(|(node, _)| view.is_up(*node))
 }
 
+/// The live nodes that hold an address.
+pub(crate) fn owners(view: &View, address: IpAddr) -> Vec<NodeId> {
+    let holding = statuses(view, address).filter(|(_, status)| is_holding(status));
+    let mut owners: Vec<NodeId> = holding.map(|(node, _)| node).collect();
+    // The header of an owner that has just died still names the address.
+    let is_alive = |node: &NodeId| view.nodes().get(node).is_some_and(|known| known.state == Some(MemberState::Alive));
+    if owners.iter().any(is_alive) {
+        owners.retain(is_alive);
+    }
+    owners
+}
+
+/// The live nodes that may own an address, in the order in which they take it.
+pub(crate) fn live_candidates(map: Option<&NetworkMap>, address: IpAddr) -> Vec<Candidate> {
+    map.into_iter().flat_map(|map| candidates(map, address)).filter(|candidate| !candidate.is_down).collect()
+}
+
 /// True if a node with this status holds the address.
-pub(crate) const fn is_holding(status: &FloatingStatus) -> bool {
+const fn is_holding(status: &FloatingStatus) -> bool {
     matches!(status, FloatingStatus::Owner | FloatingStatus::HookFailed(_))
 }
 

@@ -11,12 +11,12 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, FloatingStatus, NodeHeader, Phase, Port, PortSpec, Protocol, PublishedPort, Reach, ServiceKey,
-    ServiceSpec, TakenPort, is_public,
+    Allocation, NodeHeader, Phase, Port, PortSpec, Protocol, PublishedPort, Reach, ServiceKey, ServiceSpec, TakenPort,
+    is_public,
 };
 use dunlin_network::{Listener, NetworkMap, PortSurvey};
 
-use super::map;
+use super::{floating, map};
 use crate::view::View;
 
 /// The parts of a view that all ports need.
@@ -33,22 +33,15 @@ impl<'a> OpenPorts<'a> {
     pub(crate) fn new(view: &'a View) -> Self {
         let has_ports = view.services().values().any(|force| !force.service.spec.cluster_ports.is_empty());
         let map = (has_ports || !view.addressing().floating.is_empty()).then(|| map::build(view)).flatten();
-        let mut owners = BTreeMap::new();
-        for (node, header) in live_headers(view) {
-            let held = header.floating.iter().filter(|(_, status)| match status {
-                FloatingStatus::Owner | FloatingStatus::HookFailed(_) => true,
-                FloatingStatus::InUse(_) | FloatingStatus::Failed(_) => false,
-            });
-            owners.extend(held.map(|(address, _)| (*address, node)));
-        }
-        owners.retain(|address, _| view.addressing().floating.contains_key(address));
-        Self { view, map, owners }
+        let with_owner = |address: &IpAddr| Some((*address, *floating::owners(view, *address).first()?));
+        Self { view, map, owners: view.addressing().floating.keys().filter_map(with_owner).collect() }
     }
 
-    /// The live nodes that could own a floating address and are not drained.
-    pub(crate) fn candidates(&self, address: IpAddr) -> Vec<NodeId> {
-        let all = self.map.iter().filter_map(|map| map.ingress.floating.get(&address)).flatten().copied();
-        all.filter(|node| self.view.is_up(*node) && !self.view.is_drained(*node)).collect()
+    /// The nodes that could take a floating address from a lost owner. Drained nodes do so only if no other is left.
+    pub(crate) fn successors(&self, address: IpAddr) -> Vec<NodeId> {
+        let live = floating::live_candidates(self.map.as_ref(), address);
+        let are_all_drained = live.iter().all(|candidate| candidate.is_drained);
+        live.iter().filter(|candidate| are_all_drained || !candidate.is_drained).map(|it| it.node).collect()
     }
 
     /// True if some service has a port at this floating address.

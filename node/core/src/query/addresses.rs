@@ -4,11 +4,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::FloatingAddress;
 use dunlin_network::NetworkMap;
-use dunlin_network::floating::{HOOK_PENDING, candidates};
+use dunlin_network::floating::HOOK_PENDING;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -73,15 +71,8 @@ pub fn addresses(node: &Node) -> Vec<AddressRow> {
 }
 
 fn row(view: &View, map: Option<&NetworkMap>, address: IpAddr, options: &FloatingAddress) -> AddressRow {
-    let holding = floating::statuses(view, address).filter(|(_, status)| floating::is_holding(status));
-    let mut owners: Vec<NodeId> = holding.map(|(node, _)| node).collect();
-    // The header of an owner that has just died still names the address.
-    let is_alive = |node: &NodeId| view.nodes().get(node).is_some_and(|known| known.state == Some(MemberState::Alive));
-    if owners.iter().any(is_alive) {
-        owners.retain(is_alive);
-    }
-    let mut live = map.map(|map| candidates(map, address)).unwrap_or_default();
-    live.retain(|candidate| !candidate.is_down);
+    let owners = floating::owners(view, address);
+    let live = floating::live_candidates(map, address);
     let next = live.iter().map(|candidate| candidate.node).filter(|node| !owners.contains(node));
     let ports = map.into_iter().flat_map(|map| &map.ingress.ports).filter_map(|(port, publications)| {
         let service = map?.ingress.holder_of_floating(address, publications)?.service.to_string();

@@ -200,6 +200,16 @@ fn whatif_moves_the_floating_address_and_interrupts_its_url() {
 }
 
 #[test]
+fn whatif_leaves_the_floating_address_to_drained_nodes_if_no_other_is_left() {
+    let mut cluster = lan();
+    add_floating_address(&mut cluster);
+    assert_eq!(suppose(&cluster, ask::Change::Drain("node=n0,n1,n2".into())).addresses, []);
+    let changes = [ask::Change::Drain("node=n0,n2".into()), ask::Change::Lose("node=n1".into())];
+    let lost = ask::suppose(view(&cluster), &[], &changes).expect("known nodes");
+    assert_eq!(lost.addresses[0].candidates, ["n0", "n2"]);
+}
+
+#[test]
 fn whatif_names_the_new_url_of_a_bound_port() {
     let mut cluster = lan();
     deploy_and_wait(&mut cluster, constrained(bound_web(1), ConstraintOp::NotEqual, "n0"), 1);
