@@ -37,7 +37,8 @@ pub fn release(units: &mut Units, holds: &[DeviceHold]) {
 }
 
 /// True if all requests can be met together.
-pub(super) fn fits(requests: &[DeviceRequest], supply: &ExtraCapacity, units: &Units) -> bool {
+#[must_use]
+pub fn fits(requests: &[DeviceRequest], supply: &ExtraCapacity, units: &Units) -> bool {
     match requests {
         [] => true,
         [one] => count_available(one, supply, units) >= one.count,

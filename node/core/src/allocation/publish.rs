@@ -176,7 +176,8 @@ impl Node {
         let over = |(replica, refusal): &(&ReplicaKey, &Refusal)| {
             let mine = self.view.refusals(replica).find(|(node, _)| *node == self.me);
             let is_old = mine.is_none_or(|(_, view)| view.until + rules::REFUSAL_LAST <= now);
-            is_old || !self.may_be_placed(replica, refusal.revision)
+            // Without the refusal, a group would stop its working members to try this node again.
+            (is_old && !self.view.is_group_split(&replica.service)) || !self.may_be_placed(replica, refusal.revision)
         };
         let gone = self.owned.refusals.iter().filter(over).map(|(replica, _)| replica.clone()).collect();
         self.lift(gone);

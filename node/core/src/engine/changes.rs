@@ -64,6 +64,7 @@ impl Node {
             Change::Refusal(replica) => {
                 self.release_dependents(None);
                 self.scheduler.mark_outdated(snapshot!(self), &replica.service);
+                self.scheduler.mark_group(&self.view, &replica.service);
                 self.scheduler.mark(replica);
                 self.scheduler.sweep(now);
             }

@@ -43,7 +43,8 @@ pub(super) fn warnings(view: &View, stack: &StackName) -> Vec<String> {
             Apart::SamePort(port) => format!("two of them publish port {port}"),
             Apart::Affinity => "an affinity prevents one host".to_string(),
             Apart::Data => "their data is on several hosts".to_string(),
-            Apart::Constraints => "no host suits their constraints and data".to_string(),
+            Apart::Constraints => "no host suits their constraints, resources and data".to_string(),
+            Apart::Refused => "no host has been able to start all of them".to_string(),
         };
         let members = names(view.together_in(stack).filter(|key| count(key) == 1));
         warnings.push(format!("{members} may not reach each other through their host: {why}"));

@@ -8,10 +8,12 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Affinity, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName};
-use dunlin_placement::{self as placement, Candidate, ConstraintSet, Group, Room, WaitingReplica};
+use dunlin_gossip::model::{
+    Affinity, Phase, RefusalReason, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName,
+};
+use dunlin_placement::{self as placement, Candidate, ConstraintSet, Group, Room, WaitingReplica, device};
 
-use super::View;
+use super::{View, offered};
 
 /// A service of a group.
 type Member<'a> = (&'a ServiceKey, &'a ServiceSpec);
@@ -25,8 +27,10 @@ pub(crate) enum Apart {
     Affinity,
     /// They have data on several nodes.
     Data,
-    /// No node meets the constraints of all, and has their data.
+    /// No node could run all of them, and has their data.
     Constraints,
+    /// Some could not start on a node, and no other node can take all of them now.
+    Refused,
 }
 
 impl View {
@@ -67,22 +71,75 @@ impl View {
         if homes.len() > 1 {
             return Err(Apart::Data);
         }
-        let constraints: Vec<ConstraintSet<'_>> = members.iter().map(|(_, spec)| ConstraintSet::of(spec)).collect();
-        // A node that is down counts too. Otherwise the members would part while it is away.
-        let suits = |node: &NodeId| {
-            let header = self.nodes.get(node).and_then(|known| known.header.as_deref());
-            homes.iter().all(|home| home == node)
-                && header.is_some_and(|header| constraints.iter().all(|set| set.violated(*node, header).is_none()))
-        };
-        let mut claimed = members.iter().map(|(key, _)| self.staying_on(key).filter(suits).collect_set());
-        let nodes = match claimed.find(|nodes: &BTreeSet<NodeId>| !nodes.is_empty()) {
-            Some(nodes) => nodes,
-            None => self.prefer_room(members, self.nodes.iter().map(|(node, _)| *node).filter(suits).collect_set()),
-        };
+        let mut nodes = self.suitable_nodes(members);
+        nodes.retain(|node| homes.iter().all(|home| home == node));
         if nodes.is_empty() {
             return Err(Apart::Constraints);
         }
+        // A group with data cannot evade a node that refuses a member.
+        let suitable = nodes.len();
+        for (key, _) in members.iter().filter(|_| homes.is_empty()) {
+            for node in self.refusing_member(key) {
+                nodes.remove(&node);
+            }
+        }
+        let mut claimed =
+            members.iter().map(|(key, _)| self.staying_on(key).filter(|node| nodes.contains(node)).collect_set());
+        let chosen = claimed.find(|claimed: &BTreeSet<NodeId>| !claimed.is_empty());
+        let chosen = chosen.unwrap_or_else(|| self.with_room(members, &nodes));
+        if !chosen.is_empty() {
+            nodes = chosen;
+        } else if nodes.len() < suitable {
+            return Err(Apart::Refused);
+        }
         Ok(Group { members: members.iter().map(|(key, _)| (*key).clone()).collect(), volumes, nodes })
+    }
+
+    /// The nodes that could run all these services if they ran nothing else. A node that is down, drained, cordoned or
+    /// faulty counts too. Otherwise the members would part while it is away.
+    pub(crate) fn suitable_nodes(&self, members: &[Member<'_>]) -> BTreeSet<NodeId> {
+        let constraints: Vec<ConstraintSet<'_>> = members.iter().map(|(_, spec)| ConstraintSet::of(spec)).collect();
+        let needed = needed_by(members);
+        let suits = |node: &NodeId| {
+            let Some(header) = self.nodes.get(node).and_then(|known| known.header.as_deref()) else { return false };
+            let units = device::whole(&header.supply);
+            let can_run = |(key, spec): &Member<'_>| {
+                let taint = self.orders_of(*node).find_untolerated_taint(&spec.placing.tolerations, None);
+                (header.drivers.contains(&spec.workload.driver()) || header.fault_for(&spec.workload).is_some())
+                    && device::fits(&spec.placing.devices, &header.supply, &units)
+                    && (taint.is_none() || self.staying_on(key).any(|at| at == *node))
+            };
+            offered(header).holds(&needed)
+                && constraints.iter().all(|set| set.violated(*node, header).is_none())
+                && members.iter().all(can_run)
+        };
+        self.nodes.iter().map(|(node, _)| *node).filter(suits).collect_set()
+    }
+
+    /// The nodes on which a member could not start, and has not started since. Expired refusals count, so that the
+    /// group does not return after each backoff. A member that crashes is no reason to move the others.
+    fn refusing_member<'a>(&'a self, service: &'a ServiceKey) -> impl Iterator<Item = NodeId> + 'a {
+        let revision = self.services.get(service).map(|force| force.revision);
+        let all = self.refusals_of(service).flat_map(|(_, by)| by);
+        all.filter_map(move |(node, refusal)| {
+            let is_at_start = matches!(
+                refusal.reason,
+                RefusalReason::PortTaken(_) | RefusalReason::StartFailed(_) | RefusalReason::NoDriver
+            );
+            (is_at_start && Some(refusal.revision) == revision && !self.has_started(service, *node)).then_some(*node)
+        })
+    }
+
+    /// True if a service has a valid claim on a node, and its workload has started there.
+    fn has_started(&self, service: &ServiceKey, node: NodeId) -> bool {
+        let mut claims = self.of_service(service).filter(|(at, _, alloc)| *at == node && alloc.phase.is_live());
+        claims.any(|(.., alloc)| alloc.ready_once || !matches!(alloc.phase, Phase::Pending | Phase::Starting))
+    }
+
+    /// True if a service talks through its host, and such services of its stack run on several nodes.
+    pub(crate) fn is_group_split(&self, service: &ServiceKey) -> bool {
+        let mut nodes = self.together_in(&service.stack).flat_map(|member| self.staying_on(member));
+        self.is_together(service) && nodes.next().is_some_and(|first| nodes.any(|other| other != first))
     }
 
     /// The nodes with a valid claim of a service that is not about to leave.
@@ -91,19 +148,19 @@ impl View {
         claims.filter(|(node, _, alloc)| !self.is_leaving(*node, alloc)).map(|(node, ..)| node)
     }
 
-    /// Those of `nodes` that can take all members now, or all of `nodes` if none can.
-    fn prefer_room(&self, members: &[Member<'_>], nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let needed = members.iter().fold(Room::default(), |sum, (_, spec)| sum.plus(&Room::needed(spec)));
+    /// Those of `nodes` that can take all members now.
+    fn with_room(&self, members: &[Member<'_>], nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let needed = needed_by(members);
         let takes_all = |candidate: &Candidate<'_>| {
             nodes.contains(&candidate.node)
                 && candidate.room.holds(&needed)
                 && members.iter().all(|member| fits(*member, candidate))
         };
-        let roomy: BTreeSet<NodeId> = self.each_candidate().filter(takes_all).map(|it| it.node).collect_set();
-        if roomy.is_empty() { nodes } else { roomy }
+        self.each_candidate().filter(takes_all).map(|it| it.node).collect_set()
     }
 
-    /// The node to which a member must move from `node`, because its group is there. None if it would not fit there.
+    /// The node to which a member must move from `node`, because its group is there. None if it would not fit there, or
+    /// while the group may yet have to move on.
     pub(crate) fn group_elsewhere(&self, service: &ServiceKey, spec: &ServiceSpec, node: NodeId) -> Option<NodeId> {
         if !self.is_together(service) {
             return None;
@@ -112,12 +169,24 @@ impl View {
         if !group.members.contains(service) || group.nodes.contains(&node) {
             return None;
         }
+        // A working member does not follow one that fails on node after node.
+        let is_failing = |member: &ServiceKey| {
+            self.refusing_member(member).next().is_some()
+                && !self.staying_on(member).any(|at| self.has_started(member, at))
+        };
+        if group.members.iter().any(|member| member != service && is_failing(member)) {
+            return None;
+        }
         let mut occupied = group.members.iter().flat_map(|member| self.staying_on(member));
         occupied.find(|other| {
             let candidate = self.nodes.get(other).and_then(|known| self.candidate(*other, known));
             group.nodes.contains(other) && candidate.is_some_and(|candidate| fits((service, spec), &candidate))
         })
     }
+}
+
+fn needed_by(members: &[Member<'_>]) -> Room {
+    members.iter().fold(Room::default(), |sum, (_, spec)| sum.plus(&Room::needed(spec)))
 }
 
 fn fits((service, spec): Member<'_>, candidate: &Candidate<'_>) -> bool {

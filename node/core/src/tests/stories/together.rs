@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::model::{
-    Affinity, Constraint, ConstraintOp, RolloutPolicy, Service, ServiceName, UpdateOrder, UpdatePolicy,
+    Affinity, Constraint, ConstraintOp, RolloutPolicy, Service, ServiceName, Taint, TaintEffect, Toleration,
+    UpdateOrder, UpdatePolicy,
 };
 use dunlin_gossip::time::Duration;
 
@@ -171,6 +172,78 @@ fn members_that_cannot_share_a_node_run_apart_with_a_warning() {
         assert!(warnings.contains(why), "{why}: {warnings}");
         cluster.until(why, 30, |f| NAMES.iter().all(|name| !hosts_of(f, name).is_empty()));
     }
+}
+
+fn count_starts(cluster: &Cluster, name: &str) -> usize {
+    cluster.hosts.iter().flat_map(|host| &host.starts).filter(|start| start.replica.service == key(name)).count()
+}
+
+/// Members with the ports 8080, 8081 and 8082.
+fn group_with_ports() -> Services {
+    group(|index, member| member.spec.ports[0].published = u16::try_from(8_080 + index).ok())
+}
+
+#[test]
+fn group_waits_for_the_only_node_that_can_run_all_members() {
+    let mut cluster = Cluster::prepared(3, |n, host| {
+        host.header.allocatable.memory_bytes = if n == 1 { 8 << 30 } else { 1 << 30 };
+    });
+    cluster.deploy(0, &group(|index, member| member.spec.reservation.memory_bytes <<= if index == 1 { 6 } else { 0 }));
+    assert_eq!(settle(&mut cluster), 1);
+    cluster.kill(1);
+    cluster.run(Duration::from_secs(60));
+    cluster.boot(1);
+    assert_eq!(settle(&mut cluster), 1);
+}
+
+#[test]
+fn group_avoids_a_node_whose_taint_one_member_does_not_tolerate() {
+    let mut cluster = Cluster::new(2);
+    let taint = Taint { key: "edge".to_string(), value: String::new(), effect: TaintEffect::NoSchedule };
+    order(&mut cluster, 0, OrderEdit::Taint { set: vec![taint], remove: Vec::new() });
+    let toleration = Toleration { key: Some("edge".to_string()), value: None, effect: None };
+    let tolerations = |index| (index == 0).then(|| toleration.clone());
+    cluster.deploy(0, &group(|index, member| member.spec.placing.tolerations.extend(tolerations(index))));
+    assert_eq!(settle(&mut cluster), 1);
+    cluster.kill(1);
+    cluster.run(Duration::from_secs(60));
+    cluster.boot(1);
+    assert_eq!(settle(&mut cluster), 1);
+}
+
+#[test]
+fn group_leaves_nodes_that_refuse_a_member_and_does_not_return() {
+    for free in 0..3 {
+        let mut cluster = Cluster::prepared(3, |n, host| host.busy_ports.extend((n != free).then_some(8_082)));
+        cluster.deploy(0, &group_with_ports());
+        assert_eq!(settle(&mut cluster), free);
+        assert!(count_starts(&cluster, "back-a") <= 2, "it moves only once the refused member runs");
+        let starts = NAMES.map(|name| count_starts(&cluster, name));
+        cluster.run(Duration::from_secs(900));
+        assert_eq!(NAMES.map(|name| count_starts(&cluster, name)), starts);
+    }
+}
+
+#[test]
+fn members_stay_apart_if_each_node_refuses_one() {
+    let mut cluster = Cluster::prepared(2, |n, host| host.busy_ports.extend([if n == 0 { 8_082 } else { 8_080 }]));
+    cluster.deploy(0, &group_with_ports());
+    cluster.run(Duration::from_secs(60));
+    assert_eq!((hosts_of(&cluster, "back-a"), hosts_of(&cluster, "front")), ([0].into(), [1].into()));
+    let starts = NAMES.map(|name| count_starts(&cluster, name));
+    cluster.run(Duration::from_secs(900));
+    assert_eq!(NAMES.map(|name| count_starts(&cluster, name)), starts);
+    let warnings = written(&cluster.deploy(0, &group_with_ports())).warnings.join("\n");
+    assert!(warnings.contains("no host has been able to start all of them"), "{warnings}");
+}
+
+#[test]
+fn member_retries_on_the_only_node_after_a_refusal() {
+    let mut cluster = Cluster::prepared(1, |_, host| host.busy_ports.extend([8_082]));
+    cluster.deploy(0, &group_with_ports());
+    cluster.run(Duration::from_secs(5));
+    cluster.hosts[0].busy_ports.clear();
+    settle(&mut cluster);
 }
 
 /// `shop` has a folder, and shares a volume with `db`. `blog` has a folder of its own.
