@@ -89,7 +89,10 @@ fn lost_port(view: &View, key: &ServiceKey, spec: &ServiceSpec, ranks: &Ranks, c
     let outcome = match (floating.is_empty(), own.is_empty()) {
         (false, _) => "at that floating address, so it gets no clients there".to_string(),
         (true, true) => "on all nodes, so it needs a host of its own".to_string(),
-        (true, false) => format!("on all nodes, so it answers only on {}", listed(own.into_iter().collect())),
+        (true, false) => {
+            let own = listed(own.into_iter().collect());
+            format!("on all nodes, so it answers only on {own}, and clients on other hosts reach {winner}")
+        }
     };
     Some(format!("{key}: {winner} has port {port} {outcome}; use another port, or a floating address of its own"))
 }

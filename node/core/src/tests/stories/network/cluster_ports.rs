@@ -204,6 +204,7 @@ fn newer_service_with_the_same_port_ranks_behind_and_is_warned() {
     let warnings = deploy_blog(&mut cluster, web(2));
     let expected = "blog/web: shop/web has port 80/tcp on all nodes, so it answers only on n";
     assert!(warnings.iter().any(|warning| warning.starts_with(expected)), "{warnings:?}");
+    assert!(warnings.iter().any(|warning| warning.contains("clients on other hosts reach shop/web")), "{warnings:?}");
     cluster.until("both run", 30, |f| runs(f).len() == 3);
     assert_eq!([key("web"), blog()].map(|service| rank(&cluster, &service)), [0, 1]);
     for host in &cluster.hosts {
