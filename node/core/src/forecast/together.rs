@@ -1,15 +1,16 @@
 //! The lines of a deploy about what stays together: services that talk through their host, and new folders.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, ServiceName, Slot, StackName, VolumeName};
-use dunlin_placement::{self as placement, WaitingReplica};
+use dunlin_placement::{self as placement, Group, WaitingReplica};
 
 use super::Move;
 use super::misses::{describe_data_home, describe_misfit};
+use crate::network::open_ports::live_headers;
 use crate::text::{listed, node_name, replica_text};
 use crate::view::View;
 use crate::view::groups::Apart;
@@ -24,7 +25,9 @@ pub fn may_have_notes(stack: &StackName, services: &BTreeMap<ServiceName, Servic
 /// The notes on a stack's group and on its new folders. `view` has the services as deployed.
 pub(super) fn notes(view: &View, stack: &StackName, changes: &[Move]) -> Vec<String> {
     let mut notes = Vec::new();
-    if let Some(Ok(group)) = view.find_group(stack) {
+    if let Some(Ok(group)) = view.find_group(stack)
+        && older_nodes(view, &group).is_empty()
+    {
         notes.push(format!("{} talk through their host, so they run on one host", names(group.members.iter())));
     }
     notes.extend(folders_elsewhere(view, stack, changes).into_values());
@@ -38,18 +41,35 @@ pub(super) fn warnings(view: &View, stack: &StackName) -> Vec<String> {
     for key in view.together_in(stack).filter(|key| count(key) > 1) {
         warnings.push(format!("{key} has several replicas; through its host, each reaches only what runs there too"));
     }
-    if let Some(Err(apart)) = view.find_group(stack) {
-        let why = match apart {
-            Apart::SamePort(port) => format!("two of them publish port {port}"),
-            Apart::Affinity => "an affinity prevents one host".to_string(),
-            Apart::Data => "their data is on several hosts".to_string(),
-            Apart::Constraints => "no host suits their constraints, resources and data".to_string(),
-            Apart::Refused => "no host has been able to start all of them".to_string(),
-        };
-        let members = names(view.together_in(stack).filter(|key| count(key) == 1));
-        warnings.push(format!("{members} may not reach each other through their host: {why}"));
-    }
+    let why = match view.find_group(stack) {
+        None => return warnings,
+        Some(Ok(group)) => match older_nodes(view, &group) {
+            nodes if nodes.is_empty() => return warnings,
+            nodes => format!("the older dunlin on {} does not keep them together; run `dunlin upgrade`", listed(nodes)),
+        },
+        Some(Err(Apart::SamePort(port))) => format!("two of them publish port {port}"),
+        Some(Err(Apart::Affinity)) => "an affinity prevents one host".to_string(),
+        Some(Err(Apart::Data)) => "their data is on several hosts".to_string(),
+        Some(Err(Apart::Constraints)) => "no host suits their constraints, resources and data".to_string(),
+        Some(Err(Apart::Refused)) => "no host has been able to start all of them".to_string(),
+    };
+    let members = names(view.together_in(stack).filter(|key| count(key) == 1));
+    warnings.push(format!("{members} may not reach each other through their host: {why}"));
     warnings
+}
+
+/// The names of the live nodes of version 0.2.0 that could take a member, and would ignore its group. Such a node is in
+/// the service network and reports nothing about cluster ports. Outside the network it looks like any other.
+fn older_nodes(view: &View, group: &Group) -> Vec<String> {
+    let mut nodes = BTreeSet::new();
+    for key in &group.members {
+        let Some(spec) = view.services().get(key).map(|force| &force.service.spec) else { continue };
+        let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
+        let suitable = view.suitable_nodes(&[(key, spec)]).into_iter();
+        nodes.extend(suitable.filter(|node| view.data_elsewhere(&replica, spec, *node).is_none()));
+    }
+    let older = live_headers(view).filter(|(_, header)| header.network.is_some() && header.ingress.is_none());
+    older.filter(|(node, _)| nodes.contains(node)).map(|(node, _)| node_name(view, node)).collect()
 }
 
 fn names<'a>(services: impl Iterator<Item = &'a ServiceKey>) -> String {
