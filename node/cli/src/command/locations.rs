@@ -50,8 +50,10 @@ pub(super) fn print_table(rows: &[LocationRow]) -> Result<(), Failure> {
 
 fn cells(row: &LocationRow) -> [String; 5] {
     let name = row.service.split_once('/').map_or(row.service.as_str(), |(_, name)| name);
-    let hosts =
-        if row.nodes.is_empty() && row.replicas_wanted > 0 { "waiting".to_owned() } else { join(&row.nodes, ", ") };
+    let mut hosts = row.nodes.clone();
+    hosts.extend(row.failed_on.iter().map(|node| format!("{node} (failed)")));
+    hosts.extend(row.exited_on.iter().map(|node| format!("{node} (exited)")));
+    let hosts = if hosts.is_empty() && row.replicas_wanted > 0 { "waiting".to_owned() } else { join(&hosts, ", ") };
     let mut by_node: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for data in &row.data {
         by_node.entry(&data.node).or_default().push(&data.volume);
@@ -134,6 +136,12 @@ mod tests {
         });
         let urls = "http://10.0.0.50 127.0.0.1:5432 (on a)";
         assert_eq!(cells_of(&row), ["web", "5/6", "a, b, c, d and 2 more", "shop_pg, /srv/up on a", urls]);
+    }
+
+    #[test]
+    fn ended_replicas_are_shown_with_their_hosts() {
+        let row = json!({"service": "shop/init", "replicas_wanted": 2, "exited_on": ["a"], "failed_on": ["b"]});
+        assert_eq!(cells_of(&row), ["init", "0/2", "b (failed), a (exited)", "-", "-"]);
     }
 
     #[test]

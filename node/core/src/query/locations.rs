@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{NodeHeader, ServiceKey, StackName};
+use dunlin_gossip::model::{NodeHeader, Phase, ServiceKey, StackName};
 use dunlin_network::IngressPlan;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,10 @@ pub struct LocationRow {
     pub ready: usize,
     /// The names of the live nodes that have a replica, sorted.
     pub nodes: Vec<String>,
+    /// The names of the live nodes on which a replica has exited successfully and is not restarted, sorted.
+    pub exited_on: Vec<String>,
+    /// The names of the live nodes on which a replica has failed and is not restarted, sorted.
+    pub failed_on: Vec<String>,
     /// True while some node is about to take another replica.
     pub placing: bool,
     /// Its volumes, folders and changed files that have a home.
@@ -101,6 +105,13 @@ fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, force: &InF
     let (replicas_wanted, ready) = count_replicas(node, core::iter::once((key, force)));
     let live = view.of_service(key).filter(|(at, _, alloc)| alloc.phase.is_live() && view.is_up(*at));
     let nodes: BTreeSet<String> = live.map(|(at, ..)| node_name(view, at)).collect();
+    // The ended runs of a schedule are history, and an ended replica of an older revision is about to be replaced.
+    let ended_on = |phase: Phase| {
+        let all = view.of_service(key).filter(|(at, ..)| view.is_up(*at) && force.service.mode.cron().is_none());
+        let ended = all.filter(|(.., alloc)| alloc.phase == phase && alloc.revision == force.revision);
+        let names: BTreeSet<String> = ended.map(|(at, ..)| node_name(view, at)).collect();
+        names.into_iter().collect()
+    };
     let data = view.ties(key, spec).into_iter().filter_map(|volume| {
         let node = home_name(view, view.volumes().get(&volume)?.node);
         Some(DataRow { volume: volume.to_string(), node })
@@ -110,6 +121,8 @@ fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, force: &InF
         replicas_wanted,
         ready,
         nodes: nodes.into_iter().collect(),
+        exited_on: ended_on(Phase::Exited),
+        failed_on: ended_on(Phase::Failed),
         placing,
         data: data.collect(),
         ports: open.of(key, spec).map(|port| port_row(view, key, &port)).collect(),

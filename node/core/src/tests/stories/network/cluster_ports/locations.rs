@@ -1,9 +1,11 @@
 //! Where cluster ports are open: the rows that `deploy` and `ps` print, forecasts, problems and events.
 
-use dunlin_gossip::model::{ConstraintOp, FloatingStatus, InterfaceAddress, Port, PortHolder, TakenPort};
+use dunlin_gossip::model::{
+    ConstraintOp, FloatingStatus, InterfaceAddress, Port, PortHolder, RestartCondition, TakenPort,
+};
 
 use super::*;
-use crate::contract::PathReport;
+use crate::contract::{Exit, PathReport};
 use crate::engine::Node;
 use crate::query::{self, PortRow};
 
@@ -219,4 +221,20 @@ fn whatif_names_the_new_url_of_a_bound_port() {
     let change =
         ask::UrlChange { service: "shop/web".into(), url: url(host), returns: false, instead: Some(url(3 - host)) };
     assert_eq!(urls, [change]);
+}
+
+#[test]
+fn replica_that_is_not_restarted_keeps_its_host_in_the_row() {
+    for code in [0, 1] {
+        let mut cluster = lan();
+        let mut once = on("n2", web(1));
+        once.spec.restart.condition = RestartCondition::None;
+        deploy_and_wait(&mut cluster, once, 1);
+        let alloc = *cluster.hosts[2].running.keys().next().expect("it runs");
+        cluster.exit(2, alloc, Exit::Code(code));
+        cluster.run(Duration::from_secs(2));
+        let row = query::locations(node(&cluster), None).remove(0);
+        let hosts = (row.exited_on.concat(), row.failed_on.concat());
+        assert_eq!((hosts.0.as_str(), hosts.1.as_str()), if code == 0 { ("n2", "") } else { ("", "n2") });
+    }
 }
