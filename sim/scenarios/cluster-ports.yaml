@@ -1,7 +1,13 @@
 name: cluster-ports
-about: services publish ports on two LANs with public addresses, an old agent and a foreign listener, through a deploy and the loss of a host
+about: services publish ports on two LANs with public and floating addresses, an old agent and a foreign listener, through a deploy and the loss of a host
 hosts: 20
-service-network: {lans: 2, public: [0, 1, 2], without-vxlan: [3], without-ingress: [4], listeners: [5]}
+service-network:
+  lans: 2
+  public: [0, 1, 2]
+  without-vxlan: [3]
+  without-ingress: [4]
+  listeners: [5]
+  floating: [{lan: 0, not-on: [2]}, {lan: 1, routed: true, not-on: [1]}]
 services:
   - {name: web, replicas: 3, port: 80, rollout: {order: start-first}}
   - {name: blog, replicas: 1, port: 80}

@@ -227,6 +227,11 @@ bugs! {
     SuspectAnswered = "suspect-answered",
     /// The name table is not updated when a node goes down (P8).
     MemberChangeUntold = "member-change-untold",
+    // Cluster ports and floating addresses.
+    /// A host without a replica opens a port at every address that `--publish-on` allows, public ones too.
+    PortOpenUnasked = "port-open-unasked",
+    /// The constraints of a floating address are ignored, so a node that they exclude may own it.
+    OwnerUnconstrained = "owner-unconstrained",
 }
 
 impl Bug {

@@ -9,6 +9,7 @@ pub(crate) mod answers;
 mod cluster_ports;
 pub(crate) mod draining_answers;
 pub(crate) mod expected;
+mod floating;
 mod limits;
 pub(crate) mod node_view;
 mod p11_removed;
@@ -190,6 +191,7 @@ impl World {
         p8_honest_names::check_all(self, u32::try_from(self.checks.turn).unwrap_or(0));
         service_network::check(self);
         cluster_ports::check(self);
+        floating::check(self);
         let busy = self.checks.membership_since.is_some() || self.checks.state_since.is_some();
         let pause = if busy { BUSY_PAUSE } else { 500 * MS };
         // While no agent runs, nothing changes before the next event.
@@ -213,6 +215,7 @@ impl World {
         p8_honest_names::check_complete(self)?;
         service_network::is_whole(self)?;
         cluster_ports::check_settled(self)?;
+        floating::check_settled(self)?;
         p11_removed::check(self)
     }
 

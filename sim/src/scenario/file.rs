@@ -103,6 +103,9 @@ fn keys(scenario: &mut Scenario, defaults: &Scenario, keys: &mut Keys<'_>) {
     });
     keys.define(|| defined_names(scenario));
     keys.on_read("service-network", &mut service_network::check_members);
+    let has_floating = scenario.service_network.as_ref().is_some_and(|network| !network.floating.is_empty());
+    let is_cold = matches!(scenario.start, Start::Cold { .. });
+    keys.check("service-network", !(has_floating && is_cold), "a cold start cannot have floating addresses");
     keys.always("timeline", &mut scenario.timeline, &Timeline { initial_network: &scenario.network });
     keys.maybe("churn", &mut scenario.churn, &churn::SYNTAX);
     keys.required("settle", &mut scenario.settle, &TIME);

@@ -2,15 +2,16 @@
 //! a network.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::model::{
     Attachment, Image, InterfaceAddress, NetworkRef, NodeIngress, Service, ServiceName, Workload,
 };
+use dunlin_network::floating::MAX_ADDRESSES;
 use ipnet::Ipv4Net;
 
 use super::Count;
-use super::notation::{COUNT, QUOTED, SERVICE, TIME, U32, quoted};
+use super::notation::{BOOLEAN, COUNT, QUOTED, SERVICE, TIME, U32, quoted};
 use super::syntax::{Checked, Custom, List, Mapping, Syntax as _, flow_mapping};
 use super::yaml::Value;
 use crate::world::net::HostNo;
@@ -42,6 +43,19 @@ pub struct ServiceNetwork {
     pub without_ingress: Vec<HostNo>,
     /// The hosts on which another program listens on every cluster port.
     pub listeners: Vec<HostNo>,
+    /// The floating addresses that the cluster has from the start.
+    pub floating: Vec<FloatingLine>,
+}
+
+/// A floating address of a scenario.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct FloatingLine {
+    /// The LAN in whose subnet the address lies.
+    pub lan: u32,
+    /// True if a hook moves the address, so that hosts of other LANs may own it too.
+    pub is_routed: bool,
+    /// The hosts that a constraint on their name excludes.
+    pub not_on: Vec<HostNo>,
 }
 
 impl Default for ServiceNetwork {
@@ -56,6 +70,7 @@ impl Default for ServiceNetwork {
             without_vxlan: Vec::new(),
             without_ingress: Vec::new(),
             listeners: Vec::new(),
+            floating: Vec::new(),
         }
     }
 }
@@ -74,6 +89,21 @@ pub(super) fn syntax() -> Mapping<ServiceNetwork> {
             keys.optional("without-vxlan", &mut network.without_vxlan, &defaults.without_vxlan, &List(&U32));
             keys.optional("without-ingress", &mut network.without_ingress, &defaults.without_ingress, &List(&U32));
             keys.optional("listeners", &mut network.listeners, &defaults.listeners, &List(&U32));
+            keys.optional("floating", &mut network.floating, &defaults.floating, &List(&floating_syntax()));
+            keys.check("floating", network.floating.len() <= MAX_ADDRESSES, "must have at most 16 addresses");
+            let has_lans = network.floating.iter().all(|line| line.lan < network.lans);
+            keys.check("floating", has_lans, "each `lan` must be less than `lans`");
+        },
+    }
+}
+
+fn floating_syntax() -> Mapping<FloatingLine> {
+    Mapping {
+        defaults: FloatingLine::default(),
+        keys: |line, defaults, keys| {
+            keys.always("lan", &mut line.lan, &U32);
+            keys.optional("routed", &mut line.is_routed, &defaults.is_routed, &BOOLEAN);
+            keys.optional("not-on", &mut line.not_on, &defaults.not_on, &List(&U32));
         },
     }
 }
@@ -113,6 +143,12 @@ impl ServiceNetwork {
     /// A host's address in its LAN. LAN `n` is `10.n.0.0/16`.
     pub(crate) const fn address_of(&self, no: HostNo) -> Ipv4Addr {
         Ipv4Addr::from_bits(10 << 24 | self.lan_of(no) << 16 | (no + 1))
+    }
+
+    /// The floating addresses with their lines. The first is `10.n.255.1` if it is in LAN `n`.
+    pub(crate) fn floating_addresses(&self) -> impl Iterator<Item = (IpAddr, &FloatingLine)> {
+        let address = |number: u32, lan: u32| Ipv4Addr::from_bits(10 << 24 | lan << 16 | 255 << 8 | number);
+        (1..).zip(&self.floating).map(move |(number, line)| (address(number, line.lan).into(), line))
     }
 
     /// What a host's agent reports about its interfaces. The public addresses share a subnet, as at one provider.

@@ -1,12 +1,12 @@
-//! Node orders (cordons, drains and taints) that are in force at time 0. Every agent finds them on its disk, as in a
-//! cluster that has been running for a long time.
+//! Node orders (cordons, drains and taints) and floating addresses that are in force at time 0. Every agent finds them
+//! on its disk, as in a cluster that has been running for a long time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::Actor;
-use dunlin_gossip::model::{Drain, NodeOrders, Requester, TaintEffect};
+use dunlin_gossip::model::{Constraint, ConstraintOp, Drain, FloatingAddress, NodeOrders, Requester, TaintEffect};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Context, Record, RecordId, codec};
 
@@ -18,14 +18,33 @@ use crate::world::past_records::{before, generation};
 /// The age of the orders at time 0, in milliseconds. They fall into the current hour.
 const ORDERS_AGE: u64 = 60_000;
 
-/// The records of the orders, as written by the first host's agent.
+/// The records of the orders and floating addresses, as written by the first host's agent.
 pub(crate) fn records(hosts: &[Host], scenario: &Scenario) -> Vec<Record> {
-    written(hosts, scenario, |InitialOrders { cordoned, drained, taints }, since| {
+    let mut records = written(hosts, scenario, |InitialOrders { cordoned, drained, taints }, since| {
         let mut taints = taints.clone();
         taints.sort();
         let drain = drained.then_some(Drain { since, deadline: None });
         NodeOrders { cordoned: *cordoned, drain, labels: BTreeMap::new(), taints }
-    })
+    });
+    records.extend(floating_addresses(hosts, scenario));
+    records
+}
+
+fn floating_addresses(hosts: &[Host], scenario: &Scenario) -> Vec<Record> {
+    let (Some(first), Some(network)) = (hosts.first(), &scenario.service_network) else { return Vec::new() };
+    let mut records = Vec::new();
+    for (address, line) in network.floating_addresses() {
+        let excluded = hosts.iter().filter(|host| line.not_on.contains(&host.no));
+        let constraints = excluded.map(|host| Constraint {
+            attribute: "node.hostname".into(),
+            op: ConstraintOp::NotEqual,
+            value: host.name.to_string(),
+        });
+        let hook = line.is_routed.then(|| "/simulated".to_owned());
+        let options = FloatingAddress { is_routed: line.is_routed, hook, constraints: constraints.collect() };
+        records.push(write(first, RecordId::floating_address(address), &codec::encode(&options)));
+    }
+    records
 }
 
 /// A plain cordon for each host that has orders. A cordoned host starts its existing claims and takes no new ones.
@@ -36,15 +55,18 @@ pub(crate) fn cordons(hosts: &[Host], scenario: &Scenario) -> Vec<Record> {
 
 fn written(hosts: &[Host], scenario: &Scenario, orders: impl Fn(&InitialOrders, Wall) -> NodeOrders) -> Vec<Record> {
     let Some(first) = hosts.first() else { return Vec::new() };
-    let author = Actor { node: first.id, generation: generation(first) };
-    let since = before(first, ORDERS_AGE);
-    let hlc = Hlc::from_wall(since);
     let record = |host: &Host| {
-        let orders = orders(of(scenario, host.no)?, since);
-        let stamp = Context { author, asker: Requester::default(), seen: vec![(author, hlc.0)], below: 0 }.into();
-        Some(Record::write(RecordId::node_orders(host.id), stamp, hlc, Some(&codec::encode(&orders))))
+        let orders = orders(of(scenario, host.no)?, before(first, ORDERS_AGE));
+        Some(write(first, RecordId::node_orders(host.id), &codec::encode(&orders)))
     };
     hosts.iter().filter_map(record).collect()
+}
+
+fn write(by: &Host, id: RecordId, payload: &[u8]) -> Record {
+    let author = Actor { node: by.id, generation: generation(by) };
+    let hlc = Hlc::from_wall(before(by, ORDERS_AGE));
+    let stamp = Context { author, asker: Requester::default(), seen: vec![(author, hlc.0)], below: 0 }.into();
+    Record::write(id, stamp, hlc, Some(payload))
 }
 
 /// The initial orders of a host, if it has any.

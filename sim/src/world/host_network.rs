@@ -5,13 +5,14 @@
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_core::Node;
 use dunlin_core::contract::RouteReport;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeHeader, NodeIngress, NodeNetwork, ServiceKey, TunnelInfo, TunnelKind};
+use dunlin_network::floating::candidates;
 use dunlin_network::{HostPlan, IngressPlan, Listener, NetworkMap};
 use ipnet::Ipv4Net;
 
@@ -27,6 +28,8 @@ pub(crate) struct Rules {
     pub(crate) routes: BTreeMap<Ipv4Net, NodeId>,
     /// The virtual address that each service's name resolves to on this host.
     pub(crate) names: BTreeMap<ServiceKey, Ipv4Addr>,
+    /// The nodes that may own each floating address, in the order that this host's elections use.
+    pub(crate) candidates: BTreeMap<IpAddr, Vec<NodeId>>,
 }
 
 impl Rules {
@@ -39,7 +42,9 @@ impl Rules {
         let routes =
             plan.peers.iter().flat_map(|peer| peer.subnets.iter().map(|subnet| (*subnet, peer.node))).collect();
         let names = map.services.iter().filter_map(|(key, service)| Some((key.clone(), service.virtual_address?)));
-        Self { routes, names: names.collect_map(), plan }
+        let order = |address: &IpAddr| (*address, candidates(map, *address).iter().map(|it| it.node).collect());
+        let candidates = map.ingress.floating.keys().map(order).collect_map();
+        Self { routes, names: names.collect_map(), plan, candidates }
     }
 }
 

@@ -6,6 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
+use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus, NodeHeader, ServiceKey, is_public};
@@ -37,7 +38,7 @@ pub(crate) fn may_own<'a>(
     address: IpAddr,
     options: &'a FloatingAddress,
 ) -> impl Iterator<Item = NodeId> + 'a {
-    let constraints = ConstraintSet::new(&options.constraints);
+    let constraints = ConstraintSet::new(if planted(Bug::OwnerUnconstrained) { &[] } else { &options.constraints });
     headers(view).filter_map(move |(node, header)| {
         let ingress = header.ingress.as_ref()?;
         let is_on_subnet = options.is_routed || interface_for(address, ingress).is_some();

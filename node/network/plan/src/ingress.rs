@@ -6,6 +6,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 
+use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -312,7 +313,7 @@ impl<'a> Planner<'a> {
         let is_open = |interface: &&InterfaceAddress| {
             let is_private = interface.is_published && !self.faces_internet(interface);
             let is_for_own_replica = interface.is_published || publication.names_wildcard_of(interface.address);
-            runs_here && is_for_own_replica
+            (runs_here || planted(Bug::PortOpenUnasked)) && is_for_own_replica
                 || match publication.scope {
                     PublishScope::Public => true,
                     PublishScope::Private => is_private,
