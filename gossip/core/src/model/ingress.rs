@@ -166,6 +166,8 @@ pub enum FloatingStatus {
     InUse([u8; 6]),
     /// Its host could not take the address. The text is the kernel's error.
     Failed(String),
+    /// Its host holds the address, and the hook has not ended its first run.
+    HookRunning,
 }
 
 /// True if hosts on the internet can have a route to this address.

@@ -11,7 +11,7 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus, NodeHeader, ServiceKey, is_public};
 use dunlin_gossip::wire::{RecordId, codec};
-use dunlin_network::floating::{Candidate, Change, HOOK_PENDING, MAX_ADDRESSES, Ownership, candidates, interface_for};
+use dunlin_network::floating::{Candidate, Change, MAX_ADDRESSES, Ownership, candidates, interface_for};
 use dunlin_network::{NetworkMap, is_behind_nat};
 use dunlin_placement::{ConstraintSet, value_error};
 use ipnet::IpNet;
@@ -82,7 +82,7 @@ pub(crate) fn live_candidates(map: Option<&NetworkMap>, address: IpAddr) -> Vec<
 
 /// True if a node with this status holds the address.
 const fn is_holding(status: &FloatingStatus) -> bool {
-    matches!(status, FloatingStatus::Owner | FloatingStatus::HookFailed(_))
+    matches!(status, FloatingStatus::Owner | FloatingStatus::HookRunning | FloatingStatus::HookFailed(_))
 }
 
 /// The part of the map from which agents choose the owners.
@@ -231,8 +231,7 @@ impl Node {
         let before = core::mem::replace(&mut self.config.header.floating, report.statuses);
         for (&address, status) in self.config.header.floating.iter().filter(|(at, it)| before.get(at) != Some(it)) {
             let event = match status {
-                FloatingStatus::Owner => continue,
-                FloatingStatus::HookFailed(_) if *status == HOOK_PENDING => continue,
+                FloatingStatus::Owner | FloatingStatus::HookRunning => continue,
                 FloatingStatus::HookFailed(error) => NetworkEvent::HookFailed { address, error: error.clone() },
                 FloatingStatus::InUse(mac) => NetworkEvent::AddressInUse { address, mac: mac_text(*mac) },
                 FloatingStatus::Failed(error) => NetworkEvent::AddressNotTaken { address, error: error.clone() },

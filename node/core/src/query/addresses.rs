@@ -4,9 +4,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use dunlin_gossip::model::FloatingAddress;
+use dunlin_gossip::model::{FloatingAddress, FloatingStatus};
 use dunlin_network::NetworkMap;
-use dunlin_network::floating::HOOK_PENDING;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +78,7 @@ fn row(view: &View, map: Option<&NetworkMap>, address: IpAddr, options: &Floatin
         Some(AddressPortRow { port: port.to_string(), service })
     });
     let problem = of_address(view, address, options);
-    let is_pending = floating::statuses(view, address).any(|(_, status)| *status == HOOK_PENDING);
+    let is_pending = floating::statuses(view, address).any(|(_, status)| *status == FloatingStatus::HookRunning);
     let state = if is_pending { AddressRow::HOOK_RUNNING } else { "held" };
     let (state, detail) = problem.map_or_else(|| (state.into(), String::new()), |row| (row.reason, row.text));
     AddressRow {

@@ -18,7 +18,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{FloatingAddress, FloatingStatus, InterfaceAddress, NodeIngress};
+use dunlin_gossip::model::{FloatingAddress, InterfaceAddress, NodeIngress};
 use dunlin_gossip::time::Duration;
 pub use election::{Change, Effect, Election, Input, ReleaseReason, TakeReason};
 pub use wire::{Frame, FrameKind};
@@ -29,8 +29,6 @@ use crate::map::NetworkMap;
 pub const MAX_ADDRESSES: usize = 16;
 /// The lifetime of the address on its owner's interface. It ends an address whose agent does not come back.
 pub const LIFETIME: Duration = Duration::from_secs(30);
-/// The status of an owner whose hook has not ended its first run. A hook's error is never empty.
-pub const HOOK_PENDING: FloatingStatus = FloatingStatus::HookFailed(String::new());
 
 /// A MAC address.
 pub type Mac = [u8; 6];

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus};
-use dunlin_network::floating::HOOK_PENDING;
 
 use super::ProblemRow;
 use crate::contract::ProblemReason;
@@ -22,16 +21,15 @@ pub(in crate::query) fn of_addresses(view: &View) -> Vec<ProblemRow> {
 /// The problem of an address. While a node holds it, only a failing hook is one.
 pub(in crate::query) fn of_address(view: &View, address: IpAddr, options: &FloatingAddress) -> Option<ProblemRow> {
     let telling = statuses(view, address).min_by_key(|(_, status)| match status {
-        FloatingStatus::HookFailed(_) if **status != HOOK_PENDING => 0,
-        FloatingStatus::Owner | FloatingStatus::HookFailed(_) => 1,
+        FloatingStatus::HookFailed(_) => 0,
+        FloatingStatus::Owner | FloatingStatus::HookRunning => 1,
         FloatingStatus::InUse(_) => 2,
         FloatingStatus::Failed(_) => 3,
     });
     let node = telling.map(|(node, _)| node_name(view, node));
     let name = node.as_deref().unwrap_or_default();
     let (reason, text) = match telling.map(|(_, status)| status) {
-        Some(FloatingStatus::Owner) => return None,
-        Some(status) if *status == HOOK_PENDING => return None,
+        Some(FloatingStatus::Owner | FloatingStatus::HookRunning) => return None,
         Some(FloatingStatus::HookFailed(error)) => {
             (ProblemReason::AddressHookFailed, format!("is on {name}, but its hook fails there: {error}"))
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use dunlin_gossip::model::{Port, ServiceKey, is_public};
+use dunlin_gossip::model::{Port, ServiceKey};
 use dunlin_network::{OpenPort, VXLAN_PORT};
 
 use super::{ADDRESS_SET, Builder, FILTER_INPUT, HEADERS_LENGTH};
@@ -191,8 +191,7 @@ impl Builder<'_> {
 
     fn add_filters(&mut self) {
         let ingress = &self.plan.ingress;
-        let public = ingress.floating.iter().copied().filter(|address| is_public(*address));
-        add_address_sets(&mut self.contents, "public_floating", public);
+        add_address_sets(&mut self.contents, "public_floating", ingress.public_floating.iter().copied());
         let targets = ingress
             .targets
             .iter()

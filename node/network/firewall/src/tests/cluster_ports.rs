@@ -143,6 +143,7 @@ fn listener_of_another_program_wins_at_the_hosts_address_but_not_at_a_floating_o
     let (mut lab, _near, far) = lab!(with_containers());
     lab.one.net.run("ip address add 192.0.2.50/32 dev eth0");
     lab.edit(|plan| plan.ingress.floating.extend([IpAddr::from(ip(FLOATING))]));
+    lab.edit(|plan| plan.ingress.public_floating = plan.ingress.floating.clone());
     publish(&mut lab, Protocol::Tcp, 80, &[HOST, FLOATING], &[FAR]);
     let other = lab.one.net.listen(80);
     lab.lan.open("192.0.2.1:80", &other);

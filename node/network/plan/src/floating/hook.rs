@@ -5,8 +5,6 @@ use alloc::string::String;
 use dunlin_gossip::model::FloatingStatus;
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::HOOK_PENDING;
-
 /// The pause after the first failure. It doubles with each further one.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
@@ -33,7 +31,7 @@ impl HookSchedule {
     /// The status of an owner with this hook.
     pub(super) fn status(&self) -> FloatingStatus {
         match &self.result {
-            None => HOOK_PENDING,
+            None => FloatingStatus::HookRunning,
             Some(Ok(())) => FloatingStatus::Owner,
             Some(Err(error)) => FloatingStatus::HookFailed(error.clone()),
         }

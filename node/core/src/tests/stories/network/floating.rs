@@ -6,7 +6,7 @@ use dunlin_gossip::model::{
     ClusterPort, Constraint, ConstraintOp, FloatingAddress, FloatingStatus, InterfaceAddress, NodeIngress, PortSpec,
     Protocol, PublishScope,
 };
-use dunlin_network::floating::{Change, HOOK_PENDING, MAX_ADDRESSES, TakeReason, candidates};
+use dunlin_network::floating::{Change, MAX_ADDRESSES, TakeReason, candidates};
 
 use super::*;
 use crate::contract::{FloatingReport, OrderEdit};
@@ -162,7 +162,7 @@ fn row_follows_the_successors_hook_while_the_old_owner_holds_the_address() {
     written(&add_address(&mut cluster, ADDRESS, routed()));
     report(&mut cluster, 1, FloatingStatus::Owner, Vec::new());
     let logged = events(&cluster, 2).len();
-    report(&mut cluster, 2, HOOK_PENDING, Vec::new());
+    report(&mut cluster, 2, FloatingStatus::HookRunning, Vec::new());
     assert_eq!(rows(&cluster)[0].state, "hook-running");
     assert_eq!(events(&cluster, 2).len(), logged);
     assert_eq!(map(&cluster, 1).ingress.ownership.unconfirmed, [(ADDRESS, id(2))].into());

@@ -3,7 +3,7 @@
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus};
 
 use super::world::World;
-use crate::floating::{HOOK_PENDING, Input};
+use crate::floating::Input;
 
 pub(super) fn routed_world(hosts: usize, seed: u64) -> World {
     let mut world = World::new(hosts, seed);
@@ -101,7 +101,7 @@ fn drained_owner_keeps_the_address_until_its_successors_hook_has_succeeded() {
     world.hosts[order[1]].has_slow_hook = true;
     world.hosts[order[0]].is_drained = true;
     world.run_ms(25_000);
-    assert_eq!(world.status(order[1]), Some(HOOK_PENDING));
+    assert_eq!(world.status(order[1]), Some(FloatingStatus::HookRunning));
     world.handle(order[1], Input::HookEnded(Err("no".into())));
     world.run_ms(25_000);
     assert_eq!(world.status(order[0]), Some(FloatingStatus::Owner));
@@ -120,7 +120,7 @@ fn new_hook_runs_at_once_and_has_none_of_the_old_ones_errors() {
     world.options.hook = Some("/right".into());
     world.replan(0);
     world.handle(0, Input::HookEnded(Err("of the old hook".into())));
-    assert_eq!(world.status(0), Some(HOOK_PENDING));
+    assert_eq!(world.status(0), Some(FloatingStatus::HookRunning));
     world.run_ms(500);
     assert_eq!(world.status(0), Some(FloatingStatus::Owner));
 }

@@ -255,8 +255,10 @@ impl World {
             let has_tunnel = is_connected && !own.has_broken_tunnel && !host.has_broken_tunnel;
             if is_connected && self.runs(other) {
                 let is_starting = host.view.is_empty() && host.expires_at.is_some();
-                let is_owner =
-                    matches!(self.status(other), Some(FloatingStatus::Owner | FloatingStatus::HookFailed(_)));
+                let is_owner = matches!(
+                    self.status(other),
+                    Some(FloatingStatus::Owner | FloatingStatus::HookRunning | FloatingStatus::HookFailed(_))
+                );
                 *known = Known {
                     is_down: false,
                     is_silent: !has_tunnel,
