@@ -12,6 +12,7 @@ use browser::{Browser, ENTER, ESCAPE, TAB};
 use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
 use dunlin_tests::wait::until;
 use http::{Response, request};
+use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 const PAGE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../node/cli/page");
@@ -113,9 +114,20 @@ fn only_the_holder_of_the_link_reaches_the_listed_routes() {
     assert_eq!(ui.request("POST /v1/rollouts", &[&secret], "{").status, 400);
 }
 
-/// The steps share one cluster and one browser, which are slow to start.
 #[test]
 fn page_shows_and_steers_a_cluster_in_chromium() {
+    // Chromium aborts its requests whenever an address of the machine changes, and other tests change many.
+    let isolated = std::thread::spawn(|| {
+        if unshare(CloneFlags::CLONE_NEWNET).is_ok() {
+            assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().expect("ip").success());
+        }
+        use_page_in_chromium();
+    });
+    isolated.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+}
+
+/// The steps share one cluster and one browser, which are slow to start.
+fn use_page_in_chromium() {
     let Some(browser) = Browser::start() else {
         return dunlin_test_host::skip_test("page_shows_and_steers_a_cluster_in_chromium", "no chromedriver");
     };
