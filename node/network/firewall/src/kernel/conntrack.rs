@@ -93,7 +93,14 @@ pub(crate) struct Path {
 /// Deletes the entries that `is_stale` selects.
 pub(crate) fn delete_flows(socket: &mut Socket, is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
     for request in list(socket, |flow, _, request| is_stale(flow).then(request)?)? {
-        change(socket, DELETE, 0, &request)?;
+        // A long dump is out of date at its end: a connection that had no answer may be in use by now.
+        let body = match socket.request(GET, 0, &request) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            other => other?,
+        };
+        if parse(Attributes::after(HEADER_LENGTH, &body)).is_some_and(|flow| is_stale(&flow)) {
+            change(socket, DELETE, 0, &request)?;
+        }
     }
     Ok(())
 }

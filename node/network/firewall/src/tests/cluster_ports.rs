@@ -10,6 +10,8 @@ use dunlin_test_host::wait;
 
 use super::lab::{Lab, VXLAN_ID, ip};
 use super::namespace::{Connection, Namespace, PATIENCE, SILENCE, exchange_udp, is_reset, receive};
+use crate::firewall::open_socket;
+use crate::kernel::conntrack::{Flow, delete_flows};
 use crate::{LocalFacts, Repair};
 
 const HOST: &str = "192.0.2.1";
@@ -173,6 +175,25 @@ fn udp_flow_moves_when_its_backend_leaves_and_tcp_stays_until_the_container_ends
     lab.forget(FAR);
     lab.apply();
     assert!(is_reset(&connection.client));
+}
+
+#[test]
+fn flow_that_is_answered_during_a_sweep_is_kept() {
+    let (mut lab, near, _far) = lab!(with_containers());
+    publish(&mut lab, Protocol::Udp, 80, &[HOST], &[NEAR]);
+    let server = near.bind_udp("0.0.0.0:8000");
+    let client = lab.lan.connect_udp("192.0.2.1:80");
+    client.send(b"x").expect("a query");
+    let sender = receive(&server, PATIENCE).expect("the query");
+    let is_stale = |flow: &Flow| {
+        let is_unanswered = flow.port == Some(80) && !flow.is_answered;
+        if is_unanswered {
+            server.send_to(b"x", sender).and_then(|_| receive(&client, PATIENCE)).expect("the answer");
+        }
+        is_unanswered
+    };
+    lab.one.net.enter(|| delete_flows(&mut open_socket().expect("a socket"), is_stale)).expect("a sweep");
+    assert!(lab.one.net.run("conntrack -L").contains("dport=80 "));
 }
 
 /// Puts both hosts on the client's LAN, gives host 1 the floating address, and opens connections to a replica on each
