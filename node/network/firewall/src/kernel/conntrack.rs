@@ -165,9 +165,11 @@ fn parse(entry: Attributes<'_>) -> Option<Flow> {
 }
 
 /// Builds a request that names this entry. A deletion without a tuple would delete all entries.
+///
+/// A client may use its port again at any moment. The new entry then has the same original tuple, and often the same
+/// id, which is a hash of that tuple and of the entry's address in memory. Only the reply tuple names the server.
 fn name_entry(family: u8, entry: Attributes<'_>) -> Option<Body> {
-    let mut request =
-        Body::new(&[family, 0, 0, 0]).with_nested(ORIGINAL_TUPLE, &Body::new(entry.get(ORIGINAL_TUPLE)?.0));
+    let mut request = Body::new(&[family, 0, 0, 0]).with_nested(REPLY_TUPLE, &Body::new(entry.get(REPLY_TUPLE)?.0));
     for kind in [ID, ZONE] {
         if let Some(value) = entry.get(kind) {
             request = request.with(kind, value.0);
