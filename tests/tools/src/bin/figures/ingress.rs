@@ -1,7 +1,7 @@
 //! Figures of cluster ports and floating addresses, on hosts with their own disks and power switches.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
@@ -10,6 +10,7 @@ use dunlin_tests::site::{Machine, Site, get_over};
 use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
 
+use crate::network::send_stream;
 use crate::report::Figure;
 use crate::sleep;
 
@@ -24,6 +25,14 @@ const STEADY: Duration = Duration::from_secs(3);
 const OPEN: usize = 20;
 /// The least number of requests around an update, a drain or a restart.
 const REQUESTS: usize = 20_000;
+/// A container on the first host whose port receives streams.
+const SINK: &str = "services:
+  sink:
+    image: busybox
+    command: [sleep, '86400']
+    ports: ['5201:5201']
+    deploy: {placement: {constraints: [node.hostname == h1]}}
+";
 
 /// Two replicas on the hosts that `constraint` allows.
 fn stack(constraint: &str, version: usize) -> String {
@@ -46,9 +55,10 @@ fn stack(constraint: &str, version: usize) -> String {
 pub(crate) fn figures(runs: usize) -> Vec<Figure> {
     let mut site = Site::start(3);
     eprintln!("the tunnel's device: {}", site.hosts[0].json(&["status"]).expect("status")["service_network"]["kind"]);
+    let mut figures = Vec::from(measure_streams(&site, runs));
     site.hosts[0].sh(&format!("dunlin address add {FLOATING} --on node.hostname!=h1"));
     site.hosts[0].deploy("shop", &stack("node.hostname == h1", 0));
-    let mut figures = Vec::from(lose_owner(&mut site, runs));
+    figures.extend(lose_owner(&mut site, runs));
     if has_program("keepalived") {
         figures.push(lose_keepalived_master(&mut site, runs));
     } else {
@@ -57,6 +67,50 @@ pub(crate) fn figures(runs: usize) -> Vec<Figure> {
     figures.push(lose_replica(&mut site, runs));
     figures.extend(count_lost_requests(&site, runs));
     figures
+}
+
+/// Sends streams to the first host in turn: from the second to the host itself, from the second to the container, and
+/// from the laptop to the container's port on the second.
+fn measure_streams(site: &Site, runs: usize) -> [Figure; 3] {
+    let [first, second, _] = &site.hosts[..] else { unreachable!("there are three hosts") };
+    first.deploy("bulk", SINK);
+    let sink = first.container("bulk/sink.1").expect("the container");
+    let on_host = first.within(|| TcpListener::bind((first.address, 5202))).expect("a listener");
+    let inside = sink.within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 5201))).expect("a listener");
+    // Returns Gbit/s, and a number that is proportional to the CPU time for a byte.
+    let send = |from: &Machine, to: (Ipv4Addr, u16), listener: &TcpListener| {
+        let connect = || from.within(|| TcpStream::connect(to)).map_err(|error| error.to_string());
+        let stream = until("a connection", TIMEOUT, connect);
+        let ticks = count_busy_ticks();
+        let began = Instant::now();
+        let rate = send_stream(stream, listener, || {});
+        (rate, (count_busy_ticks() - ticks) / (rate * began.elapsed().as_secs_f64()))
+    };
+    let mut rates = Vec::new();
+    let mut shares = Vec::new();
+    let mut costs = Vec::new();
+    for _ in 0..runs {
+        let (bare_rate, _) = send(second, (first.address, 5202), &on_host);
+        let (plain_rate, plain_cost) = send(second, (sink.address().expect("its address"), 5201), &inside);
+        let (rate, cost) = send(&site.laptop, (second.address, 5201), &inside);
+        rates.push(rate);
+        shares.push(plain_rate / bare_rate);
+        costs.push(cost / plain_cost);
+    }
+    first.sh("dunlin rm bulk");
+    [
+        Figure::new("one TCP stream through another node", "Gbit/s", [None, None], rates),
+        Figure::new("its CPU time for a byte, relative to the plain tunnel", "ratio", [Some(1.3), None], costs),
+        Figure::new("one TCP stream in the plain tunnel, relative to bare routes", "ratio", [None, None], shares),
+    ]
+}
+
+/// The clock ticks that all processors of this machine have spent on work.
+fn count_busy_ticks() -> f64 {
+    let stat = std::fs::read_to_string("/proc/stat").expect("/proc/stat");
+    let columns: Vec<f64> = stat.split_whitespace().skip(1).map_while(|column| column.parse().ok()).collect();
+    let [user, nice, system, _idle, _iowait, irq, softirq, ..] = columns[..] else { panic!("/proc/stat: {stat}") };
+    user + nice + system + irq + softirq
 }
 
 /// The index of the host that has an address.

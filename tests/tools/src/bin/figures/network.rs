@@ -91,7 +91,7 @@ fn find_web(host: &Host) -> String {
 }
 
 /// Sends as much as possible for [`STREAM`], calls `watch` ten times a second, and returns Gbit/s.
-fn send_stream(mut sender: TcpStream, listener: &TcpListener, mut watch: impl FnMut()) -> f64 {
+pub(crate) fn send_stream(mut sender: TcpStream, listener: &TcpListener, mut watch: impl FnMut()) -> f64 {
     let (mut receiver, _) = listener.accept().expect("the connection");
     let began = Instant::now();
     let block = vec![0; 1 << 17];
