@@ -113,14 +113,19 @@ impl Homes {
 
     /// The node that takes a replica if it can.
     pub(super) fn preferred_node(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
+        self.preferred.get(replica).copied().or_else(|| self.intended_node(replica, spec))
+    }
+
+    /// The node on which a replica should make its new folders.
+    pub(super) fn intended_node(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
         // The preferences that the file states count for more than the place of a new folder.
         if self.intended.is_empty() || spec.placing.affinities.iter().any(|affinity| affinity.weight.is_some()) {
-            return self.preferred.get(replica).copied();
+            return None;
         }
         let of_users = self.of_users.get(&replica.service).into_iter().flatten();
         let of_group = self.group_of(&replica.service).into_iter().flat_map(|group| &group.volumes);
         let mut volumes = required_volumes(replica, spec).chain(of_users.chain(of_group).cloned());
-        self.preferred.get(replica).or_else(|| volumes.find_map(|volume| self.intended.get(&volume))).copied()
+        volumes.find_map(|volume| self.intended.get(&volume)).copied()
     }
 
     /// Why a replica cannot be on a node, if its data or its group is on another.

@@ -128,7 +128,8 @@ pub struct Plan {
     pub nowhere: Vec<usize>,
 }
 
-/// Like [`plan`], but the nodes in `held` get only the replicas that fit nowhere else.
+/// Like [`plan`], but the nodes in `held` get only the replicas that fit nowhere else, and those whose new folders
+/// belong on them. A hold ends after minutes, and a folder stays.
 #[must_use]
 pub fn plan_without(
     me: NodeId,
@@ -142,7 +143,13 @@ pub fn plan_without(
     }
     // Treat held nodes as refusing instead of removing them: their replicas still count for affinity rules.
     let held: Vec<NodeId> = held.iter().copied().collect();
-    let merged = |w: &WaitingReplica<'_>| (!w.refused_by.is_empty()).then(|| merge_refusals(&held, w.refused_by));
+    let merged = |w: &WaitingReplica<'_>| match input.mix.intended_node(w) {
+        None if w.refused_by.is_empty() => None,
+        intended => {
+            let barred: Vec<NodeId> = held.iter().copied().filter(|node| Some(*node) != intended).collect();
+            Some(merge_refusals(&barred, w.refused_by))
+        }
+    };
     let merged: Vec<Option<Vec<NodeId>>> = waiting.iter().map(merged).collect();
     let mut ledger = PlanLedger::new(input);
     let me = index_of(me, input.nodes);

@@ -9,8 +9,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DeviceRequest, ExtraCapacity, ServiceSpec};
 
+use super::WaitingReplica;
 use super::affinity::AntiAffinities;
 use super::device::Units;
 use super::home::Homes;
@@ -76,6 +78,12 @@ impl WorkloadMix {
     #[must_use]
     pub fn with_homes(self, homes: Homes) -> Self {
         Self { homes, ..self }
+    }
+
+    /// The node on which a replica should make its new folders, if it has any.
+    #[must_use]
+    pub fn intended_node(&self, waiting: &WaitingReplica<'_>) -> Option<NodeId> {
+        self.homes.intended_node(waiting.replica, waiting.spec)
     }
 
     /// Rounds the growth of fragments to `parts` instead of [`DEVICE_PARTS`]. Benchmarks use this to compare step

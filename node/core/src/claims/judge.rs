@@ -143,6 +143,9 @@ impl Scheduler {
             // A claim at an old revision does not count as the successor of one at the current revision.
             (other.revision == force.revision || record.revision != force.revision) && (other.ready || goes_first)
         })?;
+        if !goes_first && drain::group_waits_on(cluster.view, &record.replica.service, cluster.me) {
+            return None;
+        }
         Some(Judgement::Stop(format!("{cause}, and {} has it", node_name(cluster.view, node))))
     }
 

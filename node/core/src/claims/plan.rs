@@ -38,8 +38,10 @@ pub(super) fn plan(
     let mix = cluster.view.mix();
     let input = PlanInput { nodes: &candidates, mix: &mix };
     let mut plan = placement::plan_without(cluster.me, waiting, input, &held, is_old);
-    // No other node could take the slot of a global service, so that slot does not wait.
-    let waits = |waiting: &WaitingReplica<'_>| is_late && !matches!(waiting.replica.slot, Slot::Node(_));
+    // The other nodes leave it the slot of a global service, and a replica whose new folder belongs here.
+    let waits = |waiting: &WaitingReplica<'_>| {
+        is_late && !matches!(waiting.replica.slot, Slot::Node(_)) && mix.intended_node(waiting) != Some(cluster.me)
+    };
     let late = plan.places.iter_mut().zip(waiting).filter(|(_, waiting)| waits(waiting));
     late.filter_map(|(place, _)| place.as_mut()).for_each(|place| *place += placement::K);
     let prospects = preempt::prospects(cluster, schedule, waiting, &plan.nowhere, input, wall);

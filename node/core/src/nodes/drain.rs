@@ -152,6 +152,20 @@ pub(crate) fn successors<'a>(
         .into_iter()
 }
 
+/// True if a member of a service's group is ready on `node`, must leave it, and has no ready successor. The members
+/// reach each other only on one host, so the others stay with it.
+pub(crate) fn group_waits_on(view: &View, service: &ServiceKey, node: NodeId) -> bool {
+    let group = view.is_together(service).then(|| view.find_group(&service.stack)?.ok()).flatten();
+    let Some(group) = group.filter(|group| group.members.contains(service)) else { return false };
+    let mut claims = group.members.iter().flat_map(|member| view.of_service(member));
+    claims.any(|(at, _, alloc)| {
+        at == node
+            && alloc.ready
+            && view.is_leaving(at, alloc)
+            && !successors(view, &alloc.replica).any(|(_, successor)| successor.ready)
+    })
+}
+
 fn is_standing(view: &View, node: NodeId, alloc: &Allocation) -> bool {
     alloc.phase.is_live() && view.is_up(node)
 }

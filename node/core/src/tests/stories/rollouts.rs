@@ -61,7 +61,7 @@ fn update(update: UpdatePolicy) -> RolloutPolicy {
 }
 
 /// Returns a health check with a start period of 200 s.
-fn slow_start_check() -> HealthCheck {
+pub(super) fn slow_start_check() -> HealthCheck {
     HealthCheck {
         probe: Probe::Tcp { port: "http".to_string() },
         interval: Duration::from_secs(1),

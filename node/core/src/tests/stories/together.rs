@@ -12,6 +12,7 @@ use crate::TOGETHER;
 use crate::contract::{Ack, DeployOptions, OrderEdit, Request};
 use crate::forecast::{self, Planned};
 use crate::tests::stories::cluster::{Cluster, id, key, service, stack};
+use crate::tests::stories::rollouts::slow_start_check;
 use crate::tests::stories::written;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,6 +89,25 @@ fn members_share_a_node_after_failover_and_drain() {
     cluster.until("they have left", 90, |f| common_host(f).is_some_and(|host| host != second));
     let starts: usize = cluster.hosts.iter().map(|host| host.starts.len()).sum();
     assert_eq!(starts, 9, "no member starts on a wrong node first");
+}
+
+#[test]
+fn drained_members_stay_until_the_slowest_is_ready_elsewhere() {
+    let mut cluster = Cluster::new(3);
+    cluster.deploy(0, &group(|index, member| member.spec.health = (index == 0).then(slow_start_check)));
+    let first = settle(&mut cluster);
+    for (n, host) in cluster.hosts.iter_mut().enumerate() {
+        host.unhealthy = n != first;
+    }
+    order(&mut cluster, first, OrderEdit::Drain { deadline: None });
+    cluster.run(Duration::from_secs(30));
+    for name in NAMES {
+        assert_eq!(hosts_of(&cluster, name).len(), 2, "{name} runs on the old and the new host");
+    }
+    for host in &mut cluster.hosts {
+        host.unhealthy = false;
+    }
+    cluster.until("they have left", 10, |f| common_host(f).is_some_and(|host| host != first));
 }
 
 #[test]
@@ -288,6 +308,19 @@ fn new_folders_are_made_on_the_node_with_the_compose_file() {
         assert!(deploy_from(&mut cluster, (n + 1) % 4, "/p", &services).notes.is_empty());
         cluster.run(Duration::from_secs(20));
         assert_eq!(hosts_with_folders(&mut cluster), [n].into(), "a deploy on another node moves nothing");
+    }
+}
+
+#[test]
+fn new_folders_are_made_on_a_node_that_has_just_crashed() {
+    for n in 0..3 {
+        let mut cluster = Cluster::new(3);
+        cluster.kill(n);
+        cluster.hosts[n].crashed = true;
+        cluster.boot(n);
+        cluster.run(Duration::from_secs(15));
+        deploy_from(&mut cluster, n, "/p", &with_folders());
+        assert_eq!(hosts_with_folders(&mut cluster), [n].into());
     }
 }
 
