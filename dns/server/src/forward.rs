@@ -109,6 +109,16 @@ impl Group {
         if others.is_empty() { fallbacks } else { others }.into_iter().map(|member| &member.resolver).collect()
     }
 
+    /// True if a member's loop is expected, because fallbacks stand in for it.
+    fn has_fallback_for(&self, member: &Member) -> bool {
+        !member.is_fallback && self.members.iter().any(|other| other.is_fallback)
+    }
+
+    fn count_looping(&self) -> u64 {
+        let looping = self.members.iter().filter(|member| member.loops.load(Ordering::Relaxed));
+        looping.filter(|member| !self.has_fallback_for(member)).count() as u64
+    }
+
     /// The name for a loop probe.
     fn probe(&self, number: u64) -> Option<Name> {
         let zone = self.zone.as_ref().map_or_else(String::new, ToString::to_string);
@@ -243,6 +253,7 @@ impl Forwarder {
             cached: self.state().cache.len() as u64,
             healthy: members().filter(|member| member.is_healthy(now)).count() as u64,
             resolvers: members().count() as u64,
+            looping: groups.iter().map(Group::count_looping).sum(),
         }
     }
 
@@ -313,17 +324,16 @@ impl Forwarder {
         let zone = Fqdn::from_labels(labels);
         let groups = self.groups.load();
         let is_zone = |group: &&Group| group.zone.as_ref().map_or(&[][..], Fqdn::labels) == zone.labels();
-        let members = || groups.iter().filter(is_zone).flat_map(|group| &group.members);
-        let asked = members().find(|member| member.probe.load(Ordering::Relaxed) == number);
+        let Some(group) = groups.iter().find(is_zone) else { return false };
+        let asked = group.members.iter().find(|member| member.probe.load(Ordering::Relaxed) == number);
         let Some(member) = asked else { return false };
         member.has_probe_returned.store(true, Ordering::Relaxed);
         if !member.loops.swap(true, Ordering::Relaxed) {
             let resolver = member.resolver.address;
-            if !member.is_fallback && members().any(|other| other.is_fallback) {
+            if group.has_fallback_for(member) {
                 tracing::debug!(%resolver, %zone, "resolver forwards back to this node; using its fallbacks");
             } else {
-                tracing::error!(%resolver, %zone,
-                    "forwarding loop: skipping this resolver; make it forward only the cluster's zone here");
+                tracing::error!(%resolver, %zone, "forwarding loop: skipping this resolver; see `dunlin doctor`");
             }
         }
         true

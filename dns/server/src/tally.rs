@@ -76,6 +76,8 @@ pub struct Forwarded {
     pub healthy: u64,
     /// The number of configured resolvers.
     pub resolvers: u64,
+    /// The number of resolvers that send queries back to this server, and have no fallback.
+    pub looping: u64,
 }
 
 impl DnsAnswers {

@@ -347,6 +347,7 @@ async fn looping_resolver_is_detected_and_skipped() {
     });
     let is_found = async || server.answers().forwarded.healthy == 0;
     until_true("the loop to be found", Duration::from_secs(20), is_found).await;
+    assert_eq!(server.answers().forwarded.looping, 1);
     assert_eq!(udp(at, &ask("example.org")).await.code(), 2, "no usable resolver is left");
     let mut own = config();
     own.listen = vec!["127.0.0.1:0".parse().unwrap()];

@@ -111,6 +111,7 @@ impl Agent {
         checks.extend(network::check_engine_rules(&self.network));
         let own_ports = query::own_ports(&self.node);
         checks.push(cluster_ports::check_cluster_ports(&own_ports, &query::port_problems(&self.node)));
+        checks.extend(zone::check_loops(self.names.answers().forwarded.looping));
         let bound = self.net.local_addr();
         let header = self.node.view().nodes().get(&self.me).and_then(|own| own.stated());
         let port = port::PortCheck {

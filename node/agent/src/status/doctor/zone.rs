@@ -33,6 +33,14 @@ pub(crate) async fn dns(listens: &[SocketAddr], zone: &str) -> CheckRow {
     }
 }
 
+/// Warns of resolvers that send forwarded queries back to this node.
+pub(super) fn check_loops(looping: u64) -> Option<CheckRow> {
+    let seen = format!("{looping} of this host's resolvers send queries back to dunlin, which skips them");
+    let remedy =
+        "give a service on port 53 its upstreams with `dns:`; let another server forward only the cluster's zone";
+    (looping > 0).then(|| check("dns loop", Verdict::Warn, seen, remedy))
+}
+
 async fn ask_soa(listen: SocketAddr, zone: &str) -> Result<(), String> {
     let answer = exchange(listen, &query(zone, SOA)).await?;
     match answer.as_slice() {
