@@ -4,6 +4,8 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::num::NonZeroUsize;
 
 use dunlin_core::docker::Client;
 use dunlin_gossip::id::NodeId;
@@ -57,11 +59,11 @@ impl Catalog {
         })
     }
 
-    /// The answer to `GET /containers/json`, in the order of names.
+    /// The answer to `GET /containers/json`, in the order of names. With a `limit`, only that many of the newest.
     ///
     /// # Errors
     /// The filters are malformed or unknown.
-    pub fn list_containers(&self, filters: &str, now: Wall) -> Result<Value, Refusal> {
+    pub fn list_containers(&self, filters: &str, limit: Option<NonZeroUsize>, now: Wall) -> Result<Value, Refusal> {
         let filters = Filters::parse(filters, &["ancestor", "health", "id", "label", "name", "network", "status"])?;
         let is_wanted = |container: &&Container| {
             let image = &container.run.service.image;
@@ -75,6 +77,10 @@ impl Catalog {
         };
         let mut wanted: Vec<&Container> = self.containers.values().filter(is_wanted).collect();
         wanted.sort_by_key(|container| container.name());
+        if let Some(limit) = limit {
+            wanted.sort_by_key(|container| Reverse(container.details.started_ms));
+            wanted.truncate(limit.get());
+        }
         Ok(wanted.into_iter().map(|container| container.summarize(now)).collect())
     }
 

@@ -120,7 +120,7 @@ fn catalog(sites: &[Site], sees_all: bool) -> Arc<Catalog> {
 }
 
 fn names(catalog: &Catalog, filters: &str) -> Vec<String> {
-    let rows = catalog.list_containers(filters, NOW).unwrap();
+    let rows = catalog.list_containers(filters, None, NOW).unwrap();
     rows.as_array().unwrap().iter().map(|row| row["Names"][0].as_str().unwrap()[1..].to_owned()).collect()
 }
 
@@ -178,7 +178,7 @@ fn documents_hold_no_arguments_mounts_or_private_variables() {
     let seen = catalog(&shop(), true);
     let inspected = seen.find("s-web-2").unwrap().inspect();
     assert_eq!(inspected["Config"]["Env"], json!(["VIRTUAL_HOST=a.test", "NETWORK_ACCESS=internal"]));
-    let everything = format!("{inspected} {} {:?}", seen.list_containers("", NOW).unwrap(), details(AllocId(1)));
+    let everything = format!("{inspected} {} {:?}", seen.list_containers("", None, NOW).unwrap(), details(AllocId(1)));
     assert!(!everything.contains("hunter2"), "{everything}");
 }
 
@@ -357,8 +357,14 @@ fn filters_select_containers() {
     for (filters, expected) in cases {
         assert_eq!(names(&seen, filters), expected, "{filters}");
     }
-    assert_eq!(seen.list_containers(r#"{"volume":["a"]}"#, NOW), Err(Refusal::UnknownFilter("volume".into())));
-    assert_eq!(seen.list_containers("[", NOW), Err(Refusal::BadFilters));
+    assert_eq!(seen.list_containers(r#"{"volume":["a"]}"#, None, NOW), Err(Refusal::UnknownFilter("volume".into())));
+    assert_eq!(seen.list_containers("[", None, NOW), Err(Refusal::BadFilters));
+}
+
+#[test]
+fn limit_shortens_the_list_of_containers() {
+    let rows = catalog(&shop(), true).list_containers("", 2.try_into().ok(), NOW).unwrap();
+    assert_eq!(rows.as_array().unwrap().len(), 2);
 }
 
 #[test]

@@ -88,7 +88,11 @@ impl Server {
             Route::Ping => return Ok(respond_with(200, "text/plain", full("OK".to_owned()))),
             Route::Version => dunlin_docker::version(),
             Route::Info => self.wait_for_catalog().await?.describe(),
-            Route::Containers => self.wait_for_catalog().await?.list_containers(&text("filters"), clock::wall())?,
+            Route::Containers => {
+                // Clients send 0 or -1 for no limit.
+                let limit = text("limit").parse().ok();
+                self.wait_for_catalog().await?.list_containers(&text("filters"), limit, clock::wall())?
+            }
             Route::Container(name) => self.wait_for_catalog().await?.find(name)?.inspect(),
             Route::Networks => self.wait_for_catalog().await?.list_networks(&text("filters"))?,
             Route::Network(name) => self.wait_for_catalog().await?.inspect_network(name)?,
