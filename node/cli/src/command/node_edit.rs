@@ -24,7 +24,10 @@ const MAX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
 /// Sends a change that has no arguments: undrain, cordon or uncordon.
 pub(super) fn send_simple(client: &Client, node: &str, order: OrderWord, options: &NodeEditOptions) -> CommandResult {
     let ordered = send(client, body(node, order, options)?, options)?;
+    let is_drained =
+        || client.get(ListNodes).is_ok_and(|all| all.iter().any(|row| row.id == ordered.id && row.drained));
     let word = match order {
+        OrderWord::Uncordon if is_drained() => "is uncordoned, but still drained: `dunlin node undrain` ends that",
         OrderWord::Undrain => "is no longer draining",
         OrderWord::Cordon => "is cordoned: it accepts no new replicas",
         OrderWord::Uncordon => "is uncordoned",

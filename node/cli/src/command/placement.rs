@@ -46,10 +46,10 @@ fn print_whatif(answer: Supposed) -> Result<(), Failure> {
     print_changes(&answer.changes)?;
     render::print_line(&format!("{} would move or start, {} would fit on no node", answer.moves, answer.unplaceable))?;
     if !answer.names_empty.is_empty() {
-        render::print_line(&format!("DNS names that would be empty meanwhile: {}", answer.names_empty.join(",")))?;
+        render::print_line(&format!("DNS names that would be empty meanwhile: {}", answer.names_empty.join(", ")))?;
     }
     if !answer.names_change.is_empty() {
-        render::print_line(&format!("DNS names that would change: {}", answer.names_change.join(",")))?;
+        render::print_line(&format!("DNS names that would change: {}", answer.names_change.join(", ")))?;
     }
     for line in describe_reach(&answer) {
         render::print_line(&line)?;
@@ -132,7 +132,7 @@ fn print_changes(changes: &[Move]) -> Result<(), Failure> {
             cell(&row.replica),
             cell(&row.from),
             cell(&row.to),
-            cell(&row.why.join(",")),
+            cell(&row.why.join("; ")),
         ]);
     }
     table.print("nothing would change")

@@ -274,11 +274,13 @@ fn warn_if_unplaceable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<
     if !nodes.iter().any(|n| n.header.drivers.contains(&driver)) {
         warnings.push(format!("{key}: {}; its replicas wait until some node has one", Misfit::NoDriver(driver)));
     } else if !nodes.iter().any(|n| fits_empty(key, spec, n)) && warnings.len() == known {
-        let faulty = nodes.iter().find_map(|node| match misfit_on(key, spec, node) {
-            Some(Misfit::HostFault(fault)) => Some(format!("{} cannot start it, because {fault}", node.header.name)),
+        let closed = nodes.iter().find_map(|node| match misfit_on(key, spec, node) {
+            Some(why @ (Misfit::HostFault(_) | Misfit::Drained | Misfit::Cordoned)) => {
+                Some(format!("{} cannot start it, because {why}", node.header.name))
+            }
             Some(_) | None => None,
         });
-        let why = faulty.unwrap_or_else(|| "no single node meets all constraints and is large enough".to_string());
+        let why = closed.unwrap_or_else(|| "no single node meets all constraints and is large enough".to_string());
         warnings.push(format!("{key}: {why}; its replicas wait"));
     }
 }
