@@ -4,7 +4,7 @@
 //! packet counts as a first packet, and goes to another backend or is refused. A TCP client gets a reset in both cases.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use dunlin_gossip::model::{Port, Protocol};
 use dunlin_netlink::Socket;
@@ -88,11 +88,7 @@ impl Judge<'_> {
     /// An established TCP connection stays for as long as its container runs. A UDP flow also moves if it began before
     /// the port opened: a client that keeps sending would never get through.
     fn is_stale_at_cluster_port(&self, flow: &Flow) -> bool {
-        let protocol = match flow.protocol {
-            libc::IPPROTO_TCP => Protocol::Tcp,
-            libc::IPPROTO_UDP => Protocol::Udp,
-            _ => return false,
-        };
+        let Some(protocol) = protocol_with_ports(flow.protocol) else { return false };
         let Some(port) = flow.port.map(|number| Port { protocol, number }) else { return false };
         let ingress = &self.plan.ingress;
         let open = ingress.find(flow.target, port);
@@ -155,6 +151,13 @@ impl Judge<'_> {
         joined.find_map(|network| network.fixed_addresses.get(&flow.target)).is_some_and(lacks_server)
     }
 
+    /// True if another host has passed this connection on from a cluster port.
+    fn is_from_entry_host(&self, flow: &Flow<Ipv4Addr>) -> bool {
+        let Some((protocol, port)) = protocol_with_ports(flow.protocol).zip(flow.server_port) else { return false };
+        self.hosts.contains(&flow.client)
+            && self.plan.ingress.targets.contains(&(protocol, SocketAddrV4::new(flow.server, port)))
+    }
+
     /// True if the plan no longer permits this connection of a local container, or no longer admits it from the tunnel,
     /// for example because the server's address was reused.
     fn is_forbidden(&self, flow: &Flow<Ipv4Addr>) -> bool {
@@ -165,12 +168,23 @@ impl Judge<'_> {
             return false;
         }
         if !is_local(self.plan, flow.client) {
-            return is_local(self.plan, flow.server) && !self.plan.admits(flow.client, flow.server);
+            return is_local(self.plan, flow.server)
+                && !self.plan.admits(flow.client, flow.server)
+                && !self.is_from_entry_host(flow);
         }
         let is_to_own_host = self.hosts.contains(&flow.server) && is_local(self.plan, flow.server);
         !self.hosts.contains(&flow.client)
             && pools.containers.contains(&flow.server)
             && !is_to_own_host
             && !self.plan.permits(flow.client, flow.server)
+    }
+}
+
+/// The protocol with this IP number, if a service can publish its ports.
+const fn protocol_with_ports(number: i32) -> Option<Protocol> {
+    match number {
+        libc::IPPROTO_TCP => Some(Protocol::Tcp),
+        libc::IPPROTO_UDP => Some(Protocol::Udp),
+        _ => None,
     }
 }

@@ -222,6 +222,9 @@ impl Builder<'_> {
         ];
         let output = rules!["{is_own_packet} accept", "{is_cluster_port} accept"];
         self.contents.add_chain("check_cluster_port", check);
+        // A host keeps serving its ports while its agent is away and its node is down.
+        let from_entry_host = rules!["ip saddr @hosts ip daddr . meta l4proto . th dport @targets return"];
+        self.contents.prepend("check_sender", from_entry_host);
         self.contents.prepend("forward", forward);
         self.contents.prepend("input", input);
         self.contents.prepend("output", output);

@@ -101,6 +101,18 @@ fn large_streams_and_datagrams_pass_through_another_host() {
 }
 
 #[test]
+fn host_whose_node_is_down_still_reaches_published_ports() {
+    let (mut lab, _near, far) = lab!(with_containers());
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    let server = far.listen(8000);
+    let earlier = lab.one.net.open("192.0.2.1:80", &server);
+    lab.two.plan.peers[0].is_down = true;
+    lab.two.apply();
+    lab.one.net.open("192.0.2.1:80", &server);
+    earlier.exchange().expect("the earlier connection goes on");
+}
+
+#[test]
 fn host_and_containers_reach_a_replica_on_another_host_from_the_pool_address() {
     let (mut lab, near, far) = lab!(with_containers());
     publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
