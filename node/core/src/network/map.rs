@@ -9,7 +9,7 @@ use dunlin_gossip::model::{AllocId, Allocation, PortSpec, ServiceKey, ServiceSpe
 use dunlin_network::{Host, Location, Membership, NetworkMap, PortAlias, Replica, Service};
 
 use super::{Namespace, ingress};
-use crate::view::network::{readiness, subnet_claims};
+use crate::view::network::{has_engine_down, readiness, subnet_claims};
 use crate::view::{KnownNode, View};
 
 /// The longest chain of `network_mode: service:` that is followed. A deploy refuses cycles, but a rollback of one
@@ -101,13 +101,15 @@ fn port_alias(port: &PortSpec) -> Option<PortAlias> {
 fn replica(view: &View, node: NodeId, id: AllocId, alloc: &Allocation, is_on_host: bool) -> Option<Replica> {
     let known = view.nodes().get(&node)?;
     let without_address = if is_on_host { Location::Host } else { Location::Outside };
+    // An engine that shuts down stops its containers, and cannot report that or run their health checks.
+    let is_unwatched = alloc.address.is_some() && known.stated().is_some_and(has_engine_down);
     Some(Replica {
         alloc: id,
         slot: alloc.replica.slot,
         node,
         location: alloc.address.map_or(without_address, Location::Container),
         readiness: readiness(alloc)?,
-        is_suspect: known.state == Some(MemberState::Suspect),
+        is_suspect: known.state == Some(MemberState::Suspect) || is_unwatched,
         is_cut_off: false,
     })
 }

@@ -11,7 +11,8 @@ use core::net::IpAddr;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AddressClaim, Allocation, FloatingAddress, NodeHeader, Phase, PoolChoice, Service, ServiceKey, SubnetClaim,
+    AddressClaim, Allocation, FloatingAddress, HostFault, NodeHeader, Phase, PoolChoice, Service, ServiceKey,
+    SubnetClaim,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Wall;
@@ -80,6 +81,7 @@ impl Addressing {
             (&before.name, before.service_address, &before.addresses, tunnel(before))
                 == (&after.name, after.service_address, &after.addresses, tunnel(after))
                 && before.ingress == after.ingress
+                && has_engine_down(before) == has_engine_down(after)
         });
         if has_other_subnets || !is_same_host {
             self.count_change(true);
@@ -105,6 +107,11 @@ impl Addressing {
             self.count_change(has_allocations || before.map(is_down) != Some(is_down(after)));
         }
     }
+}
+
+/// True if a node reports that its container engine does not answer.
+pub(crate) fn has_engine_down(header: &NodeHeader) -> bool {
+    header.faults.contains_key(&HostFault::EngineDown)
 }
 
 impl View {

@@ -130,8 +130,8 @@ pub struct Replica {
     pub location: Location,
     /// Its readiness.
     pub readiness: Readiness,
-    /// True if the replica's node is suspect. The replica then gets clients only if no equally ready replica runs on a
-    /// node that is not suspect.
+    /// True if the replica's node is suspect, or its engine does not answer. The replica then gets clients only if no
+    /// other replica is equally ready.
     pub is_suspect: bool,
     /// True if the replica's container is on a host that does not answer this host. The replica then gets this host's
     /// clients only if no other replica runs.

@@ -14,7 +14,7 @@ fn report(cluster: &mut Cluster, n: usize, event: DriverEvent) {
     cluster.enqueue(n, Duration::ZERO, Input::Driver(event));
 }
 
-fn set_engine(cluster: &mut Cluster, n: usize, is_up: bool) {
+pub(super) fn set_engine(cluster: &mut Cluster, n: usize, is_up: bool) {
     let drivers = if is_up { vec![DriverKind::Exec, DriverKind::Docker] } else { vec![DriverKind::Exec] };
     cluster.hosts[n].engine_down = !is_up;
     cluster.hosts[n].header.drivers.clone_from(&drivers);

@@ -16,6 +16,7 @@ use crate::contract::{AddressReport, DriverEvent, StartSpec};
 use crate::query::ask;
 use crate::requests::cluster_ports::resolve;
 use crate::tests::stories::cluster::stack;
+use crate::tests::stories::half_dead::set_engine;
 use crate::view::View;
 
 const FLOATING: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 51));
@@ -139,6 +140,19 @@ fn replicas_of_a_service_share_a_routed_port_and_still_spread() {
     deploy_and_wait(&mut cluster, web(4), 4);
     assert_eq!([0, 1].map(|n| cluster.hosts[n].running.len()), [2, 2]);
     assert!(runs(&cluster).iter().all(|run| run.routed.len() == 1 && run.routed[0].must_be_free));
+}
+
+#[test]
+fn replica_gets_no_clients_while_its_engine_is_down_and_another_is_ready() {
+    let mut cluster = cluster_opening(2, 2);
+    deploy_and_wait(&mut cluster, web(2), 2);
+    for (is_up, expected) in [(false, 1), (true, 2)] {
+        set_engine(&mut cluster, 1, is_up);
+        cluster.run(Duration::from_secs(1));
+        for host in &cluster.hosts {
+            assert_eq!(host.map.as_ref().expect("a map").services[&key("web")].serving().count(), expected);
+        }
+    }
 }
 
 #[test]
