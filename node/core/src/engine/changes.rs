@@ -15,6 +15,7 @@ use super::Node;
 use crate::claims::holddown;
 use crate::contract::{AllocationEvent, DesiredEvent, NetworkEvent, NodeEvent, Outputs};
 use crate::dns_names;
+use crate::network::floating;
 use crate::network::open_ports::header_of;
 use crate::requests::ack::is_there;
 use crate::snapshot::snapshot;
@@ -35,6 +36,7 @@ impl Node {
         let flaps = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| holddown::flaps_of(&self.view, node));
         let faults = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| self.view.stated_faults(node));
         let taken = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| self.taken_ports(node));
+        let held = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| floating::held_by(&self.view, node));
         let change = self.view.apply(self.gossip.state(), id, now, wall);
         self.journal.record_change(id, &change, wall);
         match change {
@@ -57,6 +59,7 @@ impl Node {
                 self.log_flaps(node, flaps.unwrap_or_default(), wall);
                 self.on_faults_changed(node, &faults.unwrap_or_default(), now, out);
                 self.log_taken_ports(node, &taken.unwrap_or_default());
+                self.log_new_owner(node, &held.unwrap_or_default());
                 self.names.mark_node(node);
                 self.release_dependents(None);
                 self.scheduler.sweep(now);

@@ -191,6 +191,6 @@ fn opened_port(view: &View, key: &ServiceKey, spec: &ServiceSpec, public: &Publi
         let is_new = |ip: &&IpAddr| ip.is_unspecified() && before.is_none_or(|before| !before.of(name).contains(ip));
         let wildcard = ips.iter().find(is_new)?;
         let nodes = name_addresses(public, |ip| ip.is_ipv4() == wildcard.is_ipv4())?;
-        Some(format!("{key}: host_ip {wildcard} opens a port on the public address of {nodes}"))
+        Some(format!("{key}: host_ip {wildcard} opens a port on the public address of {nodes}, if it runs there"))
     })
 }

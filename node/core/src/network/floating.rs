@@ -75,6 +75,21 @@ pub(crate) fn owners(view: &View, address: IpAddr) -> Vec<NodeId> {
     owners
 }
 
+/// A node that held an address when it went down.
+pub(crate) fn lost_owner(view: &View, address: IpAddr) -> Option<NodeId> {
+    headers(view).find(|(node, header)| holds(header, address) && !view.is_up(*node)).map(|(node, _)| node)
+}
+
+/// The addresses that a node says it holds.
+pub(crate) fn held_by(view: &View, node: NodeId) -> Vec<IpAddr> {
+    let Some(header) = view.nodes().get(&node).and_then(|known| known.header.as_deref()) else { return Vec::new() };
+    header.floating.keys().copied().filter(|address| holds(header, *address)).collect()
+}
+
+fn holds(header: &NodeHeader, address: IpAddr) -> bool {
+    header.floating.get(&address).is_some_and(is_holding)
+}
+
 /// The live nodes that may own an address, in the order in which they take it.
 pub(crate) fn live_candidates(map: Option<&NetworkMap>, address: IpAddr) -> Vec<Candidate> {
     map.into_iter().flat_map(|map| candidates(map, address)).filter(|candidate| !candidate.is_down).collect()
@@ -219,6 +234,13 @@ pub(crate) fn remove(view: &View, address: IpAddr, force: bool) -> Result<Batch,
 }
 
 impl Node {
+    /// Logs the addresses that another node holds, and did not hold `before`.
+    pub(crate) fn log_new_owner(&mut self, node: NodeId, before: &[IpAddr]) {
+        for address in held_by(&self.view, node).into_iter().filter(|address| !before.contains(address)) {
+            self.log.node(node, NetworkEvent::AddressMoved { address });
+        }
+    }
+
     /// Logs what the elections have decided, and publishes their state.
     pub(crate) fn on_floating(&mut self, report: FloatingReport) {
         for (address, change) in report.changes {

@@ -39,6 +39,8 @@ coded_enum! {
         "no-free-virtual-address" => NoFreeVirtualAddress { pool: Ipv4Net },
         /// The node has become the owner of a floating address.
         "address-taken" => AddressTaken { address: IpAddr, why: TakeReason },
+        /// Another node has become the owner of a floating address. Only that node knows why.
+        "address-moved" => AddressMoved { address: IpAddr },
         /// The node no longer holds a floating address.
         "address-released" => AddressReleased { address: IpAddr, why: ReleaseReason },
         /// The node could not put a floating address on its interface.
@@ -56,7 +58,7 @@ impl NetworkEvent {
             Self::SubnetClaimed { .. } | Self::Moved { .. } => NoticeLevel::Info,
             Self::PortFreed { .. } => NoticeLevel::Info,
             Self::PortTaken { .. } => NoticeLevel::Warn,
-            Self::AddressTaken { .. } | Self::AddressReleased { .. } => NoticeLevel::Info,
+            Self::AddressTaken { .. } | Self::AddressMoved { .. } | Self::AddressReleased { .. } => NoticeLevel::Info,
             Self::AddressNotTaken { .. } | Self::AddressInUse { .. } | Self::HookFailed { .. } => NoticeLevel::Warn,
             Self::SubnetLost { .. }
             | Self::MoveFailed { .. }
@@ -86,6 +88,7 @@ impl fmt::Display for NetworkEvent {
             Self::PortFreed { port } => write!(f, "no longer leaves port {port} to another program"),
             Self::RouteOverlaps { route } => write!(f, "the service network overlaps the route to {route}; {REMEDY}"),
             Self::AddressTaken { address, why } => write!(f, "took the address {address}: {why}"),
+            Self::AddressMoved { address } => write!(f, "took the address {address}"),
             Self::AddressReleased { address, why } => write!(f, "released the address {address}: {why}"),
             Self::AddressNotTaken { address, error } => write!(f, "cannot take the address {address}: {error}"),
             Self::AddressInUse { address, mac } => write!(f, "a machine outside the cluster ({mac}) has {address}"),

@@ -9,7 +9,7 @@ use dunlin_gossip::model::{FloatingAddress, FloatingStatus};
 
 use super::ProblemRow;
 use crate::contract::ProblemReason;
-use crate::network::floating::{may_own, statuses};
+use crate::network::floating::{lost_owner, may_own, statuses};
 use crate::text::{mac_text, node_name};
 use crate::view::View;
 
@@ -40,7 +40,13 @@ pub(in crate::query) fn of_address(view: &View, address: IpAddr, options: &Float
             (ProblemReason::AddressUnowned, format!("has no owner: {name} cannot take it: {error}"))
         }
         None if may_own(view, address, options).any(|node| view.is_up(node)) => {
-            (ProblemReason::AddressUnowned, "has no owner: no node has taken it yet".to_string())
+            let text = match lost_owner(view, address).map(|node| node_name(view, node)) {
+                Some(name) => {
+                    format!("was on {name}, whose agent is down; if that host runs, it serves for up to 30 s")
+                }
+                None => "has no owner: no node has taken it yet".to_string(),
+            };
+            (ProblemReason::AddressUnowned, text)
         }
         None => (ProblemReason::AddressUnowned, "has no owner: no live node may hold it".to_string()),
     };

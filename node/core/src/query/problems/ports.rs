@@ -25,8 +25,14 @@ pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
         for (port, taken) in taken {
             let name = node_name(view, id);
             let holder = taken.holder.as_ref().map_or_else(|| "another program".to_string(), ToString::to_string);
+            let addresses = || header.taken_ports.iter().filter(|other| other.port == port).map(|other| other.address);
+            let at = if addresses().any(|address| address.is_unspecified()) {
+                String::new()
+            } else {
+                format!(" at {}", listed(addresses().map(|address| address.to_string()).collect()))
+            };
             let text = format!(
-                "keeps the published port {port} closed, because {holder} has it; stop that, or publish another port"
+                "keeps the published port {port} closed{at}, because {holder} has it; stop that, or publish another port"
             );
             rows.push(ProblemRow {
                 key: format!("{}:{name}:{id}:{port}", ProblemReason::PortTaken.code()),

@@ -159,7 +159,7 @@ fn deploy_and_ps_name_the_public_address_that_stays_closed() {
 fn only_the_deploy_that_opens_a_public_address_warns() {
     let mut cluster = with_engines(1);
     report(&mut cluster, 0, OLD, gets_public_address);
-    let opens = "shop/web: host_ip 0.0.0.0 opens a port on the public address of n0 (203.0.113.7)";
+    let opens = "shop/web: host_ip 0.0.0.0 opens a port on the public address of n0 (203.0.113.7), if it runs there";
     assert_eq!(warnings(cluster.deploy(0, &[("web", web_at(ALL))])), [opens]);
     cluster.until("web is ready", 20, |f| f.is_up("web", 1));
     assert_eq!(row(&cluster).closed_addresses, [""; 0]);

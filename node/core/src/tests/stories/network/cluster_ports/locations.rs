@@ -5,7 +5,7 @@ use dunlin_gossip::model::{
 };
 
 use super::*;
-use crate::contract::{Exit, PathReport};
+use crate::contract::{Exit, FloatingReport, PathReport};
 use crate::engine::Node;
 use crate::query::{self, PortRow};
 
@@ -147,6 +147,27 @@ fn foreign_listener_closes_the_port_and_is_a_problem_until_it_ends() {
     for n in [0, 1] {
         assert!(events(&cluster, n).ends_with(&expected), "{:?}", events(&cluster, n));
     }
+}
+
+#[test]
+fn all_nodes_log_a_new_owner_and_name_one_that_is_down() {
+    let mut cluster = lan_with(|_, host| host.header.floating.clear());
+    add_floating_address(&mut cluster);
+    let report = FloatingReport { statuses: [(FLOATING, FloatingStatus::Owner)].into(), changes: Vec::new() };
+    cluster.enqueue(1, Duration::ZERO, Input::Floating(Box::new(report)));
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(events(&cluster, 0).last(), Some(&&NetworkEvent::AddressMoved { address: FLOATING }));
+    cluster.kill_agent(1);
+    cluster.run(Duration::from_secs(10));
+    assert!(query::addresses(node(&cluster))[0].detail.starts_with("was on n1, whose agent is down"));
+}
+
+#[test]
+fn listener_at_one_address_closes_the_port_only_there() {
+    let mut cluster = lan();
+    deploy_and_wait(&mut cluster, on("n2", web(1)), 1);
+    report_taken(&mut cluster, 0, vec![TakenPort { port: HTTP, address: [127, 0, 0, 1].into(), holder: None }]);
+    assert!(problems(&cluster)[0].contains("80/tcp closed at 127.0.0.1, because"), "{:?}", problems(&cluster));
 }
 
 #[test]
