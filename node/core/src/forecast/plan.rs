@@ -122,6 +122,7 @@ pub fn plan(
     warnings.extend(unplaced_warnings(&changes, stack, services));
     warnings.extend(ports::warnings(view, stack, services, &changes));
     warnings.extend(super::urls::widened_ports(view, stack, services));
+    warnings.extend(super::urls::displaced_ports(view, &after, stack));
     warnings.extend(ports::closed_warning(view, stack, services, &changes));
     let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
     warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));

@@ -11,6 +11,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Allocation, PublishScope, Service, ServiceKey, ServiceName, ServiceSpec, StackName, is_public,
 };
+use dunlin_placement::ports::is_floating_only;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +78,27 @@ pub(super) fn widened_ports(view: &View, stack: &StackName, services: &BTreeMap<
             if !places.is_empty() {
                 let way_out = "x-dunlin.publish: host keeps it on the hosts of its replicas";
                 warnings.push(format!("{key}: port {port} now also opens on {}; {way_out}", listed(places)));
+            }
+        }
+    }
+    warnings
+}
+
+/// Names each port of a floating address that a deploy of `stack` takes from another stack.
+pub(super) fn displaced_ports(view: &View, after: &View, stack: &StackName) -> Vec<String> {
+    let names_address = |spec: &ServiceSpec| (0..spec.ports.len()).any(|index| is_floating_only(spec, index));
+    if !after.services_of(stack).any(|(_, force)| names_address(&force.service.spec)) {
+        return Vec::new();
+    }
+    let open_before = OpenPorts::new(view);
+    let open_after = OpenPorts::new(after);
+    let mut warnings = Vec::new();
+    for (key, force) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
+        let spec = &force.service.spec;
+        for (old, new) in open_before.of(key, spec).zip(open_after.of(key, spec)) {
+            let Some(port) = old.cluster_port() else { continue };
+            for address in old.assigned_floating().into_iter().filter(|it| !new.assigned_floating().contains(it)) {
+                warnings.push(format!("{key} loses port {port} at {address} to this stack; to keep it, add another address"));
             }
         }
     }

@@ -258,7 +258,8 @@ fn port_at_a_floating_address_holds_no_port_of_its_node() {
     add_floating_address(&mut cluster);
     deploy_and_wait(&mut cluster, web(2), 2);
     let warnings = deploy_blog(&mut cluster, floating_web(2));
-    assert!(warnings.iter().all(|warning| !warning.contains("port 80")), "{warnings:?}");
+    let about_port: Vec<_> = warnings.iter().filter(|warning| warning.contains("port 80")).collect();
+    assert_eq!(about_port, ["shop/web loses port 80/tcp at 10.0.0.51 to this stack; to keep it, add another address"]);
     cluster.until("both run", 30, |f| runs(f).len() == 4);
     let of_blog: Vec<_> = cluster.hosts[0].running.values().filter(|run| run.replica.service == blog()).collect();
     assert_eq!(of_blog.len(), 2, "only the first node can route the port");
