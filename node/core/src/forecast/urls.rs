@@ -64,6 +64,7 @@ pub(super) fn widened_ports(view: &View, stack: &StackName, services: &BTreeMap<
     let mut after = view.clone();
     for (key, _, service) in &widened {
         after.suppose(key, Some((*service).clone()));
+        finish_rollout(view, &mut after, key);
     }
     let open_before = OpenPorts::new(view);
     let open_after = OpenPorts::new(&after);
@@ -84,6 +85,14 @@ pub(super) fn widened_ports(view: &View, stack: &StackName, services: &BTreeMap<
     warnings
 }
 
+/// Gives a service's allocations the revision that is in force in `after`.
+fn finish_rollout(view: &View, after: &mut View, key: &ServiceKey) {
+    let Some(revision) = after.services().get(key).map(|force| force.revision) else { return };
+    for (node, id, alloc) in view.of_service(key) {
+        after.set_allocation(node, id, Some(Arc::new(Allocation { revision, ..alloc.clone() })));
+    }
+}
+
 /// Names each port of a floating address that a deploy of `stack` takes from another stack.
 pub(super) fn displaced_ports(view: &View, after: &View, stack: &StackName) -> Vec<String> {
     let names_address = |spec: &ServiceSpec| (0..spec.ports.len()).any(|index| is_floating_only(spec, index));
@@ -98,7 +107,9 @@ pub(super) fn displaced_ports(view: &View, after: &View, stack: &StackName) -> V
         for (old, new) in open_before.of(key, spec).zip(open_after.of(key, spec)) {
             let Some(port) = old.cluster_port() else { continue };
             for address in old.assigned_floating().into_iter().filter(|it| !new.assigned_floating().contains(it)) {
-                warnings.push(format!("{key} loses port {port} at {address} to this stack; to keep it, add another address"));
+                warnings.push(format!(
+                    "{key} loses port {port} at {address} to this stack; to keep it, add another address"
+                ));
             }
         }
     }
@@ -143,9 +154,9 @@ pub(super) fn predict(
     let open_before = OpenPorts::new(view);
     let mut open_after = OpenPorts::new(&after);
     let mut addresses = Vec::new();
-    for (address, owner) in open_before.owners.iter().filter(|(_, owner)| gone.contains(owner)) {
+    for (address, owner) in &open_before.owners {
         let candidates = open_after.successors(*address);
-        // A drained owner keeps the address while no undrained node could take it.
+        // That includes a drained owner while no undrained node could take the address.
         if candidates.contains(owner) {
             continue;
         }

@@ -2,9 +2,10 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Mode, NodeHeader, Port, Protocol, Reach, Service, ServiceKey};
+use dunlin_gossip::model::{Mode, NodeHeader, Port, Protocol, Reach, Service, ServiceKey, ServiceSpec, is_public};
 use dunlin_network::{IngressMap, Publication, VXLAN_PORT};
 
 use super::floating;
@@ -69,14 +70,42 @@ fn publications(view: &View, key: &ServiceKey) -> BTreeMap<Port, (u32, Publicati
     if found.is_empty() {
         return found;
     }
+    let mut serving = BTreeSet::new();
     for (_, id, alloc) in holding() {
         for port in alloc.ports.iter().filter(|port| port.reach == Reach::Cluster || alloc.is_routed(port)) {
             if let Some((_, publication)) = found.get_mut(&port.port()) {
                 publication.targets.insert(id, port.inner);
+                serving.insert((alloc.revision, port.port()));
             }
         }
     }
+    let in_force = view.services().get(key);
+    for (revision, port) in serving {
+        let Some((_, publication)) = found.get_mut(&port) else { continue };
+        match in_force {
+            Some(force) if force.revision == revision => continue,
+            Some(force) => narrow(publication, port, &force.service.spec),
+            None => {}
+        }
+        if let Some(service) = view.at_revision(key, revision) {
+            narrow(publication, port, &service.spec);
+        }
+    }
     found
+}
+
+/// Keeps a port from opening wider than `spec` asks, if that publishes it. While two revisions have a port, the stricter
+/// one counts: the deploy that makes a port public may be the one that adds its password.
+fn narrow(publication: &mut Publication, port: Port, spec: &ServiceSpec) {
+    let named = spec.ports.iter().find(|it| it.protocol == port.protocol && it.published == Some(port.number));
+    let Some(named) = named else { return };
+    let own = spec.each_cluster_port().find(|(other, ..)| *other == port);
+    publication.scope = publication.scope.min(own.map(|(_, cluster, _)| cluster.scope).unwrap_or_default());
+    let host_ips = spec.host_ips.of(&named.name);
+    let is_wider = |ip: &IpAddr| (ip.is_unspecified() || is_public(*ip)) && !host_ips.contains(ip);
+    if publication.host_ips.iter().any(is_wider) {
+        publication.host_ips = host_ips.to_vec();
+    }
 }
 
 /// The ports that a service's processes and engine bindings hold, with their nodes.

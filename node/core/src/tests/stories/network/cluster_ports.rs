@@ -110,10 +110,14 @@ fn rank(cluster: &Cluster, service: &ServiceKey) -> u32 {
 }
 
 fn add_floating_address(cluster: &mut Cluster) {
+    add_floating_address_with(cluster, &FloatingAddress::default());
+}
+
+fn add_floating_address_with(cluster: &mut Cluster, options: &FloatingAddress) {
     let now = cluster.now;
     let wall = cluster.wall();
     let node = cluster.hosts[0].node.as_mut().expect("it runs");
-    let record = (RecordId::floating_address(FLOATING), Some(codec::encode(&FloatingAddress::default())));
+    let record = (RecordId::floating_address(FLOATING), Some(codec::encode(options)));
     node.gossip.write_internal(now, wall, vec![record], &mut node.gossip_out).expect("it is written");
     report_routes(cluster, 0, &[]);
     cluster.until("the address is known", 5, |f| !view(f).addressing().floating.is_empty());
@@ -153,6 +157,38 @@ fn replica_gets_no_clients_while_its_engine_is_down_and_another_is_ready() {
             assert_eq!(host.map.as_ref().expect("a map").services[&key("web")].serving().count(), expected);
         }
     }
+}
+
+fn is_public(host: &Host) -> bool {
+    let mut publications = host.map.iter().flat_map(|map| map.ingress.ports.values()).flatten();
+    publications.any(|publication| publication.scope == PublishScope::Public)
+}
+
+#[test]
+fn public_port_closes_at_once_if_the_next_revision_binds_it() {
+    let mut cluster = cluster_opening(1, 1);
+    let mut public = web(1);
+    public.spec.cluster_ports[0].scope = PublishScope::Public;
+    deploy_and_wait(&mut cluster, public, 1);
+    assert!(is_public(&cluster.hosts[0]));
+    cluster.hosts[0].ignores_stops = true;
+    written(&cluster.deploy(0, &[("web", bound_web(1))]));
+    cluster.run(Duration::from_millis(100));
+    assert!(!is_public(&cluster.hosts[0]));
+}
+
+#[test]
+fn port_becomes_public_only_once_the_earlier_revision_is_gone() {
+    let mut cluster = cluster_opening(2, 2);
+    deploy_and_wait(&mut cluster, web(2), 2);
+    let mut public = next_version(web(2));
+    public.spec.cluster_ports[0].scope = PublishScope::Public;
+    written(&cluster.deploy_with(0, &[("web", public)], ordered(UpdateOrder::StartFirst)));
+    cluster.until("the port is public", 60, |f| {
+        let has_old = runs(f).iter().any(|run| !run.environment.contains_key("VERSION"));
+        assert!(!(has_old && f.hosts.iter().any(is_public)), "{}", f.describe());
+        f.hosts.iter().all(is_public)
+    });
 }
 
 #[test]

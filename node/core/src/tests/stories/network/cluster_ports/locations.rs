@@ -233,6 +233,18 @@ fn whatif_leaves_the_floating_address_to_drained_nodes_if_no_other_is_left() {
 }
 
 #[test]
+fn whatif_moves_the_floating_address_from_an_owner_that_loses_its_label() {
+    let mut cluster = lan_with(|_, host| {
+        host.header.labels.insert("room".into(), "cellar".into());
+    });
+    let in_cellar =
+        Constraint { attribute: "node.labels.room".into(), op: ConstraintOp::Equal, value: "cellar".into() };
+    add_floating_address_with(&mut cluster, &FloatingAddress { constraints: vec![in_cellar], ..Default::default() });
+    let relabel = ask::Change::Label { node: "n1".into(), label: "room".into(), value: "attic".into() };
+    assert_eq!(suppose(&cluster, relabel).addresses[0].candidates, ["n0", "n2"]);
+}
+
+#[test]
 fn whatif_names_the_new_url_of_a_bound_port() {
     let mut cluster = lan();
     deploy_and_wait(&mut cluster, constrained(bound_web(1), ConstraintOp::NotEqual, "n0"), 1);
