@@ -97,6 +97,9 @@ fn judge_finding(finding: &Finding) -> CheckRow {
         Finding::Blocked { traffic: Traffic::TunnelPort(_), .. } => {
             (Verdict::Fail, "accept UDP to that port and to the next one from the other hosts")
         }
+        Finding::Blocked { traffic: Traffic::ToClusterPorts, .. } => {
+            (Verdict::Fail, "add the rule `meta mark & 0xfe000000 == 0xd0000000 accept` there")
+        }
         Finding::Blocked { .. } => {
             (Verdict::Fail, "accept traffic from dunlin's tunnel and bridges there; dunlin filters it itself")
         }

@@ -17,6 +17,7 @@ use self::walk::{ForeignTable, Hook, Packet};
 use crate::firewall::open_socket;
 use crate::kernel::nftables::Family;
 use crate::kernel::route::{self, Link};
+use crate::marks::CLUSTER_PORT;
 use crate::rules::{PERMITTED_MARK, is_local};
 use crate::sysctl::{self, Sysctl};
 use crate::table::Table;
@@ -73,6 +74,8 @@ pub enum Traffic {
     ToTunnel,
     /// Connections between this host's containers.
     BetweenContainers,
+    /// Connections of other machines to cluster ports.
+    ToClusterPorts,
 }
 
 /// A rule or a policy of another program.
@@ -112,6 +115,7 @@ impl fmt::Display for Traffic {
             Self::DnsFromTunnel => f.write_str("DNS queries of other hosts' containers"),
             Self::FromTunnel => f.write_str("connections from other hosts' containers"),
             Self::ToTunnel => f.write_str("connections to other hosts' containers"),
+            Self::ToClusterPorts => f.write_str("clients of published ports"),
             Self::BetweenContainers => f.write_str("connections between this host's containers"),
         }
     }
@@ -162,7 +166,10 @@ pub fn diagnose(config: &Config, plan: &HostPlan) -> Result<Vec<Finding>, Error>
     findings.extend(find_cut_off_guests(config, &links, &tables));
     let peers = plan.peers.iter().filter_map(|peer| Some(peer.endpoints.first()?.ip()));
     let from_peers = packets_from(peers, config.tunnel_port, &mut routes, &links);
+    let lan = from_peers.first().map(|packet| packet.input.as_str()).filter(|_| !plan.ingress.ports.is_empty());
+    let clients = lan.map(|lan| client_probes(config, lan, bridges.first())).unwrap_or_default();
     let mut probes: Vec<_> = from_peers.into_iter().map(|it| (Traffic::TunnelPort(config.tunnel_port), it)).collect();
+    probes.extend(clients.into_iter().map(|packet| (Traffic::ToClusterPorts, packet)));
     probes.extend(bridges.first().map(|bridge| container_probes(config, plan, bridge)).unwrap_or_default());
     for (traffic, packet) in probes {
         for by in tables.iter().filter_map(|table| table.find_culprit(&packet)) {
@@ -233,6 +240,23 @@ fn packets_from(peers: impl Iterator<Item = IpAddr>, port: u16, routes: &mut Soc
     packets.collect()
 }
 
+/// Builds the first packets of clients that enter here or at another host, for a replica here or on another host.
+fn client_probes(config: &Config, lan: &str, bridge: Option<&String>) -> Vec<Packet> {
+    let vxlan = config.vxlan_device();
+    let vxlan = vxlan.as_str();
+    let to_bridge = bridge.into_iter().flat_map(|bridge| [(lan, bridge.as_str()), (vxlan, bridge.as_str())]);
+    let packets = to_bridge.chain([(lan, vxlan)]).map(|(input, output)| Packet {
+        hook: Hook::Forward,
+        output: output.to_owned(),
+        protocol: "tcp",
+        mark: CLUSTER_PORT,
+        is_translated: input == lan,
+        // No service uses port 0, so no rule that closes a port on purpose matches.
+        ..Packet::to_port(input, 0)
+    });
+    packets.collect()
+}
+
 /// One side of a simulated connection.
 #[derive(Clone, Copy)]
 struct Side<'a> {
@@ -254,6 +278,7 @@ fn first_packet(from: Side<'_>, to: Side<'_>, bridge: &str) -> Packet {
         protocol,
         port,
         mark: if hook == Hook::Input && from.device == bridge { PERMITTED_MARK } else { 0 },
+        is_translated: false,
     }
 }
 

@@ -44,6 +44,8 @@ pub(super) struct Packet {
     /// The destination port.
     pub(super) port: u16,
     pub(super) mark: u32,
+    /// True if this host has translated its destination.
+    pub(super) is_translated: bool,
 }
 
 impl Packet {
@@ -58,6 +60,7 @@ impl Packet {
             protocol: "udp",
             port,
             mark: 0,
+            is_translated: false,
         }
     }
 }
@@ -201,7 +204,9 @@ impl Field {
             Self::Family => Some(matches!(value, "ip" | "ipv4")),
             Self::Protocol => Some(value == packet.protocol),
             Self::Port => Some((first.parse::<u16>().ok()?..=last.parse().ok()?).contains(&packet.port)),
-            Self::State => Some(value.eq_ignore_ascii_case("new")),
+            Self::State => {
+                Some(value.eq_ignore_ascii_case("new") || packet.is_translated && value.eq_ignore_ascii_case("dnat"))
+            }
             Self::Mark => {
                 let parse = |number: &str| u32::from_str_radix(number.strip_prefix("0x")?, 16).ok();
                 let (bits, mask) = value.split_once('/').unwrap_or((value, "0xffffffff"));

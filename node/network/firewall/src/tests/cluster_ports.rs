@@ -12,7 +12,7 @@ use super::lab::{Lab, VXLAN_ID, ip};
 use super::namespace::{Connection, Namespace, PATIENCE, SILENCE, exchange_udp, is_reset, receive};
 use crate::firewall::open_socket;
 use crate::kernel::conntrack::{Flow, delete_flows};
-use crate::{LocalFacts, Repair};
+use crate::{Finding, LocalFacts, Repair, Traffic};
 
 const HOST: &str = "192.0.2.1";
 const CLIENT: &str = "192.0.2.9";
@@ -71,6 +71,23 @@ fn client_keeps_its_address_on_the_way_to_a_replica_on_any_host() {
         let client = lab.lan.connect_udp("192.0.2.1:80");
         assert_eq!(exchange_udp(&client, &container.bind_udp("0.0.0.0:8000")), ip(CLIENT));
     }
+    assert_eq!(lab.one.diagnose(), []);
+}
+
+#[test]
+fn forward_chain_that_drops_clients_is_reported_until_it_accepts_their_mark() {
+    let (mut lab, _near, far) = lab!(with_containers());
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    let server = far.listen(8000);
+    lab.one.net.run(
+        "nft 'add table inet my; add chain inet my f { type filter hook forward priority 0; policy drop; }'
+         nft add rule inet my f iifname != eth0 accept",
+    );
+    assert!(lab.lan.is_dropped("192.0.2.1:80"));
+    let findings = lab.one.diagnose();
+    assert!(matches!(findings[..], [Finding::Blocked { traffic: Traffic::ToClusterPorts, .. }]), "{findings:?}");
+    lab.one.net.run("nft add rule inet my f 'meta mark & 0xfe000000 == 0xd0000000 accept'");
+    lab.lan.open("192.0.2.1:80", &server);
     assert_eq!(lab.one.diagnose(), []);
 }
 
