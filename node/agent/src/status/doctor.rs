@@ -107,7 +107,7 @@ impl Agent {
         checks.push(hosts::check_faults(&query::host_problems(&self.node), own_name));
         checks.push(network::check_participation(&self.network));
         checks.push(network::check_hosts(&query::network_problems(&self.node), own_name));
-        checks.extend(addresses::check_addresses(&query::addresses(&self.node)));
+        checks.extend(addresses::check_addresses(&query::addresses(&self.node), own_name));
         checks.extend(network::check_engine_rules(&self.network));
         let own_ports = query::own_ports(&self.node);
         checks.push(cluster_ports::check_cluster_ports(&own_ports, &query::port_problems(&self.node)));

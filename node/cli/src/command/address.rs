@@ -20,7 +20,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(default_timeout_ms());
 const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How much longer it waits for the owner's hook, which the agent ends after 30 s.
 pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(35);
-/// How long the nodes get to act on an address's new options. Their reports do not say which options they are about.
+/// How long the nodes get to act. Their reports may be about earlier options, also of an address that was just removed.
 const CHANGE_DELAY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -53,9 +53,7 @@ fn add(client: &Client, args: &AddressAdd) -> CommandResult {
         constraints: args.constraints.clone(),
     };
     let written = client.send(AddAddress, &body, WRITE_TIMEOUT)?;
-    if !is_new {
-        std::thread::sleep(CHANGE_DELAY);
-    }
+    std::thread::sleep(CHANGE_DELAY);
     let row = wait_for_outcome(&client.at_least(Some(written.hlc)), &address)?;
     let problem = format!("{address} {}", cell(&row.detail));
     if row.state == ProblemReason::AddressInUse.code() {

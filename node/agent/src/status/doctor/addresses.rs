@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use dunlin_api::{AddressRow, CheckRow, Verdict};
+use nix::unistd::{AccessFlags, access};
 
 use super::check;
 
@@ -10,10 +11,21 @@ const NAME: &str = "floating";
 
 /// Checks that each floating address has an owner, and that clients can find it on this host. A cluster without
 /// floating addresses gets no line.
-pub(super) fn check_addresses(rows: &[AddressRow]) -> Option<CheckRow> {
+pub(super) fn check_addresses(rows: &[AddressRow], own_name: &str) -> Option<CheckRow> {
     let on_wire = rows.iter().filter(|row| !row.routed).filter_map(|row| row.address.parse().ok());
     let setting = on_wire.flat_map(list_interfaces).find_map(|name| find_harmful_setting(&name, read_arp_ignore));
-    (!rows.is_empty()).then(|| judge(rows, setting))
+    let row = (!rows.is_empty()).then(|| judge(rows, setting))?;
+    Some(check_hooks(rows, own_name).filter(|_| row.verdict == Verdict::Ok).unwrap_or(row))
+}
+
+/// Warns if this node is next in line for an address, and could not run its hook.
+fn check_hooks(rows: &[AddressRow], own_name: &str) -> Option<CheckRow> {
+    rows.iter().filter(|row| row.next.iter().any(|name| name == own_name)).find_map(|row| {
+        let hook = row.hook.as_deref()?;
+        let error = access(hook, AccessFlags::X_OK).err()?;
+        let seen = format!("this host could not run {hook} for {}: {}", row.address, error.desc());
+        Some(check(NAME, Verdict::Warn, seen, "install the hook on every node that may own the address"))
+    })
 }
 
 /// The names of this host's interfaces in the subnet of an address.
@@ -69,6 +81,15 @@ mod tests {
         assert_eq!(judge(&held, Some(("all".into(), 2))).verdict, Verdict::Warn);
         let unowned = AddressRow { detail: "has no owner".into(), ..AddressRow::default() };
         assert_eq!(judge(&[unowned], None).verdict, Verdict::Fail);
+    }
+
+    #[test]
+    fn successor_without_the_hook_gets_a_warning() {
+        let row =
+            |hook: &str| [AddressRow { hook: Some(hook.into()), next: vec!["oslo".into()], ..Default::default() }];
+        assert!(check_hooks(&row("/nonexistent"), "oslo").is_some());
+        assert!(check_hooks(&row("/nonexistent"), "bergen").is_none());
+        assert!(check_hooks(&row("/bin/sh"), "oslo").is_none());
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! the hook.
 
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -21,6 +22,10 @@ use super::{FloatingPlan, LIFETIME, Mac};
 const RENEWAL: Duration = Duration::from_secs(5);
 /// How long a host that could not take the address leaves it to others.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
+/// How long a node whose hook fails leaves a routed address to others. That is enough for ten later candidates.
+const PAUSE_AFTER_HOOK: Duration = Duration::from_secs(60);
+/// The failures of the hook after which a new owner of a routed address lets another node try.
+const HOOK_ATTEMPTS: u32 = 3;
 
 /// An input of an [`Election`].
 #[derive(Clone, Debug)]
@@ -101,6 +106,8 @@ pub enum ReleaseReason {
     Expired,
     /// The kernel refused to renew it.
     Failed,
+    /// The hook has never succeeded on this node.
+    HookFailed,
     /// The node may no longer own it on that interface.
     NotCandidate,
     /// The operator has removed it.
@@ -126,6 +133,7 @@ impl fmt::Display for ReleaseReason {
             Self::Alone => "neither the router nor another node answers on its subnet",
             Self::Expired => "the agent stalled and did not renew it",
             Self::Failed => "the kernel refused to renew it",
+            Self::HookFailed => "its hook fails, so another node tries",
             Self::NotCandidate => "the node's subnet or labels have changed, or it has left",
             Self::Removed => "it was removed",
         })
@@ -166,9 +174,11 @@ pub struct Election {
     held_at: Option<Instant>,
     /// The reason for an [`Effect::Hold`] that takes the address, until its result is known.
     taking: Option<TakeReason>,
-    /// The kernel's last error, and its time.
+    /// Why this node could not own the address, and when it may try again.
     failure: Option<(String, Instant)>,
     hook: HookSchedule,
+    /// True from taking the address until the hook's first success.
+    is_unconfirmed: bool,
 }
 
 impl Election {
@@ -184,7 +194,15 @@ impl Election {
             // The earlier agent may have stopped before its hook succeeded.
             hook.request(now);
         }
-        Self { plan, arbiter, held_at: is_held.then_some(now), taking: None, failure: None, hook }
+        Self {
+            plan,
+            arbiter,
+            held_at: is_held.then_some(now),
+            taking: None,
+            failure: None,
+            hook,
+            is_unconfirmed: false,
+        }
     }
 
     /// The entry for this node's header.
@@ -218,6 +236,9 @@ impl Election {
         }
         match input {
             Input::Plan(plan) => {
+                if plan.hook != self.plan.hook {
+                    self.failure = None;
+                }
                 if plan.hook != self.plan.hook && self.held_at.is_some() {
                     // The old program's error and its use of the rate limit say nothing about the new one.
                     self.hook = HookSchedule::default();
@@ -246,7 +267,7 @@ impl Election {
             }
             Input::Deadline => {}
             Input::Held(result) => self.on_held(result, now, out),
-            Input::HookEnded(result) => self.hook.finish(result, now),
+            Input::HookEnded(result) => self.on_hook_ended(result, now, out),
         }
     }
 
@@ -264,9 +285,9 @@ impl Election {
 
     /// Passes a frame, or else the deadline, to the arbiter, and carries out its verdict.
     fn decide(&mut self, now: Instant, frame: Option<Frame>, out: &mut Vec<Effect>) {
-        let is_pausing = self.failure.as_ref().is_some_and(|(_, at)| now < *at + PAUSE_AFTER_FAILURE);
+        let is_pausing = self.failure.as_ref().is_some_and(|(_, at)| now < *at);
         // A host that another has replaced does not try again, so its error would otherwise stay for ever.
-        self.failure.take_if(|(_, at)| now >= *at + PAUSE_AFTER_FAILURE * 2);
+        self.failure.take_if(|(_, at)| now >= *at + PAUSE_AFTER_FAILURE);
         let may_take = self.plan.is_translated && !is_pausing;
         let situation = Situation { plan: &self.plan, now, is_owner: self.held_at.is_some(), may_take };
         let verdict = match (&mut self.arbiter, frame) {
@@ -314,7 +335,7 @@ impl Election {
     fn on_held(&mut self, result: Result<(), String>, now: Instant, out: &mut Vec<Effect>) {
         let taking = self.taking.take();
         if let Err(error) = result {
-            self.failure = Some((error, now));
+            self.failure = Some((error, now + PAUSE_AFTER_FAILURE));
             return self.release(ReleaseReason::Failed, now, out);
         }
         self.held_at = Some(now);
@@ -325,7 +346,23 @@ impl Election {
             Arbiter::Routed(routed) => routed.begin_owning(&self.plan, now),
         }
         self.hook.request(now);
+        self.is_unconfirmed = true;
         out.push(Effect::Report(Change::Taken(reason)));
+    }
+
+    /// An owner whose hook has succeeded once has the clients, so it keeps the address whatever later runs do.
+    fn on_hook_ended(&mut self, result: Result<(), String>, now: Instant, out: &mut Vec<Effect>) {
+        self.hook.finish(result, now);
+        let has_successor = self.plan.others().any(|other| !other.is_down && !other.is_drained);
+        let may_give_up = self.is_unconfirmed && has_successor && matches!(self.arbiter, Arbiter::Routed(_));
+        match self.hook.status() {
+            FloatingStatus::Owner => self.is_unconfirmed = false,
+            FloatingStatus::HookFailed(error) if may_give_up && self.hook.failures() >= HOOK_ATTEMPTS => {
+                self.failure = Some((format!("its hook fails: {error}"), now + PAUSE_AFTER_HOOK));
+                self.release(ReleaseReason::HookFailed, now, out);
+            }
+            _ => {}
+        }
     }
 
     fn release(&mut self, reason: ReleaseReason, now: Instant, out: &mut Vec<Effect>) {

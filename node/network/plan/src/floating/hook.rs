@@ -37,6 +37,11 @@ impl HookSchedule {
         }
     }
 
+    /// The number of failures in a row.
+    pub(super) const fn failures(&self) -> u32 {
+        self.failures
+    }
+
     /// Asks for a run that starts after this moment.
     pub(super) const fn request(&mut self, now: Instant) {
         self.due = Some(now);

@@ -124,3 +124,26 @@ fn new_hook_runs_at_once_and_has_none_of_the_old_ones_errors() {
     world.run_ms(500);
     assert_eq!(world.status(0), Some(FloatingStatus::Owner));
 }
+
+#[test]
+fn new_owner_whose_hook_fails_lets_the_next_node_try() {
+    let mut world = routed_world(3, 1);
+    let order = world.settle();
+    world.hosts[order[1]].has_failing_hook = true;
+    world.hosts[order[0]].is_off = true;
+    world.run_ms(30_000);
+    assert_eq!(world.hook_runs, [order[1], order[1], order[1], order[2]]);
+    world.run_ms(80_000);
+    assert_eq!(world.holders(), [order[2]]);
+}
+
+#[test]
+fn owner_that_has_the_clients_keeps_the_address_when_its_hook_begins_to_fail() {
+    let mut world = routed_world(3, 1);
+    let order = world.settle();
+    world.hosts[order[0]].has_failing_hook = true;
+    world.hosts[order[2]].is_off = true;
+    world.run_ms(300_000);
+    assert!(world.hook_runs.len() > 3, "{:?}", world.hook_runs);
+    assert_eq!(world.changes, []);
+}
