@@ -100,7 +100,9 @@ impl Judge<'_> {
             // It has entered at another host.
             return false;
         }
-        if protocol == Protocol::Tcp && flow.is_answered {
+        // Closed connections go before their container does. Docker would delete them by the client's port then, and so hit
+        // a new connection from that port.
+        if protocol == Protocol::Tcp && flow.is_answered && !flow.is_closed {
             return matches!(flow.server, IpAddr::V4(server) if self.is_gone(server));
         }
         let open = open.or_else(|| {

@@ -38,6 +38,9 @@ const TCP: u16 = 1;
 const TCP_STATE: u16 = 1;
 const TCP_ORIGINAL_FLAGS: u16 = 4;
 const TCP_REPLY_FLAGS: u16 = 5;
+// Values of `TCP_STATE`.
+const TIME_WAIT: u8 = 7;
+const CLOSE: u8 = 8;
 // Attributes nested in `DESTINATION_NAT`.
 const NAT_ADDRESS: u16 = 1;
 const NAT_PORTS: u16 = 3;
@@ -69,16 +72,19 @@ pub(crate) struct Flow<Address = IpAddr> {
     pub(crate) mark: u32,
     /// True once the server has sent a packet.
     pub(crate) is_answered: bool,
+    /// True for a TCP connection that both sides have closed, or that was reset.
+    pub(crate) is_closed: bool,
 }
 
 impl Flow {
     /// This connection, if it uses IPv4.
     pub(crate) const fn to_ipv4(self) -> Option<Flow<Ipv4Addr>> {
-        let Self { protocol, client, client_port, target, port, server, server_port, mark, is_answered } = self;
+        let Self { protocol, client, client_port, target, port, server, server_port, mark, is_answered, is_closed } =
+            self;
         let (IpAddr::V4(client), IpAddr::V4(target), IpAddr::V4(server)) = (client, target, server) else {
             return None;
         };
-        Some(Flow { protocol, client, client_port, target, port, server, server_port, mark, is_answered })
+        Some(Flow { protocol, client, client_port, target, port, server, server_port, mark, is_answered, is_closed })
     }
 }
 
@@ -151,6 +157,7 @@ fn parse(entry: Attributes<'_>) -> Option<Flow> {
     let transport = original.get(TRANSPORT)?;
     let reply = entry.get(REPLY_TUPLE)?;
     let source = |addresses: Attributes<'_>| addresses.address(SOURCE).or_else(|| addresses.address(SOURCE_V6));
+    let tcp_state = entry.get(PROTOCOL_INFO).and_then(|info| info.get(TCP)?.bytes(TCP_STATE));
     Some(Flow {
         protocol: u8::from_be_bytes(transport.bytes(PROTOCOL)?).into(),
         client: source(addresses)?,
@@ -161,6 +168,7 @@ fn parse(entry: Attributes<'_>) -> Option<Flow> {
         server_port: reply.get(TRANSPORT)?.bytes(SOURCE_PORT).map(u16::from_be_bytes),
         mark: entry.bytes(MARK).map_or(0, u32::from_be_bytes),
         is_answered: entry.bytes(STATUS).is_none_or(|status| u32::from_be_bytes(status) & SEEN_REPLY != 0),
+        is_closed: matches!(tcp_state, Some([TIME_WAIT | CLOSE])),
     })
 }
 

@@ -207,6 +207,22 @@ fn udp_flow_moves_when_its_backend_leaves_and_tcp_stays_until_the_container_ends
 }
 
 #[test]
+fn closed_connection_is_forgotten_when_its_replica_gets_no_more_clients() {
+    let (mut lab, near, _far) = lab!(with_containers());
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[NEAR]);
+    let server = near.listen(8000);
+    let open = lab.lan.open("192.0.2.1:80", &server);
+    drop(lab.lan.open("192.0.2.1:80", &server));
+    let list = |lab: &Lab| lab.one.net.run("conntrack -L -p tcp --dport 80");
+    wait::until("the close", PATIENCE, || {
+        Some(list(&lab)).filter(|it| it.contains("TIME_WAIT")).ok_or_else(String::new)
+    });
+    publish(&mut lab, Protocol::Tcp, 80, &[HOST], &[FAR]);
+    assert!(!list(&lab).contains("TIME_WAIT"));
+    open.exchange().expect("the open connection goes on");
+}
+
+#[test]
 fn flow_that_is_answered_during_a_sweep_is_kept() {
     let (mut lab, near, _far) = lab!(with_containers());
     publish(&mut lab, Protocol::Udp, 80, &[HOST], &[NEAR]);
