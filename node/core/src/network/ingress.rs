@@ -100,10 +100,11 @@ fn narrow(publication: &mut Publication, port: Port, spec: &ServiceSpec) {
     let named = spec.ports.iter().find(|it| it.protocol == port.protocol && it.published == Some(port.number));
     let Some(named) = named else { return };
     let own = spec.each_cluster_port().find(|(other, ..)| *other == port);
-    publication.scope = publication.scope.min(own.map(|(_, cluster, _)| cluster.scope).unwrap_or_default());
+    publication.scope = publication.scope.min(own.as_ref().map(|(_, cluster, _)| cluster.scope).unwrap_or_default());
     let host_ips = spec.host_ips.of(&named.name);
     let is_wider = |ip: &IpAddr| (ip.is_unspecified() || is_public(*ip)) && !host_ips.contains(ip);
-    if publication.host_ips.iter().any(is_wider) {
+    let is_floating_only = own.is_some() && spec.host_ips.exclusive(&named.name).is_some();
+    if publication.host_ips.iter().any(is_wider) || is_floating_only && publication.host_ips.is_empty() {
         publication.host_ips = host_ips.to_vec();
     }
 }

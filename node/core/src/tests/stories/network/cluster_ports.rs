@@ -178,6 +178,18 @@ fn public_port_closes_at_once_if_the_next_revision_binds_it() {
 }
 
 #[test]
+fn port_stays_at_its_floating_address_while_the_earlier_revision_runs() {
+    let mut cluster = cluster_opening(1, 1);
+    add_floating_address(&mut cluster);
+    deploy_and_wait(&mut cluster, floating_web(1), 1);
+    cluster.hosts[0].ignores_stops = true;
+    written(&cluster.deploy(0, &[("web", web(1))]));
+    cluster.run(Duration::from_millis(100));
+    let ports = &cluster.hosts[0].map.as_ref().expect("a map").ingress.ports;
+    assert_eq!(ports.values().flatten().next().expect("the port").host_ips, [FLOATING]);
+}
+
+#[test]
 fn port_becomes_public_only_once_the_earlier_revision_is_gone() {
     let mut cluster = cluster_opening(2, 2);
     deploy_and_wait(&mut cluster, web(2), 2);
