@@ -179,6 +179,8 @@ pub struct Election {
     hook: HookSchedule,
     /// True from taking the address until the hook's first success.
     is_unconfirmed: bool,
+    /// True if this node has let the others try, and no hook has succeeded since. The fault is then not this host's.
+    has_given_up: bool,
 }
 
 impl Election {
@@ -202,6 +204,7 @@ impl Election {
             failure: None,
             hook,
             is_unconfirmed: false,
+            has_given_up: false,
         }
     }
 
@@ -250,6 +253,8 @@ impl Election {
                     self.hook.request(now);
                 }
                 self.plan = *plan;
+                self.has_given_up &=
+                    !self.plan.others().any(|it| it.is_stated_owner && !it.is_down && !it.is_unconfirmed);
                 match &mut self.arbiter {
                     Arbiter::Wire(wire) => wire.wake(now),
                     Arbiter::Routed(routed) => routed.follow(&self.plan, now),
@@ -354,11 +359,16 @@ impl Election {
     fn on_hook_ended(&mut self, result: Result<(), String>, now: Instant, out: &mut Vec<Effect>) {
         self.hook.finish(result, now);
         let has_successor = self.plan.others().any(|other| !other.is_down && !other.is_drained);
-        let may_give_up = self.is_unconfirmed && has_successor && matches!(self.arbiter, Arbiter::Routed(_));
+        let is_routed = matches!(self.arbiter, Arbiter::Routed(_));
+        let may_give_up = is_routed && self.is_unconfirmed && !self.has_given_up && has_successor;
         match self.hook.status() {
-            FloatingStatus::Owner => self.is_unconfirmed = false,
+            FloatingStatus::Owner => {
+                self.is_unconfirmed = false;
+                self.has_given_up = false;
+            }
             FloatingStatus::HookFailed(error) if may_give_up && self.hook.failures() >= HOOK_ATTEMPTS => {
                 self.failure = Some((format!("its hook fails: {error}"), now + PAUSE_AFTER_HOOK));
+                self.has_given_up = true;
                 self.release(ReleaseReason::HookFailed, now, out);
             }
             _ => {}

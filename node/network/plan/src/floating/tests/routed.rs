@@ -147,3 +147,15 @@ fn owner_that_has_the_clients_keeps_the_address_when_its_hook_begins_to_fail() {
     assert!(world.hook_runs.len() > 3, "{:?}", world.hook_runs);
     assert_eq!(world.changes, []);
 }
+
+#[test]
+fn address_comes_to_rest_if_the_hook_fails_everywhere() {
+    let mut world = routed_world(3, 1);
+    for host in &mut world.hosts {
+        host.has_failing_hook = true;
+    }
+    world.run_ms(200_000);
+    world.changes.clear();
+    world.run_ms(600_000);
+    assert_eq!((world.holders().len(), world.changes.len()), (1, 0));
+}
