@@ -69,8 +69,8 @@ pub(crate) fn figures(runs: usize) -> Vec<Figure> {
     figures
 }
 
-/// Sends streams to the first host in turn: from the second to the host itself, from the second to the container, and
-/// from the laptop to the container's port on the second.
+/// Sends streams to the first host in turn: from the second host to the host itself, and to the container's port on
+/// the second, both from that host and from the laptop. Only the laptop's stream is wrapped in VXLAN.
 fn measure_streams(site: &Site, runs: usize) -> [Figure; 3] {
     let [first, second, _] = &site.hosts[..] else { unreachable!("there are three hosts") };
     first.deploy("bulk", SINK);
@@ -91,7 +91,7 @@ fn measure_streams(site: &Site, runs: usize) -> [Figure; 3] {
     let mut costs = Vec::new();
     for _ in 0..runs {
         let (bare_rate, _) = send(second, (first.address, 5202), &on_host);
-        let (plain_rate, plain_cost) = send(second, (sink.address().expect("its address"), 5201), &inside);
+        let (plain_rate, plain_cost) = send(second, (second.address, 5201), &inside);
         let (rate, cost) = send(&site.laptop, (second.address, 5201), &inside);
         rates.push(rate);
         shares.push(plain_rate / bare_rate);
