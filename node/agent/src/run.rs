@@ -50,6 +50,7 @@ use crate::registries::Keyring;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
 use crate::status::metrics::{self, Measured};
+use crate::storage::moves::Transfers;
 use crate::upgrade::Upgrader;
 use crate::watchdog::Pulse;
 
@@ -101,6 +102,9 @@ pub(crate) struct Agent {
     /// Wakes the task of the Docker sockets.
     pub(crate) replicas_version: watch::Sender<u64>,
     pub(crate) samples: Samples,
+    pub(crate) transfers: Transfers,
+    /// For tasks that report back to the loop.
+    pub(crate) own_handle: AgentHandle,
     pulse: Arc<Pulse>,
     at_hand: CurrentRecord,
     pending: BTreeMap<RequestId, Pending>,
@@ -122,11 +126,12 @@ pub(crate) struct Parts {
     pub(crate) network: Network,
     pub(crate) pulse: Arc<Pulse>,
     pub(crate) at_hand: CurrentRecord,
+    pub(crate) own_handle: AgentHandle,
 }
 
 impl Agent {
     pub(crate) fn new(parts: Parts, upgrader: Arc<Upgrader>, node: Node, first: Outputs) -> Self {
-        let Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand } = parts;
+        let Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand, own_handle } = parts;
         if network.header().is_some() {
             names.expect_network();
         }
@@ -147,6 +152,8 @@ impl Agent {
             changes: Hub::new(),
             replicas_version: watch::Sender::new(0),
             samples: Samples::default(),
+            transfers: Transfers::new(),
+            own_handle,
             pulse,
             at_hand,
             pending: BTreeMap::new(),
@@ -426,6 +433,7 @@ impl Agent {
             Output::Gossip(output) => self.carry_out_gossip(output),
             Output::Reply(id, reply) => self.on_reply(id, reply),
             Output::Driver(command) => self.drivers.command(command),
+            Output::Move(command) => self.carry_out_move(*command),
             Output::Names(change) => self.names.change(*change),
             Output::NetworkChanged => self.network.mark_stale(),
             Output::Event(event) => self.log(&event),

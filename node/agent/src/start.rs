@@ -271,7 +271,7 @@ async fn begin(
     let (handle, agent_handle, calls) = CallQueue::new();
     let images = images::ImageStore::open(settings, me, net.clone(), handle.clone());
     drivers.set_image_store(images.clone());
-    let api = Api::open(settings, me, net.clone(), handle.clone(), agent_handle, at)?;
+    let api = Api::open(settings, me, net.clone(), handle.clone(), agent_handle.clone(), at)?;
     let (network, network_reports) =
         Network::start(settings, me, membership.credentials.cluster, at.ip(), &drivers).await?;
     let (certs, handed) = CertManager::new(membership.keys.clone(), settings, net.clone());
@@ -303,7 +303,7 @@ async fn begin(
     let at_hand = guard.at_hand;
     let upgrader = Upgrader::new(settings, me, net.clone(), handle.clone());
     let agent = Agent::new(
-        Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand },
+        Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand, own_handle: agent_handle },
         upgrader,
         node,
         first,

@@ -29,6 +29,7 @@ pub const STATE_FILES: &[&str] = &[
     "docker",
     "guards",
     "images",
+    "moves",
     "network",
     "upgrade",
     "watched",

@@ -1,7 +1,7 @@
 //! Volumes and host folders, and the nodes that have their data.
 
 use dunlin_core::contract::RequestRejection;
-pub use dunlin_core::query::VolumeRow;
+pub use dunlin_core::query::{MoveProgress, MoveRow, VolumeRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -30,11 +30,36 @@ routes! {
         now: bool,
     } -> WrittenBody, Write("dunlin volume ls");
 
+    /// Moves of data that have not ended, with their progress
+    GET "/v1/moves" ListMoves -> Vec<MoveRow>, Read;
+
+    /// Move a volume or folder to another node, with the data that is tied to it; repeat it to retry a failed move
+    POST "/v1/moves" StartMove(MoveBody) -> WrittenBody, Write("dunlin volume ls");
+
+    /// Cancel the move of a volume, or of a folder (percent-encode its path)
+    DELETE "/v1/moves/{id}" CancelMove {
+        /// The volume's name, or the folder's path.
+        id: String,
+    } -> WrittenBody, Write("dunlin volume ls");
+
     /// What becomes of the unnamed volumes of each service in a stack
     GET "/v1/unnamed-volumes" ListUnnamedVolumes {
         /// The stack's name.
         stack: String,
     } -> Vec<UnnamedVolumesRow>, Read;
+}
+
+/// `POST /v1/moves`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MoveBody {
+    /// The volume's name, or the folder's path.
+    pub volume: String,
+    /// The target's name, id or id prefix. Without it, a node that can run the volume's services is chosen.
+    #[serde(default)]
+    pub node: Option<String>,
+    /// Keep other data that the target has under that name, under another name. Otherwise the move fails.
+    #[serde(default)]
+    pub replace: bool,
 }
 
 /// A row of `GET /v1/unnamed-volumes`.

@@ -45,7 +45,7 @@ pub(crate) use image::Image;
 pub(crate) use install::{Generate, Install, Uninstall};
 pub(crate) use logs::Logs;
 pub(crate) use network::Network;
-pub(crate) use node::{Node, NodeEditOptions, NodeEntries};
+pub(crate) use node::{Node, NodeDrain, NodeEditOptions, NodeEntries};
 pub(crate) use placement::{Explain, Plan, Whatif};
 pub(crate) use project::ProjectOptions;
 pub(crate) use registry::{Registry, RegistryLogin};
@@ -58,7 +58,7 @@ pub(crate) use top::Top;
 pub(crate) use trust::{Ca, Token};
 pub(crate) use ui::Ui;
 pub(crate) use upgrade::Upgrade;
-pub(crate) use volume::Volume;
+pub(crate) use volume::{Volume, VolumeMove};
 
 /// Run containers and processes on a cluster of hosts without a master
 ///

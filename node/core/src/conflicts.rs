@@ -106,6 +106,8 @@ impl Subject {
             DesiredKind::RegistryLogin => None,
             // The later write wins.
             DesiredKind::FloatingAddress => None,
+            // The view merges them.
+            DesiredKind::DataMove => None,
             // These are equivalent whichever node writes or removes them.
             DesiredKind::Revision | DesiredKind::Failure | DesiredKind::Finish | DesiredKind::Origin => None,
             // The newest list wins, and must not be replaced by an older one.

@@ -31,6 +31,7 @@ impl Counts {
                 Output::Gossip(_)
                 | Output::Reply(..)
                 | Output::Names(_)
+                | Output::Move(_)
                 | Output::NetworkChanged
                 | Output::Event(_) => {}
             }

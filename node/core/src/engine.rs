@@ -7,6 +7,7 @@
 mod changes;
 mod claims;
 mod due;
+mod moves;
 mod notices;
 mod rollouts;
 mod volumes;
@@ -48,6 +49,7 @@ use crate::rollout::RolloutEditor;
 use crate::rollout::wave::{Waves, own_waves};
 use crate::snapshot::{Snapshot, snapshot};
 use crate::storage::homes::VolumeHomes;
+use crate::storage::moves::Mover;
 use crate::view::View;
 
 /// The largest capacity of the gossip output buffer that is kept between calls.
@@ -86,6 +88,7 @@ pub struct Node {
     pub(crate) cleanup_at: Option<Instant>,
     pub(crate) rebalancer: Rebalancer,
     pub(crate) homes: VolumeHomes,
+    pub(crate) mover: Mover,
     pub(crate) jobs: Jobs,
     pub(crate) crons: Crons,
     pub(crate) tokens: Tokens,
@@ -191,6 +194,7 @@ impl Node {
             cleanup_at: Some(now),
             rebalancer,
             homes: VolumeHomes::default(),
+            mover: Mover::default(),
             jobs: Jobs::new(now),
             crons: Crons::default(),
             tokens: Tokens::new(now),
@@ -273,6 +277,7 @@ impl Node {
             Input::Routes(report) => self.network.set_routes(*report),
             Input::Paths(report) => self.on_paths(*report),
             Input::Floating(report) => self.on_floating(*report),
+            Input::Move(report) => self.on_move_report(*report, now),
         }
         busy |= self.process_gossip(now, wall, out) || self.gossip.flaps() > self.flaps;
         busy |= self.wake.is_some_and(|at| at <= now);

@@ -80,7 +80,7 @@ impl Touched {
             Some(Stack | Wave) => {
                 self.stacks.extend(core::str::from_utf8(&id.key).ok().and_then(|key| StackName::new(key).ok()));
             }
-            Some(Token | Staged | Rollout | Revision | Volume | Origin | RegistryLogin) => {}
+            Some(Token | Staged | Rollout | Revision | Volume | DataMove | Origin | RegistryLogin) => {}
             Some(NetworkPools | VirtualAddress | RestingSubnet) | None => {}
         }
         self.registers = true;

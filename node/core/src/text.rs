@@ -55,6 +55,7 @@ pub fn register_text(id: &RecordId) -> String {
         Some(Token) => format!("token {}", hex(&id.key)),
         Some(RegistryLogin) => format!("login at {key}"),
         Some(FloatingAddress) => format!("floating address {key}"),
+        Some(DataMove) => format!("move {}", hex(&id.key)),
         Some(NodeOrders) => format!("orders of node {}", hex(&id.key)),
         Some(Volume) => format!("home of volume {key}"),
         Some(Origin | NetworkPools | VirtualAddress | RestingSubnet) | None => format!("{id:?}"),

@@ -96,6 +96,11 @@ impl AllocDirs {
         self.root.with_file_name("arriving")
     }
 
+    /// The folder of the records of data that moves here ([`super::container::moves`]).
+    pub(crate) fn moves(&self) -> PathBuf {
+        self.root.with_file_name("moves")
+    }
+
     pub(crate) fn log(&self, alloc: AllocId) -> PathBuf {
         self.alloc(alloc).join("log")
     }

@@ -42,6 +42,7 @@ use container::engine::Engine;
 pub use container::engine::LOOKUP_TIMEOUT;
 pub use container::engine::{Login, SocketOffers};
 use container::guard::Guards;
+pub use container::moves::{Offer, Reception, judge_copy_error};
 pub use container::network::{AppliedMap, EngineObstacle, NameTag};
 pub use container::network::{NetworkLink, remove_docker_networks};
 use container::task::ContainerTask;

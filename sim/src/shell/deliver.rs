@@ -56,6 +56,8 @@ impl World {
                 }
                 self.drive(no, command);
             }
+            // No scenario orders a move.
+            Output::Move(_) => {}
             Output::Names(change) => self.names(no, *change),
             Output::NetworkChanged => {
                 let host = &mut self.hosts[no as usize];

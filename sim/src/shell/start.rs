@@ -327,6 +327,7 @@ impl Agent {
                 Output::Gossip(_)
                 | Output::Reply(..)
                 | Output::Names(_)
+                | Output::Move(_)
                 | Output::NetworkChanged
                 | Output::Event(_) => {}
             }

@@ -20,9 +20,10 @@ use serde::{Deserialize, Serialize};
 use super::{Class, DeclaredVersion, RecordId, codec};
 use crate::id::NodeId;
 use crate::model::{
-    Accepted, AddressClaim, AllocId, Allocation, Epoch, Failure, FloatingAddress, Home, NodeHeader, NodeOrders, Origin,
-    PoolChoice, Promised, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service,
-    ServiceKey, SlotResult, StackManifest, StackName, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
+    Accepted, AddressClaim, AllocId, Allocation, Epoch, Failure, FloatingAddress, Home, MoveId, MoveOrder, NodeHeader,
+    NodeOrders, Origin, PoolChoice, Promised, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout,
+    RosterEntry, Service, ServiceKey, SlotResult, StackManifest, StackName, Token, TokenId, Verdict, VolumeName,
+    VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -33,7 +34,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31; free are 25 to 27, 30 and 31.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31; free are 26, 27, 30 and 31.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -69,6 +70,8 @@ declare_kinds! {
         VIRTUAL_ADDRESS = 23, VirtualAddress(AddressClaim), virtual_address(key: &ServiceKey) => key.to_string();
         /// When the node that had a subnet was removed. No node may claim the subnet yet.
         RESTING_SUBNET = 24, RestingSubnet(Wall), resting_subnet(subnet: Ipv4Net) => subnet.to_string();
+        /// An order to move data to another node.
+        DATA_MOVE = 25, DataMove(MoveOrder), data_move(id: MoveId) => id.0.to_be_bytes();
         /// The login at an image registry. The key is its host, with the port if it has one.
         REGISTRY_LOGIN = 28, RegistryLogin(RegistryLogin), registry_login(host: &str) => host;
         /// A floating address.
@@ -144,6 +147,7 @@ impl DesiredKind {
             | Self::VirtualAddress
             | Self::RestingSubnet
             | Self::FloatingAddress
+            | Self::DataMove
             | Self::RegistryLogin => false,
         }
     }
@@ -206,5 +210,13 @@ mod tests {
     fn bytes_of_a_login_stay_the_same() {
         let login = RegistryLogin { username: "a".into(), since: Wall(7), authority: 9, sealed: [1, 2].into() };
         assert_eq!(codec::encode(&login), [1, b'a', 7, 9, 2, 1, 2]);
+    }
+
+    #[test]
+    fn bytes_of_a_move_stay_the_same() {
+        let members = [(VolumeName("a".into()), crate::hlc::Hlc(7))].into();
+        let state = crate::model::MoveState::Failed("b".into());
+        let order = MoveOrder { from: NodeId([1; 16]), to: NodeId([2; 16]), members, may_replace: true, state };
+        assert_eq!(codec::encode(&order), [&[1; 16][..], &[2; 16], &[1, 1, b'a', 7, 1, 1, 1, b'b']].concat());
     }
 }

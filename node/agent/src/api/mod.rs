@@ -19,6 +19,7 @@ mod health;
 mod images;
 mod logs;
 mod lookup;
+mod moves;
 mod network;
 mod nodes;
 mod registries;
@@ -99,6 +100,7 @@ fn router() -> Router {
     upgrade::add_routes(&mut router);
     usage::add_routes(&mut router);
     volumes::add_routes(&mut router);
+    moves::add_routes(&mut router);
     router
 }
 

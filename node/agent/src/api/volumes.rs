@@ -70,7 +70,7 @@ async fn move_home(call: ApiCall<MoveVolume>) -> Result<WrittenBody, Rejection> 
 }
 
 /// The volume or folder that a route names.
-fn volume_name(text: &str) -> VolumeName {
+pub(super) fn volume_name(text: &str) -> VolumeName {
     let name = VolumeName(text.to_owned());
     if name.is_folder() { VolumeName(normalize(text)) } else { name }
 }

@@ -12,6 +12,7 @@ use dunlin_peer::Router;
 use super::Agent;
 use super::exec_events::ExecRequest;
 use super::samples;
+use crate::storage::moves::peers as moves;
 use crate::storage::survey;
 use crate::{docker, engines, images, relay, upgrade};
 
@@ -58,6 +59,14 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     router.serve(&docker::peers::OUTPUT, |agent, request, incoming| {
         docker::peers::serve_output(Arc::clone(&agent.drivers), request, incoming)
     });
+    router.serve(&moves::RECEIVE, |agent, (), incoming| {
+        moves::serve_receive(agent.own_handle.clone(), Arc::clone(&agent.drivers), incoming)
+    });
+    router.answer(&moves::FETCH_IMAGES, |agent, images| {
+        let drivers = Arc::clone(&agent.drivers);
+        async move { drivers.fetch_images(&images).await }
+    });
+    router.answer(&moves::PROGRESS, |agent, id| ready(agent.move_progress(id)));
     router
 });
 
@@ -148,6 +157,10 @@ mod tests {
         );
         golden.check_query(&docker::peers::DETAILS, r#"{"docker-details":[7,8]}"#, details);
         golden.check(&docker::peers::OUTPUT, r#"{"docker-output":{"alloc":7,"output":"logs","query":"tail=1"}}"#);
+        golden.check(&moves::RECEIVE, r#""receive-data""#);
+        golden.check_query(&moves::FETCH_IMAGES, r#"{"fetch-images":{"a":true}}"#, r#"{"Err":{"Lasting":"why"}}"#);
+        let progress = r#"{"state":"copying","detail":"","copied_bytes":1,"total_bytes":2}"#;
+        golden.check_query(&moves::PROGRESS, r#"{"move-progress":7}"#, progress);
 
         assert_eq!(golden.0, ROUTER.names().map(str::to_owned).collect());
     }

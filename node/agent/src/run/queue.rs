@@ -28,8 +28,8 @@ pub(super) enum Work {
     Action(Action),
 }
 
-/// A handle through which the API runs closures on the whole agent. The agent's own parts use a [`LoopHandle`].
-#[derive(Debug)]
+/// A handle through which the API and moves run closures on the whole agent. Other parts use a [`LoopHandle`].
+#[derive(Clone, Debug)]
 pub(crate) struct AgentHandle(mpsc::Sender<Action>);
 
 impl AgentHandle {

@@ -14,21 +14,7 @@ pub(crate) enum Node {
     ///
     /// Replicas that fit nowhere else stay, and `dunlin ps` shows why. Undo the drain with `dunlin node undrain`.
     #[command(after_help = "Examples:\n  dunlin node drain n3\n  dunlin node drain n3 --deadline 10m --wait")]
-    Drain {
-        /// The node's name, id, or id prefix (at least 4 characters)
-        node: String,
-        /// Stop the remaining replicas after this time, such as 90s, 10m or 2h, even if they fit nowhere else
-        #[arg(long, value_name = "DURATION")]
-        deadline: Option<String>,
-        /// Wait until the node is empty, at most for --deadline plus --timeout
-        ///
-        /// Exits with 3 if the node is not empty by then. Exits with 1 if the node is down, because its replicas may
-        /// still be running.
-        #[arg(long)]
-        wait: bool,
-        #[command(flatten)]
-        options: NodeEditOptions,
-    },
+    Drain(NodeDrain),
     /// Stop draining a node
     ///
     /// The node keeps its remaining replicas, accepts new ones, and gradually takes back its fair share.
@@ -152,4 +138,25 @@ pub(crate) struct NodeEditOptions {
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// `dunlin node drain`
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodeDrain {
+    /// The node's name, id, or id prefix (at least 4 characters)
+    pub(crate) node: String,
+    /// Stop the remaining replicas after this time, such as 90s, 10m or 2h, even if they fit nowhere else
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) deadline: Option<String>,
+    /// Also move the volumes and directories that services use there, as `dunlin volume move` does
+    #[arg(long)]
+    pub(crate) move_data: bool,
+    /// Wait until the node is empty, at most for the moves of data, --deadline and --timeout
+    ///
+    /// Exits with 3 if the node is not empty by then. Exits with 1 if the node is down, because its replicas may
+    /// still be running.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    #[command(flatten)]
+    pub(crate) options: NodeEditOptions,
 }

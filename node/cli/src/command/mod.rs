@@ -40,6 +40,7 @@ mod top;
 mod ui;
 mod upgrade;
 mod volume;
+mod volume_move;
 mod wait;
 mod watch;
 mod write;

@@ -20,9 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(client: &Client, args: &Node, data_dir: &Path) -> CommandResult {
     match args {
-        Node::Drain { node, deadline, wait, options } => {
-            node_edit::drain(client, node, deadline.as_deref(), *wait, options)
-        }
+        Node::Drain(args) => node_edit::drain(client, args),
         Node::Undrain { node, options } => node_edit::send_simple(client, node, OrderWord::Undrain, options),
         Node::Cordon { node, options } => node_edit::send_simple(client, node, OrderWord::Cordon, options),
         Node::Uncordon { node, options } => node_edit::send_simple(client, node, OrderWord::Uncordon, options),

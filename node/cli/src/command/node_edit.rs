@@ -10,9 +10,10 @@ use dunlin_gossip::model::Taint;
 use dunlin_gossip::time::millis;
 
 use super::output::get_with_retry;
+use super::volume_move;
 use super::watch::{TICK, Watch};
 use super::{CommandResult, write};
-use crate::args::{NodeEditOptions, NodeEntries};
+use crate::args::{NodeDrain, NodeEditOptions, NodeEntries};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
@@ -37,21 +38,24 @@ pub(super) fn send_simple(client: &Client, node: &str, order: OrderWord, options
 }
 
 /// `dunlin node drain`
-pub(super) fn drain(
-    client: &Client,
-    node: &str,
-    deadline: Option<&str>,
-    wait: bool,
-    options: &NodeEditOptions,
-) -> CommandResult {
-    let deadline = deadline.map(parse_deadline).transpose()?;
+pub(super) fn drain(client: &Client, args: &NodeDrain) -> CommandResult {
+    let NodeDrain { node, deadline, move_data, wait, options } = args;
+    let deadline = deadline.as_deref().map(parse_deadline).transpose()?;
     let mut body = body(node, OrderWord::Drain, options)?;
     body.deadline_ms = deadline.map(millis);
     let started = Instant::now();
     let ordered = send(client, body, options)?;
     let code = report(&ordered, "is draining: its replicas move to other nodes", options.json)?;
-    if wait {
-        let within = write::timeout(&options.durability) + deadline.unwrap_or_default();
+    let mut moving = Duration::ZERO;
+    if *move_data {
+        volume_move::move_all(client, &ordered.id)?;
+        if *wait {
+            volume_move::wait_for_all(client, &ordered.name)?;
+            moving = started.elapsed();
+        }
+    }
+    if *wait {
+        let within = moving + write::timeout(&options.durability) + deadline.unwrap_or_default();
         wait_until_empty(client, &ordered, started, within)?;
     }
     Ok(code)

@@ -9,7 +9,7 @@ use dunlin_core::storage::normalize;
 use dunlin_gossip::model::VolumeName;
 
 use super::listing::{fetch, show};
-use super::{CommandResult, project, write};
+use super::{CommandResult, project, volume_move, write};
 use crate::args::Volume;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
@@ -25,7 +25,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn run(client: &Client, args: &Volume) -> CommandResult {
     match args {
-        Volume::Ls(listing) => show(&fetch(client, ListVolumes, listing)?, listing, print_volumes),
+        Volume::Ls(listing) => show(&fetch(client, ListVolumes, listing)?, listing, |rows| {
+            print_volumes(rows)?;
+            volume_move::print_moves(client)
+        }),
+        Volume::Move(args) => volume_move::run(client, args),
         Volume::Home { name, node, now, json } => {
             let name = parse_name(name);
             let home = MoveVolume { id: name.0.clone(), node: node.clone(), now: *now };

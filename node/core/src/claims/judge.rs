@@ -341,7 +341,7 @@ fn affinities_allow(cluster: Snapshot<'_>, old: &Allocation, force: &InForce) ->
 
 /// Why a replica must leave this node: a constraint, a `NoExecute` taint, or data on another node. Room, ports and
 /// drivers never evict.
-fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Misfit> {
+pub(crate) fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Misfit> {
     let Snapshot { me, view, .. } = cluster;
     if let Some(taint) =
         view.orders_of(me).find_untolerated_taint(&spec.placing.tolerations, Some(TaintEffect::NoExecute))

@@ -14,7 +14,7 @@ use dunlin_gossip::wire::WireVersion;
 use dunlin_network::floating::Change;
 use ipnet::Ipv4Net;
 
-use super::{DriverEvent, Request, RequestId};
+use super::{DriverEvent, MoveReport, Request, RequestId};
 
 /// The configuration that a node gets at its start.
 #[derive(Clone, Debug)]
@@ -62,6 +62,8 @@ pub enum Input {
     Paths(Box<PathReport>),
     /// The state of the floating addresses on this host, at each change.
     Floating(Box<FloatingReport>),
+    /// The result of an [`Output::Move`](super::Output::Move).
+    Move(Box<MoveReport>),
 }
 
 /// The results of this node's elections for floating addresses.

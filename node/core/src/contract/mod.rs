@@ -6,6 +6,7 @@ mod codes;
 mod driver;
 mod event;
 mod input;
+mod moves;
 mod output;
 mod problem_reason;
 mod rejection;
@@ -23,6 +24,7 @@ pub use event::{
     TrustEvent,
 };
 pub use input::{CurrentRecord, FloatingReport, Input, NodeConfig, PathReport, RouteReport};
+pub use moves::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
 pub use output::{Output, Outputs};
 pub use problem_reason::ProblemReason;
 pub use rejection::{

@@ -61,6 +61,8 @@ coded_enum! {
         "crashed" => Crashed,
         /// An operator has paused an unfinished rollout.
         "rollout-paused" => RolloutPaused,
+        /// A move of data has failed, and needs an operator.
+        "move-failed" => MoveFailed,
         /// A container has written data that its service no longer uses, because it continued with other data.
         "data-set-aside" => DataSetAside,
         /// A service cannot run on the node where a file that it mounts has changed, so it has a copy of its own.

@@ -238,6 +238,20 @@ pub enum Request {
         /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
+    /// Orders a volume, and the data that is tied to it, to move to another node.
+    MoveData {
+        /// The volume or folder.
+        volume: VolumeName,
+        /// The target. None chooses a node that can run the volume's services.
+        to: Option<NodeId>,
+        /// True if the target may rename other data that is in the way.
+        may_replace: bool,
+    },
+    /// Cancels the move of a volume.
+    CancelMove {
+        /// The volume or folder.
+        volume: VolumeName,
+    },
     /// Detaches an unnamed volume or a changed file from the services that mount it. It keeps its home and its content.
     DetachData {
         /// The volume, or the file's path on its node.

@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::sync::Arc;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::model::{AllocId, Epoch, Slot};
+use dunlin_gossip::model::{AllocId, Epoch, ReplicaKey, Slot};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
@@ -77,10 +77,23 @@ impl Node {
         }
     }
 
+    /// Claims a replica without a plan, so also on a node that is drained or cordoned.
+    pub(super) fn claim_here(&mut self, replica: &ReplicaKey, now: Instant, wall: Wall) {
+        if let Some(force) = self.view.wanted(replica).cloned()
+            && self.may_claim(now)
+            && self.acquire_lease(replica, force.service.spec.prefer, now)
+        {
+            self.claim(NewClaim { replica, force: &force, replaces: &[] }, now, wall);
+        }
+    }
+
     /// Makes a claim if it fits. The replica starts once the claim is on disk.
     fn claim(&mut self, claim: NewClaim<'_>, now: Instant, wall: Wall) -> Option<AllocId> {
         let replica = claim.replica;
         let spec = &claim.force.service.spec;
+        if self.mover.bars(self.snapshot(), &replica.service, spec) {
+            return None;
+        }
         let mut admitted = claim.admit(self.snapshot(), wall);
         if matches!(admitted, Err(AdmitError::NoRoom)) {
             // Learnt reservations must not make a replica wait.

@@ -35,13 +35,14 @@ impl Node {
         let is_done = !self.scheduler.has_marked() && self.owned.staged.is_empty() && !self.is_merge_due();
         // The wall clock can jump at any time. Waves and volume homes have no deadline and are checked on every pass.
         let is_timed = !self.scheduler.draining().has_deadline() && self.waves.is_empty() && self.homes.is_settled();
-        is_ordinary && is_done && is_timed && self.is_network_idle()
+        is_ordinary && is_done && is_timed && self.mover.is_idle() && self.is_network_idle()
     }
 
     fn run_subsystems(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         self.update_health(now, wall, out);
         self.merge_contested(now, wall);
         self.update_homes(now, wall);
+        self.update_moves(now, wall, out);
         self.scheduler.advance_rollouts(snapshot!(self), now);
         self.update_crons(wall);
         if self.scheduler.run_timers(snapshot!(self), now, wall) {
@@ -94,6 +95,7 @@ impl Node {
             self.names.next(now),
             self.tokens.check_at.filter(|_| !self.failed && !self.left),
             self.waves.next_deadline(),
+            self.mover.next_deadline().filter(|_| self.may_move_data()),
             self.majority.next_deadline().filter(|_| self.startup.is_adopted() && !self.left),
             self.cleanup_at.filter(|_| !self.failed && self.leaving.is_none()),
             self.rebalancer

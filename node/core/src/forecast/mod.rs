@@ -3,6 +3,7 @@
 //! A forecast runs the real placement functions on a copy of the view, so nodes with equal views give equal answers.
 //! Deploy warnings and `query` both use forecasts.
 
+pub(crate) mod data_move;
 pub(crate) mod misses;
 mod plan;
 pub(crate) mod ports;

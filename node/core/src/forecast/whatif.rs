@@ -139,11 +139,11 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
 }
 
 /// An allocation with its node and id.
-type Claimed = (NodeId, AllocId, Arc<Allocation>);
+pub(super) type Claimed = (NodeId, AllocId, Arc<Allocation>);
 
 /// Places three groups of replicas: those that lose their owner, those in `leaving` (from drained nodes), and those
 /// that rebalancing moves to new nodes. Returns the moves and the free resources.
-fn predict_moves(
+pub(super) fn predict_moves(
     view: &View,
     after: &View,
     voters: &[NodeId],

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::allocations::{Waiting, waiting_replicas};
 use super::waves::wave_row;
-use super::{ConflictRow, RolloutRow, conflicts, rollouts};
+use super::{ConflictRow, MoveProgress, MoveRow, RolloutRow, conflicts, moves, rollouts};
 use crate::allocation::ending::exit_code_in;
 use crate::contract::ProblemReason;
 use crate::engine::Node;
@@ -107,6 +107,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(network::network_problems(node));
     rows.extend(ports::port_problems(node));
     rows.extend(addresses::of_addresses(view));
+    rows.extend(of_moves(node));
     for (key, force) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();
         rows.extend(of_service(node, key, force, &waiting, &rollouts::row(node, key, force), wall));
@@ -115,6 +116,15 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(of_conflicts(node));
     rows.sort_by(|a, b| (a.rank, &a.key).cmp(&(b.rank, &b.key)));
     rows
+}
+
+fn of_moves(node: &Node) -> impl Iterator<Item = ProblemRow> {
+    let failed = moves(node).into_iter().filter(|(row, _)| row.progress.state == MoveProgress::FAILED);
+    failed.map(|(MoveRow { id, volumes, from, to, progress, .. }, _)| {
+        let text = format!("cannot move {} to {to}: {}", listed(volumes), progress.detail);
+        let row = ProblemRow::new(&ProblemReason::MoveFailed, "node", from.clone(), text);
+        ProblemRow { key: format!("{}:{id}", row.key), node: Some(from), remedy: "dunlin volume ls".into(), ..row }
+    })
 }
 
 /// The remedy of a host's problem. `dunlin doctor` checks the host that it runs on, so a shell comment names the host.

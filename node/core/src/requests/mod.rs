@@ -5,6 +5,7 @@ pub(crate) mod ack;
 pub mod cluster_ports;
 pub mod contradictions;
 pub(crate) mod merge;
+mod moves;
 pub(crate) mod newer_fields;
 pub(crate) mod one_service;
 pub(crate) mod origin;
@@ -143,6 +144,16 @@ impl Node {
             Request::SetVolumeHome { volume, node, stack, ack, timeout } => {
                 let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;
                 self.write(quiet, batch, policy(ack, timeout), now, wall)
+            }
+            Request::MoveData { volume, to, may_replace } => self.write(
+                quiet,
+                moves::order(self.snapshot(), &volume, to, may_replace, wall)?,
+                DEFAULT_ACK,
+                now,
+                wall,
+            ),
+            Request::CancelMove { volume } => {
+                self.write(quiet, moves::cancel(self.snapshot(), &volume)?, DEFAULT_ACK, now, wall)
             }
             Request::DetachData { volume } => {
                 self.write(quiet, volumes::detach(&self.view, &volume)?, DEFAULT_ACK, now, wall)

@@ -9,7 +9,7 @@
 //! Reading order: `facts`, `mounts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
 //! changed specifications), `notes`, `unnamed` and `obstacles` (the messages). `homes` and `implicit` maintain the
-//! homes once replicas run.
+//! homes once replicas run, and `moves` takes data to another node.
 
 pub(crate) mod apply;
 mod continuity;
@@ -20,6 +20,7 @@ pub(crate) mod implicit;
 mod last_deploy;
 mod layout;
 pub(crate) mod mounts;
+pub(crate) mod moves;
 mod notes;
 mod obstacles;
 mod paths;

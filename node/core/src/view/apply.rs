@@ -93,7 +93,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 21] = [
+const LOADED: [Kind; 22] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -108,6 +108,7 @@ const LOADED: [Kind; 21] = [
     Kind::VERDICT,
     Kind::NODE_ORDERS,
     Kind::VOLUME,
+    Kind::DATA_MOVE,
     Kind::NETWORK_POOLS,
     Kind::VIRTUAL_ADDRESS,
     Kind::RESTING_SUBNET,
@@ -219,6 +220,7 @@ impl View {
             DesiredKind::Token => self.apply_token(id, record),
             DesiredKind::NodeOrders => self.apply_orders(state, id),
             DesiredKind::Volume => self.apply_volume(state, id),
+            DesiredKind::DataMove => self.apply_move(state, id),
             DesiredKind::NetworkPools
             | DesiredKind::VirtualAddress
             | DesiredKind::RestingSubnet

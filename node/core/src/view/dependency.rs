@@ -76,7 +76,7 @@ impl View {
         released
     }
 
-    fn depends_on(&self, service: &ServiceKey, first: &ServiceKey) -> bool {
+    pub(crate) fn depends_on(&self, service: &ServiceKey, first: &ServiceKey) -> bool {
         let is_after = |force: &InForce| {
             let mut after = force.service.spec.depends_on.iter();
             after.any(|dependency| dependency.service == first.service)

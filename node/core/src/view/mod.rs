@@ -14,6 +14,7 @@ pub(crate) mod implicit;
 mod in_force;
 mod job;
 mod manifest;
+pub(crate) mod moves;
 pub(crate) mod network;
 mod node;
 mod orders;
@@ -36,8 +37,8 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Epoch, Home, Mode, NodeOrders, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName, Slot,
-    StackManifest, StackName, Token, TokenId, VolumeName,
+    AllocId, Allocation, Epoch, Home, Mode, MoveId, MoveOrder, NodeOrders, ReplicaKey, RevisionId, Service, ServiceKey,
+    ServiceName, Slot, StackManifest, StackName, Token, TokenId, VolumeName,
 };
 use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::wire::{RecordId, codec};
@@ -87,6 +88,7 @@ pub struct View {
     together: BTreeSet<ServiceKey>,
     /// The node whose host has each stack's Compose file.
     origins: BTreeMap<StackName, NodeId>,
+    moves: BTreeMap<MoveId, MoveOrder>,
     /// Services with `depends_on` whose revision in force has no known claim yet. True once they may start.
     dependents: BTreeMap<ServiceKey, bool>,
     nodes: PagedMap<NodeId, KnownNode>,
@@ -138,6 +140,7 @@ impl View {
             with_peers: BTreeSet::new(),
             together: BTreeSet::new(),
             origins: BTreeMap::new(),
+            moves: BTreeMap::new(),
             dependents: BTreeMap::new(),
             nodes: PagedMap::new(),
             absent: BTreeSet::new(),

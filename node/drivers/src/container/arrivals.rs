@@ -8,7 +8,6 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use bollard::Docker;
-use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::VolumeName;
 use tokio::fs;
@@ -47,26 +46,18 @@ impl Engine {
         }
     }
 
-    /// Refuses a start while something else writes to data that is arriving, or while restored data is empty.
-    pub(crate) async fn await_arrivals(&self, docker: &Docker, spec: &StartSpec) -> Result<(), StartFailure> {
-        for name in &spec.data {
-            let Ok(marker) = fs::read_to_string(self.arrival(name)).await else { continue };
-            let state = match report::activity(docker, name).await {
-                Activity::Empty if marker.ends_with(RESTORE) => "empty: restore it".to_owned(),
-                Activity::Empty | Activity::AtRest | Activity::UsedByReplica => {
-                    self.set_arriving(name, None).await;
-                    continue;
-                }
-                Activity::Container(container) => {
-                    format!("still being written to by container {container}: wait for that")
-                }
-                Activity::Changing => "still being written to: wait for that".to_owned(),
-            };
-            return Err(StartFailure::Other(format!(
-                "{} is {state}, or run `dunlin volume home {name} NODE --now`",
-                name.describe()
-            )));
-        }
-        Ok(())
+    /// Refuses the use of data that is arriving while something else writes to it, or while restored data is empty.
+    pub(crate) async fn await_arrival(&self, docker: &Docker, name: &VolumeName) -> Result<(), String> {
+        let Ok(marker) = fs::read_to_string(self.arrival(name)).await else { return Ok(()) };
+        let state = match report::activity(docker, name).await {
+            Activity::Empty if marker.ends_with(RESTORE) => "empty: restore it".to_owned(),
+            Activity::Empty | Activity::AtRest | Activity::UsedByReplica => {
+                self.set_arriving(name, None).await;
+                return Ok(());
+            }
+            Activity::Container(container) => format!("still being written to by container {container}: wait for that"),
+            Activity::Changing => "still being written to: wait for that".to_owned(),
+        };
+        Err(format!("{} is {state}, or run `dunlin volume home {name} NODE --now`", name.describe()))
     }
 }

@@ -96,6 +96,8 @@ pub(crate) struct Engine {
     pub(crate) resolvers: Arc<Resolvers>,
     pub(crate) dirs: AllocDirs,
     pub(crate) new_volumes: Mutex<volumes::NewVolumes>,
+    /// Held while moved data is installed or discarded.
+    pub(super) installing: tokio::sync::Mutex<()>,
     pub(crate) implicit: ImplicitData,
     /// Limits the number of concurrent health checks inside containers.
     pub(crate) checks: Semaphore,
@@ -187,6 +189,7 @@ impl Engine {
             implicit: ImplicitData::new(&dirs),
             dirs,
             new_volumes,
+            installing: tokio::sync::Mutex::default(),
             checks,
             networks: Networks::default(),
         }

@@ -13,6 +13,7 @@ pub(crate) mod hooks;
 pub(crate) mod implicit;
 pub(crate) mod logging;
 pub(crate) mod main_process;
+pub(crate) mod moves;
 pub(crate) mod network;
 pub(crate) mod options;
 pub(crate) mod peers;

@@ -21,7 +21,7 @@ use crate::paths;
 /// The label by which Docker Compose knows the containers of a project.
 const PROJECT: &str = "com.docker.compose.project";
 /// A label that every container of dunlin has.
-const OURS: &str = "dunlin.alloc";
+pub(super) const OURS: &str = "dunlin.alloc";
 
 type Findings = BTreeMap<VolumeName, Option<Finding>>;
 
@@ -49,6 +49,7 @@ impl Drivers {
                 let arrival = if *had_data { Arrival::Restore } else { Arrival::New };
                 for name in &inquiry.names {
                     engine.set_arriving(name, (!is_complete).then_some(arrival)).await;
+                    engine.unseal(name).await;
                 }
                 None
             }
@@ -91,7 +92,7 @@ async fn is_elsewhere(docker: &Docker, name: &VolumeName) -> bool {
     !name.is_folder() && !call(docker.inspect_volume(&name.0)).await.is_ok_and(|volume| is_local(&volume))
 }
 
-fn is_local(volume: &Volume) -> bool {
+pub(super) fn is_local(volume: &Volume) -> bool {
     volume.driver == "local" && !volume.options.contains_key("device")
 }
 
@@ -163,7 +164,7 @@ fn foreign(summary: &ContainerSummary, project: Option<&str>, names: &BTreeSet<V
 }
 
 /// True if a container mounts a volume, or a folder or a path inside it, for writing.
-fn writes(summary: &ContainerSummary, name: &VolumeName) -> bool {
+pub(super) fn writes(summary: &ContainerSummary, name: &VolumeName) -> bool {
     let is_it = |mount: &MountPoint| match name.is_folder() {
         true => mount.source.as_ref().is_some_and(|source| is_within(source, &name.0)),
         false => mount.name.as_ref() == Some(&name.0),
@@ -176,6 +177,6 @@ pub(super) fn label<'a>(container: &'a ContainerSummary, name: &str) -> Option<&
     container.labels.as_ref()?.get(name).map(String::as_str)
 }
 
-fn container_name(summary: &ContainerSummary) -> String {
+pub(super) fn container_name(summary: &ContainerSummary) -> String {
     summary.names.iter().flatten().next().map(|name| name.trim_start_matches('/').to_owned()).unwrap_or_default()
 }

@@ -194,6 +194,9 @@ impl Engine {
 
     /// Checks a start's mounts and writes its shipped files. Returns the spec with the mounts that the engine gets.
     pub(crate) async fn prepare_mounts(&self, docker: &Docker, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
+        for name in &spec.data {
+            self.check_installed(name).await.map_err(StartFailure::Other)?;
+        }
         for folder in spec.data.iter().filter(|name| name.is_folder()) {
             if is_missing(docker, &folder.0).await {
                 return Err(StartFailure::Other(self.mark_missing(folder).await));
@@ -203,7 +206,9 @@ impl Engine {
         if has_subpaths(&spec.workload) && (version.major_version, version.minor_version) < SUBPATH_API {
             return Err(StartFailure::Other("volume.subpath needs Docker Engine 26 or later".to_owned()));
         }
-        self.await_arrivals(docker, spec).await?;
+        for name in &spec.data {
+            self.await_arrival(docker, name).await.map_err(StartFailure::Other)?;
+        }
         let mut spec = self.unpack(spec).await?;
         self.mount_cluster_socket(&mut spec).await?;
         self.check_mounts(docker, &spec).await?;

@@ -111,7 +111,7 @@ impl World {
                     }
                 }
             }
-            Output::Gossip(_) | Output::Reply(..) | Output::Driver(_) | Output::NetworkChanged => {}
+            Output::Gossip(_) | Output::Reply(..) | Output::Driver(_) | Output::Move(_) | Output::NetworkChanged => {}
         }
     }
 

@@ -10,6 +10,7 @@ use dunlin_gossip::engine::WriteError;
 use dunlin_gossip::model::{NodeOrders, Outcome, RevisionId, StackName, VolumeName};
 
 use crate::contract::codes::coded_enum;
+use crate::text::listed;
 
 coded_enum! {
     /// A change of the desired state.
@@ -48,6 +49,10 @@ coded_enum! {
         "volume-bound" => VolumeBound { volume: VolumeName },
         /// A volume is no longer bound to a node.
         "volume-unbound" => VolumeUnbound { volume: VolumeName },
+        /// A move of data has failed, and needs an operator.
+        "move-error" => MoveFailed { volumes: Vec<VolumeName>, error: String },
+        /// Moved data has taken the place of other data, which now has this path.
+        "data-replaced" => DataReplaced { path: String },
     }
 }
 
@@ -75,7 +80,9 @@ impl DesiredEvent {
             | Self::WaveSuperseded { .. }
             | Self::VolumeBound { .. }
             | Self::VolumeUnbound { .. } => NoticeLevel::Info,
-            Self::Conflict { .. } | Self::WaveFailed { .. } => NoticeLevel::Warn,
+            Self::Conflict { .. } | Self::WaveFailed { .. } | Self::MoveFailed { .. } | Self::DataReplaced { .. } => {
+                NoticeLevel::Warn
+            }
         }
     }
 }
@@ -110,6 +117,10 @@ impl fmt::Display for DesiredEvent {
             }
             Self::VolumeBound { volume } => write!(f, "the data of volume {volume} is here"),
             Self::VolumeUnbound { volume } => write!(f, "volume {volume} has no home any more"),
+            Self::MoveFailed { volumes, error } => {
+                write!(f, "the move of {} failed: {error}", listed(volumes.iter().map(ToString::to_string).collect()))
+            }
+            Self::DataReplaced { path } => write!(f, "data that was in the way of a move is now at {path}"),
         }
     }
 }

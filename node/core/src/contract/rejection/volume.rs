@@ -33,6 +33,24 @@ rejections! {
                 error("volume {volume} was not removed: {error}")
                 remedy("try again, or use --forget to leave its data on the node"),
         }
+        /// The volume cannot move to that node, or not now.
+        "volume-cannot-move" (BadRequest) {
+            CannotMove { volume: VolumeName, why: String } =>
+                error("{} cannot move: {why}", volume.describe()) remedy("`dunlin volume ls` shows where it is"),
+            HomeIsDown { volume: VolumeName, home: String } =>
+                error("{} cannot move, because {home} is down", volume.describe())
+                remedy("start that host, or restore a backup and run `dunlin volume home`"),
+            IsMoving { volume: VolumeName, to: String } =>
+                error("{} is moving to {to}", volume.describe())
+                remedy("wait for that, or run `dunlin volume move {volume} --cancel`"),
+        }
+        /// The volume has no move that could be cancelled.
+        "no-such-move" (NotFound) {
+            NotMoving { volume: VolumeName } =>
+                error("{} is not moving", volume.describe()) remedy("`dunlin volume ls` lists the moves"),
+            HasMoved { volume: VolumeName, to: String } =>
+                error("{} is on {to} already", volume.describe()) remedy("move it back once this move has ended"),
+        }
         /// Data that the deploy mounts is ambiguous, too large or in use.
         "data-obstacle" (BadRequest) {
             Obstacle { message: Message } => error("{}", message.error) remedy("{}", message.remedy),

@@ -16,6 +16,7 @@ mod holddown;
 mod implicit_data;
 mod jobs;
 mod learnt_reservations;
+mod moves;
 mod network;
 mod orders;
 mod peers;

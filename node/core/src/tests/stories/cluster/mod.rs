@@ -51,6 +51,8 @@ pub(crate) struct Host {
     pub(crate) recorded: Vec<VolumeName>,
     /// The volumes of the driver's last `Protect`.
     pub(crate) protected: BTreeSet<VolumeName>,
+    /// The commands about moves that the test has not answered yet.
+    pub(crate) move_commands: std::collections::VecDeque<crate::contract::MoveCommand>,
     pub(crate) unhealthy: bool,
     /// Addresses of this host at which no workload accepts connections.
     pub(crate) closed_addresses: BTreeSet<IpAddr>,
@@ -215,6 +217,7 @@ impl Cluster {
                 cleared: Vec::new(),
                 recorded: Vec::new(),
                 protected: BTreeSet::new(),
+                move_commands: Default::default(),
                 unhealthy: false,
                 closed_addresses: BTreeSet::new(),
                 busy_ports: BTreeSet::new(),
@@ -425,6 +428,7 @@ impl Cluster {
                 Output::Gossip(output) => self.handle_gossip(n, output),
                 Output::Reply(id, reply) => assert!(self.replies.insert(id, reply).is_none(), "{id:?} answered twice"),
                 Output::Driver(command) => self.handle_driver(n, command),
+                Output::Move(command) => self.hosts[n].move_commands.push_back(*command),
                 Output::Names(change) => self.apply_name_change(n, *change),
                 Output::NetworkChanged => {
                     self.hosts[n].map = self.hosts[n].node.as_ref().and_then(Node::network_map);

@@ -1,0 +1,188 @@
+//! `dunlin volume move`, and the moves of `dunlin node drain --move-data`.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use dunlin_api::{
+    CancelMove, ListMoves, ListVolumes, MoveBody, MoveProgress, MoveRow, StartMove, VolumeRow, WrittenBody,
+};
+use dunlin_core::text::bytes;
+use dunlin_gossip::model::VolumeName;
+
+use super::volume::parse_name;
+use super::{CommandResult, write};
+use crate::args::VolumeMove;
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+use crate::render::table::{Table, cell};
+use crate::render::{self, progress};
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) fn run(client: &Client, args: &VolumeMove) -> CommandResult {
+    let name = parse_name(&args.name);
+    let before = find_home(client, &name.0)?.unwrap_or_default();
+    if args.cancel {
+        return cancel(client, &name, &before, args.json);
+    }
+    let written = start(client, &name.0, args.node.clone(), args.replace)?;
+    let client = client.at_least(Some(written.hlc));
+    if let Some(row) = find_move(&client, &name.0)? {
+        warn_of_not_copied(&row);
+    }
+    if args.detach {
+        return write::report(&written, &format!("{} is moving; see `dunlin volume ls`", name.describe()), args.json);
+    }
+    let moved = follow(&client, &name.0)?;
+    // A home that an operator has set meanwhile has another age.
+    let after =
+        find_home(&client, &name.0)?.filter(|it| it.node_id != before.node_id && it.since_ms == before.since_ms);
+    let after = after.ok_or_else(|| Failure::failed(format!("the move of {} was cancelled", name.describe())))?;
+    let volumes = moved.map_or_else(|| vec![name.0], |row| row.volumes);
+    if args.json {
+        render::json(&written)?;
+    } else {
+        render::print_line(&cell(&format!("moved {} to {}", volumes.join(", "), after.node)))?;
+    }
+    eprintln!("{}", describe_old_copy(&volumes, &before.node));
+    Ok(write::code(&written))
+}
+
+/// Cancels a move, and waits a moment for its source to confirm that.
+fn cancel(client: &Client, name: &VolumeName, home: &VolumeRow, json: bool) -> CommandResult {
+    let written = client.call(CancelMove { id: name.0.clone() }, WRITE_TIMEOUT)?;
+    let client = client.at_least(Some(written.hlc));
+    let began = Instant::now();
+    while find_move(&client, &name.0)?.is_some_and(|row| !row.handed_over) {
+        if began.elapsed() > WRITE_TIMEOUT {
+            let problem = format!("{} has not confirmed the cancellation yet", home.node);
+            return Err(Failure::new(Kind::TimedOut, problem, "see `dunlin volume ls`"));
+        }
+        sleep(POLL_INTERVAL);
+    }
+    match find_home(&client, &name.0)?.filter(|now| now.node_id != home.node_id) {
+        Some(now) => Err(Failure::failed(format!("too late: {} is on {} already", name.describe(), now.node))),
+        None => write::report(&written, &format!("the move of {} is cancelled", name.describe()), json),
+    }
+}
+
+/// Orders moves for all data that services use on a node. Data that cannot move gets a warning.
+pub(super) fn move_all(client: &Client, node_id: &str) -> Result<(), Failure> {
+    let mut moving = BTreeSet::new();
+    for row in client.get(ListVolumes)?.into_iter().filter(|row| row.node_id == node_id && !row.mounted_by.is_empty()) {
+        if moving.contains(&row.volume) {
+            continue;
+        }
+        let written = match start(client, &row.volume, None, false) {
+            Ok(written) => written,
+            Err(failure) => {
+                eprintln!("warning: {}", failure.message());
+                continue;
+            }
+        };
+        if let Some(found) = find_move(&client.at_least(Some(written.hlc)), &row.volume)? {
+            eprintln!("{}", cell(&format!("moving {} to {}", found.volumes.join(", "), found.to)));
+            warn_of_not_copied(&found);
+            moving.extend(found.volumes);
+        }
+    }
+    Ok(())
+}
+
+/// Waits until no data moves away from a node.
+pub(super) fn wait_for_all(client: &Client, node_name: &str) -> Result<(), Failure> {
+    let rows = client.get(ListMoves)?.into_iter().filter(|row| row.from == node_name);
+    rows.filter_map(|row| row.volumes.into_iter().next()).try_for_each(|volume| follow(client, &volume).map(drop))
+}
+
+/// Prints the moves below `dunlin volume ls`, if there are any.
+pub(super) fn print_moves(client: &Client) -> Result<(), Failure> {
+    // An older agent has no such route.
+    let rows = client.get(ListMoves).unwrap_or_default();
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let mut table = Table::new(&["MOVING", "FROM", "TO", "STATE"]);
+    for row in &rows {
+        table
+            .row([&row.volumes.join(", "), &row.from, &row.to, &describe(&row.progress)].map(|text| cell(text)).into());
+    }
+    render::print_line("")?;
+    table.print("")
+}
+
+fn warn_of_not_copied(row: &MoveRow) {
+    for path in &row.not_copied {
+        eprintln!("{}", cell(&format!("warning: {path} is not copied; its service will see the one on {}", row.to)));
+    }
+}
+
+fn start(client: &Client, volume: &str, node: Option<String>, replace: bool) -> Result<WrittenBody, Failure> {
+    client.send(StartMove, &MoveBody { volume: volume.to_owned(), node, replace }, WRITE_TIMEOUT)
+}
+
+fn find_home(client: &Client, volume: &str) -> Result<Option<VolumeRow>, Failure> {
+    Ok(client.get(ListVolumes)?.into_iter().find(|row| row.volume == volume))
+}
+
+fn find_move(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> {
+    Ok(client.get(ListMoves)?.into_iter().find(|row| row.volumes.iter().any(|name| name == volume)))
+}
+
+/// Shows the progress of a volume's move until it has ended, and returns its last row.
+fn follow(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> {
+    let line = Mutex::new(String::new());
+    let text = || line.lock().map(|line| line.clone()).unwrap_or_default();
+    progress::with_progress(text, || {
+        let mut last: Option<MoveRow> = None;
+        while let Some(row) = find_move(client, volume)? {
+            if row.progress.state == MoveProgress::FAILED {
+                let problem = cell(&format!("the move of {volume} has failed: {}", row.progress.detail));
+                let remedy = if row.handed_over {
+                    format!(
+                        "{} keeps trying; `dunlin volume home {volume} {}` returns to the old copy",
+                        row.to, row.from
+                    )
+                } else {
+                    format!("correct that and repeat the command, or run `dunlin volume move {volume} --cancel`")
+                };
+                return Err(Failure::new(Kind::Failed, problem, remedy));
+            }
+            let text = cell(&format!("{volume} to {}: {}", row.to, describe(&row.progress)));
+            let is_news = last.as_ref().is_none_or(|last| last.progress.detail != row.progress.detail);
+            if is_news && !row.progress.detail.is_empty() {
+                eprintln!("{text}");
+            }
+            if let Ok(mut line) = line.lock() {
+                *line = text;
+            }
+            last = Some(row);
+            sleep(POLL_INTERVAL);
+        }
+        Ok(last)
+    })
+}
+
+fn describe(progress: &MoveProgress) -> String {
+    let MoveProgress { state, detail, copied_bytes, total_bytes } = progress;
+    match (detail.is_empty(), state.as_str()) {
+        (false, _) => format!("{state}: {detail}"),
+        (true, "copying") if copied_bytes < total_bytes => {
+            format!("copying, {} of {}", bytes(*copied_bytes), bytes(*total_bytes))
+        }
+        (true, "copying") if *total_bytes > 0 => "copying what has changed".to_owned(),
+        (true, _) => state.clone(),
+    }
+}
+
+/// Says how to remove the data that a move has left at its source.
+fn describe_old_copy(volumes: &[String], node: &str) -> String {
+    let (folders, named): (Vec<_>, Vec<_>) = volumes.iter().cloned().partition(|it| VolumeName(it.clone()).is_folder());
+    let mut steps = Vec::new();
+    steps.extend((!named.is_empty()).then(|| format!("run `docker volume rm {}`", named.join(" "))));
+    steps.extend((!folders.is_empty()).then(|| format!("delete {}", folders.join(", "))));
+    cell(&format!("note: {node} keeps its old copy; once all works, {} there", steps.join(" and ")))
+}

@@ -1,0 +1,51 @@
+//! Carries out the effects of [`Mover`](crate::storage::moves::Mover).
+
+use alloc::boxed::Box;
+
+use dunlin_gossip::time::{Instant, Wall};
+
+use super::Node;
+use crate::contract::{MoveOutcome, MoveReport, Output, Outputs};
+use crate::snapshot::snapshot;
+
+impl Node {
+    /// True if this node knows its own allocations, and can write.
+    pub(super) const fn may_move_data(&self) -> bool {
+        self.startup.is_adopted() && !self.failed && !self.left
+    }
+
+    pub(super) fn on_move_report(&mut self, report: MoveReport, now: Instant) {
+        // The replicas that the move has barred may start now.
+        if matches!(report.outcome, MoveOutcome::Done(_) | MoveOutcome::Failed(_)) {
+            self.scheduler.sweep(now);
+        }
+        for event in self.mover.on_report(report, now) {
+            self.log.node(self.me, event);
+        }
+    }
+
+    pub(super) fn update_moves(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+        if !self.may_move_data() {
+            return;
+        }
+        let effects = self.mover.update(snapshot!(self), self.durable, self.scheduler.draining().is_overdue(), now);
+        for command in effects.commands {
+            out.push(Output::Move(Box::new(command)));
+        }
+        for (id, why) in effects.stops {
+            // No other replica could take its clients, so waiting for their cached names would only delay the move.
+            self.stop_at_once(id, &why, now, out);
+        }
+        for replica in effects.restarts {
+            self.claim_here(&replica, now, wall);
+        }
+        for (id, batch) in effects.writes {
+            if let Ok((_, seq)) = self.gossip.write_internal(now, wall, batch, &mut self.gossip_out) {
+                self.mover.record_write(id, seq);
+            }
+        }
+        for event in effects.events {
+            self.log.node(self.me, event);
+        }
+    }
+}

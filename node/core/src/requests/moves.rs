@@ -1,0 +1,108 @@
+//! Operators' requests to move data, and to cancel a move.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use dunlin_gossip::hash::{hash64, mix};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{MoveId, MoveOrder, MoveState, VolumeName};
+use dunlin_gossip::time::Wall;
+
+use crate::contract::{Rejection, VolumeRejection};
+use crate::forecast::data_move::find_obstacle;
+use crate::forecast::misses::home_name;
+use crate::network::open_ports::header_of;
+use crate::snapshot::{Batch, Snapshot};
+use crate::storage::moves::{check_members, is_older, write_order};
+use crate::text::node_name;
+use crate::view::View;
+use crate::view::implicit::is_superseded;
+use crate::view::moves::{DataSet, Stage};
+
+/// The most nodes that are tried as the target of a move that names none.
+const MAX_TRIED: usize = 32;
+
+/// The batch that orders a move. Without `to`, it chooses a node. An order that has failed is tried again.
+pub(crate) fn order(
+    cluster: Snapshot<'_>,
+    volume: &VolumeName,
+    to: Option<NodeId>,
+    may_replace: bool,
+    wall: Wall,
+) -> Result<Batch, Rejection> {
+    let view = cluster.view;
+    let home = view.volumes().get(volume).ok_or_else(|| VolumeRejection::NoSuchVolume { volume: volume.clone() })?;
+    let from = home.node;
+    let refuse = |why: &str| VolumeRejection::CannotMove { volume: volume.clone(), why: why.to_string() };
+    if let Some((id, order)) = find_order(view, volume) {
+        let is_same = to.is_none_or(|to| to == order.to) && order.state != MoveState::Cancelled;
+        if !is_same || view.stage_of(order) != Stage::AtSource {
+            return Err(VolumeRejection::IsMoving { volume: volume.clone(), to: node_name(view, order.to) }.into());
+        }
+        let may_replace = may_replace || order.may_replace;
+        return Ok(
+            [write_order(id, Some(&MoveOrder { may_replace, state: MoveState::Wanted, ..order.clone() }))].into()
+        );
+    }
+    if to == Some(from) {
+        return Err(refuse("it is on that node already").into());
+    }
+    if !view.is_up(from) {
+        return Err(VolumeRejection::HomeIsDown { volume: volume.clone(), home: home_name(view, from) }.into());
+    }
+    if header_of(view, from).is_some_and(is_older) {
+        return Err(refuse("its node runs an older dunlin; run `dunlin upgrade`").into());
+    }
+    if is_superseded(home) {
+        return Err(refuse("its service has continued with other data").into());
+    }
+    let set = view.data_set(from, [volume].into_iter());
+    check_members(cluster, &set).map_err(|why| refuse(&why))?;
+    let to = choose_target(view, &set, from, to).map_err(|why| refuse(&why))?;
+    let id = MoveId(mix(cluster.stamp(wall).0, hash64(&cluster.me.0)));
+    let order = MoveOrder { from, to, members: set.members, may_replace, state: MoveState::Wanted };
+    Ok([write_order(id, Some(&order))].into())
+}
+
+/// The batch that cancels the move of a volume. Only the source knows whether it has given the data away, so it is the
+/// one to withdraw the order.
+pub(crate) fn cancel(cluster: Snapshot<'_>, volume: &VolumeName) -> Result<Batch, Rejection> {
+    let view = cluster.view;
+    let (id, order) = find_order(view, volume).ok_or_else(|| VolumeRejection::NotMoving { volume: volume.clone() })?;
+    if view.stage_of(order) != Stage::AtSource {
+        return Err(VolumeRejection::HasMoved { volume: volume.clone(), to: node_name(view, order.to) }.into());
+    }
+    let state =
+        if cluster.gossip.roster().is_removed(order.from) { MoveState::Withdrawn } else { MoveState::Cancelled };
+    Ok([write_order(id, Some(&MoveOrder { state, ..order.clone() }))].into())
+}
+
+fn find_order<'a>(view: &'a View, volume: &VolumeName) -> Option<(MoveId, &'a MoveOrder)> {
+    let mut orders = view.moves().iter().map(|(id, order)| (*id, order));
+    orders.find(|(_, order)| order.members.contains_key(volume) && view.stage_of(order) != Stage::Void)
+}
+
+/// Checks the wanted node, or else finds one that can run the services: with few other moves, and much free memory.
+fn choose_target(view: &View, set: &DataSet, from: NodeId, wanted: Option<NodeId>) -> Result<NodeId, String> {
+    let check = |node: NodeId| {
+        let is_old = header_of(view, node).is_some_and(is_older);
+        let obstacle = is_old.then(|| "it runs an older dunlin".to_string()).or_else(|| find_obstacle(view, set, node));
+        obstacle.map_or(Ok(node), |why| Err(format!("{}: {why}", node_name(view, node))))
+    };
+    if let Some(node) = wanted {
+        return check(node);
+    }
+    let mut others: Vec<_> = view.each_candidate().filter(|it| it.node != from && !view.is_drained(it.node)).collect();
+    let count_arriving = |node| view.moves().values().filter(|order| order.to == node).count();
+    others.sort_by_key(|it| (count_arriving(it.node), Reverse(it.room.base.memory_bytes), it.node));
+    let mut first_error = None;
+    for candidate in others.iter().take(MAX_TRIED) {
+        match check(candidate.node) {
+            Ok(node) => return Ok(node),
+            Err(why) => first_error = first_error.or(Some(why)),
+        }
+    }
+    Err(first_error.map_or_else(|| "no other node is up".to_string(), |why| format!("no node can take it, as {why}")))
+}

@@ -1,0 +1,300 @@
+//! Takes one move as far as it can go now, at its source or at its target.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::model::{
+    AllocId, Home, Mode, MoveId, MoveOrder, MoveState, MovedData, NodeOrders, ReplicaKey, ServiceKey, ServiceSpec,
+    Slot, VolumeName, Workload,
+};
+use dunlin_gossip::time::{Duration, Instant};
+use dunlin_placement::orders_misfit;
+
+use super::{MoveEffects, Mover, Phase, Run, check_members, check_undisputed, write_order};
+use crate::allocation::OwnAllocation;
+use crate::claims::judge::cannot_stay;
+use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
+use crate::forecast::data_move::find_obstacle;
+use crate::network::open_ports::header_of;
+use crate::snapshot::Snapshot;
+use crate::storage::homes::batch_of;
+use crate::storage::is_within;
+use crate::text::node_name;
+use crate::view::moves::{DataSet, Stage, roots_of};
+
+/// The most moves that one node sends at a time.
+const MAX_SENDING: usize = 2;
+/// How long the services may take to stop, and then the last changes to arrive.
+const STOP_TIMEOUT: Duration = Duration::from_secs(600);
+/// The most characters of an error in an order.
+const MAX_ERROR: usize = 1_000;
+
+/// True if a drain, a cordon or a taint keeps a replica off this node, and would not evict it.
+fn is_only_closed(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
+    orders_misfit(spec, cluster.view.orders_of(cluster.me)).is_some() && cannot_stay(cluster, replica, spec).is_none()
+}
+
+/// One update of one move.
+pub(super) struct Step<'a> {
+    pub(super) cluster: Snapshot<'a>,
+    pub(super) id: MoveId,
+    pub(super) order: &'a MoveOrder,
+    pub(super) run: &'a mut Run,
+    /// The other moves.
+    pub(super) mover: &'a mut Mover,
+    pub(super) effects: &'a mut MoveEffects,
+    /// True once the deadline of this node's drain has passed.
+    pub(super) is_overdue: bool,
+    pub(super) now: Instant,
+}
+
+impl Step<'_> {
+    /// Returns false if this node has nothing to do for the order.
+    pub(super) fn take(&mut self) -> bool {
+        if matches!(self.run.phase, Phase::Writing { .. }) {
+            return true;
+        }
+        let is_source = self.order.from == self.cluster.me;
+        let stage = self.cluster.view.stage_of(self.order);
+        let mut has_work = true;
+        match (is_source, stage, &self.order.state) {
+            (false, _, MoveState::Withdrawn) | (false, Stage::AtTarget, _) => self.conclude(),
+            (true, Stage::Void, MoveState::Withdrawn) if self.is_target_removed() => {
+                self.run.write([write_order(self.id, None)].into());
+            }
+            (true, _, MoveState::Withdrawn) => has_work = false,
+            (true, Stage::Void, _) | (true, Stage::AtSource, MoveState::Cancelled) => self.withdraw(),
+            (true, Stage::AtSource, MoveState::Wanted) => self.send(),
+            _ => has_work = false,
+        }
+        if !has_work {
+            self.end_transfer();
+        }
+        if is_source && stage == Stage::AtSource && !self.run.bars_starts() {
+            self.restart_services();
+        }
+        has_work
+    }
+
+    fn is_target_removed(&self) -> bool {
+        self.cluster.gossip.roster().is_removed(self.order.to)
+    }
+
+    fn end_transfer(&mut self) {
+        if self.run.is_sending() {
+            self.command(MoveStep::Abort);
+        }
+        self.run.phase = Phase::Waiting(self.now);
+    }
+
+    /// Waits for the replicas that are stopping, so that [`Self::restart_services`] finds them gone.
+    fn withdraw(&mut self) {
+        self.end_transfer();
+        if self.users().all(|(_, own)| own.record.phase.is_live()) {
+            let order = MoveOrder { state: MoveState::Withdrawn, ..self.order.clone() };
+            self.run.write([write_order(self.id, Some(&order))].into());
+        }
+    }
+
+    /// Starts the replicas again that an attempt has stopped in vain. The scheduler does that unless this node is
+    /// drained, cordoned or tainted.
+    fn restart_services(&mut self) {
+        let Snapshot { me, view, .. } = self.cluster;
+        if view.orders_of(me) == NodeOrders::none() || self.is_overdue {
+            return;
+        }
+        for service in view.data_set(me, self.order.members.keys()).services {
+            let Some(force) = view.services().get(&service) else { continue };
+            let Mode::Replicated(count) = force.service.mode else { continue };
+            let spec = &force.service.spec;
+            for replica in (1..=count).map(|slot| ReplicaKey { service: service.clone(), slot: Slot::Number(slot) }) {
+                let is_unclaimed = !view.of_replica(&replica).any(|(node, ..)| view.is_up(node));
+                if is_unclaimed && view.is_open_slot(&replica, force) && is_only_closed(self.cluster, &replica, spec) {
+                    self.effects.restarts.push(replica);
+                }
+            }
+        }
+    }
+
+    fn command(&mut self, step: MoveStep) {
+        self.effects.commands.push(MoveCommand { id: self.id, attempt: self.run.attempt, step });
+    }
+
+    fn begin_attempt(&mut self, step: MoveStep, phase: Phase) {
+        self.mover.attempts += 1;
+        self.run.attempt = self.mover.attempts;
+        self.run.phase = phase;
+        self.command(step);
+    }
+
+    fn record_failure(&mut self, why: &str) {
+        let why: String = why.chars().take(MAX_ERROR).collect();
+        let state = MoveState::Failed(why.clone());
+        if self.order.state == state {
+            return self.run.fail(MoveFailure::Passing(why), self.now);
+        }
+        self.effects.events.push(DesiredEvent::MoveFailed { volumes: self.names(), error: why });
+        self.run.write([write_order(self.id, Some(&MoveOrder { state, ..self.order.clone() }))].into());
+    }
+
+    fn names(&self) -> Vec<VolumeName> {
+        self.order.members.keys().cloned().collect()
+    }
+
+    /// The target's part: it installs or discards its copy, and removes the order. It keeps trying, because services
+    /// that wait for the copy can run nowhere else.
+    fn conclude(&mut self) {
+        let is_withdrawn = self.order.state == MoveState::Withdrawn;
+        match self.run.phase.clone() {
+            Phase::Waiting(at) if at > self.now => {}
+            Phase::Waiting(_) if is_withdrawn => self.begin_attempt(MoveStep::Discard, Phase::Working),
+            Phase::Waiting(_) => {
+                // An operator may have chosen another home without having seen the handover.
+                let mut members = self.order.members.keys();
+                if let Err(why) = members.try_for_each(|volume| check_undisputed(self.cluster, volume)) {
+                    return self.record_failure(&why);
+                }
+                let mut roots: MovedData = roots_of(&self.order.members);
+                roots.retain(|name, since| self.cluster.view.is_home_of(self.cluster.me, name, *since));
+                self.begin_attempt(MoveStep::Install(roots), Phase::Working);
+            }
+            Phase::Done => self.run.write([write_order(self.id, None)].into()),
+            Phase::Failed(why) if is_withdrawn => self.run.fail(MoveFailure::Passing(why), self.now),
+            Phase::Failed(why) => self.record_failure(&why),
+            _ => {}
+        }
+    }
+
+    /// The source's part.
+    fn send(&mut self) {
+        if let Err(failure) = self.advance() {
+            self.command(MoveStep::Abort);
+            self.run.fail(failure, self.now);
+        }
+        if let Phase::Failed(why) = self.run.phase.clone() {
+            self.record_failure(&why);
+        }
+    }
+
+    fn advance(&mut self) -> Result<(), MoveFailure> {
+        let view = self.cluster.view;
+        let is_target_up = view.is_up(self.order.to);
+        match self.run.phase {
+            Phase::Waiting(at) if at <= self.now && is_target_up && self.cluster.gossip.is_synced() => self.start(),
+            Phase::Waiting(_) | Phase::Failed(_) => Ok(()),
+            _ if !is_target_up => Err(MoveFailure::Passing(format!("{} is down", node_name(view, self.order.to)))),
+            Phase::CaughtUp if !self.users().any(|(_, own)| own.job().is_some()) => {
+                self.run.set = self.checked_set()?;
+                self.check_target()?;
+                self.run.phase = Phase::Stopping(self.now + STOP_TIMEOUT);
+                self.advance()
+            }
+            Phase::Stopping(deadline) | Phase::Sealing(deadline) if deadline <= self.now => {
+                let limit = STOP_TIMEOUT.as_secs();
+                Err(MoveFailure::Lasting(format!("the stop or the last changes took more than {limit} s")))
+            }
+            Phase::Stopping(_) => self.stop_users(),
+            Phase::Sealed => self.hand_over(),
+            _ => Ok(()),
+        }
+    }
+
+    fn checked_set(&self) -> Result<DataSet, MoveFailure> {
+        let set = self.cluster.view.data_set(self.cluster.me, self.order.members.keys());
+        check_members(self.cluster, &set).map_err(MoveFailure::Lasting)?;
+        Ok(set)
+    }
+
+    fn check_target(&self) -> Result<(), MoveFailure> {
+        find_obstacle(self.cluster.view, &self.run.set, self.order.to).map(MoveFailure::Lasting).map_or(Ok(()), Err)
+    }
+
+    /// Starts a transfer, unless other moves are sending too much, or the same data.
+    fn start(&mut self) -> Result<(), MoveFailure> {
+        let sending = || self.mover.runs.values().filter(|run| run.is_sending());
+        if sending().count() >= MAX_SENDING {
+            return Ok(());
+        }
+        let set = self.checked_set()?;
+        if !sending().any(|other| other.set.members.keys().any(|name| set.members.contains_key(name))) {
+            self.run.set = set;
+            self.begin_transfer(Phase::Copying);
+        }
+        Ok(())
+    }
+
+    fn begin_transfer(&mut self, phase: Phase) {
+        let services = self.run.set.services.iter().filter_map(|key| self.cluster.view.services().get(key));
+        let images = services.filter_map(|force| match &force.service.spec.workload {
+            Workload::Docker(image) => Some((image.image.clone(), image.may_pull())),
+            Workload::Exec(_) => None,
+        });
+        self.run.sent = self.run.set.members.clone();
+        let roots = roots_of(&self.run.sent);
+        // A mount inside another mount of its service has no home of its own.
+        let mounted = self.cluster.view.host_mounts(&self.run.set).map(|(path, _)| VolumeName(path.clone()));
+        let is_nested = |name: &VolumeName| roots.keys().any(|root| root != name && is_within(&name.0, &root.0));
+        let nested = self.run.sent.keys().cloned().chain(mounted).filter(is_nested).collect();
+        let transfer = Transfer { roots, nested, may_replace: self.order.may_replace, images: images.collect_map() };
+        self.begin_attempt(MoveStep::Send { to: self.order.to, transfer }, phase);
+    }
+
+    /// The allocations that may still write to the data, whatever their revision.
+    fn users(&self) -> impl Iterator<Item = (AllocId, &OwnAllocation)> {
+        let DataSet { members, services } = &self.run.set;
+        let uses = move |own: &OwnAllocation| {
+            let service = &own.record.replica.service;
+            let mut mounted = own.spec().into_iter().flat_map(|spec| spec.data(&service.stack));
+            services.contains(service) || mounted.any(|name| members.contains_key(&name))
+        };
+        let holding = self.cluster.owned.map.iter().filter(|(_, own)| own.record.holds_resources());
+        holding.filter(move |(_, own)| uses(own)).map(|(id, own)| (*id, own))
+    }
+
+    /// Stops the services, those first that depend on others. Once all have ended, has the last changes sent.
+    fn stop_users(&mut self) -> Result<(), MoveFailure> {
+        let view = self.cluster.view;
+        let services: BTreeSet<&ServiceKey> = self.users().map(|(_, own)| &own.record.replica.service).collect();
+        if services.is_empty() {
+            // A container may have written to an unnamed volume for the first time as it stopped.
+            self.run.set = self.checked_set()?;
+            let sealing = Phase::Sealing(self.now + STOP_TIMEOUT);
+            if self.run.set.members == self.run.sent {
+                self.run.phase = sealing;
+            } else {
+                self.begin_transfer(sealing);
+            }
+            self.command(MoveStep::Finish);
+            return Ok(());
+        }
+        let is_needed = |service: &ServiceKey| services.iter().any(|other| view.depends_on(other, service));
+        // A rollback of one service can make a cycle of dependencies.
+        let has_cycle = services.iter().all(|service| is_needed(service));
+        let due = self.users().filter(|(_, own)| has_cycle || !is_needed(&own.record.replica.service));
+        let why = format!("its data moves to {}", node_name(view, self.order.to));
+        let stops: Vec<_> =
+            due.filter(|(_, own)| own.record.phase.is_live()).map(|(id, _)| (id, why.clone())).collect();
+        self.effects.stops.extend(stops);
+        Ok(())
+    }
+
+    /// Writes the new homes, with the order that names all of them.
+    fn hand_over(&mut self) -> Result<(), MoveFailure> {
+        let view = self.cluster.view;
+        let members = self.checked_set()?.members;
+        if members != self.run.sent {
+            return Err(MoveFailure::Passing("a deploy has changed the data of its services".to_string()));
+        }
+        self.check_target()?;
+        let name = header_of(view, self.order.to).map(|header| header.name.clone());
+        let homes = members.keys().filter_map(|volume| view.volumes().get_key_value(volume));
+        let moved = |home: &Home| Home { node: self.order.to, name: name.clone(), ..home.clone() };
+        let mut batch = batch_of(&homes.map(|(volume, home)| (volume.clone(), Some(moved(home)))).collect::<Vec<_>>());
+        batch.push(write_order(self.id, Some(&MoveOrder { members, ..self.order.clone() })));
+        self.run.write(batch);
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! Tracks the orders to move data, and finds the data and services that have to move together.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey, VolumeName};
+use dunlin_gossip::state::State;
+use dunlin_gossip::wire::{Record, RecordId};
+
+use super::View;
+use super::apply::Change;
+use crate::storage::is_within;
+
+/// Where the data of an order is, according to its homes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Stage {
+    /// All of it is at the source.
+    AtSource,
+    /// The source has given it away, and some of the new homes have not arrived here yet.
+    InTransit,
+    /// The target is its home.
+    AtTarget,
+    /// The order has no effect: it is withdrawn, or an operator or another move has changed a home.
+    Void,
+}
+
+/// Data on one node that no service uses together with other data, and the services that must run beside it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct DataSet {
+    pub(crate) members: MovedData,
+    pub(crate) services: BTreeSet<ServiceKey>,
+}
+
+/// True if two names are equal, or one lies in the other.
+pub(crate) fn are_nested(a: &VolumeName, b: &VolumeName) -> bool {
+    is_within(&a.0, &b.0) || is_within(&b.0, &a.0)
+}
+
+/// The members that lie in no other member.
+pub(crate) fn roots_of(members: &MovedData) -> MovedData {
+    let is_inner = |name: &VolumeName| members.keys().any(|other| other != name && is_within(&name.0, &other.0));
+    members.iter().filter(|(name, _)| !is_inner(name)).map(|(name, since)| (name.clone(), *since)).collect_map()
+}
+
+impl View {
+    /// The orders to move data.
+    pub(crate) const fn moves(&self) -> &BTreeMap<MoveId, MoveOrder> {
+        &self.moves
+    }
+
+    /// True if this very data has its home on a node.
+    pub(crate) fn is_home_of(&self, node: NodeId, volume: &VolumeName, since: Hlc) -> bool {
+        self.volumes.get(volume).is_some_and(|home| home.node == node && home.since == since)
+    }
+
+    pub(crate) fn stage_of(&self, order: &MoveOrder) -> Stage {
+        let count = |node| order.members.iter().filter(|(name, since)| self.is_home_of(node, name, **since)).count();
+        match (count(order.from), count(order.to)) {
+            _ if order.state == MoveState::Withdrawn => Stage::Void,
+            (at_source, 0) if at_source == order.members.len() => Stage::AtSource,
+            (_, 0) => Stage::Void,
+            (0, _) => Stage::AtTarget,
+            _ => Stage::InTransit,
+        }
+    }
+
+    /// The data on a node that has to move with these volumes.
+    pub(crate) fn data_set<'a>(&self, node: NodeId, seeds: impl Iterator<Item = &'a VolumeName>) -> DataSet {
+        let here = || self.volumes.iter().filter(|(_, home)| home.node == node);
+        let mut links = self.data_links();
+        let mut volumes: BTreeSet<VolumeName> = seeds.cloned().collect();
+        let mut services = BTreeSet::new();
+        loop {
+            let before = volumes.len() + services.len();
+            let is_linked = |(users, data): &mut (Vec<ServiceKey>, Vec<VolumeName>)| {
+                users.iter().any(|user| services.contains(user)) || data.iter().any(|name| volumes.contains(name))
+            };
+            for (users, data) in links.extract_if(.., is_linked).collect::<Vec<_>>() {
+                services.extend(users);
+                volumes.extend(data);
+            }
+            for (name, _) in here() {
+                if volumes.iter().any(|other| are_nested(name, other)) {
+                    volumes.insert(name.clone());
+                }
+            }
+            if volumes.len() + services.len() == before {
+                let members = here().filter(|(name, _)| volumes.contains(*name));
+                return DataSet { members: members.map(|(name, home)| (name.clone(), home.since)).collect(), services };
+            }
+        }
+    }
+
+    /// The host paths that the services of a set mount, each with whether the mount is writable.
+    pub(crate) fn host_mounts<'a>(&'a self, set: &'a DataSet) -> impl Iterator<Item = (&'a String, bool)> {
+        let services = set.services.iter().filter_map(|key| self.services.get(key));
+        services.flat_map(|force| force.service.spec.workload.mounts()).filter_map(|mount| match &mount.source {
+            MountSource::Host(host) => Some((&host.path, !mount.read_only)),
+            MountSource::Volume(_) | MountSource::Memory { .. } => None,
+        })
+    }
+
+    /// Lists services and volumes that must share a node: by their mounts, as peers, or as a group.
+    fn data_links(&self) -> Vec<(Vec<ServiceKey>, Vec<VolumeName>)> {
+        let mut links = Vec::new();
+        for (key, force) in self.services.iter().filter(|(_, force)| !force.service.mode.is_global()) {
+            let mut users = Vec::from([key.clone()]);
+            users.extend(self.single_peers(key));
+            links.push((users, self.ties(key, &force.service.spec)));
+        }
+        links.extend(self.groups().into_values().map(|group| (group.members.into_iter().collect(), Vec::new())));
+        links.retain(|(users, data)| users.len() > 1 || !data.is_empty());
+        links
+    }
+
+    pub(super) fn apply_move(&mut self, state: &State, id: &RecordId) -> Change {
+        let Ok(key) = <[u8; 8]>::try_from(&*id.key) else { return Change::Unreadable };
+        let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
+        let Some(orders) = live.map(Record::read_as).collect::<Option<Vec<MoveOrder>>>() else {
+            return Change::Unreadable;
+        };
+        // A cancellation may be concurrent with the handover, which can add members.
+        let merged = orders.into_iter().reduce(|mut merged, other| {
+            merged.members.extend(other.members);
+            MoveOrder { state: merged.state.max(other.state), ..merged }
+        });
+        let id = MoveId(u64::from_be_bytes(key));
+        match merged {
+            Some(order) => self.moves.insert(id, order),
+            None => self.moves.remove(&id),
+        };
+        Change::Nothing
+    }
+}

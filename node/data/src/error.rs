@@ -1,0 +1,73 @@
+//! Why a copy fails.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Why a copy fails. Containers choose the names of their files, so the messages quote them.
+#[derive(Debug, thiserror::Error)]
+pub enum CopyError {
+    /// A file cannot be read or written.
+    #[error("{path:?}: {source}")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The stream to the other host has failed.
+    #[error("the connection was lost: {0}")]
+    Stream(#[from] io::Error),
+    /// The receiver has failed, with this message.
+    #[error("{0}")]
+    Receiver(String),
+    /// The other side has sent something that makes no sense here.
+    #[error("the other agent sent an unexpected message")]
+    Protocol,
+    /// A copy would lack the files of another file system.
+    #[error("{0:?} is a mount point, which cannot be moved")]
+    MountPoint(PathBuf),
+    /// A copy could not be renamed into this folder.
+    #[error("{0:?} is on another mount or subvolume than the folder above it")]
+    OtherMount(PathBuf),
+    /// The data is not on this host.
+    #[error("{0:?} is on a network or FUSE file system, which cannot be moved")]
+    NotLocal(PathBuf),
+    /// The data has changed during the last pass.
+    #[error("{0:?} changed while its services were stopped; stop the program that writes there")]
+    Changed(PathBuf),
+    /// The last pass would stop the services for too long.
+    #[error("reading the files that change takes {0} s, and the services would be stopped that long")]
+    TooSlow(u64),
+    /// The finished copy differs from the original.
+    #[error("the copy of {0:?} has other names, sizes, owners, modes or times than the original")]
+    Mismatch(PathBuf),
+    /// The copy would take the last tenth of a disk.
+    #[error("the disk of {0:?} would have less than 10 % free")]
+    NoRoom(PathBuf),
+    /// Another transfer writes to this staging folder.
+    #[error("an earlier transfer to {0:?} has not ended yet")]
+    Busy(PathBuf),
+    /// dunlin did not make this staging folder.
+    #[error("{0:?} is in the way; remove it")]
+    ForeignStaging(PathBuf),
+    /// The destination holds other data.
+    #[error("{0:?} holds other data")]
+    Occupied(PathBuf),
+    /// The finished copy is gone.
+    #[error("the copy in {0:?} is gone")]
+    Lost(PathBuf),
+    /// [`Progress::cancel`](crate::Progress::cancel) was called.
+    #[error("the move was cancelled")]
+    Cancelled,
+}
+
+/// Adds the path to a system's error.
+pub(crate) trait AtPath<T> {
+    fn at(self, path: &Path) -> Result<T, CopyError>;
+}
+
+impl<T, E: Into<io::Error>> AtPath<T> for Result<T, E> {
+    fn at(self, path: &Path) -> Result<T, CopyError> {
+        self.map_err(|source| CopyError::File { path: path.to_owned(), source: source.into() })
+    }
+}

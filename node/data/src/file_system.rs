@@ -1,0 +1,38 @@
+//! The kinds of file systems that a copy must tell apart, by the numbers in linux/magic.h.
+
+use std::io;
+use std::path::Path;
+
+use crate::error::CopyError;
+use crate::tree::Entry;
+
+const EXT4: u32 = 0xef53;
+const XFS: u32 = 0x5846_5342;
+const BTRFS: u32 = 0x9123_683e;
+const ZFS: u32 = 0x2fc1_2fc1;
+/// NFS, three kinds of SMB, Ceph, 9P and FUSE.
+const NOT_LOCAL: [u32; 7] = [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997, 0x6573_5546];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FileSystem(u32);
+
+impl FileSystem {
+    pub(crate) fn of(entry: &Entry) -> io::Result<Self> {
+        Ok(Self(rustix::fs::statfs(entry.alias())?.f_type as u32))
+    }
+
+    /// Refuses a file system that other hosts may share, or whose syncs this host cannot vouch for.
+    pub(crate) fn check_local(self, path: &Path) -> Result<(), CopyError> {
+        if NOT_LOCAL.contains(&self.0) { Err(CopyError::NotLocal(path.to_owned())) } else { Ok(()) }
+    }
+
+    /// True if the first write to a clean mapped page changes the file's stamp.
+    pub(crate) const fn has_reliable_stamps(self) -> bool {
+        matches!(self.0, EXT4 | XFS | BTRFS)
+    }
+
+    /// False if it may report a hole where data has just been written, as OpenZFS before 2.2.2 does.
+    pub(crate) const fn has_reliable_holes(self) -> bool {
+        self.0 != ZFS
+    }
+}

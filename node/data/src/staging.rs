@@ -1,0 +1,176 @@
+//! The private folder in which a copy is built, and the rename that puts the copy in its place.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use rustix::fs::{Mode, OFlags};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{AtPath as _, CopyError};
+use crate::file_system::FileSystem;
+use crate::tree::Entry;
+
+/// The name of the copy in its staging folder.
+pub(crate) const DATA: &str = "data";
+/// A copy leaves this share of its disk free.
+const RESERVE_PERCENT: u64 = 10;
+/// The name of the empty folder with which a rename is tried.
+const PROBE: &str = ".dunlin-move-probe";
+
+/// Tells a copy from anything else at its paths. The inode's number would not, because ext4 reuses it at once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CopyId {
+    inode: u64,
+    created: Option<SystemTime>,
+}
+
+impl CopyId {
+    fn of(metadata: &fs::Metadata) -> Self {
+        Self { inode: metadata.ino(), created: metadata.created().ok() }
+    }
+}
+
+/// A staging folder, which no other transfer uses until this value is dropped. Its content outlasts the transfer.
+#[derive(Debug)]
+pub struct Staging {
+    path: PathBuf,
+    /// The open and locked folder.
+    folder: File,
+    entry: Entry,
+    pub(crate) reserve_percent: u64,
+}
+
+impl Staging {
+    /// Opens a staging folder, and creates it and the folders above it if they are missing.
+    ///
+    /// # Errors
+    /// Another transfer uses it, or something else has its path.
+    pub fn open(path: &Path) -> Result<Self, CopyError> {
+        fs::create_dir_all(parent(path)).at(parent(path))?;
+        match DirBuilder::new().mode(0o700).create(path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            created => created.at(path)?,
+        }
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let folder = File::from(rustix::fs::open(path, flags, Mode::empty()).at(path)?);
+        let entry = folder.try_clone().and_then(Entry::new).at(path)?;
+        FileSystem::of(&entry).at(path)?.check_local(parent(path))?;
+        if entry.metadata.mode() & 0o077 != 0 || entry.metadata.uid() != rustix::process::geteuid().as_raw() {
+            return Err(CopyError::ForeignStaging(path.to_owned()));
+        }
+        match folder.try_lock() {
+            Ok(()) => Ok(Self { path: path.to_owned(), folder, entry, reserve_percent: RESERVE_PERCENT }),
+            Err(TryLockError::WouldBlock) => Err(CopyError::Busy(path.to_owned())),
+            Err(TryLockError::Error(error)) => Err(error).at(path),
+        }
+    }
+
+    /// Identifies the copy.
+    ///
+    /// # Errors
+    /// There is no copy yet.
+    pub fn copy_id(&self) -> Result<CopyId, CopyError> {
+        Ok(CopyId::of(&self.entry.open(Path::new(DATA)).at(&self.path)?.metadata))
+    }
+
+    /// Checks that the copy could be renamed to `destination`, once the folders above that exist.
+    ///
+    /// # Errors
+    /// It is a mount point, or on another mount.
+    pub fn check_destination(&self, destination: &Path) -> Result<(), CopyError> {
+        let folder = parent(destination).ancestors().find(|path| path.is_dir()).unwrap_or(destination);
+        let probe = self.path.join(PROBE);
+        let _is_left_over = fs::create_dir(&probe);
+        // Linux compares the mounts before it looks at the name, which is too long to exist.
+        let into_destination = fs::rename(&probe, destination.join("x".repeat(256)));
+        if into_destination.is_err_and(|error| error.kind() == ErrorKind::CrossesDevices) {
+            return Err(CopyError::OtherMount(destination.to_owned()));
+        }
+        match fs::rename(&probe, folder.join(PROBE)) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => Err(CopyError::OtherMount(folder.to_owned())),
+            renamed => renamed.and_then(|()| fs::remove_dir(folder.join(PROBE))).at(folder),
+        }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) const fn entry(&self) -> &Entry {
+        &self.entry
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), CopyError> {
+        rustix::fs::syncfs(&self.folder).at(&self.path)
+    }
+
+    /// Fails unless the disk can take this many more bytes, and keep its reserve.
+    pub(crate) fn check_room(&self, bytes: u64) -> Result<(), CopyError> {
+        let disk = rustix::fs::fstatvfs(&self.folder).at(&self.path)?;
+        let reserve = disk.f_blocks / 100 * self.reserve_percent;
+        let spare = disk.f_bavail.saturating_sub(reserve).saturating_mul(disk.f_frsize);
+        if spare <= bytes { Err(CopyError::NoRoom(parent(&self.path).to_owned())) } else { Ok(()) }
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}
+
+fn find(path: &Path) -> io::Result<Option<fs::Metadata>> {
+    match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// True if there is anything but an empty folder at a path.
+///
+/// # Errors
+/// The path cannot be read.
+pub fn is_occupied(path: &Path) -> Result<bool, CopyError> {
+    match find(path).at(path)? {
+        Some(found) if found.is_dir() => Ok(fs::read_dir(path).at(path)?.next().is_some()),
+        found => Ok(found.is_some()),
+    }
+}
+
+/// Renames a copy from its staging folder to `destination`. Other data there is renamed to `aside`.
+/// Returns true if there was such data. After a crash at any step, the same call completes the work.
+///
+/// # Errors
+/// The copy is gone, or `destination` holds data and there is no `aside`.
+pub fn install(staging: &Path, id: CopyId, destination: &Path, aside: Option<&Path>) -> Result<bool, CopyError> {
+    let has_copy = |path: &Path| Ok::<_, CopyError>(find(path).at(path)?.is_some_and(|found| CopyId::of(&found) == id));
+    let copy = staging.join(DATA);
+    if has_copy(&copy)? {
+        if is_occupied(destination)? {
+            let free = aside.filter(|aside| find(aside).is_ok_and(|found| found.is_none()));
+            fs::rename(destination, free.ok_or_else(|| CopyError::Occupied(destination.to_owned()))?)
+                .at(destination)?;
+        } else if find(destination).at(destination)?.is_some() {
+            fs::remove_dir(destination).at(destination)?;
+        }
+        fs::rename(&copy, destination).at(destination)?;
+    } else if !has_copy(destination)? {
+        return Err(CopyError::Lost(staging.to_owned()));
+    }
+    File::open(parent(destination)).and_then(|folder| folder.sync_all()).at(destination)?;
+    let _is_gone_already = fs::remove_dir(staging);
+    Ok(aside.is_some_and(|aside| find(aside).is_ok_and(|found| found.is_some())))
+}
+
+/// Deletes a staging folder with its copy.
+///
+/// # Errors
+/// A transfer still uses it, or it cannot be deleted.
+pub fn discard(staging: &Path) -> Result<(), CopyError> {
+    if find(staging).at(staging)?.is_none() {
+        return Ok(());
+    }
+    let _lock = Staging::open(staging)?;
+    fs::remove_dir_all(staging).at(staging)
+}
