@@ -67,6 +67,7 @@ impl Step<'_> {
             }
             (true, _, MoveState::Withdrawn) => has_work = false,
             (true, Stage::Void, _) | (true, Stage::AtSource, MoveState::Cancelled) => self.withdraw(),
+            (true, Stage::AtSource, _) if self.is_target_removed() => self.withdraw(),
             (true, Stage::AtSource, MoveState::Wanted) => self.send(),
             _ => has_work = false,
         }

@@ -312,6 +312,21 @@ fn cancelled_move_leaves_the_data_and_has_the_copy_deleted() {
 }
 
 #[test]
+fn removal_of_the_target_ends_the_move() {
+    let (mut world, home) = World::with_database();
+    let to = if home == 1 { 2 } else { 1 };
+    world.delay = Duration::from_secs(5);
+    written(&world.order(to));
+    world.run(2);
+    world.cluster.kill(to);
+    world.run(20);
+    written(&world.ask(Request::RemoveNode { node: id(to), ack: Ack::Default, timeout: Duration::from_secs(5) }));
+    world.run(10);
+    assert_eq!(world.writers(), [home]);
+    assert!(world.node(0).view().moves().is_empty());
+}
+
+#[test]
 fn home_that_an_operator_sets_ends_the_move() {
     let (mut world, home) = World::with_database();
     let [to, third] = [1, 2].map(|step| (home + step) % 3);
