@@ -30,7 +30,7 @@ struct Disk {
     sending: BTreeMap<MoveId, usize>,
 }
 
-/// A cluster whose replicas write in every tick. It panics if one does not have all earlier writes.
+/// A cluster whose service `db` writes in every tick. It panics if a replica does not have all earlier writes.
 struct World {
     cluster: Cluster,
     disks: Vec<Disk>,
@@ -61,7 +61,8 @@ impl World {
     }
 
     fn writers(&self) -> Vec<usize> {
-        (0..3).filter(|n| self.cluster.hosts[*n].running.values().any(|run| !run.data.is_empty())).collect()
+        let db = key("db");
+        (0..3).filter(|n| self.cluster.hosts[*n].running.values().any(|run| run.replica.service == db)).collect()
     }
 
     fn run(&mut self, seconds: u64) {
