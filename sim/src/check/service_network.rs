@@ -9,7 +9,7 @@
 //!
 //! One transient is permitted: containers on *different* hosts have the same address while both hosts claim its subnet.
 //! The first two rules hold even then. Once the cluster has settled, all addresses differ, and each container reaches
-//! every ready replica in its networks.
+//! every ready replica in its networks. A replica whose engine is down counts only if its service has no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -115,11 +115,16 @@ fn shared_address<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> Option<Strin
 pub(super) fn is_whole(world: &World) -> Result<(), Broken> {
     let Some(network) = &world.scenario.service_network else { return Ok(()) };
     let hosts = || world.checked_hosts().filter(|host| host.is_up() && host.network.report.is_some());
-    let mut ready: BTreeMap<&ServiceKey, BTreeSet<Ipv4Addr>> = BTreeMap::new();
-    for (address, process) in hosts().flat_map(containers).filter(|(_, it)| it.is_ready(world.now) && !it.is_stopping())
-    {
-        ready.entry(&process.replica.service).or_default().insert(address);
-    }
+    let list_ready = |is_engine_stopped: bool| {
+        let all = hosts().filter(|host| host.is_engine_stopped == is_engine_stopped).flat_map(containers);
+        let mut ready: BTreeMap<&ServiceKey, BTreeSet<Ipv4Addr>> = BTreeMap::new();
+        for (address, process) in all.filter(|(_, it)| it.is_ready(world.now) && !it.is_stopping()) {
+            ready.entry(&process.replica.service).or_default().insert(address);
+        }
+        ready
+    };
+    let mut ready = list_ready(true);
+    ready.extend(list_ready(false));
     let gap_of = |host: &Host| Some((Subjects::of_hosts([host.no]), gap(world, network, host, &ready)?));
     let shared = shared_address(hosts()).map(|detail| (Subjects::default(), detail));
     let fault = shared.or_else(|| hosts().find_map(gap_of));
