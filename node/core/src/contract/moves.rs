@@ -60,7 +60,7 @@ pub struct MoveReport {
     pub id: MoveId,
     /// The number in the command.
     pub attempt: u64,
-    /// What happened.
+    /// The progress or the result that the shell reports.
     pub outcome: MoveOutcome,
 }
 
