@@ -41,6 +41,21 @@ bugs! {
     BegunForgotten = "begun-forgotten",
     /// A run whose result has dropped out of the history counts as never started.
     CronFloorForgotten = "cron-floor-forgotten",
+    // Data.
+    /// A standby takes the cuts of a home that has returned with an older state, and so loses writes (P12).
+    StaleHomeOverwrites = "stale-home-overwrites",
+    /// A home that has booted starts its services before it has heard from the standby, so they run on old data (P12).
+    StartsBeforeStandbyAnswers = "starts-before-standby-answers",
+    /// A node takes the cuts of a former home (P12).
+    OldHomeFeeds = "old-home-feeds",
+    /// A former standby gives its copy up before the next one has a whole copy (P12).
+    CopyDroppedEarly = "copy-dropped-early",
+    /// A former home takes its old data out of its place without saving it, and so destroys writes (P12).
+    OldDataDroppedUnsaved = "old-data-dropped-unsaved",
+    /// A copy that gets no cuts still counts as current (P12).
+    LagUnnoticed = "lag-unnoticed",
+    /// A move sends its last cut while the services still run, and so loses writes (P12).
+    MoveSkipsStop = "move-skips-stop",
     // Membership.
     /// A suspected node does not refute the suspicion, so packet loss gets healthy nodes declared down.
     RefutationDropped = "refutation-dropped",

@@ -50,7 +50,7 @@ use crate::registries::Keyring;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
 use crate::status::metrics::{self, Measured};
-use crate::storage::moves::Transfers;
+use crate::storage::copies::Transfers;
 use crate::upgrade::Upgrader;
 use crate::watchdog::Pulse;
 
@@ -127,11 +127,13 @@ pub(crate) struct Parts {
     pub(crate) pulse: Arc<Pulse>,
     pub(crate) at_hand: CurrentRecord,
     pub(crate) own_handle: AgentHandle,
+    pub(crate) transfers: Transfers,
 }
 
 impl Agent {
     pub(crate) fn new(parts: Parts, upgrader: Arc<Upgrader>, node: Node, first: Outputs) -> Self {
-        let Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand, own_handle } = parts;
+        let Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand, own_handle, transfers } =
+            parts;
         if network.header().is_some() {
             names.expect_network();
         }
@@ -152,7 +154,7 @@ impl Agent {
             changes: Hub::new(),
             replicas_version: watch::Sender::new(0),
             samples: Samples::default(),
-            transfers: Transfers::new(),
+            transfers,
             own_handle,
             pulse,
             at_hand,
@@ -434,6 +436,7 @@ impl Agent {
             Output::Reply(id, reply) => self.on_reply(id, reply),
             Output::Driver(command) => self.drivers.command(command),
             Output::Move(command) => self.carry_out_move(*command),
+            Output::Copy(command) => self.carry_out_copy(*command),
             Output::Names(change) => self.names.change(*change),
             Output::NetworkChanged => self.network.mark_stale(),
             Output::Event(event) => self.log(&event),

@@ -42,6 +42,7 @@ use crate::run::call::LoopHandle;
 use crate::run::read;
 use crate::run::{Agent, End, Parts, Sources, StopSignals, offending_record};
 use crate::settings::Settings;
+use crate::storage::copies::Transfers;
 use crate::upgrade::Upgrader;
 use crate::upgrade::trial::{self, Trial, TrialEnd};
 use crate::watchdog::{self, Pulse};
@@ -208,6 +209,7 @@ async fn agent(
     let releases =
         tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.images), Arc::clone(&agent.drivers)));
     let sockets = tokio::spawn(crate::docker::serve(&agent, handle.clone(), settings));
+    let mirrors = tokio::spawn(agent.copier().maintain());
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
     let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
@@ -220,7 +222,7 @@ async fn agent(
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }
-    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets] {
+    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, mirrors] {
         task.abort();
     }
     api.stop();
@@ -302,8 +304,22 @@ async fn begin(
     let pulse = Arc::clone(pulse);
     let at_hand = guard.at_hand;
     let upgrader = Upgrader::new(settings, me, net.clone(), handle.clone());
+    let transfers = Transfers::new(&settings.data_dir);
     let agent = Agent::new(
-        Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand, own_handle: agent_handle },
+        Parts {
+            me,
+            certs,
+            net,
+            disk,
+            drivers,
+            images,
+            names,
+            network,
+            pulse,
+            at_hand,
+            own_handle: agent_handle,
+            transfers,
+        },
         upgrader,
         node,
         first,

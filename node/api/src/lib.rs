@@ -26,6 +26,7 @@
 mod addresses;
 mod client;
 mod content;
+mod copies;
 mod error;
 mod events;
 mod health;
@@ -50,6 +51,7 @@ mod write;
 pub use addresses::*;
 pub use client::{Client, Closer, RequestBody, ResponseBody, SOCKET_NAME, Socket, Transport};
 pub use content::NoBody;
+pub use copies::*;
 pub use dunlin_core::lenient::read_lenient;
 pub use error::*;
 pub use events::*;

@@ -7,7 +7,7 @@ use dunlin_core::contract::Rejection;
 use crate::content::Content;
 use crate::params::{Param, Params};
 use crate::{
-    addresses, events, health, images, network, nodes, registries, replicas, services, trust, upgrade, volumes,
+    addresses, copies, events, health, images, network, nodes, registries, replicas, services, trust, upgrade, volumes,
 };
 
 /// The placeholder for the last segment of a path. The parameter `id` has its value.
@@ -164,6 +164,7 @@ pub(crate) fn declarations() -> impl Iterator<Item = &'static Declared> {
         trust::ROUTES,
         upgrade::ROUTES,
         volumes::ROUTES,
+        copies::ROUTES,
     ];
     subjects.into_iter().flatten()
 }

@@ -58,7 +58,7 @@ pub(crate) use top::Top;
 pub(crate) use trust::{Ca, Token};
 pub(crate) use ui::Ui;
 pub(crate) use upgrade::Upgrade;
-pub(crate) use volume::{Volume, VolumeMove};
+pub(crate) use volume::{Level, Volume, VolumeHistory, VolumeMove, VolumePromote, VolumeProtect, VolumeRestore};
 
 /// Run containers and processes on a cluster of hosts without a master
 ///

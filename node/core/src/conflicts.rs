@@ -105,9 +105,9 @@ impl Subject {
             // The later login wins, and no listing shows a sealed password.
             DesiredKind::RegistryLogin => None,
             // The later write wins.
-            DesiredKind::FloatingAddress => None,
+            DesiredKind::FloatingAddress | DesiredKind::Protection | DesiredKind::OldData => None,
             // The view merges them.
-            DesiredKind::DataMove => None,
+            DesiredKind::DataMove | DesiredKind::DataGroup => None,
             // These are equivalent whichever node writes or removes them.
             DesiredKind::Revision | DesiredKind::Failure | DesiredKind::Finish | DesiredKind::Origin => None,
             // The newest list wins, and must not be replaced by an older one.

@@ -32,6 +32,7 @@ impl Counts {
                 | Output::Reply(..)
                 | Output::Names(_)
                 | Output::Move(_)
+                | Output::Copy(_)
                 | Output::NetworkChanged
                 | Output::Event(_) => {}
             }

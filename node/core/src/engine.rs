@@ -6,6 +6,7 @@
 
 mod changes;
 mod claims;
+mod copies;
 mod due;
 mod moves;
 mod notices;
@@ -48,6 +49,7 @@ use crate::requests::merge::Merges;
 use crate::rollout::RolloutEditor;
 use crate::rollout::wave::{Waves, own_waves};
 use crate::snapshot::{Snapshot, snapshot};
+use crate::storage::groups::Protector;
 use crate::storage::homes::VolumeHomes;
 use crate::storage::moves::Mover;
 use crate::view::View;
@@ -89,6 +91,7 @@ pub struct Node {
     pub(crate) rebalancer: Rebalancer,
     pub(crate) homes: VolumeHomes,
     pub(crate) mover: Mover,
+    pub(crate) protector: Protector,
     pub(crate) jobs: Jobs,
     pub(crate) crons: Crons,
     pub(crate) tokens: Tokens,
@@ -170,6 +173,7 @@ impl Node {
         let majority = LeaseState::new(gossip.state(), me, now);
         let merges = Merges::load(gossip.state(), me);
         let health = HostHealth::new(&gossip, me);
+        let protector = Protector::new(&view, now);
         Self {
             config,
             me,
@@ -195,6 +199,7 @@ impl Node {
             rebalancer,
             homes: VolumeHomes::default(),
             mover: Mover::default(),
+            protector,
             jobs: Jobs::new(now),
             crons: Crons::default(),
             tokens: Tokens::new(now),
@@ -278,6 +283,7 @@ impl Node {
             Input::Paths(report) => self.on_paths(*report),
             Input::Floating(report) => self.on_floating(*report),
             Input::Move(report) => self.on_move_report(*report, now),
+            Input::Copy(report) => self.protector.on_report(*report, now),
         }
         busy |= self.process_gossip(now, wall, out) || self.gossip.flaps() > self.flaps;
         busy |= self.wake.is_some_and(|at| at <= now);

@@ -81,7 +81,7 @@ impl Touched {
                 self.stacks.extend(core::str::from_utf8(&id.key).ok().and_then(|key| StackName::new(key).ok()));
             }
             Some(Token | Staged | Rollout | Revision | Volume | DataMove | Origin | RegistryLogin) => {}
-            Some(NetworkPools | VirtualAddress | RestingSubnet) | None => {}
+            Some(NetworkPools | VirtualAddress | RestingSubnet | DataGroup | Protection | OldData) | None => {}
         }
         self.registers = true;
     }
@@ -179,6 +179,10 @@ impl Journal {
             | Change::Refusal(_)
             | Change::Token(_)
             | Change::Orders(_)
+            | Change::Move
+            | Change::Group { .. }
+            | Change::Protection
+            | Change::OldData
             | Change::Volume { .. }
             | Change::VirtualAddress { .. }
             | Change::Unreadable

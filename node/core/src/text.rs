@@ -56,6 +56,10 @@ pub fn register_text(id: &RecordId) -> String {
         Some(RegistryLogin) => format!("login at {key}"),
         Some(FloatingAddress) => format!("floating address {key}"),
         Some(DataMove) => format!("move {}", hex(&id.key)),
+        Some(DataGroup) => format!("group of data {}", hex(&id.key)),
+        Some(OldData) => format!("old data {}", hex(&id.key)),
+        Some(Protection) if key.is_empty() => "the cluster's protection".to_string(),
+        Some(Protection) => format!("protection of {key}"),
         Some(NodeOrders) => format!("orders of node {}", hex(&id.key)),
         Some(Volume) => format!("home of volume {key}"),
         Some(Origin | NetworkPools | VirtualAddress | RestingSubnet) | None => format!("{id:?}"),
@@ -93,7 +97,8 @@ pub fn bytes(amount: u64) -> String {
 const MAX_NAMED: usize = 5;
 
 /// Joins the first few names, and appends how many more there are.
-pub(crate) fn listed(mut names: Vec<String>) -> String {
+#[must_use]
+pub fn listed(mut names: Vec<String>) -> String {
     let more = names.len().saturating_sub(MAX_NAMED);
     names.truncate(MAX_NAMED);
     let more = if more > 0 { alloc::format!(" and {more} more") } else { String::new() };

@@ -8,27 +8,30 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::wire::codec;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use crate::root::MARK;
 use crate::tree::Entry;
 
 /// Linux's limit for the value of an extended attribute, and for the list of names.
 const MAX_EXTENDED: usize = 65_536;
 /// The beginnings of names that belong to the host or its file system. XFS lists each ACL again under the last.
-const NOT_CARRIED: [&[u8]; 3] = [b"security.selinux", b"btrfs.", b"trusted.SGI_ACL_"];
+const NOT_CARRIED: [&[u8]; 4] = [MARK.as_bytes(), b"security.selinux", b"btrfs.", b"trusted.SGI_ACL_"];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Attributes {
-    user: u32,
-    group: u32,
-    mode: u32,
+    pub(crate) user: u32,
+    pub(crate) group: u32,
+    pub(crate) mode: u32,
     /// Seconds and nanoseconds.
-    accessed: (i64, i64),
-    modified: (i64, i64),
-    extended: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(crate) accessed: (i64, i64),
+    pub(crate) modified: (i64, i64),
+    pub(crate) extended: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Attributes {
@@ -53,6 +56,17 @@ impl Attributes {
             modified: (metadata.mtime(), metadata.mtime_nsec()),
             extended,
         })
+    }
+
+    /// A digest of the attributes and of the entry's size. It omits the time of access, which each read may change.
+    pub(crate) fn digest(&self, entry: &Entry) -> u64 {
+        let size = if entry.metadata.is_file() { entry.metadata.len() } else { 0 };
+        hash64(&codec::encode(&(size, self.user, self.group, self.mode, self.modified, &self.extended)))
+    }
+
+    /// The digest without fractions of seconds, which not all file systems keep.
+    pub(crate) fn coarse_digest(self, entry: &Entry) -> u64 {
+        Self { modified: (self.modified.0, 0), ..self }.digest(entry)
     }
 
     /// Gives an entry exactly these attributes. The order matters: a new owner clears capabilities and the setuid bit.

@@ -2,23 +2,49 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 
 use crate::file_system::FileSystem;
 use crate::tree::Entry;
 
-/// The size of a block. A changed byte costs that much on the wire.
-pub(crate) const BLOCK: u64 = 64 * 1024;
+/// The smallest size of a block. A changed byte costs a block on the wire.
+pub(crate) const MIN_BLOCK: u64 = 16 * 1024;
+/// The largest size of a block.
+pub(crate) const MAX_BLOCK: u64 = 1024 * 1024;
+/// Large data gets larger blocks, so that it has about this many at most. Each takes 16 bytes of the sender's memory.
+const MAX_BLOCKS: u64 = 2 << 20;
+/// The bytes that are read at once.
+const READ_AHEAD: u64 = 256 * 1024;
+const ZEROS: [u8; 64] = [0; 64];
 
-/// The first half of a block's BLAKE3 hash.
-pub(crate) type Hash = [u8; 16];
+/// The size of the blocks for data of this size.
+pub(crate) fn choose_block_size(bytes: u64) -> u64 {
+    (bytes / MAX_BLOCKS).next_power_of_two().clamp(MIN_BLOCK, MAX_BLOCK)
+}
 
-pub(crate) fn hash(bytes: &[u8]) -> Hash {
-    let whole = blake3::hash(bytes);
-    std::array::from_fn(|index| whole.as_bytes()[index])
+/// The position and the hash of a block that is no hole.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Block {
+    pub(crate) index: u32,
+    /// The start of its BLAKE3 hash. Zeros at its end do not count, so the hash stays valid when the file grows.
+    pub(crate) hash: [u8; 12],
+}
+
+impl Block {
+    /// A hash that no content has.
+    pub(crate) const UNKNOWN: [u8; 12] = [0; 12];
+}
+
+fn trim_zeros(mut bytes: &[u8]) -> &[u8] {
+    while let Some(rest) = bytes.strip_suffix(&ZEROS) {
+        bytes = rest;
+    }
+    &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)]
 }
 
 /// The bytes of an entry that take room on a disk.
@@ -31,43 +57,85 @@ pub(crate) fn count_bytes(entry: &Entry) -> u64 {
 pub(crate) struct Blocks {
     file: File,
     size: u64,
+    block_size: u64,
     is_sparse: bool,
-    offset: u64,
+    /// The bytes that are still to be returned.
+    wanted: Range<u64>,
+    /// The bytes in `buffer`.
+    buffered: Range<u64>,
     buffer: Vec<u8>,
 }
 
 impl Blocks {
-    pub(crate) fn open(entry: &Entry) -> io::Result<Self> {
+    pub(crate) fn open(entry: &Entry, block_size: u64) -> io::Result<Self> {
         let size = entry.metadata.len();
+        if size / block_size >= u32::MAX.into() {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
         let is_sparse = count_bytes(entry) < size && FileSystem::of(entry)?.has_reliable_holes();
-        let file = File::open(entry.alias())?;
+        let file = entry.open_for_reading()?;
         // This waits for the inode's lock. A write that is still in progress has set the file's stamp long ago.
         let _position = rustix::fs::seek(&file, SeekFrom::Data(0));
-        Ok(Self { file, size, is_sparse, offset: 0, buffer: Vec::new() })
+        Ok(Self { file, size, block_size, is_sparse, wanted: 0..size, buffered: 0..0, buffer: Vec::new() })
+    }
+
+    /// Continues with the blocks that have these indexes.
+    pub(crate) fn select(&mut self, indexes: &Range<u32>) {
+        let offset = |index: u32| (u64::from(index) * self.block_size).min(self.size);
+        self.wanted = offset(indexes.start)..offset(indexes.end);
     }
 
     /// Returns the next block that is not a hole, with its offset.
     pub(crate) fn next(&mut self) -> io::Result<Option<(u64, &[u8])>> {
-        while self.offset < self.size {
-            if self.is_sparse {
-                match rustix::fs::seek(&self.file, SeekFrom::Data(self.offset)) {
-                    Ok(data) if data < self.size => self.offset = data - data % BLOCK,
-                    Ok(_) | Err(Errno::NXIO) => break,
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            let offset = self.offset;
-            self.offset += BLOCK;
-            self.buffer.resize(BLOCK.min(self.size - offset) as usize, 0);
-            match self.file.read_exact_at(&mut self.buffer, offset) {
-                // The file has shrunk, so its stamp has changed, and the next pass reads it again.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
-                other => other?,
-            }
-            if self.buffer.iter().any(|byte| *byte != 0) {
-                return Ok(Some((offset, &self.buffer)));
+        while !self.wanted.is_empty() && (self.buffered.contains(&self.wanted.start) || self.fill()?) {
+            let offset = self.wanted.start;
+            self.wanted.start += self.block_size;
+            let start = (offset - self.buffered.start) as usize;
+            let end = (self.wanted.start.min(self.buffered.end) - self.buffered.start) as usize;
+            if !trim_zeros(&self.buffer[start..end]).is_empty() {
+                return Ok(Some((offset, &self.buffer[start..end])));
             }
         }
         Ok(None)
+    }
+
+    /// Returns the next block that is not a hole, with its hash.
+    pub(crate) fn next_hashed(&mut self) -> io::Result<Option<(Block, &[u8])>> {
+        let block_size = self.block_size;
+        Ok(self.next()?.map(|(offset, bytes)| {
+            let hash = blake3::hash(trim_zeros(bytes));
+            (Block { index: (offset / block_size) as u32, hash: std::array::from_fn(|at| hash.as_bytes()[at]) }, bytes)
+        }))
+    }
+
+    /// The hashes of the blocks that have these indexes.
+    pub(crate) fn hash(&mut self, indexes: &Range<u32>) -> io::Result<Vec<Block>> {
+        self.select(indexes);
+        std::iter::from_fn(|| self.next_hashed().map(|next| next.map(|(block, _)| block)).transpose()).collect()
+    }
+
+    /// Reads the next wanted bytes that are no hole. Returns false if there are none.
+    fn fill(&mut self) -> io::Result<bool> {
+        if self.is_sparse {
+            match rustix::fs::seek(&self.file, SeekFrom::Data(self.wanted.start)) {
+                Ok(data) if data < self.wanted.end => self.wanted.start = data - data % self.block_size,
+                Ok(_) | Err(Errno::NXIO) => return Ok(false),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let start = self.wanted.start;
+        let length = READ_AHEAD.max(self.block_size).min(self.wanted.end - start);
+        self.buffer.resize(length as usize, 0);
+        self.buffered = start..start + length;
+        let mut filled = 0;
+        while filled < self.buffer.len() {
+            match self.file.read_at(&mut self.buffer[filled..], start + filled as u64)? {
+                // The file has shrunk, so it has another stamp, and is read again.
+                0 => break,
+                count => filled += count,
+            }
+        }
+        self.buffer[filled..].fill(0);
+        Ok(filled > 0)
     }
 }

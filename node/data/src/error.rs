@@ -17,20 +17,23 @@ pub enum CopyError {
     /// The stream to the other host has failed.
     #[error("the connection was lost: {0}")]
     Stream(#[from] io::Error),
-    /// The receiver has failed, with this message.
+    /// The other side has failed, with this message.
     #[error("{0}")]
-    Receiver(String),
+    Peer(String),
+    /// The receiver's disk has no room, with this message.
+    #[error("{0}")]
+    PeerFull(String),
     /// The other side has sent something that makes no sense here.
     #[error("the other agent sent an unexpected message")]
     Protocol,
     /// A copy would lack the files of another file system.
-    #[error("{0:?} is a mount point, which cannot be moved")]
+    #[error("{0:?} is a mount point, which cannot be copied")]
     MountPoint(PathBuf),
     /// A copy could not be renamed into this folder.
     #[error("{0:?} is on another mount or subvolume than the folder above it")]
     OtherMount(PathBuf),
     /// The data is not on this host.
-    #[error("{0:?} is on a network or FUSE file system, which cannot be moved")]
+    #[error("{0:?} is on a network or FUSE file system, which cannot be copied")]
     NotLocal(PathBuf),
     /// The data has changed during the last pass.
     #[error("{0:?} changed while its services were stopped; stop the program that writes there")]
@@ -41,12 +44,39 @@ pub enum CopyError {
     /// The finished copy differs from the original.
     #[error("the copy of {0:?} has other names, sizes, owners, modes or times than the original")]
     Mismatch(PathBuf),
+    /// A check has found that the copy is not what was sent.
+    #[error("the copy of {0:?} was damaged on the standby")]
+    Damaged(PathBuf),
+    /// A check has found a change of the original that no event or stamp revealed.
+    #[error("{0:?} had changed unnoticed")]
+    MissedWrite(PathBuf),
+    /// Another folder has taken the place of a root.
+    #[error("{0:?} was replaced")]
+    Replaced(PathBuf),
+    /// The changes that wait for a cut take too much room on the receiver.
+    #[error("the data changes faster than it can be copied")]
+    TooBusy,
+    /// A root has more bytes than the limit for automatic protection.
+    #[error("it is larger than {} GB", .0 / 1_000_000_000)]
+    TooLarge(u64),
+    /// A root cannot get the mark that tells it from an older state of itself.
+    #[error("{0:?} needs a file system with extended attributes, and an agent that is root")]
+    CannotMark(PathBuf),
+    /// The writers cannot be found or frozen.
+    #[error("cannot pause its containers: {0}")]
+    Writers(io::Error),
+    /// The history cannot be read or written.
+    #[error(transparent)]
+    History(#[from] crate::history::HistoryError),
     /// The copy would take the last tenth of a disk.
     #[error("the disk of {0:?} would have less than 10 % free")]
     NoRoom(PathBuf),
-    /// Another transfer writes to this staging folder.
-    #[error("an earlier transfer to {0:?} has not ended yet")]
-    Busy(PathBuf),
+    /// Another transfer writes to this copy.
+    #[error("an earlier transfer has not ended yet")]
+    Busy,
+    /// There is no whole cut yet.
+    #[error("the first copy is not complete")]
+    Incomplete,
     /// dunlin did not make this staging folder.
     #[error("{0:?} is in the way; remove it")]
     ForeignStaging(PathBuf),
@@ -57,7 +87,7 @@ pub enum CopyError {
     #[error("the copy in {0:?} is gone")]
     Lost(PathBuf),
     /// [`Progress::cancel`](crate::Progress::cancel) was called.
-    #[error("the move was cancelled")]
+    #[error("the copy was cancelled")]
     Cancelled,
 }
 

@@ -1,24 +1,38 @@
 //! Copies folders and files to another host, exactly, while an application writes to them.
 //!
-//! A [`Sender`] makes passes over its roots, and each pass sends what differs from the copy. [`receive`] applies them
-//! to a [`Staging`] folder for each root. The last pass needs the writers to be stopped, and ends with a comparison of
-//! both sides. [`install`] then renames a copy to its place.
+//! A [`Sender`] makes *cuts* of its roots: states that they really had, as after a power cut. A [`Mirror`] on the other
+//! host holds the last whole cut as plain files, and earlier ones as points of history. [`install`] renames such a copy
+//! to its place. `docs/src/design/cuts.md` explains how a cut is made.
 //!
-//! Every call blocks. This package opens no sockets, and does not decide when data moves.
+//! Every call blocks. This package opens no sockets, and does not decide what is copied where.
 
 mod attributes;
 mod blocks;
+mod control_group;
 mod error;
 mod file_system;
-mod receive;
+mod history;
+mod mirror;
+mod root;
 mod send;
 mod staging;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod wire;
+mod write_events;
 
+pub use control_group::ControlGroup;
 pub use error::CopyError;
-pub use receive::receive;
-pub use send::{Progress, Sender};
-pub use staging::{CopyId, Staging, discard, install, is_occupied};
+pub use history::{HistoryError, Point, PointKind};
+pub use mirror::{Cut, Member, Mirror, Mirrored};
+pub use root::{Examined, examine};
+pub use send::{CutOutcome, FREEZE_LIMIT, Original, Progress, Sender, Writers};
+pub use staging::{CopyId, check_destination, install, is_occupied};
+pub use wire::Channel;
+
+/// The time by this host's clock.
+fn now() -> dunlin_gossip::time::Wall {
+    let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    dunlin_gossip::time::Wall(dunlin_gossip::time::millis(since_1970))
+}

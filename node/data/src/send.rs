@@ -1,28 +1,91 @@
-//! The side that has the original.
+//! The side that has the original, and makes the cuts.
 //!
-//! The sender keeps the hash of each block of the copy, so a pass needs no answers. A pass skips a file only if the
-//! file's stamp proves that it has not changed since it was read.
+//! A cut is made in *rounds*. Each round collects hints, and sends the blocks that differ from the copy. The first ones
+//! run beside the application and send the bulk. The last one runs while all writers are frozen, and only fills a
+//! spool in memory, so that it never waits for the network.
 
-use std::collections::btree_map::Entry as Slot;
+mod check;
+mod content;
+mod index;
+mod open_files;
+mod source;
+mod watcher;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::unix::fs::MetadataExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use crate::attributes::Attributes;
-use crate::blocks::{self, Blocks, Hash, count_bytes};
+use check::{Check, Pass};
+use index::{Content, Copied, Inode, inode_of};
+use open_files::Access;
+use source::Source;
+use watcher::{Events, Hint, Watcher};
+
+use crate::blocks::choose_block_size;
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
-use crate::tree::{Entry, Stamp, Summary, walk};
-use crate::wire::{Channel, Command, Kind, Reply, Shape};
+use crate::root::{measure, read_mark, write_mark};
+use crate::tree::{Entry, Summary, changed_at};
+use crate::wire::{Channel, Command, Commit, Reply};
 
-/// A stamp proves nothing if it is younger than this. Two writes can get the same time, and a direct write gets its
-/// time before it reaches the disk.
-const SETTLING: Duration = Duration::from_secs(60);
+/// The longest freeze.
+pub const FREEZE_LIMIT: Duration = Duration::from_millis(500);
+/// The most bytes that a freeze may spool.
+const MAX_SPOOL: usize = 64 << 20;
+/// After a round this short, another would not shorten the freeze.
+const SHORT_ROUND: Duration = Duration::from_millis(5);
+/// A stamp proves nothing if it is younger than this, because two writes can get the same time.
+const SETTLING: Duration = Duration::from_secs(2);
+/// A direct write gets its time before it reaches the disk, which may take this many times [`SETTLING`].
+const DIRECT_SETTLING: u32 = 30;
+/// Files of this size are followed by write events while they are busy.
+const LARGE: u64 = 4 << 20;
+/// The changes that wait for a cut may have this many bytes more than twice the data.
+const MAX_BACKLOG: u64 = 2 << 30;
+
+/// The processes that write to the data.
+pub trait Writers: Send {
+    /// Their ids.
+    ///
+    /// # Errors
+    /// They cannot be found.
+    fn list(&mut self) -> io::Result<Vec<u32>>;
+
+    /// Returns once all of them are frozen, with the time at which the freeze began. None if that takes too long.
+    /// [`Self::thaw`] follows either way.
+    ///
+    /// # Errors
+    /// They cannot be frozen.
+    fn freeze(&mut self) -> io::Result<Option<Instant>>;
+
+    /// Lets them run again. Returns true if none has run or started since [`Self::freeze`].
+    fn thaw(&mut self) -> bool;
+}
+
+/// A folder or file to copy.
+#[derive(Clone, Debug)]
+pub struct Original {
+    /// Its path.
+    pub path: PathBuf,
+    /// True if it gets the number of each cut as its mark.
+    pub is_marked: bool,
+}
+
+/// The result of an attempt to make a cut.
+#[derive(Debug)]
+pub struct CutOutcome {
+    /// The moment whose state the receiver now has on its disk. None if the freeze was too short for the changes.
+    pub moment: Option<Instant>,
+    /// True if nothing had changed.
+    pub is_empty: bool,
+    /// The time for which the writers were frozen.
+    pub frozen_for: Duration,
+    /// Why the receiver could not save its last point of history.
+    pub history_error: Option<String>,
+}
 
 /// The progress of a [`Sender`], which other threads may read.
 #[derive(Debug, Default)]
@@ -33,7 +96,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// The bytes that the first pass has covered, and the bytes of the original at its start.
+    /// The bytes that the first round has covered, and the bytes of the original at its start.
     pub fn bytes(&self) -> (u64, u64) {
         let total = self.total.load(Ordering::Relaxed);
         (self.copied.load(Ordering::Relaxed).min(total), total)
@@ -50,300 +113,406 @@ impl Progress {
     }
 }
 
-/// An entry of the copy.
-#[derive(Debug)]
-struct Copied {
-    shape: Shape,
-    /// The stamp of the original when it was read, if any later write would change it.
-    stamp: Option<Stamp>,
-    /// The blocks that are no holes, by offset.
-    blocks: Vec<(u64, Hash)>,
-    /// True if the current pass has found its original.
-    is_seen: bool,
+/// The state that all roots share during one round.
+struct Round<'a> {
+    channel: &'a mut Channel,
+    watcher: &'a mut Option<Watcher>,
+    progress: &'a Progress,
+    /// The bytes of changes that were sent since the last cut.
+    backlog: &'a mut u64,
+    block_size: u64,
+    follows_from: Option<u64>,
+    settling: Duration,
+    /// The end of the freeze, if the writers are frozen.
+    deadline: Option<Instant>,
+    /// True if the freeze had better fail than read a large file whole.
+    may_postpone: bool,
+    open_files: BTreeMap<Inode, Access>,
+    /// The time before `open_files` was read. A mapping that it lacks has changed its file's stamp since.
+    began: SystemTime,
+    selected: Option<usize>,
 }
 
-impl Copied {
-    const fn new(shape: Shape) -> Self {
-        Self { shape, stamp: None, blocks: Vec::new(), is_seen: false }
+impl Round<'_> {
+    fn send(&mut self, root: usize, command: &Command, payload: &[u8]) -> Result<(), CopyError> {
+        if self.selected.replace(root) != Some(root) {
+            self.channel.queue(&Command::Select(root as u32), &[]);
+        }
+        *self.backlog += payload.len() as u64 + 1;
+        if self.deadline.is_none() {
+            return self.channel.send(command, payload);
+        }
+        self.channel.queue(command, payload);
+        Ok(())
+    }
+
+    /// True if the freeze has to end.
+    fn is_spent(&self) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= Instant::now() || self.channel.spool.len() > MAX_SPOOL)
+    }
+
+    fn is_mapped(&self, file: &Entry) -> bool {
+        self.open_files.get(&inode_of(file.identity())) == Some(&Access::Mapped)
+    }
+
+    /// True if any write after this round will change a file's stamp.
+    fn is_settled(&self, file: &Entry) -> bool {
+        match self.open_files.get(&inode_of(file.identity())) {
+            Some(Access::Mapped) => false,
+            Some(Access::Direct) => changed_at(file) + self.settling * DIRECT_SETTLING < self.began,
+            Some(Access::Buffered) | None => changed_at(file) + self.settling < self.began,
+        }
+    }
+
+    /// Watches a folder. If that fails, each later round walks all roots.
+    fn watch(&mut self, root: usize, path: &Path, folder: &Entry) {
+        self.watcher.take_if(|watcher| watcher.add(root, path, folder).is_err());
+    }
+
+    fn forget(&mut self, root: usize, path: &Path) {
+        if let Some(watcher) = self.watcher {
+            watcher.forget(root, path);
+        }
+    }
+
+    /// Sends all that has changed before the round. Returns false if its budget was spent first.
+    fn run(&mut self, sources: &mut [Source]) -> Result<bool, CopyError> {
+        let roots: Vec<Entry> = sources.iter().map(Source::open).collect::<Result<_, _>>()?;
+        let mut events = self.watcher.as_mut().and_then(|watcher| watcher.drain(&roots).ok());
+        if let Some(events) = &mut events {
+            for inode in self.open_files.keys() {
+                events.files.entry(*inode).or_insert(Hint::Touched);
+            }
+        }
+        for source in sources.iter_mut() {
+            source.followed.retain(|_, followed| !followed.is_idle());
+            let regular = source.followed.keys().cloned().chain(source.id.is_none().then(PathBuf::new));
+            for path in regular.collect::<Vec<_>>() {
+                source.add_hint(path, Hint::Touched);
+            }
+        }
+        loop {
+            distribute(events, sources);
+            for (source, root) in sources.iter_mut().zip(&roots) {
+                while !self.is_spent() && !source.hints.is_empty() {
+                    source.follow_hints(self, root)?;
+                    let linked = std::mem::take(&mut source.newly_linked);
+                    for (path, _) in source.index.find(&linked) {
+                        source.add_hint(path, Hint::Touched);
+                    }
+                }
+            }
+            if sources.iter().any(|source| !source.hints.is_empty()) {
+                return Ok(false);
+            }
+            // A writer that is not frozen, such as an editor on the host, may have changed what this round has read.
+            match self.watcher.as_mut().filter(|watcher| self.deadline.is_some() && watcher.has_events()) {
+                Some(watcher) => events = watcher.drain(&roots).ok(),
+                None => return Ok(true),
+            }
+        }
     }
 }
 
-/// A folder or file, and the state of its copy.
-#[derive(Debug)]
-struct Root {
-    path: PathBuf,
-    copy: BTreeMap<PathBuf, Copied>,
+/// Turns events into hints. Without events, or after a gap in them, all roots are walked.
+fn distribute(events: Option<Events>, sources: &mut [Source]) {
+    let Events { named, files, has_overflowed } =
+        events.unwrap_or(Events { has_overflowed: true, ..Events::default() });
+    for (root, path, hint) in named {
+        sources[root].add_hint(path, hint);
+    }
+    let inodes: BTreeSet<Inode> = files.keys().copied().collect();
+    for source in sources {
+        if has_overflowed {
+            source.add_hint(PathBuf::new(), Hint::Replaced);
+        }
+        for (path, inode) in source.index.find(&inodes) {
+            source.add_hint(path, files[&inode]);
+        }
+    }
 }
 
-/// Sends folders and files to [`receive`](crate::receive). It must not be used after an error.
-#[derive(Debug)]
-pub struct Sender<R, W: Write> {
-    channel: Channel<R, W>,
-    roots: Vec<Root>,
+/// Sends cuts of folders and files to a [`Mirror`](crate::Mirror). It must not be used after an error.
+pub struct Sender {
+    channel: Channel,
+    writers: Box<dyn Writers>,
     progress: Arc<Progress>,
+    sources: Vec<Source>,
+    watcher: Option<Watcher>,
+    block_size: u64,
+    /// The number of the last cut.
+    number: u64,
+    /// The size of the data, and its blocks when that was measured.
+    measured: (u64, Option<u64>),
+    backlog: u64,
+    /// True if the receiver's last cut is of this stream, and nothing has been sent since.
+    is_committed: bool,
+    /// True if the last freeze was too short.
+    has_failed: bool,
+    replied_at: Instant,
+    /// The checks of the entries that were written, and of all entries.
+    passes: [Pass; 2],
+    check: Check,
+    pub(crate) follows_from: Option<u64>,
     pub(crate) settling: Duration,
 }
 
-impl<R: Read, W: Write> Sender<R, W> {
-    /// Measures the roots, and learns what the receiver has from earlier transfers.
+impl std::fmt::Debug for Sender {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sender").field("number", &self.number).finish_non_exhaustive()
+    }
+}
+
+impl Sender {
+    /// Measures the originals, and learns what the receiver has from earlier streams.
     ///
     /// # Errors
-    /// A root cannot be copied, or the receiver fails.
-    pub fn start(paths: &[PathBuf], input: R, output: W, progress: Arc<Progress>) -> Result<Self, CopyError> {
-        let mut sender = Self { channel: Channel::new(input, output), roots: Vec::new(), progress, settling: SETTLING };
-        for (index, path) in (0..).zip(paths) {
-            let copy = sender.explain(|sender| sender.list_copy(index, path))?;
-            sender.roots.push(Root { path: path.clone(), copy });
-        }
+    /// An original cannot be copied, or the receiver fails.
+    pub fn start(
+        originals: &[Original],
+        channel: Channel,
+        writers: Box<dyn Writers>,
+        progress: Arc<Progress>,
+    ) -> Result<Self, CopyError> {
+        let mut sender = Self {
+            channel,
+            writers,
+            progress,
+            sources: Vec::new(),
+            watcher: Watcher::new().ok(),
+            block_size: 0,
+            number: 0,
+            measured: (0, None),
+            backlog: 0,
+            is_committed: false,
+            has_failed: false,
+            replied_at: Instant::now(),
+            passes: [Pass::later(false), Pass::later(true)],
+            // The first cut compares everything.
+            check: Check::Ended { was_asked: false },
+            follows_from: Some(LARGE),
+            settling: SETTLING,
+        };
+        sender.list_copies(originals).map_err(|error| sender.give_up(error))?;
         Ok(sender)
     }
 
-    /// Sends what has changed, while the application runs. The copy is then no state that the original ever had.
+    /// Hashes all files that change, instead of asking the kernel for the ranges that were written.
+    pub const fn distrust_write_events(&mut self) {
+        self.follows_from = None;
+    }
+
+    /// True if a change is known to wait. Some changes show only in a cut.
+    #[must_use]
+    pub fn has_changes(&self) -> bool {
+        self.watcher.as_ref().is_some_and(Watcher::has_events)
+    }
+
+    /// Sends what has changed, while the application runs. The receiver does not count that as a cut.
     ///
     /// # Errors
     /// A file cannot be read, or the receiver fails.
     pub fn send_changes(&mut self) -> Result<(), CopyError> {
-        self.for_each_root(|pass, root| {
-            pass.settled_before = settle(root, pass.settling).at(pass.label)?;
-            pass.send_tree(root)?;
-            pass.channel.send_now(&Command::Sync)?;
-            expect_done(pass.channel)
-        })
+        self.run_round(None).and_then(|_| self.channel.flush()).map_err(|error| self.give_up(error))
     }
 
-    /// Sends the last changes, and returns once the receiver has a complete and durable copy.
+    /// Tries to make a cut, and returns once the receiver has it on its disk.
+    ///
+    /// # Errors
+    /// A file cannot be read, the writers cannot be frozen, a check has found a missed write, or the receiver fails.
+    pub fn cut(&mut self) -> Result<CutOutcome, CopyError> {
+        self.try_cut().map_err(|error| self.give_up(error))
+    }
+
+    /// Makes the last cut, and has the receiver seal it. All writers must have stopped.
     ///
     /// # Errors
     /// Something has written to the original meanwhile, the copy differs, or the receiver fails.
     pub fn finish(mut self) -> Result<(), CopyError> {
-        let mut before = Vec::new();
-        for Root { path, .. } in &self.roots {
-            before.push(Summary::of(&Entry::open_root(path).at(path)?, path)?);
-        }
-        self.for_each_root(|pass, root| {
-            pass.send_tree(root)?;
-            pass.send_links_and_folders(root)?;
-            pass.channel.send(&Command::Summarize)?;
-            pass.channel.send_now(&Command::Sync)
-        })?;
-        for (Root { path, .. }, before) in self.roots.iter().zip(before) {
-            let after = Summary::of(&Entry::open_root(path).at(path)?, path)?;
-            let Reply::Outline(outline) = read_reply(&mut self.channel)? else { return Err(CopyError::Protocol) };
-            expect_done(&mut self.channel)?;
-            if after.stamps() != before.stamps() {
-                return Err(CopyError::Changed(path.clone()));
-            }
-            if outline != after.outline() {
-                return Err(CopyError::Mismatch(path.clone()));
-            }
-        }
-        self.channel.send_now(&Command::Seal)?;
-        expect_done(&mut self.channel)
+        self.make_last_cut().map_err(|error| self.give_up(error))
     }
 
-    fn list_copy(&mut self, index: u32, path: &Path) -> Result<BTreeMap<PathBuf, Copied>, CopyError> {
-        let root = Entry::open_root(path).at(path)?;
-        FileSystem::of(&root).at(path)?.check_local(path)?;
-        let mut bytes = 0;
-        let mut linked = BTreeSet::new();
-        walk(&root, path, |_, entry| {
-            if !entry.has_other_names() || linked.insert(entry.identity()) {
-                bytes += count_bytes(entry);
+    fn try_cut(&mut self) -> Result<CutOutcome, CopyError> {
+        let mut outcome = CutOutcome { moment: None, is_empty: false, frozen_for: Duration::ZERO, history_error: None };
+        let mut previous = Duration::MAX;
+        let mut moment = loop {
+            let began = Instant::now();
+            self.run_round(None)?;
+            self.channel.flush()?;
+            let took = began.elapsed();
+            outcome.is_empty = self.is_committed && !self.sources.iter().any(Source::needs_freeze);
+            if outcome.is_empty || took < SHORT_ROUND || took > previous / 2 {
+                break began;
             }
-            self.progress.advance(0)
-        })?;
-        self.progress.total.fetch_add(bytes, Ordering::Relaxed);
-        self.channel.send(&Command::Select(index))?;
-        self.channel.send_now(&Command::List { bytes })?;
-        let mut listed: Vec<(PathBuf, Copied)> = Vec::new();
+            previous = took;
+        };
+        if !outcome.is_empty {
+            let began = self.writers.freeze().map_err(CopyError::Writers)?;
+            moment = Instant::now();
+            let is_complete = began.map_or(Ok(false), |began| self.run_round(Some(began + FREEZE_LIMIT)));
+            let has_held = self.writers.thaw();
+            outcome.frozen_for = began.map_or(FREEZE_LIMIT, |began| began.elapsed().min(FREEZE_LIMIT));
+            self.has_failed = !(is_complete? && has_held);
+            if self.has_failed {
+                self.is_committed = false;
+                let is_hopeless = self.backlog > 2 * self.count_bytes() + MAX_BACKLOG;
+                return if is_hopeless { Err(CopyError::TooBusy) } else { self.channel.flush().map(|()| outcome) };
+            }
+            if let Some(path) = self.sources.iter().find_map(|it| Some(it.path.join(it.suspects.keys().next()?))) {
+                return Err(CopyError::MissedWrite(path));
+            }
+        }
+        outcome.history_error = self.commit(moment)?;
+        Ok(CutOutcome { moment: Some(moment), ..outcome })
+    }
+
+    fn make_last_cut(&mut self) -> Result<(), CopyError> {
+        let summarize = |source: &Source| Summary::of(&source.open()?, &source.path);
+        let before: Vec<Summary> = self.sources.iter().map(summarize).collect::<Result<_, _>>()?;
+        // Nothing rests on events here: all entries are walked, and each file that was followed is read whole.
+        self.follows_from = None;
+        for source in &mut self.sources {
+            source.add_hint(PathBuf::new(), Hint::Tree);
+            for path in std::mem::take(&mut source.followed).into_keys() {
+                source.add_hint(path, Hint::Written);
+            }
+        }
+        let moment = Instant::now();
+        self.run_round(None)?;
+        let mut outlines = Vec::new();
+        for (source, before) in self.sources.iter().zip(before) {
+            let after = summarize(source)?;
+            if after.stamps() != before.stamps() {
+                return Err(CopyError::Changed(source.path.clone()));
+            }
+            outlines.push((source.path.clone(), after.outline()));
+        }
+        self.commit(moment)?;
+        for (number, (path, outline)) in (0..).zip(outlines) {
+            self.channel.queue(&Command::Select(number), &[]);
+            self.channel.send_now(&Command::Summarize)?;
+            if !matches!(self.read_reply()?, Reply::Outline(copy) if copy == outline) {
+                return Err(CopyError::Mismatch(path));
+            }
+        }
+        self.channel.call(&Command::Seal)
+    }
+
+    fn begin_round(&mut self, deadline: Option<Instant>) -> (Round<'_>, &mut [Source]) {
+        let round = Round {
+            channel: &mut self.channel,
+            follows_from: self.follows_from.filter(|_| self.watcher.is_some()),
+            watcher: &mut self.watcher,
+            progress: &self.progress,
+            backlog: &mut self.backlog,
+            block_size: self.block_size,
+            settling: self.settling,
+            deadline,
+            may_postpone: deadline.is_some() && !self.has_failed,
+            open_files: BTreeMap::new(),
+            began: SystemTime::now(),
+            selected: None,
+        };
+        (round, &mut self.sources)
+    }
+
+    /// Returns false if the deadline of the freeze has come first.
+    fn run_round(&mut self, deadline: Option<Instant>) -> Result<bool, CopyError> {
+        let began = SystemTime::now();
+        let open_files = open_files::find(&self.writers.list().map_err(CopyError::Writers)?);
+        let (round, sources) = self.begin_round(deadline);
+        for followed in sources.iter_mut().filter(|_| deadline.is_some()).flat_map(|it| it.followed.values_mut()) {
+            followed.on_freeze();
+        }
+        let is_complete = Round { open_files, began, ..round }.run(sources)?;
+        self.is_committed &= self.backlog == 0;
+        Ok(is_complete)
+    }
+
+    /// Ends a cut. Returns the receiver's trouble with its history.
+    fn commit(&mut self, moment: Instant) -> Result<Option<String>, CopyError> {
+        let (mut round, sources) = self.begin_round(None);
+        sources.iter_mut().try_for_each(|source| source.send_links(&mut round))?;
+        sources.iter_mut().try_for_each(|source| source.send_folders(&mut round))?;
+        let mut bytes = 0;
+        if self.backlog > 0 || !self.is_committed {
+            self.number += 1;
+            bytes = self.count_bytes();
+            // A home that returns with a lower mark than the receiver's cut has lost data.
+            for source in self.sources.iter().filter(|source| source.is_marked) {
+                write_mark(&source.open()?, self.number).at(&source.path)?;
+            }
+        }
+        let after_reply = moment.saturating_duration_since(self.replied_at);
+        let is_checked = matches!(self.check, Check::Ended { .. });
+        self.channel.send_now(&Command::Commit(Commit { number: self.number, after_reply, bytes, is_checked }))?;
+        let Reply::Committed { history_error } = self.read_reply()? else { return Err(CopyError::Protocol) };
+        if is_checked {
+            self.check = Check::Routine;
+        }
+        self.backlog = 0;
+        self.is_committed = true;
+        Ok(history_error)
+    }
+
+    /// The size of the data: as it was measured at the start, plus the blocks that have come or gone since.
+    fn count_bytes(&mut self) -> u64 {
+        let blocks: u64 = self.sources.iter().map(|source| source.index.count_blocks()).sum();
+        let first = *self.measured.1.get_or_insert(blocks);
+        (self.measured.0 + blocks * self.block_size).saturating_sub(first * self.block_size)
+    }
+
+    fn list_copies(&mut self, originals: &[Original]) -> Result<(), CopyError> {
+        let mut sizes = Vec::new();
+        for (number, Original { path, is_marked }) in originals.iter().enumerate() {
+            let root = Entry::open_root(path).at(path)?;
+            let file_system = FileSystem::of(&root).at(path)?;
+            file_system.check_local(path)?;
+            self.number = self.number.max(read_mark(&root).ok().flatten().unwrap_or(0));
+            sizes.push(measure(&root, path, |_| self.progress.advance(0))?);
+            self.sources.push(Source::new(number, path.clone(), *is_marked, &root, file_system.has_reliable_stamps()));
+        }
+        self.measured.0 = sizes.iter().sum();
+        self.progress.total.store(self.measured.0, Ordering::Relaxed);
+        self.block_size = choose_block_size(self.measured.0);
+        let Reply::Ready(number) = self.read_reply()? else { return Err(CopyError::Protocol) };
+        self.number = self.number.max(number);
+        for (number, bytes) in sizes.into_iter().enumerate() {
+            self.channel.queue(&Command::Select(number as u32), &[]);
+            self.channel.send_now(&Command::List { bytes, block_size: self.block_size })?;
+            self.read_list(number)?;
+        }
+        Ok(())
+    }
+
+    fn read_list(&mut self, root: usize) -> Result<(), CopyError> {
+        let mut blocks = Vec::new();
         loop {
-            match (read_reply(&mut self.channel)?, listed.last_mut()) {
-                (Reply::Has(path, shape), _) => listed.push((path.into(), Copied::new(shape))),
-                (Reply::Blocks(blocks), Some((_, last))) => last.blocks.extend(blocks),
-                (Reply::Done, _) => return Ok(listed.into_iter().collect()),
+            self.progress.advance(0)?;
+            match self.read_reply()? {
+                Reply::Blocks(more) => blocks.extend(more),
+                Reply::Has(path, shape, attributes) => {
+                    let content = Content::of(std::mem::take(&mut blocks));
+                    let copied = Copied { content, ..Copied::new(shape, attributes) };
+                    self.sources[root].index.insert(&PathBuf::from(path), copied);
+                }
+                Reply::Done => return Ok(()),
                 _ => return Err(CopyError::Protocol),
             }
-            self.progress.advance(0)?;
         }
     }
 
-    fn for_each_root(
-        &mut self,
-        mut work: impl FnMut(&mut Pass<'_, R, W>, &Entry) -> Result<(), CopyError>,
-    ) -> Result<(), CopyError> {
-        self.explain(|Self { channel, roots, progress, settling }| {
-            for (index, Root { path, copy }) in (0..).zip(roots) {
-                channel.send(&Command::Select(index))?;
-                let root = Entry::open_root(path).at(path)?;
-                let mut pass = Pass {
-                    channel,
-                    progress,
-                    label: path,
-                    copy,
-                    settling: *settling,
-                    settled_before: None,
-                    hard_links: Vec::new(),
-                };
-                work(&mut pass, &root)?;
-            }
-            Ok(())
-        })
+    fn read_reply(&mut self) -> Result<Reply, CopyError> {
+        let reply = self.channel.read_reply();
+        self.replied_at = Instant::now();
+        reply
     }
 
-    /// Runs `work`. If the receiver has closed the stream, returns the receiver's reason for that.
-    fn explain<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, CopyError>) -> Result<T, CopyError> {
-        let error = match work(self) {
-            Err(CopyError::Stream(error)) => error,
-            other => return other,
-        };
-        loop {
-            match read_reply(&mut self.channel) {
-                Ok(_) => {}
-                Err(reason @ CopyError::Receiver(_)) => return Err(reason),
-                Err(_) => return Err(CopyError::Stream(error)),
-            }
+    /// Returns the error to report. If the copy was wrong, first tells the receiver, whose history may be wrong too.
+    fn give_up(&mut self, error: CopyError) -> CopyError {
+        if matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_)) {
+            let _is_told = self.channel.call(&Command::Suspect);
         }
-    }
-}
-
-fn read_reply(channel: &mut Channel<impl Read, impl Write>) -> Result<Reply, CopyError> {
-    match channel.receive()? {
-        Reply::Failed(why) => Err(CopyError::Receiver(why)),
-        reply => Ok(reply),
-    }
-}
-
-fn expect_done(channel: &mut Channel<impl Read, impl Write>) -> Result<(), CopyError> {
-    if matches!(read_reply(channel)?, Reply::Done) { Ok(()) } else { Err(CopyError::Protocol) }
-}
-
-/// Returns the time before which a file must have changed last, for its stamp to reveal all later writes. None if no
-/// stamp does.
-///
-/// A write to a mapped page that is dirty already changes no stamp. So this first has all pages written back.
-fn settle(root: &Entry, settling: Duration) -> io::Result<Option<SystemTime>> {
-    if Shape::of(&root.metadata) == Shape::Other || !FileSystem::of(root)?.has_reliable_stamps() {
-        return Ok(None);
-    }
-    let before = SystemTime::now() - settling;
-    rustix::fs::syncfs(File::open(root.alias())?)?;
-    Ok(Some(before))
-}
-
-/// One pass over one root.
-struct Pass<'a, R, W: Write> {
-    channel: &'a mut Channel<R, W>,
-    progress: &'a Progress,
-    label: &'a Path,
-    copy: &'a mut BTreeMap<PathBuf, Copied>,
-    settling: Duration,
-    settled_before: Option<SystemTime>,
-    /// Each further name of a file, with the name under which the file was sent.
-    hard_links: Vec<(PathBuf, PathBuf)>,
-}
-
-impl<R: Read, W: Write> Pass<'_, R, W> {
-    /// Sends all but the further names of files, so that a write to one name of the copy changes no other.
-    fn send_tree(&mut self, root: &Entry) -> Result<(), CopyError> {
-        let mut first_names = BTreeMap::new();
-        walk(root, self.label, |path, entry| {
-            if entry.has_other_names() {
-                match first_names.entry(entry.identity()) {
-                    Slot::Vacant(slot) => slot.insert(path.to_owned()),
-                    Slot::Occupied(first) => {
-                        self.hard_links.push((path.to_owned(), first.get().clone()));
-                        return Ok(());
-                    }
-                };
-            }
-            self.send_entry(path, entry)
-        })?;
-        let gone = self.copy.iter_mut().filter_map(|(path, it)| (!std::mem::take(&mut it.is_seen)).then_some(path));
-        for path in gone.cloned().collect::<Vec<_>>() {
-            self.remove(&path)?;
-        }
-        Ok(())
-    }
-
-    fn send_entry(&mut self, path: &Path, entry: &Entry) -> Result<(), CopyError> {
-        let shape = Shape::of(&entry.metadata);
-        let stamp = Stamp::of(entry);
-        match self.copy.get_mut(path) {
-            Some(old) if old.shape == shape && (shape == Shape::Folder || old.stamp == Some(stamp)) => {
-                old.is_seen = true;
-                return self.progress.advance(0);
-            }
-            Some(old) if old.shape == shape && shape == Shape::File => {}
-            Some(_) => self.remove(path)?,
-            None => {}
-        }
-        let label = self.label.join(path);
-        let metadata = &entry.metadata;
-        let kind = match shape {
-            Shape::Folder => Kind::Folder,
-            Shape::File => Kind::File { size: metadata.len() },
-            Shape::Other if metadata.is_symlink() => Kind::Link { target: entry.read_link().at(&label)? },
-            Shape::Other => Kind::PipeOrDevice { mode: metadata.mode(), device: metadata.rdev() },
-        };
-        self.channel.send(&Command::Open(path.into(), kind))?;
-        let mut copied = self.copy.remove(path).unwrap_or_else(|| Copied::new(shape));
-        if shape == Shape::File {
-            copied.blocks = self.send_blocks(entry, &label, &copied.blocks)?;
-        }
-        if shape != Shape::Folder {
-            self.channel.send(&Command::Close(Attributes::read(entry).at(&label)?))?;
-        }
-        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(metadata.ctime().try_into().unwrap_or(0));
-        let changed = changed + Duration::from_nanos(metadata.ctime_nsec().try_into().unwrap_or(0));
-        copied.stamp = self.settled_before.is_some_and(|before| changed < before).then_some(stamp);
-        copied.is_seen = true;
-        self.copy.insert(path.to_owned(), copied);
-        self.progress.advance(0)
-    }
-
-    /// Sends the blocks of a file that differ from `old`, and returns all its blocks.
-    fn send_blocks(&mut self, entry: &Entry, label: &Path, old: &[(u64, Hash)]) -> Result<Vec<(u64, Hash)>, CopyError> {
-        let mut new = Vec::new();
-        let mut blocks = Blocks::open(entry).at(label)?;
-        while let Some((offset, bytes)) = blocks.next().at(label)? {
-            let block = (offset, blocks::hash(bytes));
-            if old.binary_search(&block).is_err() {
-                self.channel.send(&Command::Write { offset, length: bytes.len() as u32 })?;
-                self.channel.output.write_all(bytes)?;
-            }
-            new.push(block);
-            self.progress.advance(bytes.len() as u64)?;
-        }
-        for (offset, _) in old.iter().filter(|(offset, _)| *offset < entry.metadata.len()) {
-            if new.binary_search_by_key(offset, |(offset, _)| *offset).is_err() {
-                self.channel.send(&Command::Punch { offset: *offset })?;
-            }
-        }
-        new.shrink_to_fit();
-        Ok(new)
-    }
-
-    /// Removes an entry of the copy and all below it, if it is there.
-    fn remove(&mut self, path: &Path) -> Result<(), CopyError> {
-        let below = self.copy.range(path.to_owned()..).map(|(other, _)| other);
-        let removed: Vec<PathBuf> = below.take_while(|other| other.starts_with(path)).cloned().collect();
-        for other in &removed {
-            self.copy.remove(other);
-        }
-        if removed.is_empty() { Ok(()) } else { self.channel.send(&Command::Remove(path.into())) }
-    }
-
-    /// Ends the last pass. The attributes of folders come last, because each new name changes a folder's time.
-    fn send_links_and_folders(&mut self, root: &Entry) -> Result<(), CopyError> {
-        for (path, original) in &self.hard_links {
-            self.channel
-                .send(&Command::HardLink { path: path.as_path().into(), original: original.as_path().into() })?;
-        }
-        for (path, _) in self.copy.iter().rev().filter(|(_, copied)| copied.shape == Shape::Folder) {
-            let attributes = root.open(path).and_then(|folder| Attributes::read(&folder)).at(&self.label.join(path))?;
-            self.channel.send(&Command::Open(path.as_path().into(), Kind::Folder))?;
-            self.channel.send(&Command::Close(attributes))?;
-        }
-        Ok(())
+        self.channel.explain(error)
     }
 }

@@ -1,6 +1,6 @@
 //! The private folder in which a copy is built, and the rename that puts the copy in its place.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -28,27 +28,22 @@ pub struct CopyId {
 }
 
 impl CopyId {
-    fn of(metadata: &fs::Metadata) -> Self {
+    pub(crate) fn of(metadata: &fs::Metadata) -> Self {
         Self { inode: metadata.ino(), created: metadata.created().ok() }
     }
 }
 
-/// A staging folder, which no other transfer uses until this value is dropped. Its content outlasts the transfer.
+/// An open staging folder.
 #[derive(Debug)]
-pub struct Staging {
+pub(crate) struct Staging {
     path: PathBuf,
-    /// The open and locked folder.
     folder: File,
     entry: Entry,
-    pub(crate) reserve_percent: u64,
 }
 
 impl Staging {
     /// Opens a staging folder, and creates it and the folders above it if they are missing.
-    ///
-    /// # Errors
-    /// Another transfer uses it, or something else has its path.
-    pub fn open(path: &Path) -> Result<Self, CopyError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, CopyError> {
         fs::create_dir_all(parent(path)).at(parent(path))?;
         match DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
@@ -61,26 +56,10 @@ impl Staging {
         if entry.metadata.mode() & 0o077 != 0 || entry.metadata.uid() != rustix::process::geteuid().as_raw() {
             return Err(CopyError::ForeignStaging(path.to_owned()));
         }
-        match folder.try_lock() {
-            Ok(()) => Ok(Self { path: path.to_owned(), folder, entry, reserve_percent: RESERVE_PERCENT }),
-            Err(TryLockError::WouldBlock) => Err(CopyError::Busy(path.to_owned())),
-            Err(TryLockError::Error(error)) => Err(error).at(path),
-        }
+        Ok(Self { path: path.to_owned(), folder, entry })
     }
 
-    /// Identifies the copy.
-    ///
-    /// # Errors
-    /// There is no copy yet.
-    pub fn copy_id(&self) -> Result<CopyId, CopyError> {
-        Ok(CopyId::of(&self.entry.open(Path::new(DATA)).at(&self.path)?.metadata))
-    }
-
-    /// Checks that the copy could be renamed to `destination`, once the folders above that exist.
-    ///
-    /// # Errors
-    /// It is a mount point, or on another mount.
-    pub fn check_destination(&self, destination: &Path) -> Result<(), CopyError> {
+    fn try_rename(&self, destination: &Path) -> Result<(), CopyError> {
         let folder = parent(destination).ancestors().find(|path| path.is_dir()).unwrap_or(destination);
         let probe = self.path.join(PROBE);
         let _is_left_over = fs::create_dir(&probe);
@@ -107,13 +86,34 @@ impl Staging {
         rustix::fs::syncfs(&self.folder).at(&self.path)
     }
 
-    /// Fails unless the disk can take this many more bytes, and keep its reserve.
     pub(crate) fn check_room(&self, bytes: u64) -> Result<(), CopyError> {
-        let disk = rustix::fs::fstatvfs(&self.folder).at(&self.path)?;
-        let reserve = disk.f_blocks / 100 * self.reserve_percent;
-        let spare = disk.f_bavail.saturating_sub(reserve).saturating_mul(disk.f_frsize);
-        if spare <= bytes { Err(CopyError::NoRoom(parent(&self.path).to_owned())) } else { Ok(()) }
+        check_room(&self.folder, parent(&self.path), bytes)
     }
+}
+
+/// Checks that a copy could be renamed from a staging folder to `destination`, once the folders above that exist.
+///
+/// # Errors
+/// It is a mount point, or on another mount.
+pub fn check_destination(staging: &Path, destination: &Path) -> Result<(), CopyError> {
+    let result = Staging::open(staging)?.try_rename(destination);
+    let _is_renamed = fs::remove_dir(staging.join(PROBE));
+    let _has_copy = fs::remove_dir(staging);
+    result
+}
+
+/// Fails unless the disk of a file or folder can take this many more bytes, and keep its reserve.
+pub(crate) fn check_room(folder: &File, label: &Path, bytes: u64) -> Result<(), CopyError> {
+    let disk = rustix::fs::fstatvfs(folder).at(label)?;
+    let reserve = disk.f_blocks / 100 * RESERVE_PERCENT;
+    let spare = disk.f_bavail.saturating_sub(reserve).saturating_mul(disk.f_frsize);
+    if spare <= bytes { Err(CopyError::NoRoom(label.to_owned())) } else { Ok(()) }
+}
+
+/// Identifies the copy in a staging folder.
+pub(crate) fn identify(staging: &Path) -> Result<CopyId, CopyError> {
+    let found = find(&staging.join(DATA)).at(staging)?;
+    found.map(|found| CopyId::of(&found)).ok_or_else(|| CopyError::Lost(staging.to_owned()))
 }
 
 fn parent(path: &Path) -> &Path {
@@ -164,13 +164,10 @@ pub fn install(staging: &Path, id: CopyId, destination: &Path, aside: Option<&Pa
 }
 
 /// Deletes a staging folder with its copy.
-///
-/// # Errors
-/// A transfer still uses it, or it cannot be deleted.
-pub fn discard(staging: &Path) -> Result<(), CopyError> {
+pub(crate) fn discard(staging: &Path) -> Result<(), CopyError> {
     if find(staging).at(staging)?.is_none() {
         return Ok(());
     }
-    let _lock = Staging::open(staging)?;
+    let _is_ours = Staging::open(staging)?;
     fs::remove_dir_all(staging).at(staging)
 }

@@ -8,13 +8,18 @@ use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
+use dunlin_gossip::hash::hash64;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
 use crate::error::{AtPath as _, CopyError};
+
+/// A file's device and inode. On Btrfs, the subvolumes of one mount have different devices and equal inode numbers.
+pub(crate) type Identity = (u64, u64);
 
 /// An open entry of a tree, of any type.
 #[derive(Debug)]
@@ -58,13 +63,41 @@ impl Entry {
         !self.metadata.is_dir() && self.metadata.nlink() > 1
     }
 
-    /// Identifies the file. On Btrfs, the subvolumes of one mount have different devices and equal inode numbers.
-    pub(crate) fn identity(&self) -> (u64, u64) {
+    pub(crate) fn identity(&self) -> Identity {
         (self.metadata.dev(), self.metadata.ino())
     }
 
-    fn list(&self) -> io::Result<Vec<OsString>> {
-        fs::read_dir(self.alias())?.map(|entry| Ok(entry?.file_name())).collect()
+    /// Opens the entry for reading. It must be a regular file or a folder.
+    pub(crate) fn open_for_reading(&self) -> io::Result<File> {
+        let open = |flags| rustix::fs::open(self.alias(), OFlags::RDONLY | OFlags::CLOEXEC | flags, Mode::empty());
+        // Only root and the owner may leave the time of access alone.
+        Ok(open(OFlags::NOATIME).or_else(|_| open(OFlags::empty()))?.into())
+    }
+
+    /// Opens an entry below this one. None if it is a socket, or is not there. `label` is this one's path for messages.
+    pub(crate) fn find(&self, path: &Path, label: &Path) -> Result<Option<Self>, CopyError> {
+        match self.open(path) {
+            Ok(entry) => Ok(Some(entry).filter(|entry| !entry.metadata.file_type().is_socket())),
+            Err(error) if has_vanished(&error) => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => Err(CopyError::MountPoint(label.join(path))),
+            Err(error) => Err(error).at(&label.join(path)),
+        }
+    }
+
+    /// The sorted names in a folder, without those of sockets.
+    pub(crate) fn list(&self) -> io::Result<Vec<OsString>> {
+        let mut names = Vec::new();
+        let read = fs::read_dir(self.alias()).and_then(|entries| {
+            for entry in entries {
+                let entry = entry?;
+                if !entry.file_type().is_ok_and(|kind| kind.is_socket()) {
+                    names.push(entry.file_name());
+                }
+            }
+            Ok(())
+        });
+        names.sort_unstable();
+        read.or_else(|error| if has_vanished(&error) { Ok(()) } else { Err(error) }).map(|()| names)
     }
 }
 
@@ -77,24 +110,10 @@ pub(crate) fn walk(
 ) -> Result<(), CopyError> {
     let mut pending = vec![PathBuf::new()];
     while let Some(path) = pending.pop() {
-        let entry = match root.open(&path) {
-            Ok(entry) => entry,
-            Err(error) if has_vanished(&error) => continue,
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                return Err(CopyError::MountPoint(label.join(path)));
-            }
-            Err(error) => return Err(error).at(&label.join(path)),
-        };
-        if rustix::fs::FileType::from_raw_mode(entry.metadata.mode()) == rustix::fs::FileType::Socket {
-            continue;
-        }
+        let Some(entry) = root.find(&path, label)? else { continue };
         visit(&path, &entry)?;
         if entry.metadata.is_dir() {
-            let mut names = match entry.list() {
-                Err(error) if has_vanished(&error) => continue,
-                listed => listed.at(&label.join(&path))?,
-            };
-            names.sort_unstable();
+            let names = entry.list().at(&label.join(&path))?;
             pending.extend(names.into_iter().rev().map(|name| path.join(name)));
         }
     }
@@ -102,24 +121,22 @@ pub(crate) fn walk(
 }
 
 /// True if an entry was removed, or a folder above it was replaced by a file or a link.
-fn has_vanished(error: &io::Error) -> bool {
+pub(crate) fn has_vanished(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))
 }
 
-/// The facts about an entry that change with each write, on this host.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Stamp {
-    identity: (u64, u64),
-    size: u64,
-    /// The time of the last change, in seconds and nanoseconds.
-    changed: (i64, i64),
+/// A digest of the facts about an entry that change with each write, on this host.
+pub(crate) fn stamp_of(entry: &Entry) -> u64 {
+    let metadata = &entry.metadata;
+    let changed = [metadata.ctime(), metadata.ctime_nsec()].map(i64::cast_unsigned);
+    let facts = [metadata.dev(), metadata.ino(), metadata.len(), changed[0], changed[1]];
+    hash64(facts.map(u64::to_le_bytes).as_flattened())
 }
 
-impl Stamp {
-    pub(crate) fn of(entry: &Entry) -> Self {
-        let metadata = &entry.metadata;
-        Self { identity: entry.identity(), size: metadata.len(), changed: (metadata.ctime(), metadata.ctime_nsec()) }
-    }
+/// When an entry or its attributes last changed.
+pub(crate) fn changed_at(entry: &Entry) -> SystemTime {
+    let seconds = entry.metadata.ctime().try_into().unwrap_or(0);
+    SystemTime::UNIX_EPOCH + Duration::new(seconds, entry.metadata.ctime_nsec().try_into().unwrap_or(0))
 }
 
 /// Two digests of the entries of a walk.
@@ -141,18 +158,13 @@ impl Summary {
 
     pub(crate) fn add(&mut self, path: &Path, entry: &Entry) {
         let metadata = &entry.metadata;
-        let Stamp { identity: (device, inode), size, changed: (seconds, nanoseconds) } = Stamp::of(entry);
-        let stamp = [device, inode, size, seconds.cast_unsigned(), nanoseconds.cast_unsigned()];
         // The size of a folder, and the precision of times, depend on the file system.
-        let size = if metadata.is_file() { size } else { 0 };
+        let size = if metadata.is_file() { metadata.len() } else { 0 };
         let owners = u64::from(metadata.uid()) << 32 | u64::from(metadata.gid());
         let outline = [size, owners, metadata.mode().into(), metadata.mtime().cast_unsigned(), metadata.rdev()];
-        for (hasher, numbers) in [(&mut self.stamps, stamp), (&mut self.outline, outline)] {
-            hasher
-                .update(path.as_os_str().as_bytes())
-                .update(&[0])
-                .update(numbers.map(u64::to_le_bytes).as_flattened());
-        }
+        let name = path.as_os_str().as_bytes();
+        self.stamps.update(name).update(&[0]).update(&stamp_of(entry).to_le_bytes());
+        self.outline.update(name).update(&[0]).update(outline.map(u64::to_le_bytes).as_flattened());
     }
 
     /// A digest that changes with each write to the tree.

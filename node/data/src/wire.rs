@@ -1,22 +1,27 @@
 //! The messages between a sender and a receiver. Each has its length in front, as four bytes.
 
-use std::ffi::OsString;
-use std::io::{BufReader, BufWriter, Read, Write};
+use std::ffi::{OsStr, OsString};
+use std::fmt;
+use std::io::{self, BufReader, Read, Write};
+use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::wire::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
-use crate::blocks::Hash;
+use crate::blocks::{Block, Blocks, MAX_BLOCK};
 use crate::error::CopyError;
+use crate::tree::Entry;
 
 /// The longest message. The extended attributes of one file are the largest part of any.
 const MAX_MESSAGE: usize = 1 << 20;
-/// The size of the buffers on both sides of a stream.
-const BUFFER: usize = 256 * 1024;
+/// The bytes that are written to a stream at once.
+const CHUNK: usize = 256 * 1024;
 
 /// A path below a root, which need not be UTF-8. The empty path is the root.
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,75 +73,200 @@ pub(crate) enum Command {
     /// The following commands are about the root with this index.
     Select(u32),
     /// Asks what the copy has. The original has this many bytes.
-    List { bytes: u64 },
+    List { bytes: u64, block_size: u64 },
     /// Removes an entry, with everything below it.
     Remove(WirePath),
     /// Opens an entry for the following commands, and creates it if it is missing.
     Open(WirePath, Kind),
     /// Writes the bytes that follow this message to the open file.
     Write { offset: u64, length: u32 },
-    /// Turns a block of the open file into a hole.
-    Punch { offset: u64 },
+    /// Turns a part of the open file into a hole.
+    Punch { offset: u64, length: u32 },
     /// Sets the attributes of the open entry, and closes it.
     Close(Attributes),
-    /// Gives an entry another name.
+    /// Gives an entry another name. No file is written or removed after it in the same cut.
     HardLink { path: WirePath, original: WirePath },
-    /// Makes the copy durable.
-    Sync,
+    /// Declares that the changes so far make a cut.
+    Commit(Commit),
+    /// Asks for an entry of the last cut, with the hashes of some of its blocks.
+    Describe { path: WirePath, blocks: Range<u32>, block_size: u64 },
+    /// Says that the cuts since the last complete check may be wrong.
+    Suspect,
     /// Asks for the copy's outline.
     Summarize,
-    /// Declares the copies of all roots complete. Nothing follows.
+    /// Declares the last cut final. Nothing follows.
     Seal,
+    /// Says why the sender gives up.
+    Fail(String),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Commit {
+    /// A cut without changes has the number of the one before it.
+    pub(crate) number: u64,
+    /// The time from the arrival of the last reply to the cut's moment. So the receiver dates a cut by its own clock,
+    /// and never too late.
+    pub(crate) after_reply: Duration,
+    /// The size of the data.
+    pub(crate) bytes: u64,
+    /// True if both sides have been compared whole since the last cut that said so.
+    pub(crate) is_checked: bool,
+}
+
+/// An entry, as a check compares it.
+#[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) shape: Shape,
+    /// Its [`Attributes::coarse_digest`].
+    pub(crate) attributes: u64,
+    /// A digest of a folder's names, or of a link's target.
+    pub(crate) names: u64,
+    pub(crate) blocks: Vec<Block>,
+}
+
+impl Description {
+    pub(crate) fn of(entry: &Entry, blocks: &Range<u32>, block_size: u64) -> io::Result<Self> {
+        let shape = Shape::of(&entry.metadata);
+        let attributes = Attributes::read(entry)?.coarse_digest(entry);
+        let (names, blocks) = match shape {
+            Shape::Folder => (digest_names(entry.list()?.iter().map(AsRef::as_ref)), Vec::new()),
+            Shape::File => (0, Blocks::open(entry, block_size)?.hash(blocks)?),
+            Shape::Other if entry.metadata.is_symlink() => (hash64(&entry.read_link()?), Vec::new()),
+            Shape::Other => (0, Vec::new()),
+        };
+        Ok(Self { shape, attributes, names, blocks })
+    }
+}
+
+pub(crate) fn digest_names<'a>(names: impl Iterator<Item = &'a OsStr>) -> u64 {
+    names.fold(0, |digest, name| mix(digest, hash64(name.as_bytes())))
 }
 
 /// A message of the receiver.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// The copy has this entry.
-    Has(WirePath, Shape),
-    /// More blocks of the last entry, by offset.
-    Blocks(Vec<(u64, Hash)>),
-    /// Ends the answer to `List`, `Sync` or `Seal`.
+    /// The first message. The receiver's last cut has this number, or else it is 0.
+    Ready(u64),
+    /// The copy has this entry, whose attributes have this digest.
+    Has(WirePath, Shape, u64),
+    /// Some blocks of the next entry.
+    Blocks(Vec<Block>),
+    /// Ends the answer to `List`, `Suspect` or `Seal`.
     Done,
+    /// The cut is on the receiver's disk. Says why the last point of history could not be saved, if so.
+    Committed {
+        history_error: Option<String>,
+    },
+    /// The answer to `Describe`. None if there is no such entry.
+    Described(Option<Description>),
+    /// The copy is held at an earlier cut for now, so `Describe` has no answer.
+    Held,
     Outline([u8; 32]),
     /// The receiver gives up.
-    Failed(String),
+    Failed {
+        why: String,
+        is_full: bool,
+    },
 }
 
-/// Both directions of a stream.
-#[derive(Debug)]
-pub(crate) struct Channel<R, W: Write> {
-    pub(crate) input: BufReader<R>,
-    pub(crate) output: BufWriter<W>,
+/// Appends a message, with its length in front.
+pub(crate) fn frame(message: &impl Serialize, bytes: &mut Vec<u8>) {
+    let encoded = codec::encode(message);
+    bytes.extend((encoded.len() as u32).to_be_bytes());
+    bytes.extend(encoded);
 }
 
-impl<R: Read, W: Write> Channel<R, W> {
-    pub(crate) fn new(input: R, output: W) -> Self {
-        Self { input: BufReader::with_capacity(BUFFER, input), output: BufWriter::with_capacity(BUFFER, output) }
+pub(crate) fn read_frame<T: DeserializeOwned>(input: &mut impl Read) -> Result<T, CopyError> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length)?;
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MAX_MESSAGE {
+        return Err(CopyError::Protocol);
+    }
+    let mut bytes = vec![0; length];
+    input.read_exact(&mut bytes)?;
+    codec::decode(&bytes).map_err(|_| CopyError::Protocol)
+}
+
+/// Reads the bytes that follow a command.
+pub(crate) fn read_payload(command: &Command, input: &mut impl Read, payload: &mut Vec<u8>) -> Result<(), CopyError> {
+    let length = if let Command::Write { length, .. } = command { *length } else { 0 };
+    if u64::from(length) > MAX_BLOCK {
+        return Err(CopyError::Protocol);
+    }
+    payload.resize(length as usize, 0);
+    Ok(input.read_exact(payload)?)
+}
+
+/// Both directions of a stream between a [`Sender`](crate::Sender) and a [`Mirror`](crate::Mirror).
+pub struct Channel {
+    pub(crate) input: BufReader<Box<dyn Read + Send>>,
+    output: Box<dyn Write + Send>,
+    /// The bytes that are not sent yet.
+    pub(crate) spool: Vec<u8>,
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Channel").finish_non_exhaustive()
+    }
+}
+
+impl Channel {
+    /// Joins the bytes from the other side and the bytes to it.
+    pub fn new(input: impl Read + Send + 'static, output: impl Write + Send + 'static) -> Self {
+        Self { input: BufReader::new(Box::new(input)), output: Box::new(output), spool: Vec::new() }
     }
 
-    pub(crate) fn send(&mut self, message: &impl Serialize) -> Result<(), CopyError> {
-        let bytes = codec::encode(message);
-        let length = u32::try_from(bytes.len()).map_err(|_| CopyError::Protocol)?;
-        self.output.write_all(&length.to_be_bytes())?;
-        Ok(self.output.write_all(&bytes)?)
+    /// Adds a message to the spool, and the bytes that follow it. It never waits.
+    pub(crate) fn queue(&mut self, message: &impl Serialize, payload: &[u8]) {
+        frame(message, &mut self.spool);
+        self.spool.extend_from_slice(payload);
     }
 
-    /// Sends a message without waiting for more.
-    pub(crate) fn send_now(&mut self, message: &impl Serialize) -> Result<(), CopyError> {
-        self.send(message)?;
-        Ok(self.output.flush()?)
-    }
-
-    pub(crate) fn receive<T: DeserializeOwned>(&mut self) -> Result<T, CopyError> {
-        let mut length = [0; 4];
-        self.input.read_exact(&mut length)?;
-        let length = u32::from_be_bytes(length) as usize;
-        if length > MAX_MESSAGE {
-            return Err(CopyError::Protocol);
+    /// Queues a message, and sends the spool once it is worth that.
+    pub(crate) fn send(&mut self, message: &impl Serialize, payload: &[u8]) -> Result<(), CopyError> {
+        self.queue(message, payload);
+        if self.spool.len() >= CHUNK {
+            self.spool.chunks(2 * CHUNK).try_for_each(|chunk| self.output.write_all(chunk))?;
+            self.spool.clear();
         }
-        let mut bytes = vec![0; length];
-        self.input.read_exact(&mut bytes)?;
-        codec::decode(&bytes).map_err(|_| CopyError::Protocol)
+        Ok(())
+    }
+
+    /// Sends the spool, and frees its memory.
+    pub(crate) fn flush(&mut self) -> Result<(), CopyError> {
+        Ok(std::mem::take(&mut self.spool).chunks(CHUNK).try_for_each(|chunk| self.output.write_all(chunk))?)
+    }
+
+    pub(crate) fn send_now(&mut self, message: &impl Serialize) -> Result<(), CopyError> {
+        self.queue(message, &[]);
+        self.flush()
+    }
+
+    pub(crate) fn read_reply(&mut self) -> Result<Reply, CopyError> {
+        match read_frame(&mut self.input)? {
+            Reply::Failed { why, is_full: true } => Err(CopyError::PeerFull(why)),
+            Reply::Failed { why, .. } => Err(CopyError::Peer(why)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Sends a command whose answer is [`Reply::Done`].
+    pub(crate) fn call(&mut self, command: &Command) -> Result<(), CopyError> {
+        self.send_now(command)?;
+        if matches!(self.read_reply()?, Reply::Done) { Ok(()) } else { Err(CopyError::Protocol) }
+    }
+
+    /// Returns the receiver's reason instead of an error of the stream, if the receiver has closed it.
+    pub(crate) fn explain(&mut self, error: CopyError) -> CopyError {
+        while matches!(error, CopyError::Stream(_)) {
+            match self.read_reply() {
+                Ok(_) => {}
+                Err(reason @ (CopyError::Peer(_) | CopyError::PeerFull(_))) => return reason,
+                Err(_) => break,
+            }
+        }
+        error
     }
 }

@@ -57,7 +57,7 @@ impl World {
                 self.drive(no, command);
             }
             // No scenario orders a move.
-            Output::Move(_) => {}
+            Output::Move(_) | Output::Copy(_) => {}
             Output::Names(change) => self.names(no, *change),
             Output::NetworkChanged => {
                 let host = &mut self.hosts[no as usize];

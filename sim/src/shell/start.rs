@@ -328,6 +328,7 @@ impl Agent {
                 | Output::Reply(..)
                 | Output::Names(_)
                 | Output::Move(_)
+                | Output::Copy(_)
                 | Output::NetworkChanged
                 | Output::Event(_) => {}
             }

@@ -1,4 +1,4 @@
-//! An operator's order to move data to another node.
+//! An operator's order to replace the data on a node: by a move, by the promotion of its copy, or by a restore.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -6,7 +6,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::VolumeName;
+use super::{GroupId, VolumeName};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 
@@ -27,16 +27,69 @@ pub type MovedData = BTreeMap<VolumeName, Hlc>;
 /// The value of a move's register. The record exists until the target has put the data in its place.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MoveOrder {
-    /// The home of the data, which carries out the order.
+    /// The home of the data.
     pub from: NodeId,
     /// The node that becomes the home.
     pub to: NodeId,
+    /// The group in whose name the target holds the copy. Data without a group has the id of the move.
+    pub group: GroupId,
     /// The data.
     pub members: MovedData,
     /// True if the target may rename other data that is in the way.
     pub may_replace: bool,
-    /// Whether the home should work on it.
+    /// Where the copy comes from.
+    pub kind: MoveKind,
+    /// Whether the worker should carry it out.
     pub state: MoveState,
+}
+
+impl MoveOrder {
+    /// The node that carries the order out, and writes the new homes.
+    #[must_use]
+    pub const fn worker(&self) -> NodeId {
+        if matches!(self.kind, MoveKind::Promotion { .. }) { self.to } else { self.from }
+    }
+
+    /// The stamp of the new homes. None if they keep theirs, because the data is the same.
+    #[must_use]
+    pub const fn renewed(&self) -> Option<Hlc> {
+        match self.kind {
+            MoveKind::Move => None,
+            MoveKind::Promotion { since, .. } | MoveKind::Restore { since, .. } => Some(since),
+        }
+    }
+}
+
+/// Where the copy of a [`MoveOrder`] comes from.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum MoveKind {
+    /// The home sends it, with all writes.
+    Move,
+    /// The target has it already, as a standby. The home need not be up.
+    Promotion {
+        /// The stamp of the new homes.
+        since: Hlc,
+        /// The data that the services also mount, and that the target lacks. Its homes are forgotten.
+        without: MovedData,
+    },
+    /// The home fetches it from the history. It is its own target.
+    Restore {
+        /// The stamp of the new homes.
+        since: Hlc,
+        /// The point.
+        point: PointId,
+    },
+}
+
+/// Identifies a point of history.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PointId {
+    /// The node that has it.
+    pub node: NodeId,
+    /// The group in whose history it is.
+    pub group: GroupId,
+    /// The id of its snapshot.
+    pub id: String,
 }
 
 /// The state of a [`MoveOrder`]. Among concurrent values, the greatest counts.

@@ -7,6 +7,7 @@
 mod allocation;
 mod container;
 mod cron;
+mod data_group;
 mod data_move;
 mod dependency;
 mod device;
@@ -37,7 +38,8 @@ mod wave;
 pub use allocation::{AllocId, Allocation, Endpoint, Epoch, Phase, PublishedPort, Reach, Refusal, RefusalReason};
 pub use container::{ContainerFile, ContainerOption, Content, HostDevice, Logging, Ulimit};
 pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
-pub use data_move::{MoveId, MoveOrder, MoveState, MovedData};
+pub use data_group::{Concern, CopyState, DataGroup, Fate, GroupId, OldData, OldDataId, Protection, ProtectionLevel};
+pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData, PointId};
 pub use dependency::{Dependency, StartCondition};
 pub use device::{
     DeviceGroup, DeviceHold, DeviceRequest, ExtraCapacity, ExtraReservation, ExtraResources, MAX_DEVICES,

@@ -20,10 +20,10 @@ use serde::{Deserialize, Serialize};
 use super::{Class, DeclaredVersion, RecordId, codec};
 use crate::id::NodeId;
 use crate::model::{
-    Accepted, AddressClaim, AllocId, Allocation, Epoch, Failure, FloatingAddress, Home, MoveId, MoveOrder, NodeHeader,
-    NodeOrders, Origin, PoolChoice, Promised, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout,
-    RosterEntry, Service, ServiceKey, SlotResult, StackManifest, StackName, Token, TokenId, Verdict, VolumeName,
-    VoterList, Wave,
+    Accepted, AddressClaim, AllocId, Allocation, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, MoveId,
+    MoveOrder, NodeHeader, NodeOrders, OldData, OldDataId, Origin, PoolChoice, Promised, Protection, Refusal,
+    RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service, ServiceKey, SlotResult,
+    StackManifest, StackName, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -34,7 +34,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31; free are 26, 27, 30 and 31.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31; free is 31.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -72,10 +72,16 @@ declare_kinds! {
         RESTING_SUBNET = 24, RestingSubnet(Wall), resting_subnet(subnet: Ipv4Net) => subnet.to_string();
         /// An order to move data to another node.
         DATA_MOVE = 25, DataMove(MoveOrder), data_move(id: MoveId) => id.0.to_be_bytes();
+        /// A group of data with a standby.
+        DATA_GROUP = 26, DataGroup(DataGroup), data_group(id: GroupId) => id.0.to_be_bytes();
+        /// The protection of a volume. The empty key stands for the cluster.
+        PROTECTION = 27, Protection(Protection), protection(volume: &str) => volume;
         /// The login at an image registry. The key is its host, with the port if it has one.
         REGISTRY_LOGIN = 28, RegistryLogin(RegistryLogin), registry_login(host: &str) => host;
         /// A floating address.
         FLOATING_ADDRESS = 29, FloatingAddress(FloatingAddress), floating_address(ip: IpAddr) => ip.to_string();
+        /// Data that a former home still has.
+        OLD_DATA = 30, OldData(OldData), old_data(id: OldDataId) => id.0.to_be_bytes();
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -148,6 +154,9 @@ impl DesiredKind {
             | Self::RestingSubnet
             | Self::FloatingAddress
             | Self::DataMove
+            | Self::DataGroup
+            | Self::Protection
+            | Self::OldData
             | Self::RegistryLogin => false,
         }
     }
@@ -162,7 +171,9 @@ mod tests {
     use core::net::Ipv4Addr;
 
     use super::*;
+    use crate::hlc::Hlc;
     use crate::id::hex;
+    use crate::model::{Concern, CopyState, Fate, MoveKind, MoveState, MovedData};
 
     #[test]
     fn each_number_lies_in_the_range_of_its_class() {
@@ -212,11 +223,50 @@ mod tests {
         assert_eq!(codec::encode(&login), [1, b'a', 7, 9, 2, 1, 2]);
     }
 
+    fn members() -> MovedData {
+        [(VolumeName("a".into()), Hlc(7))].into()
+    }
+
     #[test]
     fn bytes_of_a_move_stay_the_same() {
-        let members = [(VolumeName("a".into()), crate::hlc::Hlc(7))].into();
-        let state = crate::model::MoveState::Failed("b".into());
-        let order = MoveOrder { from: NodeId([1; 16]), to: NodeId([2; 16]), members, may_replace: true, state };
-        assert_eq!(codec::encode(&order), [&[1; 16][..], &[2; 16], &[1, 1, b'a', 7, 1, 1, 1, b'b']].concat());
+        let order = MoveOrder {
+            from: NodeId([1; 16]),
+            to: NodeId([2; 16]),
+            group: GroupId(3),
+            members: members(),
+            may_replace: true,
+            kind: MoveKind::Promotion { since: Hlc(8), without: MovedData::new() },
+            state: MoveState::Failed("b".into()),
+        };
+        let rest = [3, 1, 1, b'a', 7, 1, 1, 8, 0, 1, 1, b'b'];
+        assert_eq!(codec::encode(&order), [&[1; 16][..], &[2; 16], &rest].concat());
+    }
+
+    #[test]
+    fn bytes_of_the_records_about_copies_stay_the_same() {
+        assert_eq!(hex(&codec::encode(&Protection::OF_NEW_CLUSTER)), "010001fd00c817a80400000000");
+        let node = NodeId([1; 16]);
+        let group = DataGroup {
+            generation: 2,
+            home: node,
+            members: members(),
+            excluded: [].into(),
+            standby: None,
+            state: CopyState::Behind { since: Wall(9), why: "b".into() },
+            concerns: [(Concern::MissedWrite, "c".into())].into(),
+        };
+        let rest = [1, 1, b'a', 7, 0, 0, 3, 9, 1, b'b', 1, 6, 1, b'c'];
+        assert_eq!(codec::encode(&group), [&[2][..], &[1; 16], &rest].concat());
+        let point = Some("b".into());
+        let old = OldData {
+            node,
+            group: GroupId(3),
+            members: members(),
+            fate: Fate::SetAside,
+            point,
+            is_released: true,
+            error: None,
+        };
+        assert_eq!(codec::encode(&old), [&[1; 16][..], &[3, 1, 1, b'a', 7, 2, 1, 1, b'b', 1, 0]].concat());
     }
 }

@@ -7,6 +7,7 @@ use dunlin_core::contract::{Ack, DeployOptions, Rejection, Request};
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
 use dunlin_core::query::ask;
 use dunlin_core::requests::cluster_ports;
+use dunlin_core::requests::copies::check_found_homes;
 use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
@@ -56,6 +57,7 @@ fn forecast(
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
     options: &DeployOptions,
 ) -> Result<Planned, Rejection> {
+    check_found_homes(node.view(), &decided.homes)?;
     let removals = node.check_replacement(stack, &decided.services, options)?;
     let view = node.view().with_homes(decided).with_origin(stack, options);
     let mut plan = ask::plan(&view, &node.voters().voters, stack, &decided.services, policies)?;

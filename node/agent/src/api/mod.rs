@@ -10,6 +10,7 @@ mod addresses;
 mod answer;
 pub mod changes;
 mod context;
+mod copies;
 mod deadline;
 mod deploy;
 mod digests;
@@ -101,6 +102,7 @@ fn router() -> Router {
     usage::add_routes(&mut router);
     volumes::add_routes(&mut router);
     moves::add_routes(&mut router);
+    copies::add_routes(&mut router);
     router
 }
 

@@ -14,7 +14,7 @@ use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
-use dunlin_gossip::model::{NodeName, Requester, RosterEntry, Token};
+use dunlin_gossip::model::{NodeName, Protection, Requester, RosterEntry, Token};
 use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
 use dunlin_host::clock;
 use dunlin_transport::{Credentials, JoinError, JoinToken, KeyError, NodeKeys, TokenError};
@@ -171,15 +171,14 @@ pub fn create(
             expires: token.expires,
             uses: None,
         };
-        let seen = vec![(author, second.0)];
+        let write = |id: RecordId, hlc: Hlc, value: Vec<u8>| {
+            let context = Context { author, asker: Requester::new("init"), seen: vec![(author, hlc.0)], below: 0 };
+            Record::write(id, context.into(), hlc, Some(&value))
+        };
         vec![
             Record::write(RecordId::roster(entry.node), Stamp::Fact { author }, first, Some(&codec::encode(&entry))),
-            Record::write(
-                RecordId::token(token.id),
-                Context { author, asker: Requester::new("init"), seen, below: 0 }.into(),
-                second,
-                Some(&codec::encode(&kept)),
-            ),
+            write(RecordId::token(token.id), second, codec::encode(&kept)),
+            write(RecordId::protection(""), Hlc(second.0 + 1), codec::encode(&Protection::OF_NEW_CLUSTER)),
         ]
     })?;
     credentials.save(data)?;
@@ -333,7 +332,7 @@ mod tests {
         let error = init(dir.path()).unwrap_err().to_string();
         assert!(error.contains(&made.cluster.to_string()) && error.contains("dunlin agent"), "{error}");
         let (_disk, loaded) = Disk::open(dir.path(), made.cluster, clock::wall(), 0).unwrap();
-        assert_eq!(loaded.records.len(), 2, "the roster's entry and the token");
+        assert_eq!(loaded.records.len(), 3, "the roster's entry, the token and the protection");
         assert!(loaded.records.iter().any(|r| *r.id() == RecordId::roster(made.node)));
     }
 

@@ -12,7 +12,7 @@ use dunlin_peer::Router;
 use super::Agent;
 use super::exec_events::ExecRequest;
 use super::samples;
-use crate::storage::moves::peers as moves;
+use crate::storage::copies::peers as copies;
 use crate::storage::survey;
 use crate::{docker, engines, images, relay, upgrade};
 
@@ -59,14 +59,25 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     router.serve(&docker::peers::OUTPUT, |agent, request, incoming| {
         docker::peers::serve_output(Arc::clone(&agent.drivers), request, incoming)
     });
-    router.serve(&moves::RECEIVE, |agent, (), incoming| {
-        moves::serve_receive(agent.own_handle.clone(), Arc::clone(&agent.drivers), incoming)
+    router.serve(&copies::RECEIVE, |agent, (), incoming| agent.copier().serve_receive(incoming));
+    router.serve(&copies::SEND_POINT, |agent, (), incoming| agent.copier().serve_point(incoming));
+    router.answer(&copies::COPIES, |agent, volume| {
+        let copier = agent.copier();
+        async move { copier.describe_copies(volume).await }
     });
-    router.answer(&moves::FETCH_IMAGES, |agent, images| {
+    router.answer(&copies::CHANGE_HISTORY, |agent, (group, change)| {
+        let copier = agent.copier();
+        async move { copier.change_history(group, change).await }
+    });
+    router.answer(&copies::CHECK, |agent, group| {
+        let copier = agent.copier();
+        async move { copier.check(group).await }
+    });
+    router.answer(&copies::FETCH_IMAGES, |agent, images| {
         let drivers = Arc::clone(&agent.drivers);
         async move { drivers.fetch_images(&images).await }
     });
-    router.answer(&moves::PROGRESS, |agent, id| ready(agent.move_progress(id)));
+    router.answer(&copies::PROGRESS, |agent, id| ready(agent.move_progress(id)));
     router
 });
 
@@ -157,10 +168,18 @@ mod tests {
         );
         golden.check_query(&docker::peers::DETAILS, r#"{"docker-details":[7,8]}"#, details);
         golden.check(&docker::peers::OUTPUT, r#"{"docker-output":{"alloc":7,"output":"logs","query":"tail=1"}}"#);
-        golden.check(&moves::RECEIVE, r#""receive-data""#);
-        golden.check_query(&moves::FETCH_IMAGES, r#"{"fetch-images":{"a":true}}"#, r#"{"Err":{"Lasting":"why"}}"#);
+        golden.check(&copies::RECEIVE, r#""receive-data""#);
+        golden.check_query(&copies::FETCH_IMAGES, r#"{"fetch-images":{"a":true}}"#, r#"{"Err":{"Lasting":"why"}}"#);
         let progress = r#"{"state":"copying","detail":"","copied_bytes":1,"total_bytes":2}"#;
-        golden.check_query(&moves::PROGRESS, r#"{"move-progress":7}"#, progress);
+        golden.check_query(&copies::PROGRESS, r#"{"move-progress":7}"#, progress);
+        golden.check(&copies::SEND_POINT, r#""send-point""#);
+        let point = r#"{"id":"0f","at":1,"saved_at":2,"kind":"last","is_suspect":false,"volumes":["a"],"bytes":3}"#;
+        let times = r#""at":1,"checked_at":2,"now":3"#;
+        let held = format!(r#"[{{"group":7,"roots":{{"a":8}},{times},"bytes":4,"points":[{point}],"history":"/h"}}]"#);
+        golden.check_query(&copies::COPIES, r#"{"copies":"a"}"#, &held);
+        let deleted = format!(r#"{{"Ok":[{point}]}}"#);
+        golden.check_query(&copies::CHANGE_HISTORY, r#"{"change-history":[7,{"Delete":"0f"}]}"#, &deleted);
+        golden.check_query(&copies::CHECK, r#"{"check-copy":7}"#, r#"{"Ok":"why"}"#);
 
         assert_eq!(golden.0, ROUTER.names().map(str::to_owned).collect());
     }

@@ -148,7 +148,7 @@ pub(crate) struct NodeDrain {
     /// Stop the remaining replicas after this time, such as 90s, 10m or 2h, even if they fit nowhere else
     #[arg(long, value_name = "DURATION")]
     pub(crate) deadline: Option<String>,
-    /// Also move the volumes and directories that services use there, as `dunlin volume move` does
+    /// Also move the data without a standby that services use there, as `dunlin volume move` does
     #[arg(long)]
     pub(crate) move_data: bool,
     /// Wait until the node is empty, at most for the moves of data, --deadline and --timeout

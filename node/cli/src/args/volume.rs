@@ -7,19 +7,60 @@ use super::Listing;
 /// `dunlin volume`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Volume {
-    /// List volumes and mounted directories, with their home nodes and services
+    /// List volumes and mounted directories, with their home nodes, standbys and services
     ///
-    /// The home is the node that holds the data. Only volumes and directories that have a home are listed.
+    /// The home is the node that holds the data. Only volumes and directories that have a home are listed. The standby
+    /// has all writes that are older than BEHIND. SIZE is that of all data that is copied together.
     #[command(after_help = "Example:\n  dunlin volume ls")]
     Ls(Listing),
     /// Move a volume or directory to another node, with the services that use it
     ///
     /// The data is copied while its services run. They stop only for the last changes, and then start on the new node.
-    /// Other data of these services moves too. The old node keeps its copy until you remove it.
+    /// Other data of these services moves too. If the data has a standby, the old node turns its copy into a point of
+    /// history. Otherwise it keeps that copy until you remove it.
     ///
     /// The move goes on if you interrupt this command, and resumes after a fault.
     #[command(after_help = "Examples:\n  dunlin volume move shop_data n2\n  dunlin volume move ./data --cancel")]
     Move(VolumeMove),
+    /// Set whether data has a second copy on another node
+    ///
+    /// A standby gets each change within seconds, and keeps a history: a point for each hour of the last day, and for
+    /// each day of the last week. The level of a volume overrides that of the cluster.
+    #[command(after_help = "Examples:\n  dunlin volume protect standby\n  dunlin volume protect off ./films\n  \
+                            dunlin volume protect standby shop_data --on n3")]
+    Protect(VolumeProtect),
+    /// Make the standby the home of a volume, after its home has failed
+    ///
+    /// All data that is copied together is promoted, and its services start there. The copy lacks the last writes, and
+    /// the command says how many seconds. If the old home returns, it keeps its data as a point of history.
+    #[command(
+        after_help = "Examples:\n  dunlin volume promote shop_data\n  dunlin volume promote shop_data --without /films"
+    )]
+    Promote(VolumePromote),
+    /// Compare a volume with its copy on the standby
+    ///
+    /// It reads all of both while the services run. A copy that is wrong is repaired, and the command fails.
+    #[command(after_help = "Example:\n  dunlin volume check shop_data")]
+    Check {
+        /// A volume name, or a directory path that starts with `/` or `.`
+        name: String,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// List, save or delete the points of a volume's history
+    ///
+    /// A point has all data that is copied together. Hourly points expire, saved ones stay for 7 days, and those with
+    /// writes that a promotion has set aside stay until you delete them.
+    #[command(after_help = "Examples:\n  dunlin volume history shop_data\n  dunlin volume history shop_data --save")]
+    History(VolumeHistory),
+    /// Return a volume to a point of its history, or write that point to a folder
+    ///
+    /// Without --to, the services stop, the present data is saved as a point, and all data in the chosen point is
+    /// restored.
+    #[command(after_help = "Examples:\n  dunlin volume restore shop_data --at 2h\n  \
+                            dunlin volume restore shop_data --at '2026-03-01 14:30' --to /tmp/old")]
+    Restore(VolumeRestore),
     /// Set the node that holds the data of a volume or directory
     ///
     /// Use this before the first deploy or after a restore. The services that mount the data start on that node once
@@ -77,6 +118,83 @@ pub(crate) struct VolumeMove {
     #[arg(long, conflicts_with_all = ["node", "replace", "detach"])]
     pub(crate) cancel: bool,
     /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// The levels of `dunlin volume protect`.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Level {
+    /// One copy
+    Off,
+    /// A second copy with history, which `dunlin volume promote` puts to use
+    Standby,
+}
+
+/// `dunlin volume protect`
+#[derive(Debug, clap::Args)]
+pub(crate) struct VolumeProtect {
+    /// The level
+    pub(crate) level: Level,
+    /// A volume name, or a directory path that starts with `/` or `.`; without it, the level is the cluster's
+    pub(crate) name: Option<String>,
+    /// The node that keeps the copy; without it, dunlin chooses one with a private address
+    #[arg(long, value_name = "NODE")]
+    pub(crate) on: Option<String>,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// `dunlin volume promote`
+#[derive(Debug, clap::Args)]
+pub(crate) struct VolumePromote {
+    /// A volume name, or a directory path that starts with `/` or `.`
+    pub(crate) name: String,
+    /// Start the services without this volume or directory, which has no copy (repeatable)
+    #[arg(long, value_name = "NAME")]
+    pub(crate) without: Vec<String>,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// `dunlin volume history`
+#[derive(Debug, clap::Args)]
+pub(crate) struct VolumeHistory {
+    /// A volume name, or a directory path that starts with `/` or `.`
+    pub(crate) name: String,
+    /// Save the present state as a point
+    #[arg(long, conflicts_with_all = ["delete", "purge"])]
+    pub(crate) save: bool,
+    /// Delete this point
+    #[arg(long, value_name = "POINT", conflicts_with = "purge")]
+    pub(crate) delete: Option<String>,
+    /// Delete the copy and all points of a volume that has been removed
+    #[arg(long)]
+    pub(crate) purge: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// `dunlin volume restore`
+#[derive(Debug, clap::Args)]
+pub(crate) struct VolumeRestore {
+    /// A volume name, or a directory path that starts with `/` or `.`
+    pub(crate) name: String,
+    /// Take the newest point from this time or before: an age such as 2h, a time of day, or a date with a time
+    ///
+    /// A time without an offset is in UTC.
+    #[arg(long, value_name = "TIME", required_unless_present = "point", conflicts_with = "point")]
+    pub(crate) at: Option<String>,
+    /// Take this point of `dunlin volume history`
+    #[arg(long)]
+    pub(crate) point: Option<String>,
+    /// Write the volume to this new or empty folder on the node that answers, and leave the data in use alone
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) to: Option<String>,
+    /// Print the point as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

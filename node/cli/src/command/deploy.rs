@@ -102,7 +102,13 @@ pub(super) fn build_body(
     Ok(DeployBody {
         stack,
         paths: local_paths::read(&project, push_to)?,
-        options: DeployOptions { folder, replace: source.replace, keep_replicas: project.without_count, switch_data },
+        options: DeployOptions {
+            folder,
+            replace: source.replace,
+            keep_replicas: project.without_count,
+            switch_data,
+            protect: [].into(),
+        },
         services: project.services,
         waves: project.waves,
         policies: project.policies,

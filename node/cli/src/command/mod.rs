@@ -40,6 +40,8 @@ mod top;
 mod ui;
 mod upgrade;
 mod volume;
+mod volume_copy;
+mod volume_history;
 mod volume_move;
 mod wait;
 mod watch;

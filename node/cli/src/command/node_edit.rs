@@ -46,15 +46,10 @@ pub(super) fn drain(client: &Client, args: &NodeDrain) -> CommandResult {
     let started = Instant::now();
     let ordered = send(client, body, options)?;
     let code = report(&ordered, "is draining: its replicas move to other nodes", options.json)?;
-    let mut moving = Duration::ZERO;
-    if *move_data {
-        volume_move::move_all(client, &ordered.id)?;
-        if *wait {
-            volume_move::wait_for_all(client, &ordered.name)?;
-            moving = started.elapsed();
-        }
-    }
+    volume_move::move_used(client, &ordered.id, *move_data)?;
     if *wait {
+        volume_move::wait_for_all(client, &ordered.name)?;
+        let moving = started.elapsed();
         let within = moving + write::timeout(&options.durability) + deadline.unwrap_or_default();
         wait_until_empty(client, &ordered, started, within)?;
     }

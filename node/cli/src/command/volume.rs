@@ -1,15 +1,19 @@
 //! `dunlin volume`: lists volumes, sets their home nodes, and removes them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{AllocationRow, ListAllocations, ListVolumes, MoveVolume, RemoveVolume, VolumeRow, WrittenBody};
+use dunlin_api::{
+    AllocationRow, ListAllocations, ListCopies, ListVolumes, MoveVolume, RemoveVolume, VolumeRow, WrittenBody,
+};
 use dunlin_core::storage::normalize;
-use dunlin_gossip::model::VolumeName;
+use dunlin_core::text::listed;
+use dunlin_gossip::model::{ProtectionLevel, VolumeName};
 
 use super::listing::{fetch, show};
-use super::{CommandResult, project, volume_move, write};
+use super::{CommandResult, project, volume_copy, volume_history, volume_move, write};
 use crate::args::Volume;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
@@ -25,10 +29,19 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn run(client: &Client, args: &Volume) -> CommandResult {
     match args {
-        Volume::Ls(listing) => show(&fetch(client, ListVolumes, listing)?, listing, |rows| {
-            print_volumes(rows)?;
-            volume_move::print_moves(client)
-        }),
+        Volume::Ls(listing) => {
+            // An older agent knows no copies.
+            let rows = fetch(client, ListCopies, listing).or_else(|_| fetch(client, ListVolumes, listing))?;
+            show(&rows, listing, |rows| {
+                print_volumes(rows)?;
+                volume_move::print_moves(client)
+            })
+        }
+        Volume::Protect(args) => volume_copy::protect(client, args),
+        Volume::Promote(args) => volume_copy::promote(client, args),
+        Volume::Check { name, json } => volume_copy::check(client, name, *json),
+        Volume::History(args) => volume_history::history(client, args),
+        Volume::Restore(args) => volume_history::restore(client, args),
         Volume::Move(args) => volume_move::run(client, args),
         Volume::Home { name, node, now, json } => {
             let name = parse_name(name);
@@ -38,27 +51,71 @@ pub(super) fn run(client: &Client, args: &Volume) -> CommandResult {
         }
         Volume::Rm { name, forget, json } => {
             let name = parse_name(name);
-            let done = outcome(&name, &home(client, &name)?, *forget);
+            let row = volume_move::find_home(client, &name.0)?.unwrap_or_default();
             let written = remove(client, &name, *forget)?;
-            write::report(&written, &done, *json)
+            let code = write::report(&written, &outcome(&name, &row.node, *forget), *json);
+            note_history(&row);
+            code
         }
     }
 }
 
 fn print_volumes(rows: Vec<VolumeRow>) -> Result<(), Failure> {
     let has_implicit = rows.iter().any(|row| row.created_for.is_some());
-    let headers = ["VOLUME", "NODE", "STATE", "AGE", "MOUNTED BY", "CREATED FOR"];
-    let mut table = Table::new(if has_implicit { &headers } else { &headers[..5] });
+    let has_copies = rows.iter().any(|row| row.group.is_some());
+    let mut headers = vec!["VOLUME", "NODE", "STATE", "AGE"];
+    if has_copies {
+        headers.extend(["STANDBY", "BEHIND", "CHECKED", "HISTORY", "PROTECT", "SIZE"]);
+    }
+    headers.push("MOUNTED BY");
+    headers.extend(has_implicit.then_some("CREATED FOR"));
+    let mut table = Table::new(&headers).optional_columns(&["AGE", "CREATED FOR", "CHECKED", "HISTORY", "SIZE"]);
     for row in &rows {
-        let mounted_by = cell(&row.mounted_by.join(", "));
-        let mut cells =
-            vec![cell(&row.volume), cell(&row.node), cell(or_empty(&row.state)), render::age(row.since_ms), mounted_by];
-        if has_implicit {
-            cells.push(cell(row.created_for.as_deref().unwrap_or_default()));
+        let mut cells = vec![cell(&row.volume), cell(&row.node), cell(or_empty(&row.state)), render::age(row.since_ms)];
+        if has_copies {
+            cells.extend(describe_copy(row).iter().map(|text| cell(text)));
         }
+        cells.push(cell(&row.mounted_by.join(", ")));
+        cells.extend(has_implicit.then(|| cell(row.created_for.as_deref().unwrap_or_default())));
         table.row(cells);
     }
-    table.print("no volumes or folders have a home; a Compose file mounts them under 'volumes'")
+    table.print("no volumes or folders have a home; a Compose file mounts them under 'volumes'")?;
+    print_notes(&rows);
+    Ok(())
+}
+
+/// The cells from STANDBY to SIZE.
+pub(super) fn describe_copy(row: &VolumeRow) -> [String; 6] {
+    let span = |ms: u64| render::span(ms.div_ceil(1_000));
+    let copy = row.copy.as_ref();
+    let behind = match (copy, row.copy_state.as_str()) {
+        (_, "diverged") | (None, "copying") => row.copy_state.clone(),
+        (Some(copy), _) => span(copy.behind_ms),
+        (None, _) if row.standby.is_some() => "unknown".to_owned(),
+        (None, _) => String::new(),
+    };
+    [
+        row.standby.clone().unwrap_or_default(),
+        behind,
+        copy.map(|copy| format!("{} ago", span(copy.checked_ago_ms))).unwrap_or_default(),
+        copy.and_then(|copy| copy.history_ms).map(span).unwrap_or_default(),
+        row.protect.clone(),
+        copy.map(|copy| render::bytes(copy.bytes)).unwrap_or_default(),
+    ]
+}
+
+/// Prints each note once, with the volumes that it is about.
+fn print_notes(rows: &[VolumeRow]) {
+    let mut notes: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+    for row in rows {
+        row.notes.iter().for_each(|note| notes.entry(note).or_default().push(row.volume.clone()));
+    }
+    for (note, volumes) in notes {
+        eprintln!("{}", cell(&format!("note: {}: {note}", listed(volumes))));
+    }
+    if !rows.is_empty() && rows.iter().all(|row| row.protect == ProtectionLevel::Off.as_str()) {
+        eprintln!("note: this data has one copy; `dunlin volume protect standby` gives it a second");
+    }
 }
 
 /// Parses a volume name. A name that starts with `.` or `/` is a folder, relative to the current one.
@@ -74,10 +131,12 @@ pub(super) fn remove(client: &Client, name: &VolumeName, forget: bool) -> Result
     client.call(RemoveVolume { id: name.0.clone(), forget }, REMOVE_TIMEOUT)
 }
 
-/// Fetches the name of a volume's home node. Empty if it has none, in which case the removal fails too.
-fn home(client: &Client, name: &VolumeName) -> Result<String, Failure> {
-    let rows = client.get(ListVolumes)?;
-    Ok(rows.into_iter().find(|row| row.volume == name.0).map(|row| row.node).unwrap_or_default())
+/// Says that the standby of a volume that was removed still has its data.
+pub(super) fn note_history(row: &VolumeRow) {
+    if let Some(standby) = &row.standby {
+        let purge = format!("dunlin volume history {} --purge", row.volume);
+        eprintln!("{}", cell(&format!("note: {standby} keeps its last state for 7 days; `{purge}` deletes that")));
+    }
 }
 
 /// The message to print after a volume is removed or forgotten.
@@ -93,13 +152,9 @@ fn outcome(name: &VolumeName, home: &str, forget: bool) -> String {
     }
 }
 
-/// Fetches the volumes and folders that a removed stack created, each with the name of its home node. First waits for
-/// its containers to exit, because some write to an unnamed volume only then.
-pub(super) fn fetch_stack_volumes(
-    client: &Client,
-    stack: &str,
-    within: Duration,
-) -> Result<Vec<(VolumeName, String)>, Failure> {
+/// Fetches the volumes and folders that a removed stack created. First waits for its containers to exit, because
+/// some write to an unnamed volume only then.
+pub(super) fn fetch_stack_volumes(client: &Client, stack: &str, within: Duration) -> Result<Vec<VolumeRow>, Failure> {
     let until = Instant::now() + within;
     let prefix = format!("{stack}/");
     let is_left = |row: &AllocationRow| row.service.starts_with(&prefix) && row.phase != "lost";
@@ -107,8 +162,7 @@ pub(super) fn fetch_stack_volumes(
         sleep(RETRY_INTERVAL);
     }
     let rows = client.get(ListVolumes)?;
-    let own = rows.into_iter().filter(|row| row.stack.as_deref() == Some(stack));
-    Ok(own.map(|row| (VolumeName(row.volume), row.node)).collect())
+    Ok(rows.into_iter().filter(|row| row.stack.as_deref() == Some(stack)).collect())
 }
 
 /// Removes the volumes of services that were just stopped, retrying until their containers have exited.

@@ -47,8 +47,22 @@ pub(super) fn run(client: &Client, args: &VolumeMove) -> CommandResult {
     } else {
         render::print_line(&cell(&format!("moved {} to {}", volumes.join(", "), after.node)))?;
     }
-    eprintln!("{}", describe_old_copy(&volumes, &before.node));
+    let rows = client.get(ListVolumes)?;
+    let is_left = |volume: &String| rows.iter().any(|row| row.volume == *volume && row.protect != "standby");
+    let left: Vec<String> = volumes.into_iter().filter(|volume| before.group.is_none() || is_left(volume)).collect();
+    if !left.is_empty() {
+        eprintln!("{}", describe_old_copy(&left, &before.node));
+    }
     Ok(write::code(&written))
+}
+
+/// Waits until a promotion or a restore has given a volume a new home, and returns the volumes that it has covered.
+pub(super) fn wait_for_renewal(client: &Client, before: &VolumeRow) -> Result<Vec<String>, Failure> {
+    let followed = follow(client, &before.volume)?;
+    if find_home(client, &before.volume)?.is_none_or(|after| after.since_ms == before.since_ms) {
+        return Err(Failure::failed(format!("the order for {} was cancelled", before.volume)));
+    }
+    Ok(followed.map_or_else(|| vec![before.volume.clone()], |row| row.volumes))
 }
 
 /// Cancels a move, and waits a moment for its source to confirm that.
@@ -69,11 +83,12 @@ fn cancel(client: &Client, name: &VolumeName, home: &VolumeRow, json: bool) -> C
     }
 }
 
-/// Orders moves for all data that services use on a node. Data that cannot move gets a warning.
-pub(super) fn move_all(client: &Client, node_id: &str) -> Result<(), Failure> {
+/// Orders moves for the data that services use on a node: all of it, or only that which has a standby. Data that cannot
+/// move gets a warning.
+pub(super) fn move_used(client: &Client, node_id: &str, moves_all: bool) -> Result<(), Failure> {
     let mut moving = BTreeSet::new();
     for row in client.get(ListVolumes)?.into_iter().filter(|row| row.node_id == node_id && !row.mounted_by.is_empty()) {
-        if moving.contains(&row.volume) {
+        if moving.contains(&row.volume) || !(moves_all || row.standby.is_some()) {
             continue;
         }
         let written = match start(client, &row.volume, None, false) {
@@ -94,7 +109,8 @@ pub(super) fn move_all(client: &Client, node_id: &str) -> Result<(), Failure> {
 
 /// Waits until no data moves away from a node.
 pub(super) fn wait_for_all(client: &Client, node_name: &str) -> Result<(), Failure> {
-    let rows = client.get(ListMoves)?.into_iter().filter(|row| row.from == node_name);
+    // An older agent has no such route.
+    let rows = client.get(ListMoves).unwrap_or_default().into_iter().filter(|row| row.from == node_name);
     rows.filter_map(|row| row.volumes.into_iter().next()).try_for_each(|volume| follow(client, &volume).map(drop))
 }
 
@@ -124,12 +140,14 @@ fn start(client: &Client, volume: &str, node: Option<String>, replace: bool) -> 
     client.send(StartMove, &MoveBody { volume: volume.to_owned(), node, replace }, WRITE_TIMEOUT)
 }
 
-fn find_home(client: &Client, volume: &str) -> Result<Option<VolumeRow>, Failure> {
+pub(super) fn find_home(client: &Client, volume: &str) -> Result<Option<VolumeRow>, Failure> {
     Ok(client.get(ListVolumes)?.into_iter().find(|row| row.volume == volume))
 }
 
 fn find_move(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> {
-    Ok(client.get(ListMoves)?.into_iter().find(|row| row.volumes.iter().any(|name| name == volume)))
+    let rows = client.get(ListMoves)?.into_iter().filter(|row| row.volumes.iter().any(|name| name == volume));
+    // A promotion comes before the move that it will void.
+    Ok(rows.min_by_key(|row| row.kind == "move"))
 }
 
 /// Shows the progress of a volume's move until it has ended, and returns its last row.
@@ -140,8 +158,13 @@ fn follow(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> {
         let mut last: Option<MoveRow> = None;
         while let Some(row) = find_move(client, volume)? {
             if row.progress.state == MoveProgress::FAILED {
-                let problem = cell(&format!("the move of {volume} has failed: {}", row.progress.detail));
-                let remedy = if row.handed_over {
+                let noun = if row.kind == "promote" { "promotion" } else { &row.kind };
+                let problem = cell(&format!("the {noun} of {volume} has failed: {}", row.progress.detail));
+                let remedy = if row.handed_over && row.kind != "move" {
+                    format!("{} keeps trying", row.to)
+                } else if row.kind == "restore" {
+                    format!("the data is unchanged; run `dunlin volume move {volume} --cancel` before another try")
+                } else if row.handed_over {
                     format!(
                         "{} keeps trying; `dunlin volume home {volume} {}` returns to the old copy",
                         row.to, row.from

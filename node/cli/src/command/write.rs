@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dunlin_api::{DropBody, RemoveBody, RemoveService, RemoveStack, ScaleBody, ScaleService, WrittenBody};
 use dunlin_core::contract::Ack;
+use dunlin_gossip::model::VolumeName;
 
 use super::{CommandResult, volume};
 use crate::args::{Durability, Rm, Scale};
@@ -95,8 +96,12 @@ pub(super) fn rm(client: &Client, args: &Rm) -> CommandResult {
     let written = client.send(RemoveStack, &body, timeout(&args.durability))?;
     let code = report(&written, &format!("stack {} removed", args.stack), args.json)?;
     if args.volumes {
-        let volumes = volume::fetch_stack_volumes(client, &args.stack, timeout(&args.durability))?;
+        let rows = volume::fetch_stack_volumes(client, &args.stack, timeout(&args.durability))?;
+        let volumes: Vec<_> = rows.iter().map(|row| (VolumeName(row.volume.clone()), row.node.clone())).collect();
         volume::remove_all(&volumes, timeout(&args.durability), |volume| volume::remove(client, volume, false))?;
+        if let Some(row) = rows.iter().find(|row| row.standby.is_some()) {
+            volume::note_history(row);
+        }
     }
     Ok(code)
 }

@@ -300,7 +300,8 @@ impl Node {
         };
         let may_start = (!own.is_leased() || self.lease_to_start(id, now).is_some())
             && has_room()
-            && !implicit::has_other_writer(self.snapshot(), id);
+            && !implicit::has_other_writer(self.snapshot(), id)
+            && !own.spec().is_some_and(|spec| self.protector.holds(&self.view, &own.record.replica.service, spec, now));
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {
             self.scheduler.mark(own.record.replica.clone());

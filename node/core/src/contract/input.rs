@@ -14,7 +14,7 @@ use dunlin_gossip::wire::WireVersion;
 use dunlin_network::floating::Change;
 use ipnet::Ipv4Net;
 
-use super::{DriverEvent, MoveReport, Request, RequestId};
+use super::{CopyReport, DriverEvent, MoveReport, Request, RequestId};
 
 /// The configuration that a node gets at its start.
 #[derive(Clone, Debug)]
@@ -64,6 +64,8 @@ pub enum Input {
     Floating(Box<FloatingReport>),
     /// The result of an [`Output::Move`](super::Output::Move).
     Move(Box<MoveReport>),
+    /// The result of an [`Output::Copy`](super::Output::Copy).
+    Copy(Box<CopyReport>),
 }
 
 /// The results of this node's elections for floating addresses.

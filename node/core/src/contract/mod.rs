@@ -3,6 +3,7 @@
 //! The agent and the simulator drive a node through exactly these types.
 
 mod codes;
+mod copies;
 mod driver;
 mod event;
 mod input;
@@ -13,6 +14,7 @@ mod rejection;
 mod request;
 mod wait;
 
+pub use copies::{CopyCommand, CopyReport, FeedOutcome, OldDataOutcome, OldDataStep};
 pub use driver::{
     AddressReport, Adopted, ContainerNames, DataOrigin, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit,
     FETCH_PATIENCE, FetchOutcome, HostReport, ImplicitMounts, ProbeOutcome, ProbeRequest, RoutedPort, StartFailure,
@@ -33,6 +35,6 @@ pub use rejection::{
     VolumeRejection,
 };
 pub use request::{
-    Ack, Admission, DeployOptions, OrderEdit, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,
+    Ack, Admission, DeployOptions, OrderEdit, Promotion, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,
 };
 pub use wait::WaitReason;

@@ -3,9 +3,11 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
 
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{MoveId, MovedData, VolumeName};
+use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 /// A command about one move.
@@ -30,23 +32,46 @@ pub enum MoveStep {
         /// The data.
         transfer: Transfer,
     },
-    /// Sends the last changes. No replica uses the data any more. The shell reports `Sealed`.
+    /// Takes this node's own copy of a group. The shell reports `CaughtUp` once.
+    Promote {
+        /// The stamp of the new homes.
+        since: Hlc,
+        /// The data, with the stamps that the copy must have.
+        transfer: Transfer,
+    },
+    /// Fetches a point of history as this node's copy. The shell reports `CaughtUp` once.
+    Restore {
+        /// The stamp of the new homes.
+        since: Hlc,
+        /// The point.
+        point: PointId,
+        /// The data.
+        transfer: Transfer,
+    },
+    /// Completes the copy: a move sends the last changes, and a restore saves the present data as a point. No replica
+    /// uses the data any more. The shell reports `Sealed`.
     Finish,
     /// Ends the transfer. The target keeps what it has, for the next attempt.
     Abort,
-    /// Deletes what this node has received. The shell reports `Done`.
-    Discard,
+    /// Ends the seal of the copy, and deletes the copy unless it is of protected data. The shell reports `Done`.
+    Discard(GroupId),
     /// Puts the sealed copies of this data in their places. The shell reports `Done`.
-    Install(MovedData),
+    Install(GroupId, MovedData),
 }
 
-/// The data that a target is to receive.
+/// The data that another node is to receive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transfer {
+    /// The group in whose name that node holds the copy.
+    pub group: GroupId,
     /// The volumes and folders, without those that lie in another.
     pub roots: MovedData,
     /// The folders and files that lie in one of `roots`.
     pub nested: Vec<VolumeName>,
+    /// The roots that have a standby. Each has the size beyond which it is not copied, unless it has been before.
+    pub protected: BTreeMap<VolumeName, Option<u64>>,
+    /// False if files must be hashed, because write events have missed a change.
+    pub trusts_write_events: bool,
     /// True if the target may rename other data that is in the way.
     pub may_replace: bool,
     /// The images that the target needs, each with whether it may be pulled.
@@ -84,4 +109,11 @@ pub enum MoveFailure {
     Passing(String),
     /// An operator has to act.
     Lasting(String),
+}
+
+impl fmt::Display for MoveFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Passing(why) | Self::Lasting(why)) = self;
+        f.write_str(why)
+    }
 }

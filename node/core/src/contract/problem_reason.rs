@@ -27,6 +27,12 @@ coded_enum! {
         "address-unowned" => AddressUnowned,
         /// The hook of a floating address fails on the node that holds it.
         "address-hook-failed" => AddressHookFailed,
+        /// A home has an older state of its data than the standby, or other data, so its services do not start.
+        "data-diverged" => DataDiverged,
+        /// The home of data is down, and an operator can promote its standby.
+        "home-down" => HomeDown,
+        /// A home has booted, and its services wait until it has heard from the standby.
+        "standby-awaited" => StandbyAwaited,
         /// Replicas have exited at least twice in a row, and are restarted each time.
         "crash-loop" => CrashLoop,
         /// Replicas have failed, and their restart policy does not restart them.
@@ -61,6 +67,18 @@ coded_enum! {
         "crashed" => Crashed,
         /// An operator has paused an unfinished rollout.
         "rollout-paused" => RolloutPaused,
+        /// A check has found the copy of data wrong. The problem stays until `dunlin volume check` passes.
+        "check-failed" => CheckFailed,
+        /// The disk of a standby has no room for its copy.
+        "standby-full" => StandbyFull,
+        /// Data should have a standby, and has none.
+        "no-standby" => NoStandby,
+        /// The copy on a standby is more than a minute behind.
+        "standby-behind" => StandbyBehind,
+        /// A node cannot save a point of history.
+        "history-failed" => HistoryFailed,
+        /// A former home keeps a point with writes that a promotion may have dropped.
+        "writes-set-aside" => WritesSetAside,
         /// A move of data has failed, and needs an operator.
         "move-failed" => MoveFailed,
         /// A container has written data that its service no longer uses, because it continued with other data.

@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    FloatingAddress, Mode, RegistryLogin, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName,
-    StackName, Taint, TaintEffect, Token, TokenId, VolumeName, Waves,
+    FloatingAddress, GroupId, Mode, MovedData, PointId, ProtectionLevel, RegistryLogin, RevisionId, RolloutPolicy,
+    RosterEntry, Service, ServiceKey, ServiceName, StackName, Taint, TaintEffect, Token, TokenId, VolumeName, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -70,6 +70,25 @@ pub struct DeployOptions {
     /// Volumes, folders and files whose services may get other data instead, by their names in `GET /v1/volumes`.
     #[schemars(with = "BTreeSet<String>")]
     pub switch_data: BTreeSet<VolumeName>,
+    /// The levels of protection that the file states, `off` or `standby`, by the names in `GET /v1/volumes`.
+    #[schemars(with = "BTreeMap<String, String>")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub protect: BTreeMap<VolumeName, ProtectionLevel>,
+}
+
+/// An operator's wish to make a copy the data.
+#[derive(Clone, Debug)]
+pub struct Promotion {
+    /// A volume or folder of the group.
+    pub volume: VolumeName,
+    /// The node that has the copy.
+    pub to: NodeId,
+    /// The group in whose name it holds the copy.
+    pub group: GroupId,
+    /// The roots of its last cut.
+    pub held: MovedData,
+    /// The data without which the services may start.
+    pub without: BTreeSet<VolumeName>,
 }
 
 impl DeployOptions {
@@ -246,6 +265,26 @@ pub enum Request {
         to: Option<NodeId>,
         /// True if the target may rename other data that is in the way.
         may_replace: bool,
+    },
+    /// Sets the level of protection.
+    Protect {
+        /// The volume or folder. None means the cluster.
+        volume: Option<VolumeName>,
+        /// The level.
+        level: ProtectionLevel,
+        /// The standby. None lets each home choose one.
+        standby: Option<NodeId>,
+    },
+    /// Makes a node that has a copy the home.
+    Promote(Promotion),
+    /// Replaces a volume, and the other data in a point of its history, by that point.
+    RestoreData {
+        /// The volume or folder.
+        volume: VolumeName,
+        /// The point.
+        point: PointId,
+        /// The volumes and folders in the point.
+        roots: Vec<VolumeName>,
     },
     /// Cancels the move of a volume.
     CancelMove {

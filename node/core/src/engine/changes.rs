@@ -76,6 +76,13 @@ impl Node {
             Change::Wave(stack, by) => self.on_wave(&stack, by),
             Change::Orders(node) => self.on_orders(node, now, out),
             Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now, wall),
+            Change::Move => self.protector.mark_changed(),
+            Change::Group { id, before } => self.on_group(id, before.as_deref()),
+            Change::Protection => self.protector.on_protection(),
+            Change::OldData => {
+                self.protector.mark_changed();
+                self.scheduler.sweep(now);
+            }
             Change::VirtualAddress { service, from, to } => {
                 self.log.service(&service, NetworkEvent::VirtualAddressChanged { from, to });
             }
@@ -109,6 +116,7 @@ impl Node {
         let ServiceChange { service, before } = change;
         self.journal.touch_service(service);
         self.homes.mark_changed();
+        self.protector.mark_changed();
         let after = self.view.services().get(service).cloned();
         let count = |force: Option<&crate::view::InForce>| force.and_then(|f| f.service.mode.count()).unwrap_or(0);
         self.scheduler.mark_slots(snapshot!(self), service, count(before.as_ref()).max(count(after.as_ref())));

@@ -110,6 +110,7 @@ impl Node {
     /// Marks the rows and the protection that depend on a volume's home as stale.
     fn touch_owners(&mut self, volume: &VolumeName) {
         self.homes.mark_home(snapshot!(self), volume);
+        self.protector.mark_changed();
         if let Some(implicit) = self.view.volumes().get(volume).and_then(|home| home.implicit.as_ref()) {
             for service in self.view.services_owning(&implicit.owner) {
                 self.journal.touch_service(service);

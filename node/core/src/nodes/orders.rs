@@ -22,6 +22,7 @@ use crate::contract::{DesiredEvent, NodeRejection, OrderEdit, Outputs, Reply};
 use crate::engine::Node;
 use crate::snapshot::snapshot;
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::groups::old_data::forget_removed;
 use crate::storage::homes;
 use crate::view::merged_orders;
 
@@ -120,7 +121,8 @@ impl Node {
         let is_gone = |node: NodeId| self.gossip.roster().is_removed(node) || self.admission_of(node).is_none();
         let orders = self.gossip.state().of_kind(Kind::NODE_ORDERS).map(|(id, _)| id);
         let orders = orders.filter(|id| id.orders_node().is_some_and(is_gone)).map(|id| (id.clone(), None));
-        let over: Batch = orders.chain(homes::release_orphans(self.snapshot())).take(MAX_BATCH).collect();
+        let data = homes::release_orphans(self.snapshot()).into_iter().chain(forget_removed(&self.view, is_gone));
+        let over: Batch = orders.chain(data).take(MAX_BATCH).collect();
         if !over.is_empty() {
             // The next cleanup handles a refused write, and whatever did not fit into this batch.
             let _refused = self.gossip.write_internal(now, wall, over, &mut self.gossip_out);

@@ -140,6 +140,7 @@ pub(super) fn allocation_row(
             .filter(|detail| !detail.is_empty())
             .or_else(|| super::problems::network::describe_reach(node, at, alloc))
             .or(leaves)
+            .or_else(|| super::volumes::describe_hold(view, at, alloc))
             .or_else(|| refused_update(node, at, alloc))
             .or_else(|| waits_for_old(node, at, alloc))
             .or_else(|| super::network::lacks_address(view, at, alloc))

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{MoveId, MoveOrder, MoveState};
+use dunlin_gossip::model::{MoveId, MoveKind, MoveOrder, MoveState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,8 @@ const NO_DATA: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];
 pub struct MoveRow {
     /// The move's id.
     pub id: String,
+    /// `move`, `promote` or `restore`.
+    pub kind: String,
     /// The volumes and folders that move together.
     pub volumes: Vec<String>,
     /// The writable host paths that their services mount, and that have no home. Each node has its own.
@@ -74,7 +76,21 @@ pub fn moves(node: &Node) -> Vec<(MoveRow, Option<(NodeId, MoveId)>)> {
         let handed_over = view.stage_of(order) != Stage::AtSource;
         let to = node_name(view, order.to);
         let not_copied = list_not_copied(view, order);
-        let row = MoveRow { id: id.to_string(), volumes, not_copied, from, to, handed_over, progress };
+        let kind = match order.kind {
+            MoveKind::Move => "move",
+            MoveKind::Promotion { .. } => "promote",
+            MoveKind::Restore { .. } => "restore",
+        };
+        let row = MoveRow {
+            id: id.to_string(),
+            kind: kind.to_string(),
+            volumes,
+            not_copied,
+            from,
+            to,
+            handed_over,
+            progress,
+        };
         (row, worker.map(|worker| (worker, *id)))
     });
     rows.collect()
@@ -83,7 +99,7 @@ pub fn moves(node: &Node) -> Vec<(MoveRow, Option<(NodeId, MoveId)>)> {
 fn list_not_copied(view: &View, order: &MoveOrder) -> Vec<String> {
     let set = view.data_set(order.from, order.members.keys());
     let is_left = |path: &str| {
-        let mut others = order.members.keys().map(|name| name.0.as_str()).chain(NO_DATA);
+        let mut others = set.members.keys().chain(order.members.keys()).map(|name| name.0.as_str()).chain(NO_DATA);
         !others.any(|other| is_within(path, other))
     };
     let writable = view.host_mounts(&set).filter(|(path, is_writable)| *is_writable && is_left(path));
@@ -92,13 +108,13 @@ fn list_not_copied(view: &View, order: &MoveOrder) -> Vec<String> {
 
 fn judge(view: &View, order: &MoveOrder) -> (MoveProgress, Option<NodeId>) {
     let is_at_source = view.stage_of(order) == Stage::AtSource;
-    let needed = [order.to, order.from].into_iter().take(if is_at_source { 2 } else { 1 });
+    let needed = [order.to, order.worker()].into_iter().take(if is_at_source { 2 } else { 1 });
     let down = needed.rev().find(|node| !view.is_up(*node));
     match (&order.state, down) {
         (MoveState::Failed(why), _) => (MoveProgress::new(MoveProgress::FAILED, why), None),
         (MoveState::Cancelled, _) if is_at_source => (MoveProgress::new("cancelled", ""), None),
         (_, Some(node)) => (MoveProgress::new("waiting", format!("{} is down", node_name(view, node))), None),
-        _ if is_at_source => (MoveProgress::new("waiting", ""), Some(order.from)),
+        _ if is_at_source => (MoveProgress::new("waiting", ""), Some(order.worker())),
         _ => (MoveProgress::new("installing", ""), Some(order.to)),
     }
 }

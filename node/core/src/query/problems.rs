@@ -4,6 +4,7 @@
 //! an example, and the allocation whose log has the details.
 
 pub(super) mod addresses;
+pub(super) mod copies;
 mod data;
 pub(super) mod hosts;
 pub(super) mod network;
@@ -45,9 +46,9 @@ pub struct ProblemRow {
     pub severity: String,
     /// A stable code, such as `crash-loop`.
     pub reason: String,
-    /// The kind of the subject: `node`, `service`, `stack`, `address` or `conflict`.
+    /// The kind of the subject: `node`, `service`, `stack`, `address`, `volume` or `conflict`.
     pub kind: String,
-    /// The name of the node, service, stack or conflict, or the floating address.
+    /// The name of the node, service, stack, volume or conflict, or the floating address.
     pub subject: String,
     /// How many replicas have the problem; 1 if it is not one of replicas.
     pub count: usize,
@@ -108,6 +109,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(ports::port_problems(node));
     rows.extend(addresses::of_addresses(view));
     rows.extend(of_moves(node));
+    rows.extend(copies::problems(view));
     for (key, force) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();
         rows.extend(of_service(node, key, force, &waiting, &rollouts::row(node, key, force), wall));
@@ -120,8 +122,8 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
 
 fn of_moves(node: &Node) -> impl Iterator<Item = ProblemRow> {
     let failed = moves(node).into_iter().filter(|(row, _)| row.progress.state == MoveProgress::FAILED);
-    failed.map(|(MoveRow { id, volumes, from, to, progress, .. }, _)| {
-        let text = format!("cannot move {} to {to}: {}", listed(volumes), progress.detail);
+    failed.map(|(MoveRow { id, kind, volumes, from, to, progress, .. }, _)| {
+        let text = format!("cannot {kind} {} to {to}: {}", listed(volumes), progress.detail);
         let row = ProblemRow::new(&ProblemReason::MoveFailed, "node", from.clone(), text);
         ProblemRow { key: format!("{}:{id}", row.key), node: Some(from), remedy: "dunlin volume ls".into(), ..row }
     })

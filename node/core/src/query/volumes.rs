@@ -5,13 +5,19 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{DataOwner, Home, ServiceKey, VolumeName};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    Allocation, Concern, CopyState, DataOwner, Fate, Home, ProtectionLevel, ServiceKey, VolumeName,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::Node;
 use crate::forecast::misses::home_name;
+use crate::network::open_ports::header_of;
+use crate::storage::moves::is_older;
 use crate::text::replica_text;
+use crate::view::View;
 
 /// A volume that has a home.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +39,102 @@ pub struct VolumeRow {
     /// For an unnamed volume: its replica and its path there, as `shop/db.1:/data`. For a shipped file that a container
     /// has changed: the path from which it was shipped.
     pub created_for: Option<String>,
+    /// Its level of protection: `off` or `standby`.
+    #[serde(default)]
+    pub protect: String,
+    /// The id of the group with which it is copied.
+    #[serde(default)]
+    pub group: Option<String>,
+    /// The name of the node that gets its second copy.
+    #[serde(default)]
+    pub standby: Option<String>,
+    /// The state of that copy: `none`, `copying`, `current`, `behind` or `diverged`.
+    #[serde(default)]
+    pub copy_state: String,
+    /// Why it has no current copy, what else is wrong with that, and where old copies lie, as sentences for people.
+    #[serde(default)]
+    pub notes: Vec<String>,
+    /// The standby's own figures. None unless they were asked for, and the standby has a whole copy and answers.
+    #[serde(default)]
+    pub copy: Option<CopyFigures>,
+}
+
+/// The figures of the copy of a volume's group.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct CopyFigures {
+    /// The copy has all writes that are older than this many milliseconds.
+    pub behind_ms: u64,
+    /// The time since both copies were last compared whole, in milliseconds.
+    pub checked_ago_ms: u64,
+    /// The age of the standby's oldest point of history, in milliseconds.
+    pub history_ms: Option<u64>,
+    /// The size of the group.
+    pub bytes: u64,
+}
+
+/// Why a node does not start an allocation with its data, if the reason is its standby.
+pub(super) fn describe_hold(view: &View, node: NodeId, alloc: &Allocation) -> Option<String> {
+    let service = &alloc.replica.service;
+    let group =
+        view.holding_group(node, service, &view.services().get(service)?.service.spec).filter(|_| !alloc.ready)?;
+    let standby = home_name(view, group.standby?);
+    Some(
+        group
+            .concerns
+            .get(&Concern::Waiting)
+            .cloned()
+            .unwrap_or_else(|| format!("{standby} has later data; see `dunlin problems`")),
+    )
+}
+
+/// The state of a volume's copy, and the notes about it.
+fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str, Vec<String>) {
+    let olds =
+        view.copies.old_data.values().filter(|old| !old.is_released && view.old_members(old).contains_key(volume));
+    let mut notes: Vec<String> = olds
+        .map(|old| {
+            let node = home_name(view, old.node);
+            match old.fate {
+                Fate::Left => format!("{node} has an old copy in its place; delete it there"),
+                Fate::Point | Fate::SetAside => {
+                    format!("{node} has its old data, which will become a point of history")
+                }
+            }
+        })
+        .collect();
+    let Some((_, group)) = view.group_of(volume) else {
+        let mut groups = view.data_groups().values().filter(|group| group.home == home.node);
+        let why = match groups.find_map(|group| group.excluded.get(volume)) {
+            _ if view.protection_of(volume).is_none() => None,
+            Some(why) => Some(why.as_str()),
+            None if header_of(view, home.node).is_some_and(is_older) => Some("its node runs an older dunlin"),
+            None if home.implicit.is_some() && view.implicit_users(volume).next().is_some() => {
+                let is_tie =
+                    |key| view.services().get(key).is_some_and(|it| view.ties(key, &it.service.spec).contains(volume));
+                (!view.implicit_users(volume).any(is_tie)).then_some("its replica heals without it")
+            }
+            None => None,
+        };
+        notes.extend(why.map(|why| format!("not copied: {why}")));
+        return ("none", notes);
+    };
+    let standby = group.standby.map(|node| home_name(view, node)).unwrap_or_default();
+    let (state, note) = match &group.state {
+        CopyState::Missing(why) => ("none", Some(format!("no standby: {why}"))),
+        CopyState::Copying => ("copying", None),
+        CopyState::Current => ("current", None),
+        CopyState::Behind { why, .. } => ("behind", Some(format!("behind: {why}"))),
+        CopyState::Diverged(_) => ("diverged", Some(format!("{standby} has later data; see `dunlin problems`"))),
+    };
+    notes.extend(note);
+    notes.extend(group.concerns.iter().map(|(concern, text)| match concern {
+        Concern::Waiting => format!("{} {text}", home_name(view, group.home)),
+        Concern::CannotRun | Concern::NoImage => format!("{standby} could not take over: {text}"),
+        Concern::NoRoom => format!("cannot be copied: {text}"),
+        Concern::NoHistory => format!("no new history: {text}"),
+        Concern::Damaged | Concern::MissedWrite => format!("a check has failed: {text}"),
+    }));
+    (state, notes)
 }
 
 /// All volumes that have a home, in the order of their names.
@@ -45,20 +147,31 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
             users.entry(volume).or_default().push(key);
         }
     }
-    let row = |(volume, home): (&VolumeName, &Home)| VolumeRow {
-        volume: volume.to_string(),
-        stack: home.stack.as_ref().map(ToString::to_string),
-        node: home_name(view, home.node),
-        node_id: home.node.to_string(),
-        state: view.nodes().get(&home.node).and_then(|known| known.state).map(|state| state.to_string()),
-        since_ms: home.since.wall().0,
-        mounted_by: (users.get(volume).into_iter().flatten().copied().chain(view.implicit_users(volume)))
-            .map(ToString::to_string)
-            .collect(),
-        created_for: home.implicit.as_ref().map(|implicit| match &implicit.owner {
-            DataOwner::Volume { replica, target } => format!("{}:{target}", replica_text(view, replica)),
-            DataOwner::File { source, .. } => source.clone(),
-        }),
+    let row = |(volume, home): (&VolumeName, &Home)| {
+        let group = view.group_of(volume);
+        let (copy_state, notes) = describe_copy(view, volume, home);
+        let level = view.protection_of(volume).map_or(ProtectionLevel::Off, |protection| protection.level);
+        VolumeRow {
+            protect: level.as_str().to_string(),
+            group: group.map(|(id, _)| id.to_string()),
+            standby: group.and_then(|(_, group)| group.standby).map(|node| home_name(view, node)),
+            copy_state: copy_state.to_string(),
+            notes,
+            copy: None,
+            volume: volume.to_string(),
+            stack: home.stack.as_ref().map(ToString::to_string),
+            node: home_name(view, home.node),
+            node_id: home.node.to_string(),
+            state: view.nodes().get(&home.node).and_then(|known| known.state).map(|state| state.to_string()),
+            since_ms: home.since.wall().0,
+            mounted_by: (users.get(volume).into_iter().flatten().copied().chain(view.implicit_users(volume)))
+                .map(ToString::to_string)
+                .collect(),
+            created_for: home.implicit.as_ref().map(|implicit| match &implicit.owner {
+                DataOwner::Volume { replica, target } => format!("{}:{target}", replica_text(view, replica)),
+                DataOwner::File { source, .. } => source.clone(),
+            }),
+        }
     };
     view.volumes().iter().map(row).collect()
 }

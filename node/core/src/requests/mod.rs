@@ -4,6 +4,7 @@
 pub(crate) mod ack;
 pub mod cluster_ports;
 pub mod contradictions;
+pub mod copies;
 pub(crate) mod merge;
 mod moves;
 pub(crate) mod newer_fields;
@@ -90,7 +91,8 @@ impl Node {
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
                 let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
-                let batch = self.with_virtual_addresses(batch, wall);
+                let mut batch = self.with_virtual_addresses(batch, wall);
+                batch.extend(copies::record_levels(&self.view, &stack, &options.protect));
                 self.write(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::Add { service, specification, ack, timeout } => {
@@ -145,16 +147,28 @@ impl Node {
                 let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;
                 self.write(quiet, batch, policy(ack, timeout), now, wall)
             }
-            Request::MoveData { volume, to, may_replace } => self.write(
+            Request::MoveData { volume, to, may_replace } => {
+                let batch = moves::order(self.snapshot(), &volume, to, may_replace, wall)?;
+                self.write(quiet, batch, DEFAULT_ACK, now, wall)
+            }
+            Request::CancelMove { volume } => {
+                self.write(quiet, moves::cancel(self.snapshot(), &volume)?, DEFAULT_ACK, now, wall)
+            }
+            Request::Protect { volume, level, standby } => {
+                let (batch, warnings) = copies::protect(&self.view, volume.as_ref(), level, standby)?;
+                self.write(asked(warnings), batch, DEFAULT_ACK, now, wall)
+            }
+            Request::Promote(promotion) => {
+                let (batch, warnings) = copies::promote(self.snapshot(), &promotion, wall)?;
+                self.write(asked(warnings), batch, DEFAULT_ACK, now, wall)
+            }
+            Request::RestoreData { volume, point, roots } => self.write(
                 quiet,
-                moves::order(self.snapshot(), &volume, to, may_replace, wall)?,
+                copies::restore(self.snapshot(), &volume, &point, &roots, wall)?,
                 DEFAULT_ACK,
                 now,
                 wall,
             ),
-            Request::CancelMove { volume } => {
-                self.write(quiet, moves::cancel(self.snapshot(), &volume)?, DEFAULT_ACK, now, wall)
-            }
             Request::DetachData { volume } => {
                 self.write(quiet, volumes::detach(&self.view, &volume)?, DEFAULT_ACK, now, wall)
             }

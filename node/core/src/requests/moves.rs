@@ -7,7 +7,7 @@ use core::cmp::Reverse;
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{MoveId, MoveOrder, MoveState, VolumeName};
+use dunlin_gossip::model::{CopyState, GroupId, MoveId, MoveKind, MoveOrder, MoveState, VolumeName};
 use dunlin_gossip::time::Wall;
 
 use crate::contract::{Rejection, VolumeRejection};
@@ -37,7 +37,8 @@ pub(crate) fn order(
     let from = home.node;
     let refuse = |why: &str| VolumeRejection::CannotMove { volume: volume.clone(), why: why.to_string() };
     if let Some((id, order)) = find_order(view, volume) {
-        let is_same = to.is_none_or(|to| to == order.to) && order.state != MoveState::Cancelled;
+        let is_same =
+            order.kind == MoveKind::Move && to.is_none_or(|to| to == order.to) && order.state != MoveState::Cancelled;
         if !is_same || view.stage_of(order) != Stage::AtSource {
             return Err(VolumeRejection::IsMoving { volume: volume.clone(), to: node_name(view, order.to) }.into());
         }
@@ -60,13 +61,30 @@ pub(crate) fn order(
     }
     let set = view.data_set(from, [volume].into_iter());
     check_members(cluster, &set).map_err(|why| refuse(&why))?;
-    let to = choose_target(view, &set, from, to).map_err(|why| refuse(&why))?;
-    let id = MoveId(mix(cluster.stamp(wall).0, hash64(&cluster.me.0)));
-    let order = MoveOrder { from, to, members: set.members, may_replace, state: MoveState::Wanted };
+    let group = set.members.keys().find_map(|name| view.group_of(name));
+    if group.is_some_and(|(_, group)| matches!(group.state, CopyState::Diverged(_))) {
+        return Err(refuse("its standby has later data; see `dunlin problems`").into());
+    }
+    // The standby has most of the data already.
+    let standby = group.and_then(|(_, group)| group.standby).filter(|node| to.is_none() && *node != from);
+    let preferred = standby.and_then(|node| choose_target(view, &set, from, Some(node)).ok());
+    let to = preferred.map_or_else(|| choose_target(view, &set, from, to), Ok).map_err(|why| refuse(&why))?;
+    if view.awaits_release(to, set.members.keys()) {
+        let why = format!("{} has not saved its old data yet; try again in a minute", node_name(view, to));
+        return Err(refuse(&why).into());
+    }
+    let id = new_id(cluster, wall);
+    let group = group.map_or(GroupId(id.0), |(id, _)| id);
+    let state = MoveState::Wanted;
+    let order = MoveOrder { from, to, group, members: set.members, may_replace, kind: MoveKind::Move, state };
     Ok([write_order(id, Some(&order))].into())
 }
 
-/// The batch that cancels the move of a volume. Only the source knows whether it has given the data away, so it is the
+pub(super) fn new_id(cluster: Snapshot<'_>, wall: Wall) -> MoveId {
+    MoveId(mix(cluster.stamp(wall).0, hash64(&cluster.me.0)))
+}
+
+/// The batch that cancels the move of a volume. Only the worker knows whether it has given the data away, so it is the
 /// one to withdraw the order.
 pub(crate) fn cancel(cluster: Snapshot<'_>, volume: &VolumeName) -> Result<Batch, Rejection> {
     let view = cluster.view;
@@ -75,13 +93,15 @@ pub(crate) fn cancel(cluster: Snapshot<'_>, volume: &VolumeName) -> Result<Batch
         return Err(VolumeRejection::HasMoved { volume: volume.clone(), to: node_name(view, order.to) }.into());
     }
     let state =
-        if cluster.gossip.roster().is_removed(order.from) { MoveState::Withdrawn } else { MoveState::Cancelled };
+        if cluster.gossip.roster().is_removed(order.worker()) { MoveState::Withdrawn } else { MoveState::Cancelled };
     Ok([write_order(id, Some(&MoveOrder { state, ..order.clone() }))].into())
 }
 
-fn find_order<'a>(view: &'a View, volume: &VolumeName) -> Option<(MoveId, &'a MoveOrder)> {
-    let mut orders = view.moves().iter().map(|(id, order)| (*id, order));
-    orders.find(|(_, order)| order.members.contains_key(volume) && view.stage_of(order) != Stage::Void)
+/// The order that is about a volume. A promotion comes before the move that it will void.
+pub(super) fn find_order<'a>(view: &'a View, volume: &VolumeName) -> Option<(MoveId, &'a MoveOrder)> {
+    let orders = view.moves().iter().map(|(id, order)| (*id, order));
+    let open = orders.filter(|(_, order)| order.members.contains_key(volume) && view.stage_of(order) != Stage::Void);
+    open.min_by_key(|(_, order)| order.kind == MoveKind::Move)
 }
 
 /// Checks the wanted node, or else finds one that can run the services: with few other moves, and much free memory.

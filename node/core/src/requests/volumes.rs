@@ -5,14 +5,15 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DataOwner, Home, ImplicitData, ReplicaKey, ServiceKey, StackName, VolumeName};
+use dunlin_gossip::model::{CopyState, DataOwner, Home, ImplicitData, ReplicaKey, ServiceKey, StackName, VolumeName};
 use dunlin_gossip::time::Wall;
 
 use crate::contract::{Rejection, Reply, VolumeRejection};
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::groups::old_data::reinstate;
 use crate::storage::homes::{batch_of, home_stamp};
 use crate::storage::implicit::set_superseded;
-use crate::text::listed;
+use crate::text::{listed, node_name};
 use crate::view::View;
 use crate::view::implicit::is_superseded;
 
@@ -75,7 +76,7 @@ fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Rejec
     }
 }
 
-fn home_of<'a>(view: &'a View, volume: &VolumeName) -> Result<&'a Home, Rejection> {
+pub(super) fn home_of<'a>(view: &'a View, volume: &VolumeName) -> Result<&'a Home, Rejection> {
     view.volumes().get(volume).ok_or_else(|| VolumeRejection::NoSuchVolume { volume: volume.clone() }.into())
 }
 
@@ -104,6 +105,14 @@ pub(crate) fn set_home(
     let others = implicit.into_iter().flat_map(|implicit| view.data_of(&implicit.owner));
     let others = others.filter(|(other, _)| *other != volume);
     let Some(node) = to else {
+        let stranded = view.group_of(volume).filter(|(_, it)| !view.is_up(it.home) && it.state != CopyState::Copying);
+        if let Some(standby) =
+            stranded.and_then(|(_, group)| group.standby).filter(|_| view.protection_of(volume).is_some())
+        {
+            return Err(
+                VolumeRejection::HasStandby { volume: volume.clone(), standby: node_name(view, standby) }.into()
+            );
+        }
         // Data that was set aside must not take the place of the data that is given up.
         let unused =
             others.filter(|(other, _)| view.implicit_users(other).next().is_none() && is_current(view, volume));
@@ -124,7 +133,7 @@ pub(crate) fn set_home(
         check_idle(view, other, home)?;
         homes.extend(set_superseded(other, home, true));
     }
-    Ok(batch_of(&homes))
+    Ok([batch_of(&homes), reinstate(view, node, |name| name == volume)].concat())
 }
 
 /// The batch that detaches implicit data, and all other data of its owner. The next start then gets a new volume or
@@ -145,8 +154,9 @@ pub(crate) fn warn_of_loss(view: &View, node: NodeId) -> Option<String> {
     let names: Vec<String> = there.map(|(volume, _)| volume.to_string()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "the node has the data of these volumes, so their services wait: {}; set the new node with \
-             `dunlin volume home VOLUME NODE`, or abandon the data with `dunlin volume rm VOLUME --forget`",
+            "the node has the data of these volumes, so their services wait: {}; use a standby with \
+             `dunlin volume promote VOLUME`, set the new node with `dunlin volume home VOLUME NODE`, or \
+             abandon the data with `dunlin volume rm VOLUME --forget`",
             listed(names)
         )
     })

@@ -3,8 +3,10 @@
 //! The source copies the data while its services run, stops them, sends the last changes, and then writes the new
 //! homes. Only the source can run those services before that write, so it alone has to bar their starts, and need not
 //! remember that: after a crash the services start there again, and the move starts over. The target bars them until
-//! the copy is in its place. `docs/src/design/moves.md` has the invariants.
+//! the copy is in its place. A promotion and a restore take the same steps with another copy, on one node.
+//! `docs/src/design/moves.md` has the invariants.
 
+mod handover;
 mod step;
 
 use alloc::collections::BTreeMap;
@@ -16,7 +18,7 @@ use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{
     AllocId, MoveId, MoveOrder, MoveState, MovedData, NodeHeader, ReplicaKey, ServiceKey, ServiceSpec, VolumeName,
 };
-use dunlin_gossip::time::{Duration, Instant};
+use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 use step::Step;
 
@@ -26,7 +28,7 @@ use crate::snapshot::{Batch, Snapshot};
 use crate::view::moves::DataSet;
 
 /// The most volumes and folders of one move. Their names must fit into one record.
-const MAX_MEMBERS: usize = 64;
+pub(crate) const MAX_MEMBERS: usize = 64;
 /// The pause after the first failure. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -205,16 +207,20 @@ impl Mover {
     /// True if a move keeps a service from starting on this node now.
     pub(crate) fn bars(&self, cluster: Snapshot<'_>, service: &ServiceKey, spec: &ServiceSpec) -> bool {
         let Snapshot { me, view, .. } = cluster;
-        if self.runs.is_empty() && view.moves().is_empty() {
+        if self.runs.is_empty() && view.moves().is_empty() && view.copies.old_data.is_empty() {
             return false;
         }
         let ties = view.ties(service, spec);
+        // A volume that has lost its home must not begin again with the data that it had here before a move.
+        if ties.iter().any(|name| view.old_data_at(me, name).is_some()) {
+            return true;
+        }
         let is_leaving = |run: &Run| {
             run.bars_starts()
                 && (run.set.services.contains(service) || ties.iter().any(|name| run.set.members.contains_key(name)))
         };
         let is_arriving = |(id, order): (&MoveId, &MoveOrder)| {
-            let is_due = |name| order.members.get(name).is_some_and(|since| view.is_home_of(me, name, *since));
+            let is_due = |name| view.arrived(order).contains_key(name);
             let is_in_place = self.runs.get(id).is_some_and(|run| run.phase == Phase::Done || removes(run));
             order.to == me && order.state != MoveState::Withdrawn && !is_in_place && ties.iter().any(is_due)
         };
@@ -260,6 +266,7 @@ impl Mover {
         durable: Option<PersistSeq>,
         is_overdue: bool,
         now: Instant,
+        wall: Wall,
     ) -> MoveEffects {
         let mut effects = MoveEffects::default();
         let orders = cluster.view.moves();
@@ -273,8 +280,17 @@ impl Mover {
         });
         for (id, order) in orders.iter().filter(|(_, order)| order.from == cluster.me || order.to == cluster.me) {
             let mut run = self.runs.remove(id).unwrap_or_else(|| Run::new(now));
-            let mut step =
-                Step { cluster, id: *id, order, run: &mut run, mover: self, effects: &mut effects, is_overdue, now };
+            let mut step = Step {
+                cluster,
+                id: *id,
+                order,
+                run: &mut run,
+                mover: self,
+                effects: &mut effects,
+                is_overdue,
+                now,
+                wall,
+            };
             if step.take() {
                 self.runs.insert(*id, run);
             }

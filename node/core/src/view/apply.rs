@@ -1,5 +1,6 @@
 //! Applies a changed register to the view, and reports what changed.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
@@ -8,8 +9,8 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Affinity, Allocation, PlacementRules, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName, StackManifest,
-    StackName, Token, TokenId, VolumeName,
+    Affinity, Allocation, DataGroup, GroupId, PlacementRules, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName,
+    StackManifest, StackName, Token, TokenId, VolumeName,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
@@ -74,6 +75,19 @@ pub(crate) enum Change {
         /// True if the previous home had data.
         had_data: bool,
     },
+    /// An order to move data was added, changed or removed.
+    Move,
+    /// The record of a group of data was added, changed or removed.
+    Group {
+        /// The group.
+        id: GroupId,
+        /// The previous value.
+        before: Option<Box<DataGroup>>,
+    },
+    /// The protection of a volume or of the cluster was set.
+    Protection,
+    /// A record of old data was added, changed or removed.
+    OldData,
     /// A service has another virtual address.
     VirtualAddress {
         /// The service.
@@ -93,7 +107,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 22] = [
+const LOADED: [Kind; 25] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -109,6 +123,9 @@ const LOADED: [Kind; 22] = [
     Kind::NODE_ORDERS,
     Kind::VOLUME,
     Kind::DATA_MOVE,
+    Kind::DATA_GROUP,
+    Kind::PROTECTION,
+    Kind::OLD_DATA,
     Kind::NETWORK_POOLS,
     Kind::VIRTUAL_ADDRESS,
     Kind::RESTING_SUBNET,
@@ -221,6 +238,9 @@ impl View {
             DesiredKind::NodeOrders => self.apply_orders(state, id),
             DesiredKind::Volume => self.apply_volume(state, id),
             DesiredKind::DataMove => self.apply_move(state, id),
+            DesiredKind::DataGroup => self.apply_group(state, id),
+            DesiredKind::Protection => self.apply_protection(id, record),
+            DesiredKind::OldData => self.apply_old_data(id, record),
             DesiredKind::NetworkPools
             | DesiredKind::VirtualAddress
             | DesiredKind::RestingSubnet

@@ -5,6 +5,7 @@
 
 mod apply;
 mod claims;
+mod copies;
 mod cron;
 mod damage;
 mod dependency;
@@ -89,6 +90,7 @@ pub struct View {
     /// The node whose host has each stack's Compose file.
     origins: BTreeMap<StackName, NodeId>,
     moves: BTreeMap<MoveId, MoveOrder>,
+    pub(crate) copies: copies::Copies,
     /// Services with `depends_on` whose revision in force has no known claim yet. True once they may start.
     dependents: BTreeMap<ServiceKey, bool>,
     nodes: PagedMap<NodeId, KnownNode>,
@@ -141,6 +143,7 @@ impl View {
             together: BTreeSet::new(),
             origins: BTreeMap::new(),
             moves: BTreeMap::new(),
+            copies: copies::Copies::default(),
             dependents: BTreeMap::new(),
             nodes: PagedMap::new(),
             absent: BTreeSet::new(),

@@ -7,12 +7,15 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey, VolumeName};
+use dunlin_gossip::model::{
+    Concern, GroupId, MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey, VolumeName, Workload,
+};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
 use super::View;
 use super::apply::Change;
+use crate::contract::Transfer;
 use crate::storage::is_within;
 
 /// Where the data of an order is, according to its homes.
@@ -57,9 +60,46 @@ impl View {
         self.volumes.get(volume).is_some_and(|home| home.node == node && home.since == since)
     }
 
+    /// The members of an order that have their new home, each with its stamp.
+    pub(crate) fn arrived(&self, order: &MoveOrder) -> MovedData {
+        let renewed = order.members.iter().map(|(name, since)| (name.clone(), order.renewed().unwrap_or(*since)));
+        renewed.filter(|(name, since)| self.is_home_of(order.to, name, *since)).collect_map()
+    }
+
+    /// The images of a set's services, each with whether it may be pulled.
+    pub(crate) fn images_of(&self, set: &DataSet) -> BTreeMap<String, bool> {
+        let services = set.services.iter().filter_map(|key| self.services.get(key));
+        let images = services.filter_map(|force| match &force.service.spec.workload {
+            Workload::Docker(image) => Some((image.image.clone(), image.may_pull())),
+            Workload::Exec(_) => None,
+        });
+        images.collect_map()
+    }
+
+    /// Describes the copy of some members of a set for the shell.
+    pub(crate) fn transfer_of(&self, group: GroupId, members: &MovedData, set: &DataSet) -> Transfer {
+        let roots = roots_of(members);
+        // A mount inside another mount of its service has no home of its own.
+        let mounted = self.host_mounts(set).map(|(path, _)| VolumeName(path.clone()));
+        let is_nested = |name: &VolumeName| roots.keys().any(|root| root != name && is_within(&name.0, &root.0));
+        let nested = members.keys().cloned().chain(mounted).filter(is_nested).collect();
+        let record = self.data_groups().get(&group);
+        let protected = roots.keys().filter(|name| record.is_some_and(|record| record.members.contains_key(*name)));
+        let limit = |name: &VolumeName| self.protection_of(name).and_then(|protection| protection.size_limit);
+        Transfer {
+            group,
+            protected: protected.map(|name| (name.clone(), limit(name))).collect_map(),
+            roots,
+            nested,
+            trusts_write_events: record.is_none_or(|record| !record.concerns.contains_key(&Concern::MissedWrite)),
+            may_replace: true,
+            images: self.images_of(set),
+        }
+    }
+
     pub(crate) fn stage_of(&self, order: &MoveOrder) -> Stage {
-        let count = |node| order.members.iter().filter(|(name, since)| self.is_home_of(node, name, **since)).count();
-        match (count(order.from), count(order.to)) {
+        let at_source = order.members.iter().filter(|(name, since)| self.is_home_of(order.from, name, **since)).count();
+        match (at_source, self.arrived(order).len()) {
             _ if order.state == MoveState::Withdrawn => Stage::Void,
             (at_source, 0) if at_source == order.members.len() => Stage::AtSource,
             (_, 0) => Stage::Void,
@@ -72,6 +112,8 @@ impl View {
     pub(crate) fn data_set<'a>(&self, node: NodeId, seeds: impl Iterator<Item = &'a VolumeName>) -> DataSet {
         let here = || self.volumes.iter().filter(|(_, home)| home.node == node);
         let mut links = self.data_links();
+        let groups = self.data_groups().values().filter(|group| group.home == node);
+        links.extend(groups.map(|group| (Vec::new(), group.members.keys().cloned().collect())));
         let mut volumes: BTreeSet<VolumeName> = seeds.cloned().collect();
         let mut services = BTreeSet::new();
         loop {
@@ -133,6 +175,6 @@ impl View {
             Some(order) => self.moves.insert(id, order),
             None => self.moves.remove(&id),
         };
-        Change::Nothing
+        Change::Move
     }
 }

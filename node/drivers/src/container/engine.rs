@@ -60,6 +60,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::bridge;
 use super::calls::{call, describe_error, status, text};
+use super::freezes::Freezes;
 use super::implicit::ImplicitData;
 use super::logging;
 use super::network::{Interfaces, Networks};
@@ -98,6 +99,7 @@ pub(crate) struct Engine {
     pub(crate) new_volumes: Mutex<volumes::NewVolumes>,
     /// Held while moved data is installed or discarded.
     pub(super) installing: tokio::sync::Mutex<()>,
+    pub(crate) freezes: Freezes,
     pub(crate) implicit: ImplicitData,
     /// Limits the number of concurrent health checks inside containers.
     pub(crate) checks: Semaphore,
@@ -190,6 +192,7 @@ impl Engine {
             dirs,
             new_volumes,
             installing: tokio::sync::Mutex::default(),
+            freezes: Freezes::default(),
             checks,
             networks: Networks::default(),
         }
@@ -254,6 +257,8 @@ impl Engine {
 
     /// Starts a created container.
     pub(crate) async fn start_container(&self, id: &str, spec: &StartSpec) -> Result<(), StartFailure> {
+        let _starting =
+            (!spec.workload.mounts().is_empty() || !spec.data.is_empty()).then(|| self.freezes.count_start());
         let start = async |docker: Docker| docker.start_container(id, None::<StartContainerOptions>).await;
         let started = self.long_call(&self.client()?, start).await;
         started.map_err(|error| start_failure(&error, spec))

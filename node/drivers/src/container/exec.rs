@@ -25,6 +25,8 @@ use crate::usage::Sample;
 use crate::{ExecCommand, ExecOutput, TerminalSize};
 use crate::{PROBE_MARGIN, probe};
 
+/// How long the start of a command may delay a freeze.
+const MAX_HOLD_OFF: Duration = Duration::from_secs(5);
 /// Bytes of a command's output that are kept for the failure message.
 const MAX_OUTPUT: usize = 4_096;
 /// The first and the longest interval of polling for a command's exit after its output has ended.
@@ -103,6 +105,7 @@ impl Engine {
     /// Runs a created exec instance to completion. The error has `name`, the exit code and the last line of output.
     pub(crate) async fn run(&self, exec: &str, name: &str) -> Result<(), String> {
         let docker = self.client().map_err(|_| ENGINE_UNAVAILABLE)?;
+        self.hold_off_freezes(&docker, exec).await;
         let started =
             docker.start_exec(exec, None::<StartExecOptions>).await.map_err(|error| describe_error(&error))?;
         let mut chunks = Vec::new();
@@ -145,6 +148,7 @@ impl Engine {
         };
         let made = call(docker.create_exec(&container, config)).await.map_err(|error| describe_error(&error))?;
         let options = StartExecOptions { tty, ..StartExecOptions::default() };
+        self.hold_off_freezes(&docker, &made.id).await;
         let started = call(docker.start_exec(&made.id, Some(options))).await.map_err(|error| describe_error(&error))?;
         let StartExecResults::Attached { output, input } = started else { return Err(ENGINE_UNAVAILABLE.to_owned()) };
         let engine = Arc::clone(self);
@@ -161,6 +165,17 @@ impl Engine {
             }
         });
         Ok(input)
+    }
+
+    /// Waits for the end of a freeze, and lets no other begin before a command has its process.
+    async fn hold_off_freezes(&self, docker: &Docker, exec: &str) {
+        let Some(turn) = self.freezes.hold_off().await else { return };
+        let docker = docker.clone();
+        let exec = exec.to_owned();
+        tokio::spawn(async move {
+            let _in_time = timeout_at(Instant::now() + MAX_HOLD_OFF, wait_for_start(&docker, &exec)).await;
+            drop(turn);
+        });
     }
 
     /// Kills an exec command. The engine's API cannot do that, so this signals the process if it is on this host.

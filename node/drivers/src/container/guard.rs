@@ -70,6 +70,10 @@ impl Guards {
         Ok(Self { root, keeper, engine })
     }
 
+    pub(crate) fn program(&self) -> &Path {
+        &self.keeper
+    }
+
     /// Starts a guard for a container that has not started yet. The guard is active when this returns.
     pub(crate) async fn start(&self, container: &str, lease: &mut Lease) -> Result<(), StartFailure> {
         if !self.can_signal_engine().await {

@@ -26,6 +26,7 @@
 //! descendant or wait for an agent. It exits when its workload has exited, and only then.
 
 mod control;
+pub(crate) mod freezer;
 pub(crate) mod guard;
 mod launch;
 mod lease;
@@ -46,14 +47,15 @@ pub use reap::children;
 pub(crate) use user::RunAs;
 
 /// Runs the hidden command `dunlin keep` and returns its exit code. `--dir DIR` runs a keeper, `--guard DIR` runs a
-/// guard, and `--mounts` only checks whether a keeper can have its own mount namespace. Synchronous on purpose: see the
-/// module docs.
+/// guard, `--freezer` runs the [`freezer`], and `--mounts` only checks whether a keeper can have its own mount
+/// namespace. Synchronous on purpose: see the module docs.
 ///
 /// Call it before anything else: it needs a single-threaded process, and closes all file descriptors above 2.
 pub fn main(args: impl IntoIterator<Item = String>) -> i32 {
     let mut args = args.into_iter();
     let (is_guard, dir) = match (args.next().as_deref(), args.next(), args.next()) {
         (Some(what @ ("--dir" | "--guard")), Some(dir), None) => (what == "--guard", PathBuf::from(dir)),
+        (Some("--freezer"), None, None) => return i32::from(freezer::run().is_err()),
         (Some("--mounts"), None, None) => return i32::from(mounts::check_support().is_err()),
         _ => {
             print_error("usage: dunlin keep --dir DIR, or --guard DIR (internal command, started by the agent)");

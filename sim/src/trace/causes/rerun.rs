@@ -111,7 +111,12 @@ impl World {
                     }
                 }
             }
-            Output::Gossip(_) | Output::Reply(..) | Output::Driver(_) | Output::Move(_) | Output::NetworkChanged => {}
+            Output::Gossip(_)
+            | Output::Reply(..)
+            | Output::Driver(_)
+            | Output::Move(_)
+            | Output::Copy(_)
+            | Output::NetworkChanged => {}
         }
     }
 

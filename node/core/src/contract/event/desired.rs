@@ -53,6 +53,22 @@ coded_enum! {
         "move-error" => MoveFailed { volumes: Vec<VolumeName>, error: String },
         /// Moved data has taken the place of other data, which now has this path.
         "data-replaced" => DataReplaced { path: String },
+        /// A home begins to copy its data to a standby.
+        "copy-started" => StandbyChosen { volumes: Vec<VolumeName>, standby: String },
+        /// A standby has a current copy.
+        "copy-current" => StandbyCurrent { volumes: Vec<VolumeName>, standby: String },
+        /// The copy on a standby has fallen more than a minute behind.
+        "copy-behind" => StandbyBehind { volumes: Vec<VolumeName>, standby: String, why: String },
+        /// No node can be the standby of data.
+        "copy-missing" => StandbyMissing { volumes: Vec<VolumeName>, why: String },
+        /// The disk of a standby has no room for its copy.
+        "copy-no-room" => StandbyFull { volumes: Vec<VolumeName>, error: String },
+        /// A check has found the copy wrong.
+        "copy-wrong" => CheckFailed { volumes: Vec<VolumeName>, error: String },
+        /// A home has an older state of its data than the standby, or other data.
+        "copy-diverged" => DataDiverged { volume: VolumeName, standby: String },
+        /// A standby cannot save a point of history.
+        "history-error" => HistoryFailed { volumes: Vec<VolumeName>, error: String },
     }
 }
 
@@ -79,10 +95,19 @@ impl DesiredEvent {
             | Self::WaveDelayed { .. }
             | Self::WaveSuperseded { .. }
             | Self::VolumeBound { .. }
-            | Self::VolumeUnbound { .. } => NoticeLevel::Info,
-            Self::Conflict { .. } | Self::WaveFailed { .. } | Self::MoveFailed { .. } | Self::DataReplaced { .. } => {
-                NoticeLevel::Warn
-            }
+            | Self::VolumeUnbound { .. }
+            | Self::StandbyChosen { .. }
+            | Self::StandbyCurrent { .. } => NoticeLevel::Info,
+            Self::Conflict { .. }
+            | Self::WaveFailed { .. }
+            | Self::MoveFailed { .. }
+            | Self::DataReplaced { .. }
+            | Self::StandbyBehind { .. }
+            | Self::StandbyMissing { .. }
+            | Self::StandbyFull { .. }
+            | Self::CheckFailed { .. }
+            | Self::DataDiverged { .. }
+            | Self::HistoryFailed { .. } => NoticeLevel::Warn,
         }
     }
 }
@@ -117,12 +142,26 @@ impl fmt::Display for DesiredEvent {
             }
             Self::VolumeBound { volume } => write!(f, "the data of volume {volume} is here"),
             Self::VolumeUnbound { volume } => write!(f, "volume {volume} has no home any more"),
-            Self::MoveFailed { volumes, error } => {
-                write!(f, "the move of {} failed: {error}", listed(volumes.iter().map(ToString::to_string).collect()))
-            }
+            Self::MoveFailed { volumes, error } => write!(f, "the move of {} failed: {error}", list(volumes)),
             Self::DataReplaced { path } => write!(f, "data that was in the way of a move is now at {path}"),
+            Self::StandbyChosen { volumes, standby } => write!(f, "copies {} to {standby}", list(volumes)),
+            Self::StandbyCurrent { volumes, standby } => write!(f, "{standby} has a current copy of {}", list(volumes)),
+            Self::StandbyBehind { volumes, standby, why } => {
+                write!(f, "{standby} has no current copy of {}: {why}", list(volumes))
+            }
+            Self::StandbyMissing { volumes, why } => write!(f, "no standby for {}: {why}", list(volumes)),
+            Self::StandbyFull { volumes, error } => write!(f, "cannot copy {}: {error}", list(volumes)),
+            Self::CheckFailed { volumes, error } => write!(f, "the check of {} failed: {error}", list(volumes)),
+            Self::DataDiverged { volume, standby } => {
+                write!(f, "{} is older here than on {standby}, or is other data", volume.describe())
+            }
+            Self::HistoryFailed { volumes, error } => write!(f, "no new history of {}: {error}", list(volumes)),
         }
     }
+}
+
+fn list(volumes: &[VolumeName]) -> String {
+    listed(volumes.iter().map(ToString::to_string).collect())
 }
 
 fn orders_text(orders: &NodeOrders) -> String {

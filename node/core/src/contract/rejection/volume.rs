@@ -26,6 +26,8 @@ rejections! {
                 error("{} is in use by service {service}", volume.describe()) remedy("remove the service first"),
             MovesUsed { volume: VolumeName, service: ServiceKey } =>
                 error("{} is in use by service {service}", volume.describe()) remedy("scale the service to 0 first"),
+            PurgesUsed { volume: VolumeName } =>
+                error("{} still exists", volume.describe()) remedy("remove it first, or delete single points"),
         }
         /// The node that holds the data could not remove it.
         "volume-not-removed" (Unavailable) {
@@ -43,6 +45,46 @@ rejections! {
             IsMoving { volume: VolumeName, to: String } =>
                 error("{} is moving to {to}", volume.describe())
                 remedy("wait for that, or run `dunlin volume move {volume} --cancel`"),
+        }
+        /// The volume's copy cannot become its data, or not in that way.
+        "volume-cannot-promote" (BadRequest) {
+            NoCopy { volume: VolumeName } =>
+                error("no node that is up has a whole copy of {}", volume.describe())
+                remedy("start its standby, or restore a backup and run `dunlin volume home`"),
+            HomeIsUp { volume: VolumeName, home: String, standby: String } =>
+                error("{home} is up, and a promotion would lose its last writes")
+                remedy("run `dunlin volume move {volume} {standby}`, which loses nothing"),
+            NotCopied { volume: VolumeName, missing: VolumeName, standby: String } =>
+                error("the services of {volume} also need {}, and {standby} has no copy of it", missing.describe())
+                remedy("add `--without {missing}` to start them with an empty one"),
+            NotMissing { volume: VolumeName } =>
+                error("{volume} is not among the data that the standby lacks") remedy("remove `--without {volume}`"),
+        }
+        /// No node that is up has a point of history with that id, or several points have it.
+        "no-such-point" (NotFound) {
+            NoSuchPoint { volume: VolumeName, point: String } =>
+                error("'{point}' does not name one point of {}", volume.describe())
+                remedy("`dunlin volume history {volume}` lists them"),
+        }
+        /// The volume cannot return to that point of history now.
+        "volume-cannot-restore" (BadRequest) {
+            CannotRestore { volume: VolumeName, why: String } =>
+                error("{} cannot be restored: {why}", volume.describe())
+                remedy("`dunlin volume history {volume}` lists its points"),
+        }
+        /// The request needs a standby with a whole copy, and there is none.
+        "volume-copy-unavailable" (Unavailable) {
+            CopyUnavailable { volume: VolumeName, why: String } =>
+                error("{}: {why}", volume.describe()) remedy("`dunlin volume ls` shows the state of its copy"),
+        }
+        /// The request would give up data that has a copy, or use data that a move has left behind.
+        "volume-has-other-copy" (BadRequest) {
+            HasStandby { volume: VolumeName, standby: String } =>
+                error("{standby} has a copy of {}", volume.describe())
+                remedy("use it with `dunlin volume promote {volume}`, or first run `dunlin volume protect off {volume}`"),
+            IsOld { volume: VolumeName, node: String } =>
+                error("{node} has only an old copy of {}, from before a move", volume.describe())
+                remedy("delete it there, or use it with `dunlin volume home {volume} {node}`"),
         }
         /// The volume has no move that could be cancelled.
         "no-such-move" (NotFound) {

@@ -5,26 +5,26 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{
-    AllocId, Home, Mode, MoveId, MoveOrder, MoveState, MovedData, NodeOrders, ReplicaKey, ServiceKey, ServiceSpec,
-    Slot, VolumeName, Workload,
+    AllocId, Mode, MoveId, MoveKind, MoveOrder, MoveState, NodeOrders, ReplicaKey, ServiceKey, ServiceSpec, Slot,
+    VolumeName,
 };
-use dunlin_gossip::time::{Duration, Instant};
+use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_placement::orders_misfit;
 
+use super::handover::hand_over;
 use super::{MoveEffects, Mover, Phase, Run, check_members, check_undisputed, write_order};
 use crate::allocation::OwnAllocation;
 use crate::claims::judge::cannot_stay;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
 use crate::forecast::data_move::find_obstacle;
-use crate::network::open_ports::header_of;
 use crate::snapshot::Snapshot;
-use crate::storage::homes::batch_of;
-use crate::storage::is_within;
 use crate::text::node_name;
 use crate::view::moves::{DataSet, Stage, roots_of};
 
+/// A promotion that has not begun within this time fails, because the home may have returned and run on since.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(600);
 /// The most moves that one node sends at a time.
 const MAX_SENDING: usize = 2;
 /// How long the services may take to stop, and then the last changes to arrive.
@@ -49,6 +49,7 @@ pub(super) struct Step<'a> {
     /// True once the deadline of this node's drain has passed.
     pub(super) is_overdue: bool,
     pub(super) now: Instant,
+    pub(super) wall: Wall,
 }
 
 impl Step<'_> {
@@ -60,15 +61,16 @@ impl Step<'_> {
         let is_source = self.order.from == self.cluster.me;
         let stage = self.cluster.view.stage_of(self.order);
         let mut has_work = true;
-        match (is_source, stage, &self.order.state) {
-            (false, _, MoveState::Withdrawn) | (false, Stage::AtTarget, _) => self.conclude(),
-            (true, Stage::Void, MoveState::Withdrawn) if self.is_target_removed() => {
+        match (stage, &self.order.state) {
+            (_, MoveState::Withdrawn) | (Stage::AtTarget, _) if self.order.to == self.cluster.me => self.conclude(),
+            (Stage::Void | Stage::AtSource, _) if self.is_target_removed() && self.is_abandoned() => {
                 self.run.write([write_order(self.id, None)].into());
             }
-            (true, _, MoveState::Withdrawn) => has_work = false,
-            (true, Stage::Void, _) | (true, Stage::AtSource, MoveState::Cancelled) => self.withdraw(),
-            (true, Stage::AtSource, _) if self.is_target_removed() => self.withdraw(),
-            (true, Stage::AtSource, MoveState::Wanted) => self.send(),
+            (_, MoveState::Withdrawn) => has_work = false,
+            _ if self.order.worker() != self.cluster.me => has_work = false,
+            (Stage::Void, _) | (Stage::AtSource, MoveState::Cancelled) => self.withdraw(),
+            (Stage::AtSource, _) if self.is_target_removed() => self.withdraw(),
+            (Stage::AtSource, MoveState::Wanted) => self.send(),
             _ => has_work = false,
         }
         if !has_work {
@@ -82,6 +84,11 @@ impl Step<'_> {
 
     fn is_target_removed(&self) -> bool {
         self.cluster.gossip.roster().is_removed(self.order.to)
+    }
+
+    /// True if only the target would act on the order from now on.
+    fn is_abandoned(&self) -> bool {
+        self.order.state == MoveState::Withdrawn || self.order.worker() == self.order.to
     }
 
     fn end_transfer(&mut self) {
@@ -151,16 +158,18 @@ impl Step<'_> {
         let is_withdrawn = self.order.state == MoveState::Withdrawn;
         match self.run.phase.clone() {
             Phase::Waiting(at) if at > self.now => {}
-            Phase::Waiting(_) if is_withdrawn => self.begin_attempt(MoveStep::Discard, Phase::Working),
+            Phase::Waiting(_) if is_withdrawn => {
+                self.begin_attempt(MoveStep::Discard(self.order.group), Phase::Working)
+            }
             Phase::Waiting(_) => {
                 // An operator may have chosen another home without having seen the handover.
                 let mut members = self.order.members.keys();
                 if let Err(why) = members.try_for_each(|volume| check_undisputed(self.cluster, volume)) {
                     return self.record_failure(&why);
                 }
-                let mut roots: MovedData = roots_of(&self.order.members);
-                roots.retain(|name, since| self.cluster.view.is_home_of(self.cluster.me, name, *since));
-                self.begin_attempt(MoveStep::Install(roots), Phase::Working);
+                let mut roots = self.cluster.view.arrived(self.order);
+                roots.retain(|name, _| roots_of(&self.order.members).contains_key(name));
+                self.begin_attempt(MoveStep::Install(self.order.group, roots), Phase::Working);
             }
             Phase::Done => self.run.write([write_order(self.id, None)].into()),
             Phase::Failed(why) if is_withdrawn => self.run.fail(MoveFailure::Passing(why), self.now),
@@ -169,7 +178,7 @@ impl Step<'_> {
         }
     }
 
-    /// The source's part.
+    /// The worker's part.
     fn send(&mut self) {
         if let Err(failure) = self.advance() {
             self.command(MoveStep::Abort);
@@ -203,20 +212,33 @@ impl Step<'_> {
         }
     }
 
+    /// The data of the order, and its services. Only a move takes along the data that they have got since the order.
     fn checked_set(&self) -> Result<DataSet, MoveFailure> {
-        let set = self.cluster.view.data_set(self.cluster.me, self.order.members.keys());
-        check_members(self.cluster, &set).map_err(MoveFailure::Lasting)?;
-        Ok(set)
+        let mut set = self.cluster.view.data_set(self.order.from, self.order.members.keys());
+        if self.order.kind != MoveKind::Move {
+            set.members = self.order.members.clone();
+        }
+        let checked = match self.order.kind {
+            MoveKind::Promotion { since, .. } if since.wall().plus(PROMOTION_TIMEOUT) < self.wall => {
+                Err(format!("the promotion was ordered more than {} s ago", PROMOTION_TIMEOUT.as_secs()))
+            }
+            MoveKind::Promotion { .. } => set.members.keys().try_for_each(|name| check_undisputed(self.cluster, name)),
+            MoveKind::Move | MoveKind::Restore { .. } => check_members(self.cluster, &set),
+        };
+        checked.map(|()| set).map_err(MoveFailure::Lasting)
     }
 
     fn check_target(&self) -> Result<(), MoveFailure> {
+        if self.order.kind != MoveKind::Move {
+            return Ok(());
+        }
         find_obstacle(self.cluster.view, &self.run.set, self.order.to).map(MoveFailure::Lasting).map_or(Ok(()), Err)
     }
 
     /// Starts a transfer, unless other moves are sending too much, or the same data.
     fn start(&mut self) -> Result<(), MoveFailure> {
         let sending = || self.mover.runs.values().filter(|run| run.is_sending());
-        if sending().count() >= MAX_SENDING {
+        if self.order.worker() == self.order.from && sending().count() >= MAX_SENDING {
             return Ok(());
         }
         let set = self.checked_set()?;
@@ -228,19 +250,15 @@ impl Step<'_> {
     }
 
     fn begin_transfer(&mut self, phase: Phase) {
-        let services = self.run.set.services.iter().filter_map(|key| self.cluster.view.services().get(key));
-        let images = services.filter_map(|force| match &force.service.spec.workload {
-            Workload::Docker(image) => Some((image.image.clone(), image.may_pull())),
-            Workload::Exec(_) => None,
-        });
         self.run.sent = self.run.set.members.clone();
-        let roots = roots_of(&self.run.sent);
-        // A mount inside another mount of its service has no home of its own.
-        let mounted = self.cluster.view.host_mounts(&self.run.set).map(|(path, _)| VolumeName(path.clone()));
-        let is_nested = |name: &VolumeName| roots.keys().any(|root| root != name && is_within(&name.0, &root.0));
-        let nested = self.run.sent.keys().cloned().chain(mounted).filter(is_nested).collect();
-        let transfer = Transfer { roots, nested, may_replace: self.order.may_replace, images: images.collect_map() };
-        self.begin_attempt(MoveStep::Send { to: self.order.to, transfer }, phase);
+        let transfer = self.cluster.view.transfer_of(self.order.group, &self.run.sent, &self.run.set);
+        let transfer = Transfer { may_replace: self.order.may_replace, ..transfer };
+        let step = match &self.order.kind {
+            MoveKind::Move => MoveStep::Send { to: self.order.to, transfer },
+            MoveKind::Promotion { since, .. } => MoveStep::Promote { since: *since, transfer },
+            MoveKind::Restore { since, point } => MoveStep::Restore { since: *since, point: point.clone(), transfer },
+        };
+        self.begin_attempt(step, phase);
     }
 
     /// The allocations that may still write to the data, whatever their revision.
@@ -259,7 +277,7 @@ impl Step<'_> {
     fn stop_users(&mut self) -> Result<(), MoveFailure> {
         let view = self.cluster.view;
         let services: BTreeSet<&ServiceKey> = self.users().map(|(_, own)| &own.record.replica.service).collect();
-        if services.is_empty() {
+        if services.is_empty() || planted(Bug::MoveSkipsStop) {
             // A container may have written to an unnamed volume for the first time as it stopped.
             self.run.set = self.checked_set()?;
             let sealing = Phase::Sealing(self.now + STOP_TIMEOUT);
@@ -275,7 +293,10 @@ impl Step<'_> {
         // A rollback of one service can make a cycle of dependencies.
         let has_cycle = services.iter().all(|service| is_needed(service));
         let due = self.users().filter(|(_, own)| has_cycle || !is_needed(&own.record.replica.service));
-        let why = format!("its data moves to {}", node_name(view, self.order.to));
+        let why = match self.order.kind {
+            MoveKind::Move => format!("its data moves to {}", node_name(view, self.order.to)),
+            MoveKind::Promotion { .. } | MoveKind::Restore { .. } => "its data is being restored".to_string(),
+        };
         let stops: Vec<_> =
             due.filter(|(_, own)| own.record.phase.is_live()).map(|(id, _)| (id, why.clone())).collect();
         self.effects.stops.extend(stops);
@@ -284,18 +305,12 @@ impl Step<'_> {
 
     /// Writes the new homes, with the order that names all of them.
     fn hand_over(&mut self) -> Result<(), MoveFailure> {
-        let view = self.cluster.view;
         let members = self.checked_set()?.members;
         if members != self.run.sent {
             return Err(MoveFailure::Passing("a deploy has changed the data of its services".to_string()));
         }
         self.check_target()?;
-        let name = header_of(view, self.order.to).map(|header| header.name.clone());
-        let homes = members.keys().filter_map(|volume| view.volumes().get_key_value(volume));
-        let moved = |home: &Home| Home { node: self.order.to, name: name.clone(), ..home.clone() };
-        let mut batch = batch_of(&homes.map(|(volume, home)| (volume.clone(), Some(moved(home)))).collect::<Vec<_>>());
-        batch.push(write_order(self.id, Some(&MoveOrder { members, ..self.order.clone() })));
-        self.run.write(batch);
+        self.run.write(hand_over(self.cluster.view, self.id, &MoveOrder { members, ..self.order.clone() }));
         Ok(())
     }
 }

@@ -111,12 +111,13 @@ impl World {
                 self.disks[to].sealed = self.disks[n].in_place;
                 Some(self.failure.clone().map_or(MoveOutcome::Sealed, MoveOutcome::Failed))
             }
-            MoveStep::Discard => Some(MoveOutcome::Done(Vec::new())),
+            MoveStep::Promote { .. } | MoveStep::Restore { .. } => unreachable!("these stories have no standby"),
+            MoveStep::Discard(_) => Some(MoveOutcome::Done(Vec::new())),
             MoveStep::Abort => {
                 self.disks[n].sending.remove(&move_id);
                 None
             }
-            MoveStep::Install(_) => {
+            MoveStep::Install(..) => {
                 let disk = &mut self.disks[n];
                 if !disk.is_installed {
                     disk.in_place = Some(disk.sealed.take().expect("a node installs only what it has sealed"));
@@ -308,7 +309,8 @@ fn cancelled_move_leaves_the_data_and_has_the_copy_deleted() {
     assert_eq!(world.writers(), [0; 0], "the last changes are on their way");
     written(&world.ask(Request::CancelMove { volume: volume("data") }));
     world.run(20);
-    assert_eq!((world.writers(), world.count(&MoveStep::Discard)), (vec![home], 1));
+    let discards = world.steps.iter().filter(|step| matches!(step, MoveStep::Discard(_)));
+    assert_eq!((world.writers(), discards.count()), (vec![home], 1));
     assert!(world.has_no_orders());
 }
 

@@ -429,6 +429,7 @@ impl Cluster {
                 Output::Reply(id, reply) => assert!(self.replies.insert(id, reply).is_none(), "{id:?} answered twice"),
                 Output::Driver(command) => self.handle_driver(n, command),
                 Output::Move(command) => self.hosts[n].move_commands.push_back(*command),
+                Output::Copy(_) => {}
                 Output::Names(change) => self.apply_name_change(n, *change),
                 Output::NetworkChanged => {
                     self.hosts[n].map = self.hosts[n].node.as_ref().and_then(Node::network_map);

@@ -1,11 +1,16 @@
-//! Lets blocking code on a thread of its own use the stream of a request.
+//! Lets blocking code on a thread of its own use a stream to another node, or to this one.
 
 use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use dunlin_core::contract::MoveFailure;
+use dunlin_data::Channel;
+use dunlin_drivers::on_thread;
 use dunlin_peer::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// The most bytes that are read from the stream at once.
 const CHUNK: usize = 256 * 1024;
@@ -13,7 +18,7 @@ const CHUNK: usize = 256 * 1024;
 const QUEUE: usize = 4;
 
 /// The bytes from the peer.
-pub(super) struct Reader {
+struct Reader {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     current: Bytes,
 }
@@ -30,7 +35,7 @@ impl Read for Reader {
 }
 
 /// The bytes to the peer.
-pub(super) struct Writer(mpsc::Sender<Vec<u8>>);
+struct Writer(mpsc::Sender<Vec<u8>>);
 
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -43,17 +48,51 @@ impl Write for Writer {
     }
 }
 
-/// Runs `work` on a new thread, and returns once its output is sent. If this future is dropped, its reads and writes
-/// fail.
-pub(super) async fn run_blocking<T: Send + 'static>(
+/// One end of a stream.
+pub(super) enum Link {
+    Remote(Stream),
+    Local(UnixStream),
+}
+
+/// Shuts a socket down when it is dropped.
+struct Hangup(UnixStream);
+
+impl Drop for Hangup {
+    fn drop(&mut self) {
+        let _is_closed = self.0.shutdown(Shutdown::Both);
+    }
+}
+
+impl Link {
+    pub(super) fn pair() -> io::Result<(Self, Self)> {
+        UnixStream::pair().map(|(near, far)| (Self::Local(near), Self::Local(far)))
+    }
+
+    /// Runs `work` on a new thread, and returns once its output is sent. If this future is dropped, its reads and
+    /// writes fail.
+    pub(super) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce(Channel) -> T + Send + 'static,
+    ) -> Result<T, MoveFailure> {
+        match self {
+            Self::Remote(stream) => run_remote(stream, work).await,
+            Self::Local(socket) => {
+                let clone = || socket.try_clone().map_err(|error| MoveFailure::Passing(error.to_string()));
+                let channel = Channel::new(clone()?, clone()?);
+                let _hangup = Hangup(socket);
+                on_thread(move || work(channel)).await
+            }
+        }
+    }
+}
+
+async fn run_remote<T: Send + 'static>(
     Stream { mut send, mut recv }: Stream,
-    work: impl FnOnce(Reader, Writer) -> T + Send + 'static,
-) -> io::Result<T> {
+    work: impl FnOnce(Channel) -> T + Send + 'static,
+) -> Result<T, MoveFailure> {
     let (to_reader, chunks) = mpsc::channel(QUEUE);
     let (writer, mut written) = mpsc::channel::<Vec<u8>>(QUEUE);
-    let (done, result) = oneshot::channel();
-    let reader = Reader { chunks, current: Bytes::new() };
-    std::thread::Builder::new().name("move".into()).spawn(move || done.send(work(reader, Writer(writer))).is_ok())?;
+    let channel = Channel::new(Reader { chunks, current: Bytes::new() }, Writer(writer));
     let read = async move {
         loop {
             let mut chunk = BytesMut::with_capacity(CHUNK);
@@ -69,10 +108,7 @@ pub(super) async fn run_blocking<T: Send + 'static>(
             && send.write_all(&chunk).await.is_ok()
         {}
     };
-    let write_and_wait = async {
-        write.await;
-        result.await.map_err(|_| io::Error::other("the thread that copies has panicked"))
-    };
+    let write_and_wait = async { tokio::join!(on_thread(move || work(channel)), write).0 };
     tokio::pin!(write_and_wait);
     tokio::select! {
         result = &mut write_and_wait => result,

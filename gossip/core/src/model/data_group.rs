@@ -1,0 +1,160 @@
+//! The protection of data by a second copy, and the data that a node keeps after it has ceased to be its home.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{MovedData, StackName, VolumeName};
+use crate::id::NodeId;
+use crate::time::Wall;
+
+/// How well data is protected.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProtectionLevel {
+    /// It has one copy.
+    Off,
+    /// Another node has a second copy and its history. An operator can make that node the home.
+    Standby,
+}
+
+impl ProtectionLevel {
+    /// The word for it in commands and files.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Standby => "standby",
+        }
+    }
+}
+
+/// The value of a protection's register. The register of a volume overrides that of the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Protection {
+    /// The level.
+    pub level: ProtectionLevel,
+    /// The standby that an operator has named.
+    pub standby: Option<NodeId>,
+    /// Set if nobody has asked for the protection. A volume with more bytes at first is then left out.
+    pub size_limit: Option<u64>,
+    /// Set if this stack's Compose file asks for it.
+    pub stack: Option<StackName>,
+}
+
+impl Protection {
+    /// The protection with which a new cluster begins.
+    pub const OF_NEW_CLUSTER: Self =
+        Self { level: ProtectionLevel::Standby, standby: None, size_limit: Some(20_000_000_000), stack: None };
+
+    /// A level that an operator asks for.
+    #[must_use]
+    pub const fn new(level: ProtectionLevel) -> Self {
+        Self { level, standby: None, size_limit: None, stack: None }
+    }
+}
+
+/// Identifies a [`DataGroup`], and its copies and history on the nodes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct GroupId(pub u64);
+
+impl fmt::Display for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Volumes and folders that are copied, moved and restored as one. Their home writes the record. Among concurrent
+/// values, the greatest counts.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct DataGroup {
+    /// Grows with each change of the home.
+    pub generation: u64,
+    /// The node that has the data.
+    pub home: NodeId,
+    /// The data that is copied.
+    pub members: MovedData,
+    /// The data that should be copied and cannot be, each with the reason.
+    pub excluded: BTreeMap<VolumeName, String>,
+    /// The node that gets the copy.
+    pub standby: Option<NodeId>,
+    /// The state of that copy.
+    pub state: CopyState,
+    /// Other things that are wrong, each with its details.
+    pub concerns: BTreeMap<Concern, String>,
+}
+
+/// The state of a group's copy, as its home knows it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum CopyState {
+    /// No node can be the standby, for this reason.
+    Missing(String),
+    /// The standby has no whole copy yet.
+    Copying,
+    /// The copy is less than a minute behind.
+    Current,
+    /// The copy lacks the writes since some time.
+    Behind {
+        /// That time.
+        since: Wall,
+        /// The reason.
+        why: String,
+    },
+    /// The home has an older state of this member than the standby, or other data in its place.
+    Diverged(VolumeName),
+}
+
+/// Something that is wrong with a group, beside the state of its copy.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Concern {
+    /// The home has booted, and starts no service before it has heard from the standby.
+    Waiting,
+    /// The standby could not run the group's services.
+    CannotRun,
+    /// The standby cannot get an image of those services.
+    NoImage,
+    /// The standby's disk has no room.
+    NoRoom,
+    /// The standby cannot save points of history.
+    NoHistory,
+    /// A check has found the copy damaged.
+    Damaged,
+    /// A check has found a write that the home had not noticed. The home no longer trusts write events.
+    MissedWrite,
+}
+
+/// Identifies an [`OldData`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct OldDataId(pub u64);
+
+/// Data that a move or a promotion has left on its former home.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OldData {
+    /// The former home.
+    pub node: NodeId,
+    /// The group whose history gets the data.
+    pub group: GroupId,
+    /// The data.
+    pub members: MovedData,
+    /// What that node does with it.
+    pub fate: Fate,
+    /// The point of history that has it, once that is saved.
+    pub point: Option<String>,
+    /// True once the data has left its place.
+    pub is_released: bool,
+    /// Why the node's last step has failed.
+    pub error: Option<String>,
+}
+
+/// What becomes of [`OldData`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Fate {
+    /// It stays in its place until an operator deletes it.
+    Left,
+    /// The new home has all its writes. It becomes a point of history that expires.
+    Point,
+    /// It may have writes that the new home lacks. It becomes a point that stays until an operator deletes it.
+    SetAside,
+}

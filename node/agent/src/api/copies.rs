@@ -1,0 +1,288 @@
+//! The routes about second copies of data and their history. The nodes that hold them have the figures.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use dunlin_api::{
+    CheckCopy, Checked, CopyFigures, DeletePoints, History, ListCopies, ListHistory, PointRow, Promoted, SavePoint,
+    SetProtection, StartPromotion, StartRestore, VolumeRow, WrittenBody,
+};
+use dunlin_core::contract::{MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection};
+use dunlin_core::{Node, query};
+use dunlin_data::{Point, PointKind};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{GroupId, PointId, VolumeName};
+use dunlin_gossip::time::Wall;
+use dunlin_host::clock;
+use futures_util::{StreamExt as _, stream};
+
+use super::context::Context;
+use super::router::{ApiCall, Router};
+use super::volumes::volume_name;
+use crate::run::read::name;
+use crate::storage::copies::Copier;
+use crate::storage::copies::history::{HeldCopy, HistoryChange, covers};
+use crate::storage::copies::peers::{CHANGE_HISTORY, CHECK, COPIES};
+
+/// How many nodes are asked concurrently.
+const CONCURRENCY: usize = 64;
+
+pub(super) fn add_routes(router: &mut Router) {
+    router.add(list);
+    router.add(protect);
+    router.add(promote);
+    router.add(check);
+    router.add(list_history);
+    router.add(save_point);
+    router.add(delete_points);
+    router.add(restore);
+}
+
+/// A copy, and the node that holds it.
+struct Held {
+    node: NodeId,
+    name: String,
+    copy: HeldCopy,
+}
+
+impl Held {
+    fn describe(&self, point: &Point) -> PointRow {
+        let kind = match point.kind {
+            PointKind::Hourly => "hourly",
+            PointKind::Last => "saved",
+            PointKind::SetAside => "set-aside",
+        };
+        PointRow {
+            id: point.id.clone(),
+            at_ms: point.at.0,
+            kind: kind.to_owned(),
+            suspect: point.is_suspect,
+            node: self.name.clone(),
+            volumes: point.volumes.iter().map(ToString::to_string).collect(),
+            bytes: point.bytes,
+            folder: self.copy.history.display().to_string(),
+        }
+    }
+
+    const fn age_ms(&self, at: Wall) -> u64 {
+        self.copy.now.0.saturating_sub(at.0)
+    }
+
+    async fn change(&self, context: &Context, change: HistoryChange) -> Result<Vec<PointRow>, String> {
+        let points = match self.node == context.me {
+            true => copier(context).await.map_err(|it| it.to_string())?.change_history(self.copy.group, change).await,
+            false => CHANGE_HISTORY
+                .ask(&context.net, self.node, &(self.copy.group, change))
+                .await
+                .map_err(|it| it.to_string())?,
+        };
+        let points = points.map_err(|failure| format!("{}: {failure}", self.name))?;
+        Ok(points.iter().map(|point| self.describe(point)).collect())
+    }
+}
+
+async fn copier(context: &Context) -> Result<Copier, Rejection> {
+    context.agent.run(|agent| agent.copier()).await
+}
+
+/// The copies of a volume on all nodes, or else all copies on the standbys. Also returns the nodes that do not answer.
+async fn survey(context: &Context, volume: Option<&VolumeName>) -> Result<(Vec<Held>, Vec<String>), Rejection> {
+    let asks_all = volume.is_some();
+    let nodes = context.handle.read(move |node| {
+        let view = node.view();
+        let standbys: BTreeSet<NodeId> = view.data_groups().values().filter_map(|group| group.standby).collect();
+        let members = node.gossip().members().map(|(id, _)| id).chain([view.me()]).collect::<BTreeSet<_>>();
+        let asked =
+            members.into_iter().filter(|id| node.gossip().roster().admits(*id) && (asks_all || standbys.contains(id)));
+        asked.map(|id| (id, name(node, id), view.is_up(id))).collect::<Vec<_>>()
+    });
+    let own = &copier(context).await?;
+    let ask = |(node, name, is_up): (NodeId, String, bool)| async move {
+        let copies = match (node == context.me, is_up) {
+            (true, _) => Some(own.describe_copies(volume.cloned()).await),
+            (false, true) => COPIES.ask(&context.net, node, &volume.cloned()).await.ok(),
+            (false, false) => None,
+        };
+        (node, name, copies)
+    };
+    let answers: Vec<_> = stream::iter(nodes.await?).map(ask).buffer_unordered(CONCURRENCY).collect().await;
+    let mut held = Vec::new();
+    let mut silent = Vec::new();
+    for (node, name, copies) in answers {
+        match copies {
+            Some(copies) => held.extend(copies.into_iter().map(|copy| Held { node, name: name.clone(), copy })),
+            None => silent.push(name),
+        }
+    }
+    silent.sort();
+    Ok((held, silent))
+}
+
+/// The rows of all volumes, with the figures of their standbys.
+pub(super) async fn list_with_figures(context: &Context) -> Result<Vec<VolumeRow>, Rejection> {
+    let (held, _) = survey(context, None).await?;
+    let complete = move |node: &Node| {
+        let view = node.view();
+        let mut rows = query::volumes(node);
+        for row in &mut rows {
+            let volume = VolumeName(row.volume.clone());
+            let Some((id, group)) = view.group_of(&volume) else { continue };
+            let is_copy = |it: &&Held| {
+                let current = it.copy.roots.iter().filter(|(root, since)| group.members.get(*root) == Some(*since));
+                it.copy.group == id && group.standby == Some(it.node) && covers(current.map(|(root, _)| root), &volume)
+            };
+            row.copy = held.iter().find(is_copy).map(|it| CopyFigures {
+                behind_ms: it.age_ms(it.copy.at),
+                checked_ago_ms: it.age_ms(it.copy.checked_at),
+                history_ms: it.copy.points.first().map(|point| it.age_ms(point.at)),
+                bytes: it.copy.bytes,
+            });
+        }
+        rows
+    };
+    context.handle.read(complete).await
+}
+
+async fn list(call: ApiCall<ListCopies>) -> Result<Vec<VolumeRow>, Rejection> {
+    list_with_figures(&call.context).await
+}
+
+async fn protect(mut call: ApiCall<SetProtection>) -> Result<WrittenBody, Rejection> {
+    let body = call.read_body().await?;
+    let standby = match body.standby {
+        Some(node) => Some(call.context.find_node(node).await?.node),
+        None => None,
+    };
+    call.submit(Request::Protect { volume: body.volume.as_deref().map(volume_name), level: body.level, standby }).await
+}
+
+async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejection> {
+    let body = call.read_body().await?;
+    let volume = volume_name(&body.volume);
+    let (held, _) = survey(&call.context, Some(&volume)).await?;
+    let named = volume.clone();
+    let found = call.context.handle.read(move |node| {
+        let homes = node.view().volumes();
+        let home = homes.get(&named).ok_or_else(|| VolumeRejection::NoSuchVolume { volume: named.clone() })?;
+        let is_copy = |it: &Held| {
+            let current =
+                it.copy.roots.iter().filter(|(root, since)| homes.get(*root).is_some_and(|it| it.since == **since));
+            covers(current.map(|(root, _)| root), &named)
+        };
+        let newest = held.into_iter().filter(is_copy).min_by_key(|it| it.age_ms(it.copy.at));
+        let from = home.name.as_ref().map_or_else(|| name(node, home.node), ToString::to_string);
+        let mut problems = query::problems(node, clock::wall()).into_iter();
+        let down = problems.find(|row| row.reason == ProblemReason::NodeDown.code() && row.subject == from);
+        Ok::<_, VolumeRejection>((newest.ok_or(VolumeRejection::NoCopy { volume: named })?, from, down))
+    });
+    let (newest, from, down) = found.await??;
+    let behind_ms = newest.age_ms(newest.copy.at);
+    let down_for_ms = down.and_then(|row| row.since_ms).map(|since| clock::wall().0.saturating_sub(since));
+    let without = body.without.iter().map(|name| volume_name(name)).collect();
+    let promotion = Promotion { volume, to: newest.node, group: newest.copy.group, held: newest.copy.roots, without };
+    let written = call.submit(Request::Promote(promotion)).await?;
+    Ok(Promoted { written, from, to: newest.name, behind_ms, down_for_ms })
+}
+
+/// A volume's group, with its home, its standby and its members.
+async fn find_group(
+    context: &Context,
+    volume: &VolumeName,
+) -> Result<(GroupId, NodeId, NodeId, Vec<String>), Rejection> {
+    let volume = volume.clone();
+    let find = move |node: &Node| {
+        if !node.view().volumes().contains_key(&volume) {
+            return Err(VolumeRejection::NoSuchVolume { volume });
+        }
+        let found = node.view().group_of(&volume).and_then(|(id, group)| {
+            Some((id, group.home, group.standby?, group.members.keys().map(ToString::to_string).collect()))
+        });
+        found.ok_or_else(|| VolumeRejection::CopyUnavailable { volume, why: "it has no standby".to_owned() })
+    };
+    Ok(context.handle.read(find).await??)
+}
+
+async fn check(call: ApiCall<CheckCopy>) -> Result<Checked, Rejection> {
+    let context = &call.context;
+    let volume = volume_name(&call.params.id);
+    let (group, home, standby, volumes) = find_group(context, &volume).await?;
+    let result = match home == context.me {
+        true => copier(context).await?.check(group).await,
+        false => CHECK
+            .ask(&context.net, home, &group)
+            .await
+            .unwrap_or_else(|error| Err(MoveFailure::Passing(error.to_string()))),
+    };
+    let difference = result.map_err(|failure| VolumeRejection::CopyUnavailable { volume, why: failure.to_string() })?;
+    let standby = context.handle.read(move |node| name(node, standby)).await?;
+    Ok(Checked { volumes, standby, difference })
+}
+
+async fn list_history(call: ApiCall<ListHistory>) -> Result<History, Rejection> {
+    let (held, silent) = survey(&call.context, Some(&volume_name(&call.params.id))).await?;
+    let mut points: Vec<PointRow> =
+        held.iter().flat_map(|it| it.copy.points.iter().map(|point| it.describe(point))).collect();
+    points.sort_by_key(|point| point.at_ms);
+    Ok(History { points, silent })
+}
+
+async fn save_point(call: ApiCall<SavePoint>) -> Result<History, Rejection> {
+    let volume = volume_name(&call.params.id);
+    let (group, _, standby, _) = find_group(&call.context, &volume).await?;
+    let (held, _) = survey(&call.context, Some(&volume)).await?;
+    let saved = match held.iter().find(|it| it.node == standby && it.copy.group == group) {
+        Some(held) => held.change(&call.context, HistoryChange::Save).await,
+        None => Err("its standby is down, or has no whole copy yet".to_owned()),
+    };
+    let points = saved.map_err(|why| VolumeRejection::CopyUnavailable { volume, why })?;
+    Ok(History { points, silent: Vec::new() })
+}
+
+/// The one point whose id starts with this text.
+fn find_point<'a>(held: &'a [Held], volume: &VolumeName, start: &str) -> Result<(&'a Held, &'a Point), Rejection> {
+    let all = held.iter().flat_map(|held| held.copy.points.iter().map(move |point| (held, point)));
+    match all.filter(|(_, point)| !start.is_empty() && point.id.starts_with(start)).collect::<Vec<_>>()[..] {
+        [found] => Ok(found),
+        _ => Err(VolumeRejection::NoSuchPoint { volume: volume.clone(), point: start.to_owned() }.into()),
+    }
+}
+
+async fn delete_points(call: ApiCall<DeletePoints>) -> Result<History, Rejection> {
+    let context = &call.context;
+    let volume = volume_name(&call.params.id);
+    let (held, silent) = survey(context, Some(&volume)).await?;
+    let changes = if let Some(start) = &call.params.point {
+        let (holder, point) = find_point(&held, &volume, start)?;
+        vec![(holder, HistoryChange::Delete(point.id.clone()))]
+    } else {
+        let named = volume.clone();
+        if context.handle.read(move |node| node.view().volumes().contains_key(&named)).await? {
+            return Err(VolumeRejection::PurgesUsed { volume }.into());
+        }
+        held.iter().map(|holder| (holder, HistoryChange::Purge)).collect()
+    };
+    let mut points = Vec::new();
+    for (holder, change) in changes {
+        let deleted = holder.change(context, change).await;
+        points.extend(deleted.map_err(|why| VolumeRejection::CopyUnavailable { volume: volume.clone(), why })?);
+    }
+    Ok(History { points, silent })
+}
+
+async fn restore(mut call: ApiCall<StartRestore>) -> Result<Option<WrittenBody>, Rejection> {
+    let body = call.read_body().await?;
+    let volume = volume_name(&body.volume);
+    let (held, _) = survey(&call.context, Some(&volume)).await?;
+    let (holder, found) = find_point(&held, &volume, &body.point)?;
+    let point = PointId { node: holder.node, group: holder.copy.group, id: found.id.clone() };
+    let Some(path) = body.to.map(PathBuf::from) else {
+        return call.submit(Request::RestoreData { volume, point, roots: found.volumes.clone() }).await.map(Some);
+    };
+    let exported = match path.is_absolute() && path.file_name().is_some() {
+        true => {
+            copier(&call.context).await?.export_point(&point, volume.clone(), &path).await.map_err(|it| it.to_string())
+        }
+        false => Err(format!("{} is no absolute path of a new folder", path.display())),
+    };
+    exported.map(|()| None).map_err(|why| VolumeRejection::CannotRestore { volume, why }.into())
+}

@@ -1,0 +1,198 @@
+//! Describes this node's copies, changes their history on request, and brings points of history to where they are
+//! wanted.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dunlin_core::contract::MoveFailure;
+use dunlin_core::storage::is_within;
+use dunlin_data::{CopyError, Cut, Mirror, Mirrored, Point, PointKind};
+use dunlin_drivers::judge_copy_error;
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{GroupId, MovedData, PointId, VolumeName};
+use dunlin_gossip::time::Wall;
+use dunlin_host::clock;
+use dunlin_peer::Incoming;
+use serde::{Deserialize, Serialize};
+
+use super::Copier;
+use super::link::Link;
+use super::mirrors::Turn;
+use super::peers::{MAX_MESSAGE, SEND_POINT};
+
+/// How long a point that is asked for waits for a cut of that moment, and the pause between two looks.
+const CUT_TIMEOUT: Duration = Duration::from_secs(60);
+const CUT_POLL: Duration = Duration::from_millis(100);
+
+/// The copy and the history that a node has of one group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct HeldCopy {
+    pub(crate) group: GroupId,
+    /// The roots of its last cut. Empty if it has none.
+    pub(crate) roots: MovedData,
+    /// The times of that cut and of the last complete check, and the time now, all by that node's clock.
+    pub(crate) at: Wall,
+    pub(crate) checked_at: Wall,
+    pub(crate) now: Wall,
+    pub(crate) bytes: u64,
+    pub(crate) points: Vec<Point>,
+    /// The folder with the repository and its password.
+    pub(crate) history: PathBuf,
+}
+
+/// A change of a group's history.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum HistoryChange {
+    /// Saves the present as a point.
+    Save,
+    /// Deletes the point with this id.
+    Delete(String),
+    /// Deletes the copy if no node needs it, and the points whose data has no home any more.
+    Purge,
+}
+
+/// True if one of these roots is a volume, or has it inside.
+pub(crate) fn covers<'a>(mut roots: impl Iterator<Item = &'a VolumeName>, volume: &VolumeName) -> bool {
+    roots.any(|root| is_within(&volume.0, &root.0))
+}
+
+fn describe(group: GroupId, mirror: &Mirror) -> HeldCopy {
+    let cut = mirror.cut().filter(|cut| cut.check_present().is_ok());
+    let members = cut.iter().flat_map(|cut| &cut.members);
+    HeldCopy {
+        group,
+        roots: members.map(|member| (member.root.name.clone(), member.root.since)).collect(),
+        at: cut.as_ref().map_or(Wall(0), |cut| cut.at),
+        checked_at: cut.as_ref().map_or(Wall(0), |cut| cut.checked_at),
+        now: clock::wall(),
+        bytes: cut.as_ref().map_or(0, |cut| cut.bytes),
+        // The home learns of a history that cannot be read.
+        points: mirror.points().unwrap_or_default(),
+        history: mirror.history_folder(),
+    }
+}
+
+impl Copier {
+    /// The copies and points that this node has of a volume, or of all.
+    pub(crate) async fn describe_copies(&self, volume: Option<VolumeName>) -> Vec<HeldCopy> {
+        let mut copies = Vec::new();
+        for group in self.list_groups().await {
+            let described = async { self.slot(group).await?.run(move |mirror| Ok(describe(group, mirror))).await };
+            let Ok(mut copy) = described.await else { continue };
+            copy.points.retain(|point| volume.as_ref().is_none_or(|volume| covers(point.volumes.iter(), volume)));
+            if !copy.points.is_empty() || volume.as_ref().is_none_or(|volume| covers(copy.roots.keys(), volume)) {
+                copies.push(copy);
+            }
+        }
+        copies
+    }
+
+    /// Returns the points that were saved or deleted.
+    pub(crate) async fn change_history(
+        &self,
+        group: GroupId,
+        change: HistoryChange,
+    ) -> Result<Vec<Point>, MoveFailure> {
+        let slot = self.slot(group).await?;
+        let mut points = slot.run(Mirror::points).await?;
+        match change {
+            HistoryChange::Save => {
+                let asked = clock::wall();
+                while slot.mirror.cut().is_none_or(|cut| cut.at < asked) {
+                    if asked.distance(clock::wall()) > CUT_TIMEOUT {
+                        return Err(MoveFailure::Passing("the standby gets no cuts".to_owned()));
+                    }
+                    tokio::time::sleep(CUT_POLL).await;
+                }
+                return Ok(vec![slot.run(|mirror| mirror.save_point(PointKind::Last)).await?]);
+            }
+            HistoryChange::Delete(id) => points.retain(|point| point.id == id),
+            HistoryChange::Purge => {
+                self.retire(group, false).await?;
+                let homes = self.ask(|agent| agent.node.view().volumes().keys().cloned().collect::<Vec<_>>()).await?;
+                points.retain(|point| !homes.iter().any(|volume| covers(point.volumes.iter(), volume)));
+            }
+        }
+        let ids: Vec<String> = points.iter().map(|point| point.id.clone()).collect();
+        slot.run(move |mirror| mirror.remove_points(&ids).and_then(|()| mirror.delete_if_empty())).await?;
+        Ok(points)
+    }
+
+    /// Sends a point to the node that asks for it.
+    pub(crate) async fn serve_point(self, incoming: Incoming) -> io::Result<()> {
+        let mut stream = incoming.accept().await?;
+        let (point, volumes) = stream.read_line(MAX_MESSAGE).await?;
+        self.send_point(point, volumes, Link::Remote(stream)).await;
+        Ok(())
+    }
+
+    /// The receiver learns of an error in the point.
+    async fn send_point(self, point: PointId, volumes: Vec<VolumeName>, link: Link) {
+        let Ok(slot) = self.slot(point.group).await else { return };
+        let result = link.run(move |channel| slot.mirror.send_point(&point.id, &volumes, channel)).await;
+        tracing::debug!(?result, "a point of history was sent");
+    }
+
+    /// Makes roots of a point the copy of a mirror, and returns that cut.
+    pub(super) async fn fetch_point(
+        &self,
+        point: &PointId,
+        group: GroupId,
+        roots: Vec<Mirrored>,
+    ) -> Result<(Cut, Turn), MoveFailure> {
+        let slot = self.slot(group).await?;
+        let turn = slot.take_turn().await;
+        let holder = point.node;
+        let peer = self.ask(move |agent| agent.peer(holder)).await?;
+        let volumes: Vec<VolumeName> = roots.iter().map(|root| root.name.clone()).collect();
+        let link = if holder == self.me {
+            let (near, far) = Link::pair().map_err(|error| peer.judge(error))?;
+            tokio::spawn(self.clone().send_point(point.clone(), volumes, far));
+            near
+        } else {
+            let mut stream = SEND_POINT.open(&self.net, holder, &()).await.map_err(|error| peer.judge(error))?;
+            stream.write_line(&(point, volumes)).await.map_err(|error| peer.judge(error))?;
+            Link::Remote(stream)
+        };
+        let received = link.run(move |channel| {
+            slot.mirror.clear(false)?;
+            slot.mirror.receive(&roots, false, channel, |_| Ok(()))?;
+            Ok((slot.mirror.cut().ok_or(CopyError::Incomplete)?, turn))
+        });
+        received.await?.map_err(|error| peer.judge_stream(error))
+    }
+
+    /// Writes a volume of a point to a path of this host, where nothing but an empty folder may be.
+    pub(crate) async fn export_point(
+        &self,
+        point: &PointId,
+        volume: VolumeName,
+        path: &Path,
+    ) -> Result<(), MoveFailure> {
+        let group = GroupId(hash64(path.as_os_str().as_encoded_bytes()));
+        let slot = self.slot(group).await?;
+        let destination = path.to_owned();
+        let staging = path.with_file_name(format!(".dunlin-copy-{group}"));
+        let checked = (staging.clone(), destination.clone());
+        let check = move |_: &Mirror| match dunlin_data::is_occupied(&checked.1)? {
+            true => Err(CopyError::Occupied(checked.1)),
+            false => dunlin_data::check_destination(&checked.0, &checked.1),
+        };
+        slot.run(check).await?;
+        let labels = [].into();
+        let options = [].into();
+        let root =
+            Mirrored { name: volume, since: Hlc(0), is_protected: false, is_marked: false, labels, options, staging };
+        let (cut, turn) = self.fetch_point(point, group, vec![root]).await?;
+        let install = move || {
+            let _turn = turn;
+            for member in &cut.members {
+                dunlin_data::install(&member.root.staging, member.id, &destination, None)?;
+            }
+            slot.mirror.clear(false)
+        };
+        dunlin_drivers::on_thread(install).await?.map_err(judge_copy_error)
+    }
+}

@@ -1,0 +1,120 @@
+//! This node's mirrors: one for each group of which it holds a copy or points of history, in `DATA/copies/GROUP`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use dunlin_core::contract::MoveFailure;
+use dunlin_core::storage::groups::standby::is_copy_needed;
+use dunlin_data::{CopyError, Mirror};
+use dunlin_drivers::{judge_copy_error, on_thread};
+use dunlin_gossip::model::GroupId;
+use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::time::{sleep, timeout};
+
+use super::Copier;
+use crate::run::Agent;
+
+/// The pause between two rounds in which points are saved and expire, and copies are given up.
+const UPKEEP_PAUSE: Duration = Duration::from_secs(60);
+/// The pause between two requests that a stream end.
+const INTERRUPT_PAUSE: Duration = Duration::from_millis(200);
+
+/// The mirrors by their folders. An agent that starts again within its process finds the threads of the last one.
+static OPEN: Mutex<BTreeMap<PathBuf, Slot>> = Mutex::new(BTreeMap::new());
+
+/// A mirror, and the right to change its copy.
+#[derive(Clone, Debug)]
+pub(super) struct Slot {
+    pub(super) mirror: Arc<Mirror>,
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Tells the stream that has the turn to end.
+    pub(super) interrupt: Arc<Notify>,
+}
+
+/// The right to change a mirror's copy. It goes to the thread that does so, which may outlive its task.
+pub(super) type Turn = OwnedMutexGuard<()>;
+
+impl Slot {
+    /// Ends the stream that the mirror is receiving, and waits for the turn.
+    pub(super) async fn take_turn(&self) -> Turn {
+        loop {
+            self.interrupt.notify_waiters();
+            if let Ok(turn) = timeout(INTERRUPT_PAUSE, Arc::clone(&self.turn).lock_owned()).await {
+                return turn;
+            }
+        }
+    }
+
+    /// Works with the mirror on a thread of its own.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Mirror) -> Result<T, CopyError> + Send + 'static,
+    ) -> Result<T, MoveFailure> {
+        let mirror = Arc::clone(&self.mirror);
+        on_thread(move || work(&mirror)).await?.map_err(judge_copy_error)
+    }
+}
+
+impl Copier {
+    pub(super) async fn slot(&self, group: GroupId) -> Result<Slot, MoveFailure> {
+        let folder = self.folder.join(group.to_string());
+        let host = self.host.clone();
+        let open = move || {
+            let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(slot) = open.get(&folder) {
+                return Ok(slot.clone());
+            }
+            let mirror = Arc::new(Mirror::open(&folder, &host)?);
+            let slot = Slot { mirror, turn: Arc::default(), interrupt: Arc::default() };
+            open.insert(folder, slot.clone());
+            Ok(slot)
+        };
+        on_thread(open).await?.map_err(judge_copy_error)
+    }
+
+    /// The groups that have a mirror here.
+    pub(super) async fn list_groups(&self) -> Vec<GroupId> {
+        let mut groups = Vec::new();
+        let Ok(mut entries) = tokio::fs::read_dir(&self.folder).await else { return groups };
+        while let Ok(Some(entry)) = entries.next_entry().await {
+            groups.extend(entry.file_name().to_str().and_then(|name| u64::from_str_radix(name, 16).ok()).map(GroupId));
+        }
+        groups
+    }
+
+    /// Deletes a group's copy if no node needs it. With `keeps_last`, its last cut becomes a point first.
+    pub(super) async fn retire(&self, group: GroupId, keeps_last: bool) -> Result<(), MoveFailure> {
+        let slot = self.slot(group).await?;
+        let Some(turn) = Arc::clone(&slot.turn).try_lock_owned().ok().filter(|_| slot.mirror.has_copy()) else {
+            return Ok(());
+        };
+        if self.ask(move |agent| agent.node.has_come_up() && !is_copy_needed(agent.node.view(), group)).await? {
+            self.drivers.unseal_data(group, None).await?;
+            slot.run(move |mirror| mirror.clear(keeps_last).map(|()| drop(turn))).await?;
+        }
+        Ok(())
+    }
+
+    /// Looks after the mirrors, for as long as the agent runs.
+    pub(crate) async fn maintain(self) {
+        let is_home = |agent: &mut Agent| agent.node.view().data_groups().values().any(|it| it.home == agent.me);
+        if self.ask(is_home).await.unwrap_or(false)
+            && let Err(error) = self.drivers.thaw_containers().await
+        {
+            tracing::debug!(%error, "cannot look for containers that were left frozen");
+        }
+        loop {
+            sleep(UPKEEP_PAUSE).await;
+            for group in self.list_groups().await {
+                let retired = self.retire(group, true).await;
+                let keep_up = |mirror: &Mirror| mirror.maintain_history().and_then(|()| mirror.delete_if_empty());
+                let kept = async { self.slot(group).await?.run(keep_up).await };
+                if let Err(error) = kept.await.and(retired) {
+                    tracing::warn!(%group, %error, "cannot look after a copy of data");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Copies data between nodes, as the core commands: for standbys, moves, promotions and restores.
+
+mod feed;
+pub(crate) mod history;
+mod link;
+pub(crate) mod mirrors;
+mod moves;
+mod old_data;
+pub(crate) mod peers;
+pub(crate) mod receive;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use dunlin_core::contract::{Input, MoveFailure};
+use dunlin_data::{CopyError, Progress};
+use dunlin_drivers::{Drivers, judge_copy_error};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{GroupId, MoveId};
+use dunlin_peer::PeerError;
+use dunlin_transport::Net;
+use tokio::task::AbortHandle;
+
+use crate::run::read::{known_name, name};
+use crate::run::{Agent, AgentHandle};
+
+/// The streams that this node sends.
+#[derive(Debug)]
+pub(crate) struct Transfers {
+    /// The folder of this node's mirrors.
+    folder: PathBuf,
+    moves: BTreeMap<MoveId, moves::Moving>,
+    feeds: BTreeMap<GroupId, feed::Feeding>,
+}
+
+impl Transfers {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        let folder = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned()).join("copies");
+        Self { folder, moves: BTreeMap::new(), feeds: BTreeMap::new() }
+    }
+}
+
+/// The task that sends a stream. Dropping it ends the stream.
+#[derive(Debug)]
+struct Sending {
+    task: AbortHandle,
+    progress: Arc<Progress>,
+}
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        self.progress.cancel();
+        self.task.abort();
+    }
+}
+
+/// The parts of the agent that a task needs to copy data.
+#[derive(Clone, Debug)]
+pub(crate) struct Copier {
+    pub(crate) me: NodeId,
+    /// This node's name.
+    host: String,
+    folder: PathBuf,
+    pub(crate) agent: AgentHandle,
+    pub(crate) net: Net,
+    drivers: Arc<Drivers>,
+}
+
+impl Agent {
+    pub(crate) fn copier(&self) -> Copier {
+        Copier {
+            me: self.me,
+            host: name(&self.node, self.me),
+            folder: self.transfers.folder.clone(),
+            agent: self.own_handle.clone(),
+            net: self.net.clone(),
+            drivers: Arc::clone(&self.drivers),
+        }
+    }
+
+    fn peer(&self, id: NodeId) -> Peer {
+        Peer { id, name: known_name(&self.node, id).unwrap_or_else(|| id.to_string()) }
+    }
+}
+
+impl Copier {
+    async fn report(&self, input: Input) {
+        let _agent_stops = self.agent.run(|agent| agent.handle(input)).await;
+    }
+
+    /// Runs `act` in a turn of the agent's loop.
+    async fn ask<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&mut Agent) -> T + Send + 'static,
+    ) -> Result<T, MoveFailure> {
+        self.agent.run(act).await.map_err(|rejection| MoveFailure::Passing(rejection.to_string()))
+    }
+}
+
+/// The node at the other end of a stream.
+#[derive(Debug)]
+struct Peer {
+    id: NodeId,
+    name: String,
+}
+
+impl Peer {
+    /// Says that a failure is the peer's.
+    fn blame(&self, failure: MoveFailure) -> MoveFailure {
+        let named = |why: String| format!("{}: {}", self.name, why.replace(&self.id.to_string(), &self.name));
+        match failure {
+            MoveFailure::Passing(why) => MoveFailure::Passing(named(why)),
+            MoveFailure::Lasting(why) => MoveFailure::Lasting(named(why)),
+        }
+    }
+
+    fn judge(&self, error: impl Into<PeerError>) -> MoveFailure {
+        self.blame(match error.into() {
+            PeerError::Refused(why) => MoveFailure::Lasting(why),
+            other => MoveFailure::Passing(other.to_string()),
+        })
+    }
+
+    /// Sorts an error of a stream, and says so if it is the peer's.
+    fn judge_stream(&self, error: CopyError) -> MoveFailure {
+        match error {
+            CopyError::Peer(_) | CopyError::PeerFull(_) | CopyError::Stream(_) => self.blame(judge_copy_error(error)),
+            own => judge_copy_error(own),
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Carries out the core's commands about moves, promotions and restores, each on a task of its own.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use dunlin_core::contract::{Input, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
+use dunlin_core::query::{self, MoveProgress};
+use dunlin_data::{CopyError, Member, PointKind, Progress, Sender};
+use dunlin_drivers::{InTheWay, Seal};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId};
+use tokio::sync::oneshot;
+
+use super::peers::FETCH_IMAGES;
+use super::receive::Refusal;
+use super::{Copier, Peer, Sending};
+use crate::run::Agent;
+
+/// After a pass this short, another would not shorten the stop.
+const SHORT_PASS: Duration = Duration::from_secs(1);
+/// The services are not stopped for a pass that would take longer. It is half of the time that the core allows.
+const LONG_PASS: Duration = Duration::from_secs(300);
+/// The pause between passes while the core waits for a job.
+const REFRESH: Duration = Duration::from_secs(30);
+/// The pause between two questions whether the target has its images.
+const IMAGE_POLL: Duration = Duration::from_secs(1);
+
+/// The work on one order.
+#[derive(Debug)]
+pub(super) struct Moving {
+    sending: Sending,
+    finish: Option<oneshot::Sender<()>>,
+}
+
+/// One attempt of the core, as a task sees it.
+struct Attempt {
+    id: MoveId,
+    number: u64,
+    copier: Copier,
+}
+
+impl Agent {
+    pub(crate) fn carry_out_move(&mut self, MoveCommand { id, attempt, step }: MoveCommand) {
+        let attempt = Attempt { id, number: attempt, copier: self.copier() };
+        let moves = &mut self.transfers.moves;
+        moves.retain(|other, it| !it.sending.task.is_finished() && (*other != id || step == MoveStep::Finish));
+        let progress = Arc::<Progress>::default();
+        let (finish, finishing) = oneshot::channel();
+        let task =
+            match step {
+                MoveStep::Finish => {
+                    let finish = moves.get_mut(&id).and_then(|moving| moving.finish.take());
+                    let _has_failed_already = finish.map(|finish| finish.send(()));
+                    return;
+                }
+                MoveStep::Abort => return,
+                // These two run to their end, even if the order is gone by then.
+                MoveStep::Discard(group) => {
+                    tokio::spawn(async move { attempt.report(attempt.discard(group).await).await });
+                    return;
+                }
+                MoveStep::Install(group, data) => {
+                    tokio::spawn(async move { attempt.report(attempt.install(group, &data).await).await });
+                    return;
+                }
+                MoveStep::Send { to, transfer } => {
+                    let target = self.peer(to);
+                    let progress = Arc::clone(&progress);
+                    tokio::spawn(async move {
+                        attempt.report(attempt.send(&target, &transfer, progress, finishing).await).await
+                    })
+                }
+                MoveStep::Promote { since, transfer } => {
+                    tokio::spawn(async move { attempt.report(attempt.promote(since, transfer, finishing).await).await })
+                }
+                MoveStep::Restore { since, point, transfer } => tokio::spawn(async move {
+                    attempt.report(attempt.restore(since, &point, &transfer, finishing).await).await
+                }),
+            };
+        let sending = Sending { task: task.abort_handle(), progress };
+        self.transfers.moves.insert(id, Moving { sending, finish: Some(finish) });
+    }
+
+    /// This node's progress with a move. None if it does not work on that move.
+    pub(crate) fn move_progress(&self, id: MoveId) -> Option<MoveProgress> {
+        let (copied_bytes, total_bytes) =
+            self.transfers.moves.get(&id).map(|it| it.sending.progress.bytes()).unwrap_or_default();
+        Some(MoveProgress { copied_bytes, total_bytes, ..query::move_progress(&self.node, id)? })
+    }
+}
+
+type Outcome = Result<MoveOutcome, MoveFailure>;
+
+impl Attempt {
+    async fn report(&self, outcome: Outcome) {
+        let report =
+            MoveReport { id: self.id, attempt: self.number, outcome: outcome.unwrap_or_else(MoveOutcome::Failed) };
+        self.copier.report(Input::Move(Box::new(report))).await;
+    }
+
+    /// Says that the copy is ready, and waits until the services have stopped.
+    async fn await_stop(&self, finishing: oneshot::Receiver<()>) -> Result<(), MoveFailure> {
+        self.report(Ok(MoveOutcome::CaughtUp)).await;
+        finishing.await.map_err(|_| MoveFailure::Passing(CopyError::Cancelled.to_string()))
+    }
+
+    async fn discard(&self, group: GroupId) -> Outcome {
+        self.copier.drivers.unseal_data(group, Some(self.id)).await?;
+        // The copy of a group may be that of its standby. The upkeep deletes it once no node needs it.
+        if group.0 == self.id.0 {
+            let slot = self.copier.slot(group).await?;
+            let turn = slot.take_turn().await;
+            slot.run(move |mirror| mirror.clear(false).map(|()| drop(turn))).await?;
+        }
+        Ok(MoveOutcome::Done(Vec::new()))
+    }
+
+    async fn install(&self, group: GroupId, data: &MovedData) -> Outcome {
+        let slot = self.copier.slot(group).await?;
+        let _turn = slot.take_turn().await;
+        self.copier.drivers.install_data(data, slot.mirror).await.map(MoveOutcome::Done)
+    }
+
+    /// Seals this node's copy.
+    async fn promote(&self, since: Hlc, transfer: Transfer, finishing: oneshot::Receiver<()>) -> Outcome {
+        self.await_stop(finishing).await?;
+        let slot = self.copier.slot(transfer.group).await?;
+        let turn = slot.take_turn().await;
+        let seal = Seal { id: self.id, group: transfer.group, renewed: Some(since), in_the_way: InTheWay::IsRenamed };
+        let drivers = Arc::clone(&self.copier.drivers);
+        let sealed = slot.run(move |mirror| {
+            let _turn = turn;
+            let mut members: Vec<Member> = mirror.seal()?.members;
+            members.retain(|member| transfer.roots.get(&member.root.name) == Some(&member.root.since));
+            if members.len() < transfer.roots.len() {
+                return Err(CopyError::Incomplete);
+            }
+            drivers.seal_data(seal, &members)
+        });
+        sealed.await.map(|()| MoveOutcome::Sealed)
+    }
+
+    /// Fetches a point, saves the present data as another, and seals the first.
+    async fn restore(
+        &self,
+        since: Hlc,
+        point: &PointId,
+        transfer: &Transfer,
+        finishing: oneshot::Receiver<()>,
+    ) -> Outcome {
+        let Copier { drivers, .. } = &self.copier;
+        let roots = drivers.accept_data(&drivers.offer_data(transfer, None).await?).await?;
+        let (cut, turn) = self.copier.fetch_point(point, transfer.group, roots).await?;
+        self.await_stop(finishing).await?;
+        let present = drivers.find_data(&transfer.roots.keys().cloned().collect(), true).await?;
+        let seal = Seal { id: self.id, group: transfer.group, renewed: Some(since), in_the_way: InTheWay::IsDeleted };
+        let drivers = Arc::clone(drivers);
+        let history = self.copier.slot(point.group).await?;
+        let sealed = history.run(move |mirror| {
+            let _turn = turn;
+            if !present.is_empty() {
+                mirror.save_data(&present, PointKind::Last)?;
+            }
+            drivers.seal_data(seal, &cut.members)
+        });
+        sealed.await.map(|()| MoveOutcome::Sealed)
+    }
+
+    /// Returns once the target has sealed its copy.
+    async fn send(
+        &self,
+        target: &Peer,
+        transfer: &Transfer,
+        progress: Arc<Progress>,
+        finishing: oneshot::Receiver<()>,
+    ) -> Outcome {
+        let Copier { drivers, net, .. } = &self.copier;
+        let offer = drivers.offer_data(transfer, Some(self.id)).await?;
+        let originals = drivers.find_originals(&offer, transfer).await?;
+        loop {
+            let answer = FETCH_IMAGES.ask(net, target.id, &transfer.images).await;
+            if answer.map_err(|error| target.judge(error))?.map_err(|failure| target.blame(failure))? {
+                break;
+            }
+            tokio::time::sleep(IMAGE_POLL).await;
+        }
+        let link = self.copier.offer(target, &offer).await.map_err(|refusal| match refusal {
+            Refusal::Diverged(name) => MoveFailure::Lasting(format!("{} has later data of {name}", target.name)),
+            Refusal::Failed(failure) => failure,
+        })?;
+        let names = || transfer.roots.keys().cloned().collect();
+        let writers = drivers.writers_of(names());
+        let (caught_up, has_caught_up) = oneshot::channel();
+        let (finish, may_finish) = mpsc::channel();
+        let copy = link.run(move |channel| {
+            let mut sender = Sender::start(&originals, channel, writers, progress)?;
+            // Write events prove themselves only in a freeze.
+            sender.distrust_write_events();
+            make_passes(sender, caught_up, &may_finish)
+        });
+        let steer = async {
+            if has_caught_up.await.is_ok() {
+                self.await_stop(finishing).await?;
+                drivers.find_data(&names(), true).await?;
+                let _has_failed_already = finish.send(());
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            failure = steer => failure,
+            result = copy => result?.map(|()| MoveOutcome::Sealed).map_err(|error| target.judge_stream(error)),
+        }
+    }
+}
+
+/// Makes passes until they stop getting shorter, and the last one when `may_finish` says so. Blocks.
+fn make_passes(
+    mut sender: Sender,
+    caught_up: oneshot::Sender<()>,
+    may_finish: &mpsc::Receiver<()>,
+) -> Result<(), CopyError> {
+    let mut previous = Duration::MAX;
+    loop {
+        let began = Instant::now();
+        sender.send_changes()?;
+        let took = began.elapsed();
+        let is_steady = took > previous / 4 * 3;
+        if is_steady && took > LONG_PASS {
+            return Err(CopyError::TooSlow(took.as_secs()));
+        }
+        if is_steady || took < SHORT_PASS {
+            break;
+        }
+        previous = took;
+    }
+    let _is_aborted = caught_up.send(());
+    loop {
+        match may_finish.recv_timeout(REFRESH) {
+            Ok(()) => return sender.finish(),
+            Err(RecvTimeoutError::Timeout) => sender.send_changes()?,
+            Err(RecvTimeoutError::Disconnected) => return Err(CopyError::Cancelled),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Offers a stream of cuts to a node, and takes the streams that other nodes offer.
+
+use std::io;
+use std::time::Duration;
+
+use dunlin_core::contract::MoveFailure;
+use dunlin_core::storage::groups::standby::{HeldCut, Verdict, judge_offer};
+use dunlin_data::{Cut, Mirrored};
+use dunlin_drivers::{InTheWay, Offer, Seal};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::VolumeName;
+use dunlin_peer::Incoming;
+use serde::{Deserialize, Serialize};
+use tokio::sync::futures::OwnedNotified;
+
+use super::link::Link;
+use super::mirrors::{Slot, Turn};
+use super::peers::{MAX_MESSAGE, RECEIVE};
+use super::{Copier, Peer};
+
+/// The records that allow a stream may arrive after its offer. It is judged this often, with this pause in between.
+const JUDGEMENTS: usize = 10;
+const JUDGEMENT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why a node does not take a stream.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Refusal {
+    /// It has a later state of this root.
+    Diverged(VolumeName),
+    Failed(MoveFailure),
+}
+
+impl From<MoveFailure> for Refusal {
+    fn from(failure: MoveFailure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+/// A stream that this node has accepted.
+struct Reception {
+    slot: Slot,
+    turn: Turn,
+    interrupted: OwnedNotified,
+    roots: Vec<Mirrored>,
+    keeps_last: bool,
+    /// Set for the stream of a move.
+    seal: Option<Seal>,
+}
+
+fn describe_cut(cut: Cut) -> HeldCut {
+    let protected = cut.members.into_iter().map(|member| member.root).filter(|root| root.is_protected);
+    HeldCut { number: cut.number, roots: protected.map(|root| (root.name, root.since, root.is_marked)).collect() }
+}
+
+impl Copier {
+    /// Returns the stream once the peer has accepted the offer. The peer may be this node.
+    pub(super) async fn offer(&self, peer: &Peer, offer: &Offer) -> Result<Link, Refusal> {
+        if peer.id == self.me {
+            let reception = self.accept(self.me, offer).await?;
+            let (near, far) = Link::pair().map_err(|error| peer.judge(error))?;
+            tokio::spawn(self.clone().receive(reception, far));
+            return Ok(near);
+        }
+        let mut stream = RECEIVE.open(&self.net, peer.id, &()).await.map_err(|error| peer.judge(error))?;
+        stream.write_line(offer).await.map_err(|error| peer.judge(error))?;
+        match stream.read_line(MAX_MESSAGE).await.map_err(|error| peer.judge(error))? {
+            Ok(()) => Ok(Link::Remote(stream)),
+            Err(Refusal::Failed(failure)) => Err(peer.blame(failure).into()),
+            Err(diverged) => Err(diverged),
+        }
+    }
+
+    /// Answers another node's offer, and takes its stream.
+    pub(crate) async fn serve_receive(self, incoming: Incoming) -> io::Result<()> {
+        let from = incoming.peer;
+        let mut stream = incoming.accept().await?;
+        let offer: Offer = stream.read_line(MAX_MESSAGE).await?;
+        let accepted = self.accept(from, &offer).await;
+        stream.write_line(&accepted.as_ref().map(drop)).await?;
+        if let Ok(reception) = accepted {
+            self.receive(reception, Link::Remote(stream)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the last cut has to become a point first.
+    async fn judge(&self, from: NodeId, offer: &Offer, slot: &Slot) -> Result<bool, Refusal> {
+        let mut reason = String::new();
+        for _ in 0..JUDGEMENTS {
+            let group = offer.group;
+            let data = offer.data();
+            let held = slot.mirror.cut().map(describe_cut);
+            let verdict = self.ask(move |agent| match agent.node.has_come_up() {
+                true => judge_offer(agent.node.view(), from, group, &data, held.as_ref()),
+                false => Verdict::NotNow("its agent is starting".to_owned()),
+            });
+            match verdict.await? {
+                Verdict::Accept { keeps_last } => return Ok(keeps_last),
+                Verdict::Diverged(name) => return Err(Refusal::Diverged(name)),
+                Verdict::NotNow(why) => reason = why,
+            }
+            tokio::time::sleep(JUDGEMENT_PAUSE).await;
+        }
+        Err(MoveFailure::Passing(reason).into())
+    }
+
+    async fn accept(&self, from: NodeId, offer: &Offer) -> Result<Reception, Refusal> {
+        let slot = self.slot(offer.group).await?;
+        // A former home must not interrupt the stream of the present one. Only the second verdict is of the last cut.
+        self.judge(from, offer, &slot).await?;
+        let turn = slot.take_turn().await;
+        let interrupted = slot.interrupt.clone().notified_owned();
+        let keeps_last = self.judge(from, offer, &slot).await?;
+        let roots = self.drivers.accept_data(offer).await?;
+        let in_the_way = if offer.may_replace { InTheWay::IsRenamed } else { InTheWay::Stays };
+        let seal = offer.moving.map(|id| Seal { id, group: offer.group, renewed: None, in_the_way });
+        Ok(Reception { slot, turn, interrupted, roots, keeps_last, seal })
+    }
+
+    /// Takes a stream until it ends. Its sender learns of any error.
+    async fn receive(self, reception: Reception, link: Link) {
+        let Reception { slot, turn, interrupted, roots, keeps_last, seal } = reception;
+        let received = link.run(move |channel| {
+            let _turn = turn;
+            let record = |cut: &Cut| seal.map_or(Ok(()), |seal| self.drivers.seal_data(seal, &cut.members));
+            slot.mirror.receive(&roots, keeps_last, channel, record)
+        });
+        tokio::select! {
+            result = received => tracing::debug!(?result, "a stream of data has ended"),
+            () = interrupted => {}
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! `dunlin volume history` and `restore`: earlier states of data.
+
+use std::process::ExitCode;
+
+use dunlin_api::{DeletePoints, History, ListHistory, PointRow, RestoreBody, SavePoint, StartRestore};
+use dunlin_core::amount::{Dialect, parse_duration};
+use dunlin_core::text::listed;
+use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::time::millis;
+use jiff::Timestamp;
+use jiff::civil::{DateTime, Time};
+use jiff::tz::Offset;
+
+use super::volume::parse_name;
+use super::volume_copy::{READ_TIMEOUT, SURVEY_TIMEOUT};
+use super::{CommandResult, volume_move, write};
+use crate::args::{VolumeHistory, VolumeRestore};
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+use crate::render::table::{Table, cell};
+use crate::render::{self, progress};
+
+fn short_id(point: &PointRow) -> &str {
+    point.id.get(..8).unwrap_or(&point.id)
+}
+
+fn to_timestamp(ms: u64) -> Timestamp {
+    i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default()
+}
+
+/// Formats a time as `--at` reads it.
+fn format_time(ms: u64) -> String {
+    format!("{:.0}", to_timestamp(ms))
+}
+
+/// Reads a time as milliseconds since 1970. One without an offset is in UTC. It stands for the end of its second,
+/// because the listing omits fractions.
+fn parse_time(text: &str, now_ms: u64) -> Option<u64> {
+    let text = text.trim();
+    if let Some(ago) = parse_duration(text.trim_end_matches("ago").trim_end(), Dialect::Dunlin) {
+        return Some(now_ms.saturating_sub(millis(ago)));
+    }
+    let in_utc = |at: DateTime| Offset::UTC.to_timestamp(at).ok();
+    let at = text.parse::<Timestamp>().ok().or_else(|| in_utc(text.parse().ok()?)).or_else(|| {
+        let time: Time = text.contains(':').then(|| text.parse().ok())??;
+        let now = Offset::UTC.to_datetime(to_timestamp(now_ms));
+        let day = if time > now.time() { now.date().yesterday().ok()? } else { now.date() };
+        in_utc(DateTime::from_parts(day, time))
+    });
+    Some(u64::try_from(at?.as_second()).ok()? * 1_000 + 999)
+}
+
+fn warn_of_silent(history: &History) {
+    if !history.silent.is_empty() {
+        eprintln!(
+            "{}",
+            cell(&format!(
+                "warning: these nodes do not answer, and may have points: {}",
+                listed(history.silent.clone())
+            ))
+        );
+    }
+}
+
+pub(super) fn history(client: &Client, args: &VolumeHistory) -> CommandResult {
+    let name = parse_name(&args.name);
+    let id = name.0.clone();
+    let deletes = args.delete.is_some() || args.purge;
+    let history = if args.save {
+        progress::with_progress(|| format!("saving {name}"), || client.call(SavePoint { id }, READ_TIMEOUT))?
+    } else if deletes {
+        client.call(DeletePoints { id, point: args.delete.clone() }, READ_TIMEOUT)?
+    } else {
+        client.call(ListHistory { id }, SURVEY_TIMEOUT)?
+    };
+    warn_of_silent(&history);
+    if args.json {
+        render::json(&history)?;
+    } else if deletes {
+        let ids: Vec<String> = history.points.iter().map(|point| short_id(point).to_owned()).collect();
+        render::print_line(&if ids.is_empty() {
+            "no point was deleted".to_owned()
+        } else {
+            format!("deleted {}", listed(ids))
+        })?;
+    } else {
+        print_points(&name, &history.points)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_points(name: &VolumeName, points: &[PointRow]) -> Result<(), Failure> {
+    let mut table = Table::new(&["POINT", "TIME", "AGE", "KIND", "NODE", "SIZE", "VOLUMES"]);
+    for point in points {
+        table.row(vec![
+            cell(short_id(point)),
+            format_time(point.at_ms),
+            render::age(point.at_ms),
+            cell(&format!("{}{}", point.kind, if point.suspect { ",suspect" } else { "" })),
+            cell(&point.node),
+            render::bytes(point.bytes),
+            cell(&point.volumes.join(", ")),
+        ]);
+    }
+    table.print(&cell(&format!(
+        "{} has no history; its standby saves a point within a minute of the first copy",
+        name.describe()
+    )))
+}
+
+/// The newest point that is not later than a time. A point with writes that a promotion has set aside never was the
+/// state of the data in use, so only its id selects it.
+fn choose_point(client: &Client, name: &VolumeName, args: &VolumeRestore) -> Result<PointRow, Failure> {
+    let history = client.call(ListHistory { id: name.0.clone() }, SURVEY_TIMEOUT)?;
+    warn_of_silent(&history);
+    let list = format!("`dunlin volume history {name}` lists them");
+    let mut points = history.points.into_iter();
+    let Some(text) = &args.at else {
+        let start = args.point.as_deref().unwrap_or_default();
+        return match points.filter(|point| !start.is_empty() && point.id.starts_with(start)).collect::<Vec<_>>()[..] {
+            [ref point] => Ok(point.clone()),
+            _ => Err(Failure::new(Kind::Failed, cell(&format!("'{start}' does not name one point of {name}")), list)),
+        };
+    };
+    let at = parse_time(text, render::now_ms()).ok_or_else(|| {
+        Failure::new(Kind::Usage, cell(&format!("'{text}' is no time")), "write 2h, 14:30 or '2026-03-01 14:30'")
+    })?;
+    let found = points.rfind(|point| point.at_ms <= at && point.kind != "set-aside");
+    found.ok_or_else(|| {
+        Failure::new(Kind::Failed, format!("{name} has no point from {} or before", format_time(at)), list)
+    })
+}
+
+pub(super) fn restore(client: &Client, args: &VolumeRestore) -> CommandResult {
+    let name = parse_name(&args.name);
+    let point = choose_point(client, &name, args)?;
+    if point.suspect {
+        eprintln!("warning: a later check found the copy wrong, so this point may be wrong too");
+    }
+    let to = args
+        .to
+        .as_deref()
+        .map(|path| parse_name(&if path.starts_with('/') { path.to_owned() } else { format!("./{path}") }).0);
+    let before = volume_move::find_home(client, &name.0)?.unwrap_or_default();
+    let body = RestoreBody { volume: name.0.clone(), point: point.id.clone(), to: to.clone() };
+    let written =
+        progress::with_progress(|| format!("restoring {name}"), || client.send(StartRestore, &body, READ_TIMEOUT))?;
+    let state = format!("the state of {} (point {})", format_time(point.at_ms), short_id(&point));
+    let done = match &written {
+        Some(written) => {
+            let volumes = volume_move::wait_for_renewal(&client.at_least(Some(written.hlc)), &before)?;
+            format!("restored {} to {state}; the data from before is a point now", volumes.join(", "))
+        }
+        None => format!("{} has {name} in {state}", to.unwrap_or_default()),
+    };
+    if args.json { render::json(&point) } else { render::print_line(&cell(&done)) }?;
+    Ok(written.as_ref().map_or(ExitCode::SUCCESS, write::code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_read_as_an_age_a_time_of_day_or_a_date() {
+        let now = "2026-03-02T09:00:00Z".parse::<Timestamp>().unwrap().as_millisecond() as u64;
+        let read = |text| parse_time(text, now).map(|ms| to_timestamp(ms).to_string());
+        assert_eq!(read("2h").unwrap(), "2026-03-02T07:00:00Z");
+        assert_eq!(read("1d ago").unwrap(), "2026-03-01T09:00:00Z");
+        assert_eq!(read("08:30").unwrap(), "2026-03-02T08:30:00.999Z");
+        assert_eq!(read("23:00").unwrap(), "2026-03-01T23:00:00.999Z", "a later time of day is yesterday's");
+        assert_eq!(read("2026-02-27 14:30:05").unwrap(), "2026-02-27T14:30:05.999Z");
+        assert_eq!(read("2026-02-27T14:30:05+01:00").unwrap(), "2026-02-27T13:30:05.999Z");
+        assert_eq!(read("noon"), None);
+    }
+}

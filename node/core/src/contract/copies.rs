@@ -1,0 +1,110 @@
+//! The commands by which a node has its shell feed standbys and put old data away, and the shell's reports.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Concern, Fate, GroupId, OldDataId, VolumeName};
+use dunlin_gossip::time::Duration;
+
+use super::{MoveFailure, Transfer};
+
+/// A command about the copy of a group, or about old data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CopyCommand {
+    /// Sends cuts of a group to its standby, until that fails. It replaces any earlier feed of the group.
+    Feed {
+        /// The shell repeats this number in its reports.
+        attempt: u64,
+        /// The standby.
+        to: NodeId,
+        /// The group and its data.
+        transfer: Transfer,
+    },
+    /// Ends the feed of a group.
+    Stop(GroupId),
+    /// Has a standby fetch images. The shell reports [`Concern::NoImage`] or its end.
+    FetchImages {
+        /// The group.
+        group: GroupId,
+        /// The number of its feed.
+        attempt: u64,
+        /// The standby.
+        to: NodeId,
+        /// The images, each with whether it may be pulled.
+        images: BTreeMap<String, bool>,
+    },
+    /// Works on old data of this node.
+    OldData {
+        /// Its record.
+        id: OldDataId,
+        /// The group whose history and copy it goes to.
+        group: GroupId,
+        /// The work.
+        step: OldDataStep,
+    },
+}
+
+/// The work on old data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OldDataStep {
+    /// Saves these roots as a point. The shell reports `Saved`.
+    Save(Vec<VolumeName>, Fate),
+    /// Takes these roots out of their places. The shell reports `Released`.
+    Release(Vec<VolumeName>),
+    /// Looks for these volumes and folders. The shell reports `Remaining`.
+    Find(Vec<VolumeName>),
+    /// Looks for this point. The shell reports `Saved`.
+    FindPoint(String),
+}
+
+/// The result of a [`CopyCommand`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CopyReport {
+    /// News of a feed.
+    Feed {
+        /// The group.
+        group: GroupId,
+        /// The number in the command.
+        attempt: u64,
+        /// The news.
+        outcome: FeedOutcome,
+    },
+    /// The result of an [`OldDataStep`].
+    OldData(OldDataId, OldDataOutcome),
+}
+
+/// News of a feed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FeedOutcome {
+    /// The standby has no later state of the data than this node.
+    Accepted,
+    /// The standby has the state that the data had this long ago on its disk.
+    Cut(Duration),
+    /// Several cuts in a row have failed, for this reason. The feed keeps trying.
+    Stalled(String),
+    /// Something is wrong, with its details, or it is no longer.
+    Concern(Concern, Option<String>),
+    /// The feed has ended, because this root cannot be copied, for this reason.
+    Excluded(VolumeName, String),
+    /// The feed has ended, because this node has an older state of this root than the standby, or other data.
+    Diverged(VolumeName),
+    /// The feed has ended, because the standby cannot take the copy, for this reason.
+    Refused(String),
+    /// The feed has ended for another reason.
+    Failed(MoveFailure),
+}
+
+/// The result of an [`OldDataStep`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OldDataOutcome {
+    /// This point has the data. None if the data is gone.
+    Saved(Option<String>),
+    /// The data has left its place.
+    Released,
+    /// These volumes and folders are still there.
+    Remaining(Vec<VolumeName>),
+    /// The step has failed, for this reason.
+    Failed(String),
+}

@@ -1,0 +1,101 @@
+//! The problems of second copies, and of the data that former homes still have.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{Concern, CopyState, DataGroup, Fate, OldData};
+
+use super::ProblemRow;
+use crate::contract::ProblemReason;
+use crate::forecast::misses::home_name;
+use crate::text::{listed, node_name};
+use crate::view::View;
+
+/// The problems of all groups and all old data.
+pub(in crate::query) fn problems(view: &View) -> Vec<ProblemRow> {
+    let groups = view.data_groups().values().filter(|group| view.is_at_home(group));
+    let mut rows: Vec<ProblemRow> = groups.flat_map(|group| of_group(view, group)).collect();
+    for (id, old) in &view.copies.old_data {
+        rows.extend(of_old_data(view, old).map(|row| ProblemRow { key: format!("{}:{:x}", row.key, id.0), ..row }));
+    }
+    rows
+}
+
+fn of_group(view: &View, group: &DataGroup) -> Vec<ProblemRow> {
+    let home = home_name(view, group.home);
+    let row = |reason: ProblemReason, volume: String, text: String, remedy: String| ProblemRow {
+        node: Some(home.clone()),
+        remedy,
+        ..ProblemRow::new(&reason, "volume", volume, text)
+    };
+    let asked =
+        group.excluded.iter().filter(|(name, _)| view.protection_of(name).is_some_and(|it| it.size_limit.is_none()));
+    let not_copied = asked.map(|(name, why)| {
+        let remedy = format!("dunlin volume protect off {name}");
+        row(ProblemReason::NoStandby, name.to_string(), format!("is not copied: {why}"), remedy)
+    });
+    let mut rows: Vec<ProblemRow> = not_copied.collect();
+    let Some(first) = group.members.keys().next().map(ToString::to_string) else { return rows };
+    let others: Vec<String> = group.members.keys().skip(1).map(ToString::to_string).collect();
+    let with = if others.is_empty() { String::new() } else { format!("(with {}) ", listed(others)) };
+    let of_all =
+        |reason, text: String, remedy: &str| row(reason, first.clone(), format!("{with}{text}"), remedy.to_string());
+    let standby = group.standby.map(|node| node_name(view, node)).unwrap_or_default();
+    let list = "dunlin volume ls";
+    rows.extend(match &group.state {
+        CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_) if !view.is_up(group.home) => {
+            let text = format!("is on {home}, which is down; {standby} is its standby");
+            Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
+        }
+        CopyState::Copying | CopyState::Current => None,
+        CopyState::Missing(why) => Some(of_all(ProblemReason::NoStandby, format!("has no standby: {why}"), list)),
+        CopyState::Behind { since, why } => {
+            let text = format!("has no current copy on {standby}: {why}");
+            Some(ProblemRow { since_ms: Some(since.0), ..of_all(ProblemReason::StandbyBehind, text, list) })
+        }
+        CopyState::Diverged(name) => {
+            let text = format!(
+                "is older on {home} than on {standby}, or is other data, so nothing starts; take the copy with \
+                 `dunlin volume promote {name}`, or keep this with `dunlin volume home {name} {home}`"
+            );
+            Some(row(ProblemReason::DataDiverged, name.to_string(), text, String::new()))
+        }
+    });
+    let check = format!("dunlin volume check {first}");
+    for (concern, text) in group.concerns.iter().filter(|_| view.is_up(group.home)) {
+        let problem = match concern {
+            Concern::CannotRun | Concern::NoImage => continue,
+            Concern::Waiting => of_all(ProblemReason::StandbyAwaited, format!("is not in use: {home} {text}"), list),
+            Concern::NoRoom => of_all(ProblemReason::StandbyFull, format!("cannot be copied: {text}"), list),
+            Concern::NoHistory => {
+                of_all(ProblemReason::HistoryFailed, format!("gets no history on {standby}: {text}"), list)
+            }
+            Concern::Damaged | Concern::MissedWrite => {
+                of_all(ProblemReason::CheckFailed, format!("has failed a check, and is copied again: {text}"), &check)
+            }
+        };
+        if rows.iter().all(|row| row.key != problem.key) {
+            rows.push(problem);
+        }
+    }
+    rows
+}
+
+fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
+    let node = home_name(view, old.node);
+    let first = old.members.keys().next()?.to_string();
+    let (reason, text, remedy) = match (&old.error, &old.point) {
+        (Some(error), _) => {
+            let text = format!("has old data on {node}, which cannot be put away: {error}");
+            (ProblemReason::HistoryFailed, text, "dunlin volume ls".to_string())
+        }
+        (None, Some(point)) if old.fate == Fate::SetAside => {
+            let point = point.get(..8).unwrap_or(point);
+            let text = format!("may have lost writes in a promotion; {node} keeps them in the point {point}");
+            (ProblemReason::WritesSetAside, text, format!("dunlin volume history {first}"))
+        }
+        (None, _) => return None,
+    };
+    Some(ProblemRow { node: Some(node), remedy, ..ProblemRow::new(&reason, "volume", first, text) })
+}

@@ -1,0 +1,171 @@
+//! Operators' requests to protect data, to promote its copy, and to restore a point of its history.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    CopyState, GroupId, MoveKind, MoveOrder, MoveState, MovedData, PointId, Protection, ProtectionLevel, StackName,
+    VolumeName,
+};
+use dunlin_gossip::time::Wall;
+use dunlin_gossip::wire::{RecordId, codec};
+
+use super::moves::{find_order, new_id};
+use super::volumes::home_of;
+use crate::contract::{Promotion, Rejection, VolumeRejection};
+use crate::forecast::data_move::find_obstacle;
+use crate::forecast::misses::home_name;
+use crate::network::open_ports::header_of;
+use crate::snapshot::{Batch, Snapshot};
+use crate::storage::homes::home_stamp;
+use crate::storage::moves::{check_members, is_older, write_order};
+use crate::storage::{FoundHome, is_within};
+use crate::text::{listed, node_name};
+use crate::view::View;
+use crate::view::moves::DataSet;
+
+fn write_protection(volume: Option<&VolumeName>, protection: Option<&Protection>) -> (RecordId, Option<Vec<u8>>) {
+    (RecordId::protection(volume.map_or("", |volume| &volume.0)), protection.map(codec::encode))
+}
+
+/// The batch that sets the level of a volume, or of the cluster.
+pub(crate) fn protect(
+    view: &View,
+    volume: Option<&VolumeName>,
+    level: ProtectionLevel,
+    standby: Option<NodeId>,
+) -> Result<(Batch, Vec<String>), Rejection> {
+    let mut warnings = Vec::new();
+    if let Some(volume) = volume {
+        home_of(view, volume)?;
+        if let Some(stack) = view.copies.protections.get(&Some(volume.clone())).and_then(|it| it.stack.as_ref()) {
+            warnings.push(format!("the next deploy of {stack} sets the level of its file again"));
+        }
+    } else {
+        let differs = view.copies.protections.iter().filter(|(_, protection)| protection.level != level);
+        let own: Vec<String> = differs.filter_map(|(volume, _)| Some(volume.as_ref()?.to_string())).collect();
+        warnings.extend((!own.is_empty()).then(|| format!("these keep a level of their own: {}", listed(own))));
+    }
+    let homes = view.volumes().iter().filter(|(name, _)| volume.is_none_or(|volume| volume == *name));
+    let nodes: BTreeSet<NodeId> = homes.map(|(_, home)| home.node).chain(standby).collect_set();
+    let older = nodes.into_iter().filter(|node| header_of(view, *node).is_some_and(is_older));
+    let older: Vec<String> = older.map(|node| node_name(view, node)).collect();
+    if level != ProtectionLevel::Off && !older.is_empty() {
+        warnings.push(format!("an older dunlin copies nothing; run `dunlin upgrade` on {}", listed(older)));
+    }
+    let protection = Protection { standby, ..Protection::new(level) };
+    Ok(([write_protection(volume, Some(&protection))].into(), warnings))
+}
+
+/// The writes that give volumes the levels that a stack's file states, and remove those that it no longer states.
+pub(crate) fn record_levels(view: &View, stack: &StackName, levels: &BTreeMap<VolumeName, ProtectionLevel>) -> Batch {
+    let protections = &view.copies.protections;
+    let earlier = protections.iter().filter(|(_, protection)| protection.stack.as_ref() == Some(stack));
+    let dropped = earlier.filter_map(|(volume, _)| volume.as_ref()).filter(|volume| !levels.contains_key(volume));
+    let mut batch: Batch = dropped.map(|volume| write_protection(Some(volume), None)).collect();
+    for (volume, level) in levels.iter().filter(|(volume, _)| volume.is_valid()) {
+        let before = protections.get(&Some(volume.clone()));
+        let standby = before.and_then(|before| before.standby);
+        let wanted = Protection { standby, stack: Some(stack.clone()), ..Protection::new(*level) };
+        batch.extend((before != Some(&wanted)).then(|| write_protection(Some(volume), Some(&wanted))));
+    }
+    batch
+}
+
+/// The batch that orders a node to make its copy the data, and the warnings about it.
+pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> Result<(Batch, Vec<String>), Rejection> {
+    let Promotion { volume, to, group, held, without } = asked;
+    let view = cluster.view;
+    let from = home_of(view, volume)?.node;
+    let is_current = view.group_of(volume).is_some_and(|(_, group)| group.state == CopyState::Current);
+    if is_current && view.is_up(from) && view.faults_of(from).next().is_none() {
+        let home = home_name(view, from);
+        return Err(VolumeRejection::HomeIsUp { volume: volume.clone(), home, standby: node_name(view, *to) }.into());
+    }
+    let set = view.data_set(from, [volume].into_iter());
+    let is_held = |name: &VolumeName| {
+        held.iter().any(|(root, since)| view.is_home_of(from, root, *since) && is_within(&name.0, &root.0))
+    };
+    if !is_held(volume) {
+        return Err(VolumeRejection::NoCopy { volume: volume.clone() }.into());
+    }
+    let (members, missing): (MovedData, MovedData) =
+        set.members.clone().into_iter().partition(|(name, _)| is_held(name));
+    let is_needed = |name: &&VolumeName| {
+        let has_data = view.volumes().get(*name).is_some_and(|home| !home.vacant);
+        has_data && !without.iter().any(|other| is_within(&name.0, &other.0))
+    };
+    if let Some(missing) = missing.keys().find(is_needed) {
+        let standby = node_name(view, *to);
+        return Err(VolumeRejection::NotCopied { volume: volume.clone(), missing: missing.clone(), standby }.into());
+    }
+    if let Some(other) = without.iter().find(|name| !missing.contains_key(*name)) {
+        return Err(VolumeRejection::NotMissing { volume: other.clone() }.into());
+    }
+    let obstacle = (*to != from).then(|| find_obstacle(view, &set, *to)).flatten();
+    let warning = obstacle.map(|why| format!("{} may not be able to run the services: {why}", node_name(view, *to)));
+    let kind = MoveKind::Promotion { since: home_stamp(cluster, wall), without: missing };
+    let order = MoveOrder { from, to: *to, group: *group, members, may_replace: true, kind, state: MoveState::Wanted };
+    // An earlier promotion that has failed gives way. A move becomes void with the new homes.
+    let is_earlier = |other: &&MoveOrder| other.to == *to && other.group == *group && other.kind != MoveKind::Move;
+    let earlier = find_order(view, volume).filter(|(_, other)| is_earlier(other) && other.from == from);
+    let id = earlier.map_or_else(|| new_id(cluster, wall), |(id, _)| id);
+    let is_repeated = earlier.is_some_and(|(_, other)| other.state == MoveState::Wanted);
+    let order = earlier.map(|(_, other)| other).filter(|_| is_repeated).unwrap_or(&order);
+    Ok(([write_order(id, Some(order))].into(), Vec::from_iter(warning)))
+}
+
+/// The batch that orders a home to replace its data by a point, which has these roots.
+pub(crate) fn restore(
+    cluster: Snapshot<'_>,
+    volume: &VolumeName,
+    point: &PointId,
+    roots: &[VolumeName],
+    wall: Wall,
+) -> Result<Batch, Rejection> {
+    let view = cluster.view;
+    let home = home_of(view, volume)?.node;
+    let refuse = |why: String| VolumeRejection::CannotRestore { volume: volume.clone(), why };
+    if !view.is_up(home) {
+        return Err(refuse(format!("{} is down; promote the standby first", home_name(view, home))).into());
+    }
+    if header_of(view, home).is_some_and(is_older) {
+        return Err(refuse("its node runs an older dunlin".to_string()).into());
+    }
+    if let Some((_, order)) = find_order(view, volume) {
+        return Err(VolumeRejection::IsMoving { volume: volume.clone(), to: node_name(view, order.to) }.into());
+    }
+    let is_restored = |name: &VolumeName| roots.iter().any(|root| is_within(&name.0, &root.0));
+    let here = view.volumes().iter().filter(|(name, it)| it.node == home && is_restored(name));
+    let members: MovedData = here.map(|(name, home)| (name.clone(), home.since)).collect_map();
+    check_members(cluster, &DataSet { members: members.clone(), services: BTreeSet::new() }).map_err(refuse)?;
+    let id = new_id(cluster, wall);
+    let kind = MoveKind::Restore { since: home_stamp(cluster, wall), point: point.clone() };
+    let order = MoveOrder {
+        from: home,
+        to: home,
+        group: GroupId(id.0),
+        members,
+        may_replace: true,
+        kind,
+        state: MoveState::Wanted,
+    };
+    Ok([write_order(id, Some(&order))].into())
+}
+
+/// Refuses a deploy that would start a service with data that a move has left behind.
+///
+/// # Errors
+/// One of the homes that the deploy has found is such data.
+pub fn check_found_homes(view: &View, found: &[FoundHome]) -> Result<(), Rejection> {
+    match found.iter().find(|home| view.old_data_at(home.node, &home.volume).is_some()) {
+        Some(home) => {
+            Err(VolumeRejection::IsOld { volume: home.volume.clone(), node: node_name(view, home.node) }.into())
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,140 @@
+//! Puts away the data that a move or a promotion has left on this node.
+//!
+//! The data stays untouched until its services have been ready at the new home for a minute. Each step is in the
+//! record before the next begins, so the data leaves its place only once its point is known.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Fate, Mode, MovedData, OldData, OldDataId, VolumeName};
+use dunlin_gossip::time::{Duration, Instant};
+use dunlin_gossip::wire::{RecordId, codec};
+
+use super::{CopyEffects, shorten};
+use crate::contract::{CopyCommand, OldDataOutcome, OldDataStep};
+use crate::snapshot::{Batch, Snapshot};
+use crate::view::View;
+use crate::view::moves::roots_of;
+
+/// How long the services must have been ready at the new home.
+const SETTLING: Duration = Duration::from_secs(60);
+/// The pause between two looks at data that an operator may delete.
+const POLL: Duration = Duration::from_secs(5);
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_secs(60);
+
+pub(crate) fn write_old_data(id: OldDataId, old: Option<&OldData>) -> (RecordId, Option<Vec<u8>>) {
+    (RecordId::old_data(id), old.filter(|old| !old.members.is_empty()).map(codec::encode))
+}
+
+/// The writes by which a node's old data of these volumes no longer counts as old, because the node becomes their home.
+pub(crate) fn reinstate(view: &View, node: NodeId, is_named: impl Fn(&VolumeName) -> bool) -> Batch {
+    let records = view.copies.old_data.iter().filter(|(_, old)| old.node == node && !old.is_released);
+    let writes = records.filter(|(_, old)| old.members.keys().any(&is_named)).map(|(id, old)| {
+        let mut old = old.clone();
+        // A point that is saved already must stay known.
+        old.is_released = old.point.is_some() && old.members.keys().all(&is_named);
+        old.members.retain(|name, _| old.is_released || !is_named(name));
+        write_old_data(*id, Some(&old))
+    });
+    writes.collect()
+}
+
+/// The writes that remove the records of the nodes that have left the cluster.
+pub(crate) fn forget_removed(view: &View, is_gone: impl Fn(NodeId) -> bool) -> Batch {
+    view.copies.old_data.iter().filter(|(_, old)| is_gone(old.node)).map(|(id, _)| write_old_data(*id, None)).collect()
+}
+
+/// True if the data is in its place at its new home, or has been removed, and its services are ready.
+fn is_settled(view: &View, members: &MovedData) -> bool {
+    let is_moving = view.moves().values().any(|order| order.members.keys().any(|name| members.contains_key(name)));
+    let mut users = members.keys().flat_map(|name| view.services_mounting(name));
+    let are_ready = users.all(|service| {
+        let should_run =
+            view.services().get(service).is_some_and(|it| matches!(it.service.mode, Mode::Replicated(1..)));
+        !should_run || view.of_service(service).any(|(node, _, it)| it.ready && node != view.me() && view.is_up(node))
+    });
+    !is_moving && are_ready && members.keys().filter_map(|name| view.volumes().get(name)).all(|it| view.is_up(it.node))
+}
+
+#[derive(Clone, Debug, Default)]
+struct Task {
+    is_running: bool,
+    outcome: Option<OldDataOutcome>,
+    next_at: Option<Instant>,
+    settled_since: Option<Instant>,
+}
+
+/// The work on this node's old data.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OldDataKeeper {
+    tasks: BTreeMap<OldDataId, Task>,
+}
+
+impl OldDataKeeper {
+    pub(super) fn on_report(&mut self, id: OldDataId, outcome: OldDataOutcome) {
+        if let Some(task) = self.tasks.get_mut(&id) {
+            task.is_running = false;
+            task.outcome = Some(outcome);
+        }
+    }
+
+    /// Returns true if this node has old data.
+    pub(super) fn update(&mut self, cluster: Snapshot<'_>, now: Instant, effects: &mut CopyEffects) -> bool {
+        let view = cluster.view;
+        self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
+        for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.node == cluster.me) {
+            let task = self.tasks.entry(*id).or_default();
+            if let Some(outcome) = task.outcome.take() {
+                let is_failure = matches!(outcome, OldDataOutcome::Failed(_));
+                let next = apply(old.clone(), outcome);
+                if is_failure || next.as_ref() == Some(old) {
+                    task.next_at = Some(now + if is_failure { RETRY } else { POLL });
+                }
+                if next.as_ref() != Some(old) {
+                    effects.batch.push(write_old_data(*id, next.as_ref()));
+                }
+            } else if let Some(step) = task.choose_step(view, old, now) {
+                task.is_running = true;
+                effects.commands.push(CopyCommand::OldData { id: *id, group: old.group, step });
+            }
+        }
+        !self.tasks.is_empty()
+    }
+}
+
+impl Task {
+    fn choose_step(&mut self, view: &View, old: &OldData, now: Instant) -> Option<OldDataStep> {
+        let members = view.old_members(old);
+        // The record may have arrived before the new homes.
+        let is_home = old.members.iter().any(|(name, since)| view.is_home_of(old.node, name, *since));
+        let is_quiet = !is_home && !old.is_released && is_settled(view, &members);
+        self.settled_since = is_quiet.then(|| self.settled_since.unwrap_or(now));
+        if self.is_running || self.next_at.is_some_and(|at| at > now) {
+            return None;
+        }
+        let may_act = self.settled_since.is_some_and(|since| now.since(since) >= SETTLING);
+        let roots = roots_of(&members).into_keys().collect();
+        match (old.fate, &old.point) {
+            (_, Some(point)) if old.is_released => Some(OldDataStep::FindPoint(point.clone())),
+            (Fate::Left, _) => (!is_home).then(|| OldDataStep::Find(members.into_keys().collect())),
+            (_, None) if !planted(Bug::OldDataDroppedUnsaved) => may_act.then_some(OldDataStep::Save(roots, old.fate)),
+            _ => may_act.then_some(OldDataStep::Release(roots)),
+        }
+    }
+}
+
+/// The record after a step. None if nothing is left to do or to tell.
+fn apply(old: OldData, outcome: OldDataOutcome) -> Option<OldData> {
+    let mut old = OldData { error: None, ..old };
+    match outcome {
+        OldDataOutcome::Saved(point) => old.point = Some(point?),
+        OldDataOutcome::Released => old.is_released = true,
+        OldDataOutcome::Remaining(names) => old.members.retain(|name, _| names.contains(name)),
+        OldDataOutcome::Failed(why) => old.error = Some(shorten(&why)),
+    }
+    let is_done = old.is_released && (old.fate != Fate::SetAside || old.point.is_none());
+    (!is_done).then_some(old)
+}

@@ -1,0 +1,109 @@
+//! The decisions of a node that holds a copy: whether it takes a home's cuts, and when it gives the copy up.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{CopyState, GroupId, MoveKind, MoveOrder, MoveState, VolumeName};
+use serde::{Deserialize, Serialize};
+
+use crate::view::View;
+use crate::view::moves::Stage;
+
+/// A root that a home offers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct OfferedData {
+    /// Its name.
+    pub name: VolumeName,
+    /// The stamp of its home.
+    pub since: Hlc,
+    /// The number of its last cut, which the home has recorded on the data itself.
+    pub mark: Option<u64>,
+    /// True for a file. An editor that saves it drops its mark.
+    pub is_file: bool,
+}
+
+/// The last cut that a node holds of a group.
+#[derive(Clone, Debug)]
+pub struct HeldCut {
+    /// Its number.
+    pub number: u64,
+    /// Its protected roots, each with the stamp of its home and whether the home has marked it.
+    pub roots: Vec<(VolumeName, Hlc, bool)>,
+}
+
+/// The answer to an offer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Verdict {
+    /// The cuts may replace the copy.
+    Accept {
+        /// True if they do not continue the copy, which therefore becomes a point of history first.
+        keeps_last: bool,
+    },
+    /// The home has an older state of this root than the copy, or other data in its place.
+    Diverged(VolumeName),
+    /// The records here do not allow the stream, for this reason. They may be about to change.
+    NotNow(String),
+}
+
+/// Judges the offer of a stream by the node `from`.
+#[must_use]
+pub fn judge_offer(
+    view: &View,
+    from: NodeId,
+    group: GroupId,
+    roots: &[OfferedData],
+    held: Option<&HeldCut>,
+) -> Verdict {
+    let is_replaced =
+        |root: &&OfferedData| view.volumes().contains_key(&root.name) && !view.is_home_of(from, &root.name, root.since);
+    if let Some(root) = roots.iter().find(is_replaced).filter(|_| !planted(Bug::OldHomeFeeds)) {
+        return Verdict::NotNow(format!("it knows another home of {}", root.name.describe()));
+    }
+    let orders = || view.moves().values().filter(|order| order.group == group && order.to == view.me());
+    let is_open = |order: &&MoveOrder| match view.stage_of(order) {
+        Stage::AtSource => order.state == MoveState::Wanted,
+        Stage::InTransit | Stage::AtTarget => true,
+        Stage::Void => false,
+    };
+    if orders().filter(is_open).any(|order| order.kind != MoveKind::Move || view.stage_of(order) != Stage::AtSource) {
+        return Verdict::NotNow("it is becoming the home of that data".to_string());
+    }
+    let is_standby = view.data_groups().get(&group).is_some_and(|it| it.home == from && it.standby == Some(view.me()));
+    if !is_standby && !orders().filter(is_open).any(|order| order.from == from) {
+        return Verdict::NotNow("it expects no copy of that data".to_string());
+    }
+    if view.awaits_release(view.me(), roots.iter().map(|root| &root.name)) {
+        return Verdict::NotNow(
+            "it saves its old data first, once the services have been ready for a minute".to_string(),
+        );
+    }
+    let mut keeps_last = false;
+    for (number, (name, since, is_marked)) in held.iter().flat_map(|cut| cut.roots.iter().map(|it| (cut.number, it))) {
+        match roots.iter().find(|root| root.name == *name && root.since == *since) {
+            Some(root) if *is_marked && root.mark.map_or(!root.is_file, |mark| mark < number) => {
+                if !planted(Bug::StaleHomeOverwrites) {
+                    return Verdict::Diverged(name.clone());
+                }
+            }
+            Some(_) => {}
+            None => keeps_last = true,
+        }
+    }
+    Verdict::Accept { keeps_last }
+}
+
+/// False once this node may turn its copy of a group into a point of history. A former standby keeps its copy until
+/// the next one is current.
+#[must_use]
+pub fn is_copy_needed(view: &View, group: GroupId) -> bool {
+    let is_needed = view.data_groups().get(&group).is_some_and(|record| {
+        let has_successor = record.state == CopyState::Current || planted(Bug::CopyDroppedEarly);
+        record.standby == Some(view.me()) || !(has_successor || record.members.is_empty())
+    });
+    let mut own_old_data = view.copies.old_data.values().filter(|old| old.node == view.me() && !old.is_released);
+    is_needed || view.moves().values().any(|order| order.group == group) || own_old_data.any(|old| old.group == group)
+}

@@ -1,0 +1,128 @@
+//! Tracks the protection of data, the groups that have a standby, and the data that former homes still have.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    Concern, CopyState, DataGroup, Fate, GroupId, MovedData, OldData, OldDataId, Protection, ProtectionLevel,
+    ServiceKey, ServiceSpec, VolumeName,
+};
+use dunlin_gossip::state::State;
+use dunlin_gossip::wire::{Record, RecordId};
+
+use super::View;
+use super::apply::Change;
+use super::moves::are_nested;
+
+/// The records about second copies.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Copies {
+    /// The protection of each volume that has its own, and that of the cluster under `None`.
+    pub(crate) protections: BTreeMap<Option<VolumeName>, Protection>,
+    pub(crate) groups: BTreeMap<GroupId, DataGroup>,
+    pub(crate) old_data: BTreeMap<OldDataId, OldData>,
+}
+
+impl Copies {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.protections.is_empty() && self.groups.is_empty() && self.old_data.is_empty()
+    }
+}
+
+/// Sets or removes an entry, and returns the one before.
+fn replace<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    }
+}
+
+impl View {
+    /// The groups of data that has a standby, or should have one.
+    #[must_use]
+    pub const fn data_groups(&self) -> &BTreeMap<GroupId, DataGroup> {
+        &self.copies.groups
+    }
+
+    /// The group that copies a volume at its current home.
+    #[must_use]
+    pub fn group_of(&self, volume: &VolumeName) -> Option<(GroupId, &DataGroup)> {
+        let home = self.volumes.get(volume)?;
+        let mut groups = self.copies.groups.iter().map(|(id, group)| (*id, group));
+        groups.find(|(_, group)| group.home == home.node && group.members.get(volume) == Some(&home.since))
+    }
+
+    /// The protection of a volume, unless it is off.
+    pub(crate) fn protection_of(&self, volume: &VolumeName) -> Option<&Protection> {
+        let protections = &self.copies.protections;
+        let protection = protections.get(&Some(volume.clone())).or_else(|| protections.get(&None));
+        protection.filter(|protection| protection.level != ProtectionLevel::Off)
+    }
+
+    /// True if a group's home still has some of its data. The record of a group that has moved says nothing.
+    pub(crate) fn is_at_home(&self, group: &DataGroup) -> bool {
+        let mut names = group.members.keys().chain(group.excluded.keys());
+        names.any(|name| self.volumes.get(name).is_some_and(|home| home.node == group.home))
+    }
+
+    /// The group on a node whose home starts no replica of a service for now, as its record says.
+    pub(crate) fn holding_group(&self, node: NodeId, service: &ServiceKey, spec: &ServiceSpec) -> Option<&DataGroup> {
+        self.copies.groups.values().find(|group| {
+            (matches!(group.state, CopyState::Diverged(_)) || group.concerns.contains_key(&Concern::Waiting))
+                && group.home == node
+                && self.ties(service, spec).iter().any(|name| group.members.contains_key(name))
+        })
+    }
+
+    /// The members of old data that its node has not become the home of again.
+    pub(crate) fn old_members(&self, old: &OldData) -> MovedData {
+        let is_old = |name: &VolumeName| self.volumes.get(name).is_none_or(|home| home.node != old.node);
+        old.members.iter().filter(|(name, _)| is_old(name)).map(|(name, since)| (name.clone(), *since)).collect_map()
+    }
+
+    /// The old data that lies at a volume's place on a node.
+    pub(crate) fn old_data_at(&self, node: NodeId, volume: &VolumeName) -> Option<&OldData> {
+        let mut in_place = self.copies.old_data.values().filter(|old| old.node == node && !old.is_released);
+        in_place.find(|old| self.old_members(old).keys().any(|name| are_nested(name, volume)))
+    }
+
+    /// True if a node has yet to put its old data of one of these volumes away. It takes no copy of them before.
+    pub(crate) fn awaits_release<'a>(&self, node: NodeId, mut volumes: impl Iterator<Item = &'a VolumeName>) -> bool {
+        volumes.any(|volume| self.old_data_at(node, volume).is_some_and(|old| old.fate != Fate::Left))
+    }
+
+    pub(super) fn apply_protection(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
+        let Ok(name) = core::str::from_utf8(&id.key) else { return Change::Unreadable };
+        let value = record.map(Record::read_as);
+        if matches!(value, Some(None)) {
+            return Change::Unreadable;
+        }
+        let volume = (!name.is_empty()).then(|| VolumeName(name.to_string()));
+        replace(&mut self.copies.protections, volume, value.flatten());
+        Change::Protection
+    }
+
+    pub(super) fn apply_group(&mut self, state: &State, id: &RecordId) -> Change {
+        let Ok(key) = <[u8; 8]>::try_from(&*id.key) else { return Change::Unreadable };
+        let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
+        let Some(values) = live.map(Record::read_as).collect::<Option<Vec<DataGroup>>>() else {
+            return Change::Unreadable;
+        };
+        let id = GroupId(u64::from_be_bytes(key));
+        let before = replace(&mut self.copies.groups, id, values.into_iter().max());
+        Change::Group { id, before: before.map(Box::new) }
+    }
+
+    pub(super) fn apply_old_data(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
+        let value = record.map(Record::read_as);
+        let (Ok(key), None | Some(Some(_))) = (<[u8; 8]>::try_from(&*id.key), &value) else {
+            return Change::Unreadable;
+        };
+        replace(&mut self.copies.old_data, OldDataId(u64::from_be_bytes(key)), value.flatten());
+        Change::OldData
+    }
+}

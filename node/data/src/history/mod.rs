@@ -1,0 +1,220 @@
+//! Points of history of a group of volumes, in a repository of restic's format, version 2.
+//!
+//! `restic --repo FOLDER/repository --password-file FOLDER/password` reads it without dunlin. In a snapshot, a volume
+//! lies at `/volumes/NAME` and a host path at `/host/PATH`.
+//!
+//! A save makes packs durable, then their index files, and then the snapshot. A prune removes them in the reverse
+//! order. No file changes once it has its name, so an interruption leaves only unused files behind.
+
+mod crypto;
+mod format;
+mod packs;
+mod prune;
+mod read;
+mod repository;
+mod retention;
+mod save;
+#[cfg(test)]
+mod tests;
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::time::Wall;
+use serde::{Deserialize, Serialize};
+
+use self::format::{Id, Snapshot};
+use self::repository::{Repository, SNAPSHOTS, write_file};
+pub(crate) use self::retention::expired;
+use crate::error::{AtPath as _, CopyError};
+
+/// The size of a chunk. A changed page of a database costs one.
+const CHUNK: u64 = 64 * 1024;
+/// The file beside the repository that lists the ids of suspect points, one a line.
+const SUSPECT: &str = "suspect";
+
+/// The state of a group's volumes at one moment.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Point {
+    /// The id of restic's snapshot.
+    pub id: String,
+    /// The moment of the data.
+    pub at: Wall,
+    /// The start of the save, by this host's clock.
+    pub saved_at: Wall,
+    /// Why it was saved.
+    pub kind: PointKind,
+    /// True if the copy that it was saved from may have been wrong.
+    pub is_suspect: bool,
+    /// The roots.
+    pub volumes: Vec<VolumeName>,
+    /// The room that the files took on their disk, without holes.
+    pub bytes: u64,
+}
+
+/// Why a point was saved. This decides when it expires.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PointKind {
+    /// A regular point.
+    Hourly,
+    /// The last state of data that was removed.
+    Last,
+    /// Data that other data has replaced.
+    SetAside,
+}
+
+/// Why a point cannot be saved, read or removed.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    /// A file of the repository fails its checks.
+    #[error("the history is damaged: {0:?} has the wrong content")]
+    Damaged(PathBuf),
+    /// No pack holds the blob with this id.
+    #[error("the history is damaged: the object {0} is missing")]
+    Missing(String),
+    /// The blob with this id is intact, but makes no sense as a folder.
+    #[error("the history is damaged: the object {0} describes no valid folder")]
+    InvalidTree(String),
+    /// The password in this file opens no key.
+    #[error("the password in {0:?} does not open the history")]
+    WrongPassword(PathBuf),
+    /// No point has this id.
+    #[error("the history has no point {0:?}")]
+    NoPoint(String),
+    /// The point does not hold this volume.
+    #[error("this point of the history does not hold {}", .0.describe())]
+    NoVolume(VolumeName),
+    /// A root has no place of its own in a snapshot.
+    #[error("cannot save {}: its name is invalid, or it lies within another folder of its group", .0.describe())]
+    InvalidRoot(VolumeName),
+    /// A file or folder exceeds a limit of the format.
+    #[error("{0:?} is too large for the history")]
+    TooLarge(PathBuf),
+    /// The end of a file vanished during a save.
+    #[error("{0:?} shrank while it was saved; stop the program that writes there")]
+    Shrunk(PathBuf),
+}
+
+/// A folder with a repository and its password. Only one value may exist for a folder: it takes no locks.
+#[derive(Debug)]
+pub(crate) struct History {
+    folder: PathBuf,
+    repository: Repository,
+}
+
+impl History {
+    /// Opens the history in a folder, and creates it if it is missing.
+    ///
+    /// # Errors
+    /// The folder cannot be written, or its repository has lost its password or key.
+    pub(crate) fn open(folder: &Path) -> Result<Self, CopyError> {
+        let repository = match Repository::open(folder)? {
+            Some(repository) => repository,
+            None => Repository::create(folder)?,
+        };
+        Ok(Self { folder: folder.to_owned(), repository })
+    }
+
+    /// Lists the points in a folder, oldest first. It writes nothing, and may run beside any other call.
+    /// Damaged snapshots are left out, so that they do not hide the others; [`Self::remove`] reports them.
+    ///
+    /// # Errors
+    /// The repository cannot be opened or read.
+    pub(crate) fn list(folder: &Path) -> Result<Vec<Point>, CopyError> {
+        let Some(repository) = Repository::open(folder)? else { return Ok(Vec::new()) };
+        Self { folder: folder.to_owned(), repository }.list_points()
+    }
+
+    fn list_points(&self) -> Result<Vec<Point>, CopyError> {
+        let path = self.folder.join(SUSPECT);
+        let suspects = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.at(&path)?,
+        };
+        let mut points = Vec::new();
+        for id in self.repository.list(SNAPSHOTS)? {
+            match self.load_snapshot(id) {
+                Ok(snapshot) => points.extend(snapshot.to_point(id)),
+                Err(CopyError::History(HistoryError::NoPoint(_) | HistoryError::Damaged(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        for point in &mut points {
+            point.is_suspect = suspects.split(|byte| *byte == b'\n').any(|line| line == point.id.as_bytes());
+        }
+        points.sort_by_key(|point| (point.at, point.saved_at));
+        Ok(points)
+    }
+
+    fn load_snapshot(&self, id: Id) -> Result<Snapshot, CopyError> {
+        match self.repository.load(SNAPSHOTS, id) {
+            Err(CopyError::File { source, .. }) if source.kind() == ErrorKind::NotFound => {
+                Err(HistoryError::NoPoint(id.to_string()).into())
+            }
+            loaded => loaded,
+        }
+    }
+
+    /// Saves folders and single files, which must not change meanwhile, as the state of the moment `at`.
+    ///
+    /// A point that is not hourly may become the only copy of its data. So its save verifies each stored chunk that it
+    /// uses again, and replaces damaged ones.
+    ///
+    /// # Errors
+    /// A root cannot be read, the disk has no room, or the save is cancelled. The next save uses the chunks that were
+    /// stored until then, unless [`Self::remove`] deletes them first.
+    pub(crate) fn save(
+        &mut self,
+        at: Wall,
+        kind: PointKind,
+        host: &str,
+        roots: &[(VolumeName, PathBuf)],
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Point, CopyError> {
+        let saved_at = save::read_clock();
+        let points = self.list_points()?;
+        let previous = points.iter().filter(|point| point.saved_at <= saved_at).max_by_key(|point| point.saved_at);
+        let previous = match previous {
+            Some(point) => Some((self.load_snapshot(parse_id(&point.id)?)?.tree, point.saved_at)),
+            None => None,
+        };
+        let (tree, bytes) = save::save_roots(&self.repository, roots, kind, previous, is_cancelled)?;
+        let volumes = roots.iter().map(|(volume, _)| volume.clone()).collect();
+        let point = Point { id: String::new(), at, saved_at, kind, is_suspect: false, volumes, bytes };
+        let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?;
+        Ok(Point { id: id.to_string(), ..point })
+    }
+
+    /// Removes points, if they exist. Then deletes the data that no point uses, even if `ids` is empty.
+    ///
+    /// # Errors
+    /// A file cannot be removed, or another point is damaged. The data that such a point may use stays.
+    pub(crate) fn remove(&mut self, ids: &[String]) -> Result<(), CopyError> {
+        let ids = ids.iter().map(|id| parse_id(id)).collect::<Result<Vec<_>, _>>()?;
+        self.repository.remove(SNAPSHOTS, &ids)?;
+        prune::prune(&self.repository)
+    }
+
+    /// Flags the existing points whose data is of the moment `since` or later.
+    ///
+    /// # Errors
+    /// The list of suspect points cannot be written.
+    pub(crate) fn mark_suspect(&mut self, since: Wall) -> Result<(), CopyError> {
+        let suspects = self.list_points()?.into_iter().filter(|point| point.is_suspect || point.at >= since);
+        let lines: String = suspects.map(|point| point.id + "\n").collect();
+        write_file(&self.folder.join(SUSPECT), lines.as_bytes())
+    }
+
+    /// Emits the commands that build a root of a point, or a folder or file within a host path, where nothing is yet.
+    /// A `Write` comes with its bytes. After an error, the commands so far make an incomplete tree.
+    pub(crate) fn read(&self, id: &str, volume: &VolumeName, emit: read::Emit<'_>) -> Result<(), CopyError> {
+        read::read_volume(&self.repository, &self.load_snapshot(parse_id(id)?)?, volume, emit)
+    }
+}
+
+fn parse_id(text: &str) -> Result<Id, HistoryError> {
+    Id::parse(text).ok_or_else(|| HistoryError::NoPoint(text.to_owned()))
+}

@@ -1,0 +1,118 @@
+//! Deletes the blobs that no snapshot uses.
+
+use std::io::ErrorKind;
+
+use serde::Deserialize;
+
+use super::format::{Id, Snapshot};
+use super::packs::{Blob, BlobType, Index, NewPack};
+use super::repository::{Repository, SNAPSHOTS};
+use crate::error::CopyError;
+
+/// Each save ends with small packs. Once there are more than [`MAX_SMALL_PACKS`], they are merged.
+const SMALL_PACK: u64 = 256 * 1024;
+const MAX_SMALL_PACKS: usize = 100;
+
+/// The blobs that an entry of a folder refers to. Unlike a whole node, this fits all trees that restic itself writes.
+#[derive(Deserialize)]
+struct References {
+    content: Option<Vec<Id>>,
+    subtree: Option<Id>,
+}
+
+pub(super) fn prune(repository: &Repository) -> Result<(), CopyError> {
+    repository.remove_partial_files()?;
+    let mut index = Index::load(repository)?;
+    let mut is_used = mark_used(repository, &index)?;
+    unmark_spare_copies(&index, &mut is_used);
+    let mut used = vec![Vec::new(); index.packs.len()];
+    for (position, blob) in index.blobs.iter().enumerate().filter(|(position, _)| is_used[*position]) {
+        used[blob.pack as usize].push(position);
+    }
+    // On a full disk, the next save completes the repair. Deleting whole packs needs no room.
+    let repaired = index.repair();
+    let unused: Vec<_> = (0..used.len()).filter(|pack| used[*pack].is_empty()).collect();
+    index.delete_packs(&unused)?;
+    match repaired.and_then(|()| repack(repository, &index, &used)) {
+        Err(CopyError::File { source, .. }) if source.kind() == ErrorKind::StorageFull => Ok(()),
+        other => other,
+    }
+}
+
+/// Tells for each blob of the index whether a snapshot uses it. Fails if it cannot read a snapshot or a tree.
+fn mark_used(repository: &Repository, index: &Index<'_>) -> Result<Vec<bool>, CopyError> {
+    let mut is_used = vec![false; index.blobs.len()];
+    let mut pending = Vec::new();
+    for id in repository.list(SNAPSHOTS)? {
+        pending.push(repository.load::<Snapshot>(SNAPSHOTS, id)?.tree);
+    }
+    while let Some(tree) = pending.pop() {
+        let copies = &mut is_used[index.find(BlobType::Tree, tree)];
+        if copies.contains(&true) {
+            continue;
+        }
+        copies.fill(true);
+        for node in index.read_tree::<References>(tree)? {
+            pending.extend(node.subtree);
+            for id in node.content.into_iter().flatten() {
+                is_used[index.find(BlobType::Data, id)].fill(true);
+            }
+        }
+    }
+    Ok(is_used)
+}
+
+/// Keeps one intact copy of each used blob that has several. If none is intact, all stay.
+fn unmark_spare_copies(index: &Index<'_>, is_used: &mut [bool]) {
+    let mut start = 0;
+    for copies in index.blobs.chunk_by(|left, right| left.key() == right.key()) {
+        let marks = &mut is_used[start..start + copies.len()];
+        start += copies.len();
+        if copies.len() > 1
+            && marks[0]
+            && let Some(intact) = copies.iter().position(|copy| index.read_copy(copy).is_ok())
+        {
+            marks.fill(false);
+            marks[intact] = true;
+        }
+    }
+}
+
+/// Moves the used blobs out of packs that are small or mostly unused. `used` has their positions for each pack.
+///
+/// It may take the room for one pack from the disk's reserve: old packs go as soon as a new one holds their blobs.
+fn repack(repository: &Repository, index: &Index<'_>, used: &[Vec<usize>]) -> Result<(), CopyError> {
+    let is_small = |pack: usize| !used[pack].is_empty() && index.packs[pack].bytes < SMALL_PACK;
+    let merges_small = (0..used.len()).filter(|pack| is_small(*pack)).count() > MAX_SMALL_PACKS;
+    let mut result = Ok(());
+    for kind in [BlobType::Data, BlobType::Tree] {
+        let mut new = NewPack::default();
+        let mut emptied = Vec::new();
+        for (pack, positions) in used.iter().enumerate() {
+            let mut blobs: Vec<&Blob> = positions.iter().map(|position| &index.blobs[*position]).collect();
+            let bytes: u64 = blobs.iter().map(|blob| u64::from(blob.length)).sum();
+            let is_wasteful = bytes * 2 < index.packs[pack].bytes || (merges_small && is_small(pack));
+            if !is_wasteful || blobs.is_empty() || blobs.iter().any(|blob| blob.kind != kind) {
+                continue;
+            }
+            blobs.sort_unstable_by_key(|blob| blob.offset);
+            match blobs.iter().map(|blob| Ok(index.read_copy(blob)?.0)).collect::<Result<Vec<_>, _>>() {
+                Ok(copies) => {
+                    for (blob, sealed) in blobs.iter().zip(copies) {
+                        new.add(kind, blob.id, &sealed, blob.uncompressed_length);
+                    }
+                    emptied.push(pack);
+                }
+                // A damaged pack stays as it is, and does not stop the work on the others.
+                Err(error) => result = Err(error),
+            }
+            if new.is_full() {
+                new.flush(repository)?;
+                index.delete_packs(&std::mem::take(&mut emptied))?;
+            }
+        }
+        new.flush(repository)?;
+        index.delete_packs(&emptied)?;
+    }
+    result
+}

@@ -1,0 +1,390 @@
+//! The side that holds the copy of a group of folders and files.
+//!
+//! Its folder has the file `state.json`, the journal and the history. Each root has a staging folder on the file system
+//! of its final place. The staging folders, with the journal replayed, always hold one whole cut.
+
+mod apply;
+mod journal;
+mod points;
+mod receive;
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use apply::Applier;
+use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::time::Wall;
+use journal::{JournalReader, JournalWriter, Record};
+use receive::Receiver;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{AtPath as _, CopyError};
+use crate::history::PointKind;
+use crate::root::write_mark;
+use crate::staging::{self, CopyId, DATA, Staging, identify};
+use crate::tree::Entry;
+use crate::wire::{Channel, Command, Reply};
+
+const STATE: &str = "state.json";
+const JOURNAL: &str = "journal";
+
+/// A volume, folder or file that a mirror receives.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Mirrored {
+    /// Its name.
+    pub name: VolumeName,
+    /// The stamp of its home, which tells it from other data of that name.
+    pub since: Hlc,
+    /// True if it has a standby, and so a history. Other data only passes through in a move.
+    pub is_protected: bool,
+    /// True if the original has the number of each cut as its mark.
+    pub is_marked: bool,
+    /// The labels of a volume.
+    pub labels: BTreeMap<String, String>,
+    /// The options of a volume.
+    pub options: BTreeMap<String, String>,
+    /// Its staging folder.
+    pub staging: PathBuf,
+}
+
+/// A root that is part of a cut.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Member {
+    /// The root.
+    pub root: Mirrored,
+    /// Identifies its copy.
+    pub id: CopyId,
+}
+
+/// A state that the originals had. All times are by this host's clock.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Cut {
+    /// Grows with each cut that changes something.
+    pub number: u64,
+    /// The first moment at which the originals were seen in this state.
+    pub changed_at: Wall,
+    /// The last such moment.
+    pub at: Wall,
+    /// When both sides were last compared whole.
+    pub checked_at: Wall,
+    /// The size of the data.
+    pub bytes: u64,
+    /// Its roots.
+    pub members: Vec<Member>,
+}
+
+impl Cut {
+    /// Checks that the staging folders still have their copies.
+    ///
+    /// # Errors
+    /// One was deleted, or its disk is not mounted.
+    pub fn check_present(&self) -> Result<(), CopyError> {
+        let lost = self.members.iter().find(|member| identify(&member.root.staging).ok() != Some(member.id));
+        lost.map_or(Ok(()), |member| Err(CopyError::Lost(member.root.staging.clone())))
+    }
+}
+
+/// The content of `state.json`. In memory it also has the cuts that only the journal knows of.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Ledger {
+    /// The staging folders, in the order in which the journal numbers them.
+    stagings: Vec<PathBuf>,
+    cut: Option<Cut>,
+    epoch: u64,
+    /// The part of the journal that the staging folders lack. It ends with `cut`.
+    unapplied: Range<u64>,
+}
+
+/// The right to read or change the files of the last cut.
+#[derive(Debug)]
+struct Files {
+    /// True if a crash or an error has left a part of `unapplied` applied.
+    is_replay: bool,
+}
+
+/// The copy of one group, and its history. Only one may exist for a folder.
+#[derive(Debug)]
+pub struct Mirror {
+    folder: PathBuf,
+    /// This host's name, for its points.
+    host: String,
+    // The locks, in the order in which they are taken.
+    stream: Mutex<()>,
+    history: Mutex<()>,
+    files: Mutex<Files>,
+    ledger: Mutex<Ledger>,
+    history_error: Mutex<Option<String>>,
+    /// The number of threads that wait in [`Self::take_files`].
+    waiting: AtomicUsize,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // After a panic, the disk and the values are as after an error.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Mirror {
+    /// Opens the mirror in a folder, which need not exist yet.
+    ///
+    /// # Errors
+    /// Its state or its journal cannot be read.
+    pub fn open(folder: &Path, host: &str) -> Result<Self, CopyError> {
+        let mut ledger: Ledger = match fs::read(folder.join(STATE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ledger::default(),
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).at(&folder.join(STATE))?,
+        };
+        let journal = folder.join(JOURNAL);
+        match JournalReader::open(&journal, ledger.unapplied.end).and_then(|it| it.find_last_cut(ledger.epoch)) {
+            Ok(Some((cut, end))) => {
+                ledger.cut = Some(cut);
+                ledger.unapplied.end = end;
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).at(&journal),
+            Ok(None) | Err(_) => {}
+        }
+        Ok(Self {
+            folder: folder.to_owned(),
+            host: host.to_owned(),
+            stream: Mutex::default(),
+            history: Mutex::default(),
+            files: Mutex::new(Files { is_replay: true }),
+            ledger: Mutex::new(ledger),
+            history_error: Mutex::default(),
+            waiting: AtomicUsize::new(0),
+        })
+    }
+
+    /// The last whole cut.
+    #[must_use]
+    pub fn cut(&self) -> Option<Cut> {
+        lock(&self.ledger).cut.clone()
+    }
+
+    /// True if it has staging folders, with or without a whole cut.
+    #[must_use]
+    pub fn has_copy(&self) -> bool {
+        !lock(&self.ledger).stagings.is_empty()
+    }
+
+    /// Takes the cuts of a [`Sender`](crate::Sender), or a point of another mirror, and deletes the copies of other
+    /// roots. With `keeps_last`, it first saves its last cut as a point. Calls `seal` with the final cut, if one comes.
+    /// The sender learns of any error.
+    ///
+    /// # Errors
+    /// The stream ends early, a file cannot be written, or `seal` fails.
+    pub fn receive(
+        &self,
+        roots: &[Mirrored],
+        keeps_last: bool,
+        mut channel: Channel,
+        seal: impl FnOnce(&Cut) -> Result<(), CopyError>,
+    ) -> Result<(), CopyError> {
+        // An earlier stream ends as soon as its thread notices that.
+        let _stream = lock(&self.stream);
+        let result = (|| {
+            if keeps_last {
+                self.save_last_point()?;
+            }
+            Receiver::new(self, &mut channel, roots)?.run()?;
+            seal(&self.settle()?)
+        })();
+        let reply = result.as_ref().map_or_else(
+            |error| Reply::Failed { why: error.to_string(), is_full: matches!(error, CopyError::NoRoom(_)) },
+            |()| Reply::Done,
+        );
+        let told = channel.send_now(&reply);
+        drop(channel);
+        if matches!(result, Err(CopyError::NoRoom(_))) {
+            self.drop_oldest_point()?;
+        }
+        result.and(told)
+    }
+
+    /// Waits for the stream to end, and makes the last cut ready to be installed.
+    ///
+    /// # Errors
+    /// There is no whole cut, or it cannot be written.
+    pub fn seal(&self) -> Result<Cut, CopyError> {
+        let _stream = lock(&self.stream);
+        self.settle()
+    }
+
+    /// Forgets the last cut, and these staging folders without deleting them, because they are about to be installed.
+    ///
+    /// # Errors
+    /// The state cannot be written.
+    pub fn release(&self, installed: &[PathBuf]) -> Result<(), CopyError> {
+        let _stream = lock(&self.stream);
+        let _files = self.take_files();
+        let mut others = lock(&self.ledger).stagings.clone();
+        others.retain(|staging| !installed.contains(staging));
+        self.forget_cut(others)
+    }
+
+    /// Deletes the copy. With `keeps_last`, it first saves the last cut as a point.
+    ///
+    /// # Errors
+    /// A stream is using it, or a file cannot be written.
+    pub fn clear(&self, keeps_last: bool) -> Result<(), CopyError> {
+        let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
+        if keeps_last {
+            self.save_last_point()?;
+        }
+        let _files = self.take_files();
+        let stagings = lock(&self.ledger).stagings.clone();
+        self.forget_cut(stagings.clone())?;
+        stagings.iter().try_for_each(|path| staging::discard(path))?;
+        self.forget_cut(Vec::new())
+    }
+
+    /// Renames old data into a staging folder, so that the next stream need not send all of it again.
+    ///
+    /// # Errors
+    /// A stream is using the mirror, or the data cannot be renamed.
+    pub fn absorb(&self, data: &Path, staging: &Path) -> Result<(), CopyError> {
+        let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
+        let _files = self.take_files();
+        let mut stagings = lock(&self.ledger).stagings.clone();
+        stagings.retain(|other| other != staging);
+        stagings.push(staging.to_owned());
+        self.forget_cut(stagings)?;
+        staging::discard(staging)?;
+        let folder = Staging::open(staging)?;
+        fs::rename(data, staging.join(DATA)).at(data)?;
+        folder.sync()
+    }
+
+    /// Locks the files. An hourly point that is being saved gives way, so that a promotion need not wait for it.
+    fn take_files(&self) -> MutexGuard<'_, Files> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let files = lock(&self.files);
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        files
+    }
+
+    /// Saves the last cut as a point for some days, unless it is gone or has been saved so already.
+    fn save_last_point(&self) -> Result<(), CopyError> {
+        let Some(cut) = self.cut() else { return Ok(()) };
+        if self.points()?.iter().any(|point| point.kind == PointKind::Last && point.at == cut.at) {
+            return Ok(());
+        }
+        match self.save_point(PointKind::Last) {
+            Ok(_) | Err(CopyError::Incomplete | CopyError::Lost(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Puts the last cut on the disk, with its marks.
+    fn settle(&self) -> Result<Cut, CopyError> {
+        let mut files = self.take_files();
+        let cut = self.cut().ok_or(CopyError::Incomplete)?;
+        cut.check_present()?;
+        self.empty_journal(&mut files)?;
+        for Mirrored { staging, .. } in cut.members.iter().map(|member| &member.root).filter(|root| root.is_marked) {
+            let copy = Entry::open_root(staging).and_then(|folder| folder.open(Path::new(DATA)));
+            copy.and_then(|copy| write_mark(&copy, cut.number)).at(staging)?;
+        }
+        Ok(cut)
+    }
+
+    /// Makes the mirror ready for a stream of these roots, and returns the empty journal.
+    fn prepare(&self, roots: &[Mirrored]) -> Result<JournalWriter, CopyError> {
+        let mut files = self.take_files();
+        let before = lock(&self.ledger).stagings.clone();
+        if self.cut().is_some_and(|cut| cut.check_present().is_err()) {
+            self.forget_cut(before.clone())?;
+        }
+        self.empty_journal(&mut files)?;
+        let wanted: Vec<PathBuf> = roots.iter().map(|root| root.staging.clone()).collect();
+        let unwanted: Vec<PathBuf> = before.into_iter().filter(|staging| !wanted.contains(staging)).collect();
+        let mut ledger = lock(&self.ledger).clone();
+        if let Some(cut) = &mut ledger.cut {
+            cut.members.retain(|member| wanted.contains(&member.root.staging));
+        }
+        ledger.cut.take_if(|cut| cut.members.is_empty());
+        // The state names each staging folder for as long as it may exist.
+        self.replace_ledger(Ledger { stagings: [&wanted[..], &unwanted].concat(), ..ledger.clone() })?;
+        unwanted.iter().try_for_each(|staging| staging::discard(staging))?;
+        let journal = JournalWriter::create(&self.folder.join(JOURNAL), ledger.epoch)?;
+        self.replace_ledger(Ledger { stagings: wanted, ..ledger })?;
+        Ok(journal)
+    }
+
+    /// Applies the cuts that wait in the journal.
+    fn catch_up(&self, files: &mut Files) -> Result<(), CopyError> {
+        let ledger = lock(&self.ledger).clone();
+        if ledger.unapplied.is_empty() {
+            files.is_replay = false;
+            return Ok(());
+        }
+        ledger.cut.iter().try_for_each(Cut::check_present)?;
+        let stagings: Vec<Staging> = ledger.stagings.iter().map(|it| Staging::open(it)).collect::<Result<_, _>>()?;
+        let path = self.folder.join(JOURNAL);
+        let mut journal = JournalReader::open(&path, ledger.unapplied.start).at(&path)?;
+        let mut applier = Applier::new(std::mem::replace(&mut files.is_replay, true));
+        let mut selected = None;
+        let mut payload = Vec::new();
+        while journal.offset < ledger.unapplied.end {
+            let record = journal.next(&mut payload).map_err(io::Error::other).at(&path)?;
+            match record {
+                Record::Change(Command::Select(root)) => selected = stagings.get(root as usize),
+                Record::Change(change) => applier.apply(selected.ok_or(CopyError::Protocol)?, change, &payload)?,
+                Record::Barrier => {
+                    stagings.iter().try_for_each(Staging::sync)?;
+                    self.write_state(&Ledger { unapplied: journal.offset..ledger.unapplied.end, ..ledger.clone() })?;
+                    lock(&self.ledger).unapplied.start = journal.offset;
+                }
+                Record::Commit(_) => lock(&self.ledger).unapplied.start = journal.offset,
+            }
+        }
+        files.is_replay = false;
+        Ok(())
+    }
+
+    /// Puts the last cut on the disk, and starts the journal again. Only the stream's thread may call it.
+    fn empty_journal(&self, files: &mut Files) -> Result<JournalWriter, CopyError> {
+        self.catch_up(files)?;
+        let ledger = lock(&self.ledger).clone();
+        for member in ledger.cut.iter().flat_map(|cut| &cut.members).filter(|_| ledger.unapplied.end > 0) {
+            Staging::open(&member.root.staging)?.sync()?;
+        }
+        let epoch = ledger.epoch + 1;
+        self.replace_ledger(Ledger { epoch, unapplied: 0..0, ..ledger })?;
+        JournalWriter::create(&self.folder.join(JOURNAL), epoch)
+    }
+
+    fn forget_cut(&self, stagings: Vec<PathBuf>) -> Result<(), CopyError> {
+        let epoch = lock(&self.ledger).epoch + 1;
+        self.replace_ledger(Ledger { stagings, cut: None, epoch, unapplied: 0..0 })?;
+        ignore_missing(fs::remove_file(self.folder.join(JOURNAL))).at(&self.folder)
+    }
+
+    fn replace_ledger(&self, ledger: Ledger) -> Result<(), CopyError> {
+        self.write_state(&ledger)?;
+        *lock(&self.ledger) = ledger;
+        Ok(())
+    }
+
+    fn write_state(&self, ledger: &Ledger) -> Result<(), CopyError> {
+        self.create_folder()?;
+        let path = self.folder.join(STATE);
+        let bytes = serde_json::to_vec(ledger).at(&path)?;
+        AtomicFile::new(&path).private().write(&bytes, Durability::New).at(&path)
+    }
+
+    fn create_folder(&self) -> Result<(), CopyError> {
+        if self.folder.is_dir() {
+            return Ok(());
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder).at(&self.folder)?;
+        fs::File::open(&self.folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?)).at(&self.folder)
+    }
+}

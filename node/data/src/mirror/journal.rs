@@ -1,0 +1,144 @@
+//! The file in which changes wait until their cut is whole, and until the copy has them on its disk.
+//!
+//! Each cut ends with a checksum, so a crash leaves whole cuts and a tail that counts for nothing.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek as _, SeekFrom};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::Cut;
+use crate::error::{AtPath as _, CopyError};
+use crate::staging::check_room;
+use crate::wire::{Command, frame, read_frame, read_payload};
+
+/// The bytes that are written or read at once.
+const BUFFER: usize = 256 * 1024;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Record {
+    /// The bytes of a `Write` follow it.
+    Change(Command),
+    /// Hard links follow. No earlier record may be replayed once one exists: it could write through the wrong name.
+    Barrier,
+    /// The end of a cut. The checksum of the cut's records follows it.
+    Commit(Cut),
+}
+
+/// Starts a checksum. The epoch changes whenever the journal is emptied, so no record from before can count again.
+fn begin_checksum(epoch: u64) -> blake3::Hasher {
+    let mut checksum = blake3::Hasher::new();
+    checksum.update(&epoch.to_be_bytes());
+    checksum
+}
+
+/// Appends to a journal.
+#[derive(Debug)]
+pub(super) struct JournalWriter {
+    path: PathBuf,
+    file: File,
+    epoch: u64,
+    checksum: blake3::Hasher,
+    buffer: Vec<u8>,
+    length: u64,
+}
+
+impl JournalWriter {
+    /// Opens a journal, and empties it.
+    pub(super) fn create(path: &Path, epoch: u64) -> Result<Self, CopyError> {
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path).at(path)?;
+        Ok(Self { path: path.to_owned(), file, epoch, checksum: begin_checksum(epoch), buffer: Vec::new(), length: 0 })
+    }
+
+    pub(super) const fn length(&self) -> u64 {
+        self.length + self.buffer.len() as u64
+    }
+
+    pub(super) fn append(&mut self, record: &Record, payload: &[u8]) -> Result<(), CopyError> {
+        frame(record, &mut self.buffer);
+        self.buffer.extend_from_slice(payload);
+        if self.buffer.len() >= BUFFER { self.write_buffer() } else { Ok(()) }
+    }
+
+    /// Ends a cut, and returns once it is on the disk.
+    pub(super) fn commit(&mut self, cut: &Cut) -> Result<(), CopyError> {
+        self.append(&Record::Commit(cut.clone()), &[])?;
+        self.write_buffer()?;
+        self.buffer = self.checksum.finalize().as_bytes().to_vec();
+        self.write_buffer()?;
+        self.checksum = begin_checksum(self.epoch);
+        self.file.sync_data().at(&self.path)
+    }
+
+    fn write_buffer(&mut self) -> Result<(), CopyError> {
+        check_room(&self.file, self.path.parent().unwrap_or(&self.path), self.buffer.len() as u64)?;
+        self.file.write_all_at(&self.buffer, self.length).at(&self.path)?;
+        self.checksum.update(&self.buffer);
+        self.length += self.buffer.len() as u64;
+        self.buffer.clear();
+        Ok(())
+    }
+}
+
+/// Reads a journal from an offset on.
+#[derive(Debug)]
+pub(super) struct JournalReader {
+    file: BufReader<File>,
+    pub(super) offset: u64,
+    /// Set while the records are being verified.
+    checksum: Option<blake3::Hasher>,
+}
+
+impl Read for JournalReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.read(buffer)?;
+        self.offset += count as u64;
+        if let Some(checksum) = &mut self.checksum {
+            checksum.update(&buffer[..count]);
+        }
+        Ok(count)
+    }
+}
+
+impl JournalReader {
+    pub(super) fn open(path: &Path, offset: u64) -> io::Result<Self> {
+        let mut file = File::open(path)?;
+        file.seek(SeekFrom::Start(offset))?;
+        Ok(Self { file: BufReader::with_capacity(BUFFER, file), offset, checksum: None })
+    }
+
+    /// Reads a record. `payload` gets the bytes of a write, or the checksum of a cut.
+    pub(super) fn next(&mut self, payload: &mut Vec<u8>) -> Result<Record, CopyError> {
+        let record = read_frame(self)?;
+        match &record {
+            Record::Change(command) => read_payload(command, self, payload)?,
+            Record::Barrier => {}
+            Record::Commit(_) => {
+                let checksum = self.checksum.take();
+                payload.resize(blake3::OUT_LEN, 0);
+                self.read_exact(payload)?;
+                if checksum.is_some_and(|checksum| checksum.finalize() != payload[..]) {
+                    return Err(CopyError::Protocol);
+                }
+            }
+        }
+        Ok(record)
+    }
+
+    /// Finds the last whole cut from here on, with the offset of its end.
+    pub(super) fn find_last_cut(mut self, epoch: u64) -> io::Result<Option<(Cut, u64)>> {
+        let mut last = None;
+        let mut payload = Vec::new();
+        loop {
+            self.checksum.get_or_insert_with(|| begin_checksum(epoch));
+            match self.next(&mut payload) {
+                Ok(Record::Commit(cut)) => last = Some((cut, self.offset)),
+                Ok(_) => {}
+                Err(CopyError::Stream(error)) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+                Err(_) => return Ok(last),
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Saves the cuts of a mirror as points of history, lets them expire, and sends them to another mirror.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, UNIX_EPOCH};
+
+use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::time::{Wall, millis};
+
+use super::{Mirror, lock};
+use crate::error::{AtPath as _, CopyError};
+use crate::history::{History, Point, PointKind, expired};
+use crate::staging::DATA;
+use crate::tree::{Entry, changed_at, walk};
+use crate::wire::{Channel, Command, Commit, Reply};
+
+const HISTORY: &str = "history";
+/// The time between two points of a group that changes.
+const INTERVAL: Duration = Duration::from_secs(3_600);
+
+impl Mirror {
+    /// The folder with its restic repository and the password.
+    #[must_use]
+    pub fn history_folder(&self) -> PathBuf {
+        self.folder.join(HISTORY)
+    }
+
+    /// Its points, oldest first.
+    ///
+    /// # Errors
+    /// The repository cannot be read.
+    pub fn points(&self) -> Result<Vec<Point>, CopyError> {
+        History::list(&self.history_folder())
+    }
+
+    /// Saves the last cut as a point. Further cuts wait in the journal meanwhile.
+    ///
+    /// # Errors
+    /// There is no whole cut of protected data, or the repository cannot be written.
+    pub fn save_point(&self, kind: PointKind) -> Result<Point, CopyError> {
+        self.change_history(|history| {
+            let mut files = lock(&self.files);
+            // A cut that arrives in between makes the point newer than it says.
+            let cut = self.cut().ok_or(CopyError::Incomplete)?;
+            cut.check_present()?;
+            self.catch_up(&mut files)?;
+            let protected = cut.members.iter().map(|member| &member.root).filter(|root| root.is_protected);
+            let roots: Vec<_> = protected.map(|root| (root.name.clone(), root.staging.join(DATA))).collect();
+            if roots.is_empty() {
+                return Err(CopyError::Incomplete);
+            }
+            let gives_way = || kind == PointKind::Hourly && self.waiting.load(Ordering::Relaxed) > 0;
+            history.save(cut.at, kind, &self.host, &roots, &gives_way)
+        })
+    }
+
+    /// Saves data that is in its place, and that nothing writes to, as a point. Its time is that of the last change.
+    ///
+    /// # Errors
+    /// The data cannot be read, or the repository cannot be written.
+    pub fn save_data(&self, roots: &[(VolumeName, PathBuf)], kind: PointKind) -> Result<Point, CopyError> {
+        let mut changed = UNIX_EPOCH;
+        for (_, path) in roots {
+            walk(&Entry::open_root(path).at(path)?, path, |_, entry| {
+                changed = changed.max(changed_at(entry));
+                Ok(())
+            })?;
+        }
+        let at = Wall(millis(changed.duration_since(UNIX_EPOCH).unwrap_or_default())).min(crate::now());
+        self.change_history(|history| history.save(at, kind, &self.host, roots, &|| false))
+    }
+
+    /// Deletes points, and the data that only they have.
+    ///
+    /// # Errors
+    /// The repository cannot be written.
+    pub fn remove_points(&self, ids: &[String]) -> Result<(), CopyError> {
+        if ids.is_empty() { Ok(()) } else { self.change_history(|history| history.remove(ids)) }
+    }
+
+    /// Saves the hourly point if it is due, and deletes the points that have expired. The sender learns of an error.
+    ///
+    /// # Errors
+    /// The repository cannot be read or written.
+    pub fn maintain_history(&self) -> Result<(), CopyError> {
+        let result = self.save_and_expire();
+        if matches!(result, Err(CopyError::NoRoom(_))) {
+            self.drop_oldest_point()?;
+        }
+        *lock(&self.history_error) = result.as_ref().err().map(ToString::to_string);
+        result
+    }
+
+    fn save_and_expire(&self) -> Result<(), CopyError> {
+        let now = crate::now();
+        let mut points = self.points()?;
+        let last = points.iter().rfind(|point| point.kind == PointKind::Hourly && point.at <= now);
+        let cut = self.cut().filter(|cut| cut.members.iter().any(|member| member.root.is_protected));
+        if cut.is_some_and(|cut| last.is_none_or(|last| last.at < cut.changed_at && last.at.plus(INTERVAL) <= now)) {
+            match self.save_point(PointKind::Hourly) {
+                Err(CopyError::Cancelled | CopyError::Incomplete) => {}
+                saved => points.push(saved?),
+            }
+        }
+        self.remove_points(&expired(&points, now))
+    }
+
+    /// Deletes the mirror's folder if it has neither a copy nor a point. Returns true if so.
+    ///
+    /// # Errors
+    /// The folder cannot be read or deleted.
+    pub fn delete_if_empty(&self) -> Result<bool, CopyError> {
+        let (Ok(_stream), Ok(_history)) = (self.stream.try_lock(), self.history.try_lock()) else { return Ok(false) };
+        if self.has_copy() || !self.points()?.is_empty() {
+            return Ok(false);
+        }
+        dunlin_atomic_file::ignore_missing(fs::remove_dir_all(&self.folder)).at(&self.folder).map(|()| true)
+    }
+
+    /// Sends volumes and folders of a point to a mirror that has no copy, as one final cut.
+    ///
+    /// # Errors
+    /// The point is damaged or lacks one of them, or the receiver fails.
+    pub fn send_point(&self, id: &str, volumes: &[VolumeName], mut channel: Channel) -> Result<(), CopyError> {
+        let sent = self.change_history(|history| {
+            let Reply::Ready(0) = channel.read_reply()? else { return Err(CopyError::Protocol) };
+            for (root, volume) in (0..).zip(volumes) {
+                channel.queue(&Command::Select(root), &[]);
+                history.read(id, volume, &mut |command, payload| channel.send(&command, payload))?;
+            }
+            let commit = Commit { number: 1, after_reply: Duration::ZERO, bytes: 0, is_checked: true };
+            channel.send_now(&Command::Commit(commit))?;
+            channel.read_reply()?;
+            channel.call(&Command::Seal)
+        });
+        if let Err(error) = &sent {
+            let _has_left = channel.send_now(&Command::Fail(error.to_string()));
+        }
+        sent
+    }
+
+    /// Flags the points since both sides were last compared whole.
+    pub(super) fn mark_suspect(&self) -> Result<(), CopyError> {
+        let Some(cut) = self.cut() else { return Ok(()) };
+        self.change_history(|history| history.mark_suspect(cut.checked_at))
+    }
+
+    /// Makes room for the copy. Only hourly points go: the others have data that is nowhere else.
+    pub(super) fn drop_oldest_point(&self) -> Result<(), CopyError> {
+        let oldest = self.points()?.into_iter().find(|point| point.kind == PointKind::Hourly);
+        self.remove_points(oldest.map(|point| point.id).as_slice())
+    }
+
+    fn change_history<T>(&self, change: impl FnOnce(&mut History) -> Result<T, CopyError>) -> Result<T, CopyError> {
+        let _alone = lock(&self.history);
+        self.create_folder()?;
+        change(&mut History::open(&self.history_folder())?)
+    }
+}

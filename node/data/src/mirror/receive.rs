@@ -1,0 +1,225 @@
+//! Takes the commands of one stream.
+//!
+//! The changes of a root that is part of the last cut go to the journal. Those of a new root go straight to its files,
+//! which are no state of anything before the next cut.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use dunlin_gossip::time::Wall;
+
+use super::apply::{Applier, label};
+use super::journal::{JournalWriter, Record};
+use super::{Cut, Member, Mirror, Mirrored, lock};
+use crate::attributes::Attributes;
+use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
+use crate::error::{AtPath as _, CopyError};
+use crate::staging::{DATA, Staging, identify};
+use crate::tree::{Entry, Summary, walk};
+use crate::wire::{Channel, Command, Commit, Description, Reply, Shape, read_frame, read_payload};
+
+/// The most hashes in one reply.
+const HASHES_PER_REPLY: usize = 1_024;
+/// The free space is checked again after this many commands, each of which writes a block at most.
+const COMMANDS_PER_CHECK: u64 = 256;
+/// The copy is synced and the journal emptied once the journal is this long or this old.
+const MAX_JOURNAL: u64 = 256 << 20;
+const MAX_JOURNAL_AGE: Duration = Duration::from_secs(60);
+
+pub(super) struct Receiver<'a> {
+    mirror: &'a Mirror,
+    channel: &'a mut Channel,
+    roots: &'a [Mirrored],
+    stagings: Vec<Staging>,
+    /// For each root, true if it is part of the last cut.
+    is_whole: Vec<bool>,
+    selected: usize,
+    direct: Applier,
+    journal: JournalWriter,
+    emptied_at: Instant,
+    /// The journal's length at the start of the current cut.
+    cut_start: u64,
+    /// The root that the journal has selected in the current cut, and whether that cut has its barrier.
+    journal_root: Option<usize>,
+    has_barrier: bool,
+    /// The number of the last cut of this stream.
+    number: Option<u64>,
+    replied_at: Wall,
+}
+
+impl<'a> Receiver<'a> {
+    pub(super) fn new(mirror: &'a Mirror, channel: &'a mut Channel, roots: &'a [Mirrored]) -> Result<Self, CopyError> {
+        let journal = mirror.prepare(roots)?;
+        let cut = mirror.cut();
+        let members = || cut.iter().flat_map(|cut| &cut.members);
+        Ok(Self {
+            mirror,
+            channel,
+            roots,
+            stagings: roots.iter().map(|root| Staging::open(&root.staging)).collect::<Result<_, _>>()?,
+            is_whole: roots.iter().map(|root| members().any(|it| it.root.staging == root.staging)).collect(),
+            selected: 0,
+            direct: Applier::new(false),
+            journal,
+            emptied_at: Instant::now(),
+            cut_start: 0,
+            journal_root: None,
+            has_barrier: false,
+            number: None,
+            replied_at: crate::now(),
+        })
+    }
+
+    /// Returns at [`Command::Seal`].
+    pub(super) fn run(&mut self) -> Result<(), CopyError> {
+        self.reply(&Reply::Ready(self.mirror.cut().map_or(0, |cut| cut.number)))?;
+        let mut payload = Vec::new();
+        for count in 1_u64.. {
+            let command = read_frame(&mut self.channel.input)?;
+            read_payload(&command, &mut self.channel.input, &mut payload)?;
+            match command {
+                Command::Select(root) if (root as usize) < self.roots.len() => self.selected = root as usize,
+                Command::List { bytes, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => self.list(bytes, size)?,
+                Command::Describe { path, blocks, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => {
+                    self.describe(&PathBuf::from(path), &blocks, size)?;
+                }
+                Command::Commit(commit) => self.commit(commit)?,
+                Command::Suspect => {
+                    self.mirror.mark_suspect()?;
+                    self.reply(&Reply::Done)?;
+                }
+                Command::Summarize => {
+                    self.mirror.catch_up(&mut self.mirror.take_files())?;
+                    let root = self.find(Path::new(""))?.ok_or(CopyError::Protocol)?;
+                    let summary = Summary::of(&root, &label(self.staging(), Path::new("")))?;
+                    self.reply(&Reply::Outline(summary.outline()))?;
+                }
+                Command::Fail(why) => return Err(CopyError::Peer(why)),
+                Command::Seal if self.number.is_some() => break,
+                Command::Select(_) | Command::List { .. } | Command::Describe { .. } | Command::Seal => {
+                    return Err(CopyError::Protocol);
+                }
+                change if self.is_whole[self.selected] => self.write_to_journal(change, &payload)?,
+                change => self.direct.apply(&self.stagings[self.selected], change, &payload)?,
+            }
+            if count % COMMANDS_PER_CHECK == 0 {
+                self.staging().check_room(0)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn staging(&self) -> &Staging {
+        &self.stagings[self.selected]
+    }
+
+    fn reply(&mut self, reply: &Reply) -> Result<(), CopyError> {
+        self.replied_at = crate::now();
+        self.channel.send_now(reply)
+    }
+
+    fn find(&self, path: &Path) -> Result<Option<Entry>, CopyError> {
+        let path = Path::new(DATA).join(path);
+        self.staging().entry().find(path.components().as_path(), self.staging().path())
+    }
+
+    fn write_to_journal(&mut self, change: Command, payload: &[u8]) -> Result<(), CopyError> {
+        if matches!(change, Command::HardLink { .. }) && !std::mem::replace(&mut self.has_barrier, true) {
+            self.journal.append(&Record::Barrier, &[])?;
+            self.journal_root = None;
+        }
+        if self.journal_root.replace(self.selected) != Some(self.selected) {
+            self.journal.append(&Record::Change(Command::Select(self.selected as u32)), &[])?;
+        }
+        self.journal.append(&Record::Change(change), payload)
+    }
+
+    fn commit(&mut self, Commit { number, after_reply, bytes, is_checked }: Commit) -> Result<(), CopyError> {
+        let at = self.replied_at.plus(after_reply);
+        let last = self.mirror.cut();
+        let mut members = Vec::new();
+        for root in self.roots {
+            members.push(Member { root: root.clone(), id: identify(&root.staging)? });
+        }
+        // Somebody may have deleted a staging folder.
+        last.iter().try_for_each(Cut::check_present)?;
+        if self.number != Some(number) {
+            for (staging, is_whole) in self.stagings.iter().zip(&mut self.is_whole) {
+                match std::mem::replace(is_whole, true) {
+                    true => staging.check_room(self.journal.length() - self.cut_start)?,
+                    false => staging.sync()?,
+                }
+            }
+            let checked_at = last.filter(|_| !is_checked).map_or(at, |last| last.checked_at);
+            let cut = Cut { number, changed_at: at, at, checked_at, bytes, members };
+            self.journal.commit(&cut)?;
+            let mut ledger = lock(&self.mirror.ledger);
+            ledger.cut = Some(cut);
+            ledger.unapplied.end = self.journal.length();
+        } else if let Some(cut) = &mut lock(&self.mirror.ledger).cut {
+            cut.at = at;
+            cut.checked_at = if is_checked { at } else { cut.checked_at };
+        }
+        self.number = Some(number);
+        self.journal_root = None;
+        self.has_barrier = false;
+        let history_error = lock(&self.mirror.history_error).clone();
+        self.reply(&Reply::Committed { history_error })?;
+        // While a point is being saved, the cuts wait in the journal.
+        if let Ok(mut files) = self.mirror.files.try_lock() {
+            self.mirror.catch_up(&mut files)?;
+            let length = self.journal.length();
+            if length > MAX_JOURNAL || (length > 0 && self.emptied_at.elapsed() > MAX_JOURNAL_AGE) {
+                self.journal = self.mirror.empty_journal(&mut files)?;
+                self.emptied_at = Instant::now();
+            }
+        }
+        self.cut_start = self.journal.length();
+        Ok(())
+    }
+
+    fn describe(&mut self, path: &Path, blocks: &Range<u32>, block_size: u64) -> Result<(), CopyError> {
+        let Ok(mut files) = self.mirror.files.try_lock() else { return self.reply(&Reply::Held) };
+        self.mirror.catch_up(&mut files)?;
+        let described = self.find(path)?.map(|entry| Description::of(&entry, blocks, block_size)).transpose();
+        drop(files);
+        self.reply(&Reply::Described(described.at(&label(self.staging(), path))?))
+    }
+
+    /// Tells the sender what the copy has. It reads all of it, because the host may have crashed since it was written.
+    fn list(&mut self, wanted: u64, block_size: u64) -> Result<(), CopyError> {
+        let mut present = 0;
+        let mut linked = BTreeSet::new();
+        if let Some(root) = self.find(Path::new(""))? {
+            walk(&root, &label(self.staging(), Path::new("")), |path, entry| {
+                // The sender writes to a file through one name, and makes the further ones again.
+                if entry.has_other_names() && !linked.insert(entry.identity()) {
+                    return self.channel.send(&Reply::Has(path.into(), Shape::Other, 0), &[]);
+                }
+                present += count_bytes(entry);
+                self.list_entry(path, entry, block_size)
+            })?;
+        }
+        self.staging().check_room(wanted.saturating_sub(present))?;
+        self.reply(&Reply::Done)
+    }
+
+    fn list_entry(&mut self, path: &Path, entry: &Entry, block_size: u64) -> Result<(), CopyError> {
+        let label = label(self.staging(), path);
+        if entry.metadata.is_file() {
+            let mut hashes = Vec::new();
+            let mut blocks = Blocks::open(entry, block_size).at(&label)?;
+            while let Some((block, _)) = blocks.next_hashed().at(&label)? {
+                hashes.push(block);
+                if hashes.len() == HASHES_PER_REPLY {
+                    self.channel.send_now(&Reply::Blocks(std::mem::take(&mut hashes)))?;
+                }
+            }
+            self.channel.queue(&Reply::Blocks(hashes), &[]);
+        }
+        let attributes = Attributes::read(entry).at(&label)?.digest(entry);
+        self.channel.send(&Reply::Has(path.into(), Shape::of(&entry.metadata), attributes), &[])
+    }
+}

@@ -1,0 +1,199 @@
+//! Rereads both sides slowly, a slice after each cut, and so finds a copy that is wrong.
+//!
+//! The copy must equal the index. The original may have changed since the cut, but then the next cut must have a hint
+//! that explains it. A check repairs nothing: it ends the stream, and the next stream begins by comparing everything.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use super::Sender;
+use super::index::Copied;
+use super::source::Source;
+use crate::attributes::Attributes;
+use crate::blocks::Block;
+use crate::error::{AtPath as _, CopyError};
+use crate::wire::{Command, Description, Reply, Shape, digest_names};
+
+/// The most entries and bytes of one slice. With a slice every 5 s, that is 5 million files or 2 TB a week.
+const SLICE_ENTRIES: usize = 64;
+const SLICE_BYTES: u64 = 16 << 20;
+/// The pauses between passes over the entries that were written, and over all entries.
+const WRITTEN_PAUSE: Duration = Duration::from_secs(30 * 60);
+const ALL_PAUSE: Duration = Duration::from_secs(3 * 24 * 3_600);
+
+/// The place where a pass continues.
+#[derive(Clone, Debug, Default)]
+struct Cursor {
+    root: usize,
+    path: PathBuf,
+    block: u32,
+}
+
+/// A pass over the entries, or the pause before it.
+#[derive(Debug)]
+pub(super) struct Pass {
+    covers_all: bool,
+    due: Instant,
+    cursor: Cursor,
+}
+
+impl Pass {
+    pub(super) fn later(covers_all: bool) -> Self {
+        let pause = if covers_all { ALL_PAUSE } else { WRITTEN_PAUSE };
+        Self { covers_all, due: Instant::now() + pause, cursor: Cursor::default() }
+    }
+
+    pub(super) fn now(covers_all: bool) -> Self {
+        Self { due: Instant::now(), ..Self::later(covers_all) }
+    }
+
+    /// Takes the next entries. The cursor is then beyond the roots if the pass has ended.
+    fn take_slice(&mut self, sources: &mut [Source], block_size: u64) -> Vec<Item> {
+        let mut items = Vec::new();
+        let mut room = (SLICE_BYTES / block_size) as usize;
+        let covers_all = self.covers_all;
+        let is_wanted = move |copied: &Copied| covers_all || copied.is_unchecked;
+        while items.len() < SLICE_ENTRIES
+            && room > 0
+            && let Some(source) = sources.get_mut(self.cursor.root)
+        {
+            let Cursor { root, path, block } = self.cursor.clone();
+            let is_content = !source.is_further_name(&path);
+            if let Some(copied) = source.index.get_mut(&path).filter(|it| is_content && (block > 0 || is_wanted(it))) {
+                copied.is_unchecked &= block > 0;
+                let mut blocks = copied.content.slice(block, room + 1);
+                let rest = if blocks.len() > room { blocks.pop() } else { None };
+                room -= blocks.len();
+                items.push(Item {
+                    root,
+                    path: path.clone(),
+                    range: block..rest.map_or(u32::MAX, |it| it.index),
+                    blocks,
+                });
+                if let Some(rest) = rest {
+                    self.cursor.block = rest.index;
+                    break;
+                }
+            }
+            self.cursor = match source.index.next_after(&path, is_wanted) {
+                Some(path) => Cursor { root, path, block: 0 },
+                None => Cursor { root: root + 1, ..Cursor::default() },
+            };
+        }
+        items
+    }
+}
+
+/// An entry, or a part of a large file, and the blocks that the index has for it.
+#[derive(Debug)]
+struct Item {
+    root: usize,
+    path: PathBuf,
+    range: Range<u32>,
+    blocks: Vec<Block>,
+}
+
+impl Source {
+    /// Compares an item with its copy, and notes it as a suspect if the original differs.
+    fn compare(&mut self, item: &Item, copy: Option<Description>, block_size: u64) -> Result<(), CopyError> {
+        let Item { path, range, blocks, .. } = item;
+        let label = self.path.join(path);
+        let Some(copied) = self.index.get(path) else { return Ok(()) };
+        let has_names =
+            |copy: &Description| copy.shape != Shape::Folder || copy.names == digest_names(self.index.names(path));
+        let copy = copy.filter(|copy| copy.shape == copied.shape && copy.blocks == *blocks && has_names(copy));
+        let copy = copy.ok_or_else(|| CopyError::Damaged(label.clone()))?;
+        let Some(entry) = self.open()?.find(path, &self.path)? else {
+            self.suspects.insert(path.clone(), None);
+            return Ok(());
+        };
+        let original = Description::of(&entry, range, block_size).at(&label)?;
+        if original == copy {
+            return Ok(());
+        }
+        let attributes = Attributes::read(&entry).at(&label)?;
+        if attributes.digest(&entry) == copied.attributes && attributes.coarse_digest(&entry) != copy.attributes {
+            return Err(CopyError::Damaged(label));
+        }
+        let is_in = |others: &[Block], block: &Block| others.binary_search(block).is_ok();
+        let changed = original.blocks.iter().find(|block| !is_in(blocks, block));
+        let changed = changed.or_else(|| blocks.iter().find(|block| !is_in(&original.blocks, block)));
+        self.suspects.insert(path.clone(), changed.map(|block| block.index));
+        Ok(())
+    }
+}
+
+impl Sender {
+    /// Starts to compare everything. [`Self::is_checking`] is true until a cut has confirmed the result.
+    pub fn begin_check(&mut self) {
+        self.passes[1] = Pass::now(true);
+        self.check = Check::Asked;
+    }
+
+    /// True while the check that [`Self::begin_check`] has started goes on.
+    #[must_use]
+    pub fn is_checking(&self) -> bool {
+        matches!(self.check, Check::Asked | Check::Ended { was_asked: true })
+    }
+
+    /// Compares the next slice, if one is due and nothing has been sent since the last cut. Returns false otherwise.
+    ///
+    /// # Errors
+    /// The copy is damaged, a file cannot be read, or the receiver fails.
+    pub fn check_some(&mut self) -> Result<bool, CopyError> {
+        let mut has_progressed = false;
+        for which in 0..self.passes.len() {
+            if self.is_committed && self.passes[which].due <= Instant::now() {
+                has_progressed |= self.check_slice(which).map_err(|error| self.give_up(error))?;
+            }
+        }
+        Ok(has_progressed)
+    }
+
+    fn check_slice(&mut self, which: usize) -> Result<bool, CopyError> {
+        let block_size = self.block_size;
+        let before = self.passes[which].cursor.clone();
+        let items = self.passes[which].take_slice(&mut self.sources, block_size);
+        for Item { root, path, range, .. } in &items {
+            self.channel.queue(&Command::Select(*root as u32), &[]);
+            self.channel
+                .queue(&Command::Describe { path: path.as_path().into(), blocks: range.clone(), block_size }, &[]);
+        }
+        self.channel.flush()?;
+        let replies: Vec<Reply> = items.iter().map(|_| self.read_reply()).collect::<Result<_, _>>()?;
+        if replies.iter().any(|reply| matches!(reply, Reply::Held)) {
+            self.passes[which].cursor = before;
+            for Item { root, path, .. } in &items {
+                if let Some(copied) = self.sources[*root].index.get_mut(path) {
+                    copied.is_unchecked = true;
+                }
+            }
+            return Ok(false);
+        }
+        for (item, reply) in items.iter().zip(replies) {
+            let Reply::Described(copy) = reply else { return Err(CopyError::Protocol) };
+            self.sources[item.root].compare(item, copy, block_size)?;
+        }
+        let pass = &mut self.passes[which];
+        if pass.cursor.root >= self.sources.len() {
+            if pass.covers_all {
+                self.check = Check::Ended { was_asked: self.check == Check::Asked };
+            }
+            *pass = Pass::later(pass.covers_all);
+        }
+        Ok(true)
+    }
+}
+
+/// The progress of the pass over all entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Check {
+    /// The pass is not due, or nobody waits for it.
+    Routine,
+    Asked,
+    /// The next cut judges its last suspects, and tells the receiver.
+    Ended {
+        was_asked: bool,
+    },
+}

@@ -1,0 +1,246 @@
+//! Sends the blocks of a regular file that differ from its copy. It reads the whole file, unless write events name the
+//! ranges that were written.
+
+use std::ops::Range;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::Round;
+use super::index::{Content, inode_of};
+use super::open_files::Access;
+use super::source::Source;
+use super::watcher::Hint;
+use crate::attributes::Attributes;
+use crate::blocks::{Block, Blocks};
+use crate::error::{AtPath as _, CopyError};
+use crate::tree::{Entry, Identity, stamp_of};
+use crate::wire::{Command, Kind};
+use crate::write_events::{FileWatch, Written};
+
+/// The most files of a root that are followed.
+const MAX_FOLLOWED: usize = 256;
+/// A file is no longer followed after this long without a write, because the events slow all writes on the host a bit.
+const IDLE: Duration = Duration::from_secs(600);
+/// A followed file of this size is not read whole in the first freeze that asks for it, but right after that freeze.
+const TOO_LARGE_TO_FREEZE: u64 = 32 << 20;
+const ALL: Range<u32> = 0..u32::MAX;
+
+/// The part of a followed file that may differ from its copy.
+#[derive(Debug)]
+enum Unread {
+    Ranges(Vec<Range<u64>>),
+    All,
+    /// All of it, and again after the next freeze: an operation that no range describes may still be in progress.
+    Unknown {
+        is_read: bool,
+    },
+}
+
+/// A large file whose writes are known by range.
+#[derive(Debug)]
+pub(super) struct Followed {
+    watch: FileWatch,
+    identity: Identity,
+    unread: Unread,
+    written_at: Instant,
+}
+
+impl Followed {
+    pub(super) fn collect(&mut self) {
+        match (self.watch.take(), &mut self.unread) {
+            (Written::Ranges(new), _) if new.is_empty() => return,
+            (Written::Ranges(new), Unread::Ranges(ranges)) => ranges.extend(new),
+            (Written::Ranges(_), Unread::All | Unread::Unknown { .. }) => {}
+            (Written::Unknown, unread) => *unread = Unread::Unknown { is_read: false },
+        }
+        self.written_at = Instant::now();
+    }
+
+    pub(super) const fn needs_freeze(&self) -> bool {
+        matches!(self.unread, Unread::Unknown { .. })
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.written_at.elapsed() > IDLE
+    }
+
+    /// Records that no writer is in the middle of an operation.
+    pub(super) fn on_freeze(&mut self) {
+        self.collect();
+        if self.needs_freeze() {
+            self.unread = Unread::All;
+        }
+    }
+
+    /// Takes the indexes of the blocks to read.
+    fn take(&mut self, block_size: u64, is_frozen: bool) -> Vec<Range<u32>> {
+        let index = |index: u64| u32::try_from(index).unwrap_or(u32::MAX);
+        match std::mem::replace(&mut self.unread, Unread::Ranges(Vec::new())) {
+            Unread::Ranges(ranges) => {
+                ranges.iter().map(|it| index(it.start / block_size)..index(it.end.div_ceil(block_size))).collect()
+            }
+            Unread::Unknown { is_read } if !is_frozen => {
+                self.unread = Unread::Unknown { is_read: true };
+                Vec::from_iter((!is_read).then_some(ALL))
+            }
+            Unread::All | Unread::Unknown { .. } => vec![ALL],
+        }
+    }
+}
+
+/// Sorts ranges, and joins those that touch.
+fn merge(mut ranges: Vec<Range<u32>>) -> Vec<Range<u32>> {
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup_by(|next, last| {
+        let touches = next.start <= last.end;
+        if touches {
+            last.end = last.end.max(next.end);
+        }
+        touches
+    });
+    ranges
+}
+
+/// The changes of one file. It is opened on the receiver before the first.
+struct Update<'a, 'b> {
+    round: &'a mut Round<'b>,
+    root: usize,
+    open: Option<Command>,
+}
+
+impl Update<'_, '_> {
+    fn send(&mut self, command: &Command, payload: &[u8]) -> Result<(), CopyError> {
+        if let Some(open) = self.open.take() {
+            self.round.send(self.root, &open, &[])?;
+        }
+        self.round.send(self.root, command, payload)
+    }
+
+    /// Brings a range of the copy and of `blocks` up to date. Returns false if the round's budget was spent first.
+    fn send_range(
+        &mut self,
+        file: &mut Blocks,
+        label: &Path,
+        range: &Range<u32>,
+        blocks: &mut Vec<Block>,
+    ) -> Result<bool, CopyError> {
+        let block_size = self.round.block_size;
+        let mut new = Vec::new();
+        let mut end = range.end;
+        file.select(range);
+        while let Some((block, bytes)) = file.next_hashed().at(label)? {
+            if self.round.is_spent() {
+                end = block.index;
+                break;
+            }
+            if blocks.binary_search(&block).is_err() {
+                let offset = u64::from(block.index) * block_size;
+                self.send(&Command::Write { offset, length: bytes.len() as u32 }, bytes)?;
+            }
+            new.push(block);
+            self.round.progress.advance(bytes.len() as u64)?;
+        }
+        let old = blocks.partition_point(|it| it.index < range.start)..blocks.partition_point(|it| it.index < end);
+        for hole in blocks[old.clone()].iter().filter(|it| new.binary_search_by_key(&it.index, |it| it.index).is_err())
+        {
+            self.send(&Command::Punch { offset: u64::from(hole.index) * block_size, length: block_size as u32 }, &[])?;
+        }
+        blocks.splice(old, new);
+        Ok(end == range.end)
+    }
+}
+
+impl Source {
+    /// Starts or stops to follow a file, as the ways in which it is open allow.
+    fn update_following(&mut self, round: &Round<'_>, path: &Path, file: &Entry, hint: Hint) {
+        let access = round.open_files.get(&inode_of(file.identity())).copied();
+        let is_visible = |watch: &FileWatch| match access {
+            None | Some(Access::Buffered) => true,
+            Some(Access::Direct) => watch.sees_direct_writes(),
+            Some(Access::Mapped) => false,
+        };
+        if let Some(followed) = self.followed.get(path) {
+            if followed.identity != file.identity() || !is_visible(&followed.watch) {
+                self.followed.remove(path);
+            }
+            return;
+        }
+        let is_busy = (access.is_some() || hint == Hint::Written) && access != Some(Access::Mapped);
+        let is_large = round.follows_from.is_some_and(|size| file.metadata.len() >= size);
+        if is_busy && is_large && round.deadline.is_none() && self.followed.len() < MAX_FOLLOWED {
+            let folder = self.path.join(path).parent().and_then(|parent| match self.id {
+                Some(_) => self.open().ok(),
+                None => Entry::open_root(parent).ok(),
+            });
+            let Some(watch) = folder.and_then(|folder| FileWatch::start(file, &folder).ok()).filter(is_visible) else {
+                return;
+            };
+            let unread = Unread::Unknown { is_read: false };
+            let followed = Followed { watch, identity: file.identity(), unread, written_at: Instant::now() };
+            self.followed.insert(path.to_owned(), followed);
+        }
+    }
+
+    /// Updates the copy of a file that the index has.
+    pub(super) fn send_file(
+        &mut self,
+        round: &mut Round<'_>,
+        path: &Path,
+        file: &Entry,
+        hint: Hint,
+    ) -> Result<(), CopyError> {
+        self.update_following(round, path, file, hint);
+        let label = self.path.join(path);
+        let size = file.metadata.len();
+        let count = u32::try_from(size.div_ceil(round.block_size)).unwrap_or(u32::MAX);
+        let mut ranges = vec![ALL];
+        if let Some(followed) = self.followed.get_mut(path) {
+            ranges = followed.take(round.block_size, round.deadline.is_some());
+            if ranges == [ALL] && round.may_postpone && size > TOO_LARGE_TO_FREEZE {
+                followed.unread = Unread::All;
+                round.deadline = Some(Instant::now());
+                self.add_hint(path.to_owned(), hint);
+                return Ok(());
+            }
+            // A new size can cut the last block short.
+            ranges.push(count.saturating_sub(1)..count);
+        }
+        let ranges = merge(ranges);
+        let attributes = Attributes::read(file).at(&label)?;
+        let digest = attributes.digest(file);
+        let mut reader = Blocks::open(file, round.block_size).at(&label)?;
+        let is_settled = self.has_reliable_stamps && round.is_settled(file);
+        let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
+        let mut blocks = copied.content.take();
+        blocks.truncate(blocks.partition_point(|block| block.index < count));
+        let mut update =
+            Update { round, root: self.number, open: Some(Command::Open(path.into(), Kind::File { size })) };
+        let mut is_complete = true;
+        for range in &ranges {
+            is_complete = is_complete && update.send_range(&mut reader, &label, range, &mut blocks)?;
+        }
+        if update.open.is_none() || copied.attributes != digest {
+            update.send(&Command::Close(attributes), &[])?;
+            copied.is_unchecked = true;
+        }
+        if let Some(last) = blocks.last_mut().filter(|last| !is_complete && last.index + 1 == count) {
+            last.hash = Block::UNKNOWN;
+        }
+        copied.content = Content::of(blocks);
+        copied.attributes = digest;
+        copied.inode = inode_of(file.identity());
+        copied.stamp = stamp_of(file);
+        let is_unproven = self.followed.get(path).is_some_and(Followed::needs_freeze);
+        copied.is_settled = is_settled && is_complete && !is_unproven;
+        if !is_complete {
+            if let Some(followed) = self.followed.get_mut(path) {
+                followed.unread = Unread::All;
+            }
+            self.add_hint(path.to_owned(), hint);
+        } else if self.suspects.get(path).is_some_and(|it| it.is_none_or(|at| ranges.iter().any(|it| it.contains(&at))))
+        {
+            self.suspects.remove(path);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,197 @@
+//! The sender's record of what the copy of one root holds. It takes about 90 bytes for a small file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::path::{Path, PathBuf};
+
+use dunlin_gossip::hash::mix;
+
+use crate::blocks::Block;
+use crate::tree::Identity;
+use crate::wire::Shape;
+
+/// A digest of an [`Identity`]. Files that share one by chance are only read more often.
+pub(super) type Inode = u32;
+
+pub(super) fn inode_of((device, inode): Identity) -> Inode {
+    mix(device, inode) as u32
+}
+
+/// The blocks of a file. Most files have one, which needs no allocation.
+#[derive(Debug, Default)]
+pub(super) enum Content {
+    #[default]
+    Empty,
+    First([u8; 12]),
+    #[expect(clippy::box_collection, reason = "a vector would make each entry larger")]
+    Many(Box<Vec<Block>>),
+}
+
+impl Content {
+    pub(super) fn of(mut blocks: Vec<Block>) -> Self {
+        match blocks[..] {
+            [] => Self::Empty,
+            [Block { index: 0, hash }] => Self::First(hash),
+            _ => {
+                blocks.shrink_to_fit();
+                Self::Many(Box::new(blocks))
+            }
+        }
+    }
+
+    pub(super) fn take(&mut self) -> Vec<Block> {
+        match std::mem::take(self) {
+            Self::Empty => Vec::new(),
+            Self::First(hash) => vec![Block { index: 0, hash }],
+            Self::Many(blocks) => *blocks,
+        }
+    }
+
+    fn count(&self) -> u64 {
+        match self {
+            Self::Empty => 0,
+            Self::First(_) => 1,
+            Self::Many(blocks) => blocks.len() as u64,
+        }
+    }
+
+    /// At most `count` blocks, from an index on.
+    pub(super) fn slice(&self, first: u32, count: usize) -> Vec<Block> {
+        match self {
+            Self::First(hash) if first == 0 => vec![Block { index: 0, hash: *hash }],
+            Self::Empty | Self::First(_) => Vec::new(),
+            Self::Many(all) => all[all.partition_point(|it| it.index < first)..].iter().take(count).copied().collect(),
+        }
+    }
+}
+
+/// An entry of the copy.
+#[derive(Debug)]
+pub(super) struct Copied {
+    /// A further name of a file counts as [`Shape::Other`].
+    pub(super) shape: Shape,
+    /// The digest of its attributes.
+    pub(super) attributes: u64,
+    pub(super) content: Content,
+    /// The original when it was last read.
+    pub(super) inode: Inode,
+    pub(super) stamp: u64,
+    /// True if any later write to the original would change its stamp.
+    pub(super) is_settled: bool,
+    /// True if it has been written since its last check.
+    pub(super) is_unchecked: bool,
+}
+
+impl Copied {
+    pub(super) const fn new(shape: Shape, attributes: u64) -> Self {
+        Self { shape, attributes, content: Content::Empty, inode: 0, stamp: 0, is_settled: false, is_unchecked: false }
+    }
+}
+
+type Entries = BTreeMap<Box<OsStr>, Copied>;
+
+/// The entries of a copy, by their paths below its root.
+#[derive(Debug, Default)]
+pub(super) struct Index {
+    root: Option<Copied>,
+    /// The entries of each folder.
+    folders: BTreeMap<PathBuf, Entries>,
+}
+
+impl Index {
+    pub(super) fn get(&self, path: &Path) -> Option<&Copied> {
+        let Some((parent, name)) = path.parent().zip(path.file_name()) else { return self.root.as_ref() };
+        self.folders.get(parent)?.get(name)
+    }
+
+    pub(super) fn get_mut(&mut self, path: &Path) -> Option<&mut Copied> {
+        let Some((parent, name)) = path.parent().zip(path.file_name()) else { return self.root.as_mut() };
+        self.folders.get_mut(parent)?.get_mut(name)
+    }
+
+    pub(super) fn has_folder(&self, path: &Path) -> bool {
+        self.folders.contains_key(path)
+    }
+
+    /// Adds an entry to a folder that is there, or replaces an entry of the same shape.
+    pub(super) fn insert(&mut self, path: &Path, copied: Copied) {
+        if copied.shape == Shape::Folder {
+            self.folders.entry(path.to_owned()).or_default();
+        }
+        match path.parent().zip(path.file_name()) {
+            Some((parent, name)) => {
+                self.folders.entry(parent.to_owned()).or_default().insert(name.into(), copied);
+            }
+            None => self.root = Some(copied),
+        }
+    }
+
+    /// Removes an entry and all below it. Returns false if it was not there.
+    pub(super) fn remove(&mut self, path: &Path) -> bool {
+        remove_below(&mut self.folders, path);
+        match path.parent().zip(path.file_name()) {
+            Some((parent, name)) => self.folders.get_mut(parent).and_then(|entries| entries.remove(name)).is_some(),
+            None => self.root.take().is_some(),
+        }
+    }
+
+    pub(super) fn names(&self, folder: &Path) -> impl Iterator<Item = &OsStr> {
+        self.folders.get(folder).into_iter().flat_map(|entries| entries.keys().map(AsRef::as_ref))
+    }
+
+    /// Packs the entries of a folder. A map that was filled in order is half empty.
+    pub(super) fn compact(&mut self, folder: &Path) {
+        if let Some(entries) = self.folders.get_mut(folder) {
+            let mut packed = Entries::new();
+            packed.insert(OsStr::new("").into(), Copied::new(Shape::Other, 0));
+            // Unlike `collect`, this needs no second copy of the entries.
+            packed.append(entries);
+            packed.pop_first();
+            *entries = packed;
+        }
+    }
+
+    /// The paths of the entries that have one of these inodes.
+    pub(super) fn find(&self, inodes: &BTreeSet<Inode>) -> Vec<(PathBuf, Inode)> {
+        // This runs in a freeze. Most entries fail the test of one bit.
+        let mut filter = [0_u64; 1_024];
+        let bit = |inode: Inode| (inode as usize / 64 % 1_024, 1_u64 << (inode % 64));
+        for (word, mask) in inodes.iter().copied().map(bit) {
+            filter[word] |= mask;
+        }
+        let is_wanted = |copied: &Copied| {
+            let (word, mask) = bit(copied.inode);
+            filter[word] & mask != 0 && inodes.contains(&copied.inode)
+        };
+        let mut found =
+            Vec::from_iter(self.root.iter().filter(|it| is_wanted(it)).map(|it| (PathBuf::new(), it.inode)));
+        for (folder, entries) in self.folders.iter().filter(|_| !inodes.is_empty()) {
+            let wanted = entries.iter().filter(|(_, copied)| is_wanted(copied));
+            found.extend(wanted.map(|(name, copied)| (folder.join(&**name), copied.inode)));
+        }
+        found
+    }
+
+    /// The first entry after `path` that `is_wanted`, folder by folder. The root comes before all others.
+    pub(super) fn next_after(&self, path: &Path, is_wanted: impl Fn(&Copied) -> bool) -> Option<PathBuf> {
+        let (parent, name) = path.parent().zip(path.file_name()).unwrap_or_else(|| (path, OsStr::new("")));
+        self.folders.range(parent.to_owned()..).find_map(|(folder, entries)| {
+            let after = if folder == parent { Excluded(name) } else { Unbounded };
+            let found = entries.range::<OsStr, _>((after, Unbounded)).find(|(_, copied)| is_wanted(copied));
+            found.map(|(name, _)| folder.join(&**name))
+        })
+    }
+
+    /// The number of blocks that are no holes.
+    pub(super) fn count_blocks(&self) -> u64 {
+        self.folders.values().flat_map(Entries::values).chain(&self.root).map(|copied| copied.content.count()).sum()
+    }
+}
+
+/// Removes a path and the paths below it from a map, and returns them.
+pub(super) fn remove_below<T>(map: &mut BTreeMap<PathBuf, T>, path: &Path) -> Vec<(PathBuf, T)> {
+    let from_here = map.range(path.to_owned()..).map(|(other, _)| other);
+    let below: Vec<PathBuf> = from_here.take_while(|other| other.starts_with(path)).cloned().collect();
+    below.into_iter().filter_map(|other| map.remove_entry(&other)).collect()
+}

@@ -1,0 +1,342 @@
+//! Compares the entries of one root with their copies, and sends what differs.
+//!
+//! Hints only say where to look. An entry is skipped only if its stamp proves that it has not changed since it was
+//! read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::Round;
+use super::content::Followed;
+use super::index::{Copied, Index, Inode, inode_of, remove_below};
+use super::watcher::Hint;
+use crate::attributes::Attributes;
+use crate::error::{AtPath as _, CopyError};
+use crate::staging::CopyId;
+use crate::tree::{Entry, Identity, stamp_of};
+use crate::wire::{Command, Kind, Shape};
+
+/// The names of a file that has several. Only the first is ever written to.
+#[derive(Debug)]
+struct Names {
+    first: PathBuf,
+    further: BTreeSet<PathBuf>,
+}
+
+/// A folder or file, and the state of its copy.
+#[derive(Debug)]
+pub(super) struct Source {
+    /// Its index among the roots.
+    pub(super) number: usize,
+    pub(super) path: PathBuf,
+    pub(super) is_marked: bool,
+    /// Identifies the root, if it is a folder.
+    pub(super) id: Option<CopyId>,
+    pub(super) has_reliable_stamps: bool,
+    pub(super) index: Index,
+    /// The entries that are still to be looked at.
+    pub(super) hints: BTreeMap<PathBuf, Hint>,
+    /// The large files whose writes are known by range.
+    pub(super) followed: BTreeMap<PathBuf, Followed>,
+    /// The entries that a check has found changed, each with a block that differs. A hint must explain that.
+    pub(super) suspects: BTreeMap<PathBuf, Option<u32>>,
+    /// The files with several names, for which the index has not been searched yet.
+    pub(super) newly_linked: BTreeSet<Inode>,
+    names: BTreeMap<Identity, Names>,
+    /// The file of each name in `names`.
+    linked: BTreeMap<PathBuf, Identity>,
+    /// The further names, and the attributes of folders with their digests, that wait for the end of the cut.
+    unsent_links: BTreeMap<PathBuf, Identity>,
+    unsent_folders: BTreeMap<PathBuf, (Attributes, u64)>,
+}
+
+impl Source {
+    pub(super) fn new(number: usize, path: PathBuf, is_marked: bool, root: &Entry, has_reliable_stamps: bool) -> Self {
+        Self {
+            number,
+            path,
+            is_marked,
+            id: root.metadata.is_dir().then(|| CopyId::of(&root.metadata)),
+            has_reliable_stamps,
+            index: Index::default(),
+            hints: [(PathBuf::new(), Hint::Tree)].into(),
+            followed: BTreeMap::new(),
+            suspects: BTreeMap::new(),
+            newly_linked: BTreeSet::new(),
+            names: BTreeMap::new(),
+            linked: BTreeMap::new(),
+            unsent_links: BTreeMap::new(),
+            unsent_folders: BTreeMap::new(),
+        }
+    }
+
+    /// Opens the root. A folder must still be the one that the standby has agreed to. Editors replace a file.
+    pub(super) fn open(&self) -> Result<Entry, CopyError> {
+        let root = Entry::open_root(&self.path).at(&self.path)?;
+        let id = root.metadata.is_dir().then(|| CopyId::of(&root.metadata));
+        if id == self.id { Ok(root) } else { Err(CopyError::Replaced(self.path.clone())) }
+    }
+
+    pub(super) fn add_hint(&mut self, path: PathBuf, hint: Hint) {
+        let known = self.hints.entry(path).or_insert(hint);
+        *known = hint.max(*known);
+    }
+
+    /// True if only a freeze can complete or confirm the cut, although nothing may have been sent.
+    pub(super) fn needs_freeze(&self) -> bool {
+        let has_unsent = !self.unsent_links.is_empty() || !self.unsent_folders.is_empty();
+        has_unsent || !self.suspects.is_empty() || self.followed.values().any(Followed::needs_freeze)
+    }
+
+    /// Looks at the entries that have hints, until the round's budget is spent.
+    pub(super) fn follow_hints(&mut self, round: &mut Round<'_>, root: &Entry) -> Result<(), CopyError> {
+        while !round.is_spent()
+            && let Some((path, hint)) = self.hints.pop_first()
+        {
+            if hint == Hint::Replaced {
+                remove_below(&mut self.followed, &path);
+            }
+            // The file's size must be read after its ranges.
+            if let Some(followed) = self.followed.get_mut(&path) {
+                followed.collect();
+            }
+            match (root.find(&path, &self.path)?, path.parent()) {
+                (None, _) => self.remove(round, root, &path)?,
+                (Some(_), Some(parent)) if !self.index.has_folder(parent) => self.add_hint(parent.into(), Hint::Tree),
+                (Some(entry), _) if entry.metadata.is_dir() => self.visit_folder(round, root, &path, &entry, hint)?,
+                (Some(entry), _) => self.visit_other(round, root, &path, &entry, hint)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_folder(
+        &mut self,
+        round: &mut Round<'_>,
+        root: &Entry,
+        path: &Path,
+        folder: &Entry,
+        hint: Hint,
+    ) -> Result<(), CopyError> {
+        let inode = inode_of(folder.identity());
+        if !self.index.has_folder(path) {
+            self.remove(round, root, path)?;
+            round.send(self.number, &Command::Open(path.into(), Kind::Folder), &[])?;
+            self.index.insert(path, Copied::new(Shape::Folder, 0));
+            self.note_new_name(root, path)?;
+        }
+        let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
+        let is_other_folder = std::mem::replace(&mut copied.inode, inode) != inode;
+        let sent = copied.attributes;
+        let must_list = hint > Hint::Touched || is_other_folder;
+        if must_list {
+            round.watch(self.number, path, folder);
+        }
+        // The attributes are read once the folder is watched, so that no change falls in between.
+        let label = self.path.join(path);
+        let folder = folder.open(Path::new("")).at(&label)?;
+        let attributes = Attributes::read(&folder).at(&label)?;
+        let digest = attributes.digest(&folder);
+        if digest != sent || self.unsent_folders.contains_key(path) {
+            self.unsent_folders.insert(path.to_owned(), (attributes, digest));
+        }
+        self.suspects.remove(path);
+        if must_list { self.visit_entries(round, root, path, &folder) } else { Ok(()) }
+    }
+
+    fn visit_entries(
+        &mut self,
+        round: &mut Round<'_>,
+        root: &Entry,
+        path: &Path,
+        folder: &Entry,
+    ) -> Result<(), CopyError> {
+        let label = self.path.join(path);
+        let names = folder.list().at(&label)?;
+        let gone = self.index.names(path).filter(|old| names.binary_search_by(|name| (**name).cmp(old)).is_err());
+        for gone in gone.map(|name| path.join(name)).collect::<Vec<_>>() {
+            self.remove(round, root, &gone)?;
+        }
+        for name in names {
+            if round.is_spent() {
+                self.add_hint(path.to_owned(), Hint::Tree);
+                return Ok(());
+            }
+            let child = path.join(&name);
+            match folder.find(name.as_ref(), &label)? {
+                Some(entry) if entry.metadata.is_dir() || self.followed.contains_key(&child) => {
+                    self.add_hint(child, Hint::Tree);
+                }
+                Some(entry) => self.visit_other(round, root, &child, &entry, Hint::Touched)?,
+                None => self.remove(round, root, &child)?,
+            }
+        }
+        self.index.compact(path);
+        Ok(())
+    }
+
+    /// Looks at an entry that is no folder.
+    fn visit_other(
+        &mut self,
+        round: &mut Round<'_>,
+        root: &Entry,
+        path: &Path,
+        entry: &Entry,
+        hint: Hint,
+    ) -> Result<(), CopyError> {
+        round.progress.advance(0)?;
+        if self.record_name(round, root, path, entry, hint)? {
+            return Ok(());
+        }
+        let shape = Shape::of(&entry.metadata);
+        let stamp = stamp_of(entry);
+        let copied = self.index.get(path).filter(|copied| copied.shape == shape);
+        // A link or a pipe has no content that could change unnoticed.
+        let is_same = copied.is_some_and(|it| it.stamp == stamp && (it.is_settled || shape == Shape::Other));
+        if is_same && hint < Hint::Written && !round.is_mapped(entry) && !self.followed.contains_key(path) {
+            return Ok(());
+        }
+        let label = self.path.join(path);
+        if copied.is_none() || shape == Shape::Other {
+            self.remove(round, root, path)?;
+            self.index.insert(path, Copied::new(shape, 0));
+            self.note_new_name(root, path)?;
+            self.record_name(round, root, path, entry, hint)?;
+        }
+        if shape == Shape::File {
+            return self.send_file(round, path, entry, hint);
+        }
+        let metadata = &entry.metadata;
+        let kind = match metadata.is_symlink() {
+            true => Kind::Link { target: entry.read_link().at(&label)? },
+            false => Kind::PipeOrDevice { mode: metadata.mode(), device: metadata.rdev() },
+        };
+        let attributes = Attributes::read(entry).at(&label)?;
+        let copied = Copied::new(shape, attributes.digest(entry));
+        self.index.insert(path, Copied { inode: inode_of(entry.identity()), stamp, is_unchecked: true, ..copied });
+        round.send(self.number, &Command::Open(path.into(), kind), &[])?;
+        round.send(self.number, &Command::Close(attributes), &[])
+    }
+
+    /// Keeps track of files with several names. Returns true if this is a further name, which has no content to send.
+    fn record_name(
+        &mut self,
+        round: &mut Round<'_>,
+        root: &Entry,
+        path: &Path,
+        entry: &Entry,
+        hint: Hint,
+    ) -> Result<bool, CopyError> {
+        let identity = entry.identity();
+        if self.linked.get(path).is_some_and(|known| *known != identity) {
+            self.remove(round, root, path)?;
+        }
+        if let Some(first) = self.names.get(&identity).map(|names| names.first.clone()).filter(|first| first != path) {
+            if root.find(&first, &self.path)?.is_some_and(|found| found.identity() == identity) {
+                if !self.linked.contains_key(path) {
+                    self.add_further_name(round, root, path, identity)?;
+                }
+                self.add_hint(first, hint.min(Hint::Written));
+                return Ok(true);
+            }
+            self.remove(round, root, &first)?;
+            self.add_hint(first, Hint::Replaced);
+        }
+        if entry.has_other_names() && !self.linked.contains_key(path) {
+            self.linked.insert(path.to_owned(), identity);
+            self.names.insert(identity, Names { first: path.to_owned(), further: BTreeSet::new() });
+            self.newly_linked.insert(inode_of(identity));
+        }
+        Ok(false)
+    }
+
+    fn add_further_name(
+        &mut self,
+        round: &mut Round<'_>,
+        root: &Entry,
+        path: &Path,
+        identity: Identity,
+    ) -> Result<(), CopyError> {
+        self.remove(round, root, path)?;
+        // The first name may have been below this one.
+        let Some(names) = self.names.get_mut(&identity) else {
+            self.add_hint(path.to_owned(), Hint::Replaced);
+            return Ok(());
+        };
+        names.further.insert(path.to_owned());
+        self.linked.insert(path.to_owned(), identity);
+        self.unsent_links.insert(path.to_owned(), identity);
+        self.index.insert(path, Copied { inode: inode_of(identity), ..Copied::new(Shape::Other, 0) });
+        self.note_new_name(root, path)
+    }
+
+    /// True for a name of a file whose content is sent under another name.
+    pub(super) fn is_further_name(&self, path: &Path) -> bool {
+        self.linked.get(path).and_then(|identity| self.names.get(identity)).is_some_and(|names| names.first != path)
+    }
+
+    /// Removes an entry of the copy and all below it, if it is there.
+    fn remove(&mut self, round: &mut Round<'_>, root: &Entry, path: &Path) -> Result<(), CopyError> {
+        let is_unsent = self.unsent_links.contains_key(path);
+        if self.index.remove(path) && !is_unsent {
+            round.send(self.number, &Command::Remove(path.into()), &[])?;
+            self.note_new_name(root, path)?;
+        }
+        round.forget(self.number, path);
+        remove_below(&mut self.followed, path);
+        remove_below(&mut self.suspects, path);
+        remove_below(&mut self.unsent_folders, path);
+        remove_below(&mut self.unsent_links, path);
+        for (name, identity) in remove_below(&mut self.linked, path) {
+            let Some(names) = self.names.get_mut(&identity) else { continue };
+            if names.further.remove(&name) {
+                continue;
+            }
+            // The file is sent again under another name. A replay of the journal could not write to this one.
+            for further in self.names.remove(&identity).into_iter().flat_map(|names| names.further) {
+                self.remove(round, root, &further)?;
+                self.add_hint(further, Hint::Replaced);
+            }
+        }
+        Ok(())
+    }
+
+    /// A name that comes or goes changes the time of the copy's folder, so the cut ends with that folder's attributes.
+    fn note_new_name(&mut self, root: &Entry, path: &Path) -> Result<(), CopyError> {
+        let Some(parent) = path.parent().filter(|parent| !self.unsent_folders.contains_key(*parent)) else {
+            return Ok(());
+        };
+        match root.find(parent, &self.path)?.filter(|folder| folder.metadata.is_dir()) {
+            Some(folder) => {
+                let attributes = Attributes::read(&folder).at(&self.path.join(parent))?;
+                let digest = attributes.digest(&folder);
+                self.unsent_folders.insert(parent.to_owned(), (attributes, digest));
+            }
+            None => self.add_hint(parent.to_owned(), Hint::Replaced),
+        }
+        Ok(())
+    }
+
+    /// Sends the further names of files. They come after all writes of a cut, in all roots.
+    pub(super) fn send_links(&mut self, round: &mut Round<'_>) -> Result<(), CopyError> {
+        for (path, identity) in std::mem::take(&mut self.unsent_links) {
+            let original = self.names.get(&identity).ok_or(CopyError::Protocol)?.first.as_path().into();
+            round.send(self.number, &Command::HardLink { path: path.as_path().into(), original }, &[])?;
+        }
+        Ok(())
+    }
+
+    /// Sends the attributes of folders, which end a cut.
+    pub(super) fn send_folders(&mut self, round: &mut Round<'_>) -> Result<(), CopyError> {
+        for (path, (attributes, digest)) in std::mem::take(&mut self.unsent_folders) {
+            if let Some(copied) = self.index.get_mut(&path) {
+                copied.attributes = digest;
+                copied.is_unchecked = true;
+            }
+            round.send(self.number, &Command::Open(path.as_path().into(), Kind::Folder), &[])?;
+            round.send(self.number, &Command::Close(attributes), &[])?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,207 @@
+//! Names the entries that have changed, by fanotify. Each folder has a mark of its own, so other data on the same file
+//! system sends no events. The kernel merges repeated events, and they wait there until a cut asks for them.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::fd::{AsRawFd as _, FromRawFd as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::index::{Inode, inode_of, remove_below};
+use crate::tree::Entry;
+
+const REPLACED: u64 = libc::FAN_CREATE | libc::FAN_DELETE | libc::FAN_MOVED_FROM | libc::FAN_MOVED_TO;
+const WRITTEN: u64 = libc::FAN_MODIFY | libc::FAN_CLOSE_WRITE;
+const EVENTS: u64 = REPLACED | WRITTEN | libc::FAN_ATTRIB | libc::FAN_ONDIR | libc::FAN_EVENT_ON_CHILD;
+/// The sizes of `fanotify_event_metadata`, of the id of a file system, and of `file_handle` without its bytes.
+const METADATA: usize = 24;
+const FSID: usize = 8;
+const HANDLE_HEAD: usize = 8;
+const MAX_HANDLE: usize = libc::MAX_HANDLE_SZ as usize;
+/// More than the longest event.
+const MAX_EVENT: usize = 1_024;
+
+/// The reason to look at an entry. The later reasons ask for more.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Hint {
+    /// It is read if its stamp says so.
+    Touched,
+    /// It is read if its stamp says so, and so is everything below it.
+    Tree,
+    /// It is read.
+    Written,
+    /// Its name may stand for another entry now.
+    Replaced,
+}
+
+/// The id of a file system and a `file_handle`, as an event has them.
+type Handle = Box<[u8]>;
+
+/// The events since the last call.
+#[derive(Debug, Default)]
+pub(super) struct Events {
+    /// Each entry by the index of its root and its path.
+    pub(super) named: Vec<(usize, PathBuf, Hint)>,
+    /// The files that have changed. An event has only one of their names, and that one may be gone.
+    pub(super) files: BTreeMap<Inode, Hint>,
+    pub(super) has_overflowed: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Watcher {
+    queue: File,
+    folders: BTreeMap<Handle, (usize, PathBuf)>,
+    /// The handles of each root's folders.
+    handles: BTreeMap<usize, BTreeMap<PathBuf, Handle>>,
+}
+
+/// Turns the result of a system call that opens a file into that file.
+fn own(descriptor: libc::c_long) -> io::Result<File> {
+    if descriptor < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is new, and has no other owner.
+    Ok(unsafe { File::from_raw_fd(descriptor as i32) })
+}
+
+impl Watcher {
+    /// Fails before Linux 5.9, without root, and beyond `fs.fanotify.max_user_groups`.
+    pub(super) fn new() -> io::Result<Self> {
+        let reports = libc::FAN_REPORT_DFID_NAME | libc::FAN_REPORT_FID;
+        let flags = libc::FAN_CLOEXEC | libc::FAN_NONBLOCK | libc::FAN_UNLIMITED_MARKS | reports;
+        // SAFETY: the call takes no pointer.
+        let queue = own(unsafe { libc::fanotify_init(flags, 0) }.into())?;
+        Ok(Self { queue, folders: BTreeMap::new(), handles: BTreeMap::new() })
+    }
+
+    /// Watches the entries of a folder.
+    pub(super) fn add(&mut self, root: usize, path: &Path, folder: &Entry) -> io::Result<()> {
+        let folder = folder.open_for_reading()?;
+        let queue = self.queue.as_raw_fd();
+        // SAFETY: both descriptors are open, and the path may be null.
+        if unsafe { libc::fanotify_mark(queue, libc::FAN_MARK_ADD, EVENTS, folder.as_raw_fd(), std::ptr::null()) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        let handle = read_handle(&folder)?;
+        if let Some(old) = self.handles.entry(root).or_default().insert(path.to_owned(), handle.clone()) {
+            self.forget_handle(&old, root, path);
+        }
+        self.folders.insert(handle, (root, path.to_owned()));
+        Ok(())
+    }
+
+    /// Forgets the folders at and below a path.
+    pub(super) fn forget(&mut self, root: usize, path: &Path) {
+        for (path, handle) in remove_below(self.handles.entry(root).or_default(), path) {
+            self.forget_handle(&handle, root, &path);
+        }
+    }
+
+    /// A folder that was renamed may have its new path here already.
+    fn forget_handle(&mut self, handle: &Handle, root: usize, path: &Path) {
+        if self.folders.get(handle).is_some_and(|known| known.0 == root && known.1 == path) {
+            self.folders.remove(handle);
+        }
+    }
+
+    pub(super) fn has_events(&self) -> bool {
+        rustix::io::ioctl_fionread(&self.queue).is_ok_and(|bytes| bytes > 0)
+    }
+
+    /// Takes all events that have been queued before this call.
+    pub(super) fn drain(&mut self, roots: &[Entry]) -> io::Result<Events> {
+        let mut events = Events::default();
+        let mut files: BTreeMap<Handle, Hint> = BTreeMap::new();
+        let mut buffer = vec![0; 64 * MAX_EVENT];
+        loop {
+            let length = match self.queue.read(&mut buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                read => read?,
+            };
+            let mut rest = &buffer[..length];
+            while let Some(size) = rest.first_chunk().map(|size| u32::from_ne_bytes(*size) as usize) {
+                let event = rest.split_off(..size.max(METADATA)).ok_or(io::ErrorKind::InvalidData)?;
+                self.parse(event, &mut events, &mut files).ok_or(io::ErrorKind::InvalidData)?;
+            }
+            if length + MAX_EVENT < buffer.len() {
+                break;
+            }
+        }
+        for root in roots.iter().filter(|root| root.metadata.is_dir()) {
+            if files.is_empty() {
+                break;
+            }
+            let mount = root.open_for_reading()?;
+            let fsid = read_fsid(&mount)?;
+            for (handle, hint) in files.extract_if(.., |handle, _| handle[..FSID] == fsid) {
+                // A file that has been deleted cannot be opened.
+                if let Ok(file) = open_handle(&mount, &handle[FSID..]).and_then(|file| file.metadata()) {
+                    events.files.insert(inode_of((file.dev(), file.ino())), hint);
+                }
+            }
+        }
+        Ok(events)
+    }
+
+    fn parse(&self, event: &[u8], events: &mut Events, files: &mut BTreeMap<Handle, Hint>) -> Option<()> {
+        let mask = u64::from_ne_bytes(*event.get(8..)?.first_chunk()?);
+        events.has_overflowed |= mask & libc::FAN_Q_OVERFLOW != 0;
+        let change = if mask & WRITTEN == 0 { Hint::Touched } else { Hint::Written };
+        let mut records = event.get(METADATA..)?;
+        while let Some(&[kind, _, size_low, size_high]) = records.first_chunk() {
+            let record = records.split_off(..usize::from(u16::from_ne_bytes([size_low, size_high])))?.get(4..)?;
+            let handle_size = u32::from_ne_bytes(*record.get(FSID..)?.first_chunk()?) as usize;
+            let (handle, name) = record.split_at_checked(FSID + HANDLE_HEAD + handle_size)?;
+            if kind == libc::FAN_EVENT_INFO_TYPE_FID {
+                let known = files.entry(handle.into()).or_insert(change);
+                *known = change.max(*known);
+            } else if let Some((root, folder)) = self.folders.get(handle) {
+                let name = name.split(|byte| *byte == 0).next()?;
+                if mask & REPLACED != 0 || matches!(name, b"" | b".") {
+                    events.named.push((*root, folder.clone(), Hint::Touched));
+                }
+                if !matches!(name, b"" | b".") {
+                    let hint = if mask & REPLACED == 0 { change } else { Hint::Replaced };
+                    events.named.push((*root, folder.join(OsStr::from_bytes(name)), hint));
+                }
+            }
+        }
+        Some(())
+    }
+}
+
+fn read_fsid(file: &File) -> io::Result<[u8; FSID]> {
+    let fsid = rustix::fs::fstatfs(file)?.f_fsid;
+    // SAFETY: the id is two integers. The library keeps them private.
+    Ok(unsafe { std::mem::transmute::<rustix::fs::Fsid, [u8; FSID]>(fsid) })
+}
+
+/// A `file_handle` with room for its bytes.
+#[repr(C, align(4))]
+struct RawHandle([u8; HANDLE_HEAD + MAX_HANDLE]);
+
+fn read_handle(file: &File) -> io::Result<Handle> {
+    let mut raw = RawHandle([0; HANDLE_HEAD + MAX_HANDLE]);
+    raw.0[..4].copy_from_slice(&(MAX_HANDLE as u32).to_ne_bytes());
+    let mut mount: libc::c_int = 0;
+    let call = libc::SYS_name_to_handle_at;
+    // SAFETY: the handle states its size, and all pointers are valid for the call.
+    if unsafe { libc::syscall(call, file.as_raw_fd(), c"".as_ptr(), &raw mut raw, &raw mut mount, libc::AT_EMPTY_PATH) }
+        < 0
+    {
+        return Err(io::Error::last_os_error());
+    }
+    let size = u32::from_ne_bytes(std::array::from_fn(|at| raw.0[at])) as usize;
+    Ok([&read_fsid(file)?[..], &raw.0[..HANDLE_HEAD + size]].concat().into())
+}
+
+fn open_handle(mount: &File, handle: &[u8]) -> io::Result<File> {
+    let mut raw = RawHandle([0; HANDLE_HEAD + MAX_HANDLE]);
+    raw.0.get_mut(..handle.len()).ok_or(io::ErrorKind::InvalidData)?.copy_from_slice(handle);
+    let flags = libc::O_PATH | libc::O_CLOEXEC;
+    // SAFETY: the handle is as the kernel reported it, and states its size.
+    own(unsafe { libc::syscall(libc::SYS_open_by_handle_at, mount.as_raw_fd(), &raw const raw, flags) })
+}

@@ -1,0 +1,198 @@
+//! Finds the containers that write to data, and has the [freezer](crate::keeper::freezer) pause them for a cut.
+//!
+//! `docker pause` would mark them unhealthy, so the engine knows nothing of a freeze. Its runtime refuses to start a
+//! command in a frozen container, so freezes and the starts of commands take turns.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
+use bollard::query_parameters::ListContainersOptions;
+use dunlin_data::{ControlGroup, FREEZE_LIMIT, Writers};
+use dunlin_gossip::model::VolumeName;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+
+use super::calls::{call, describe_error};
+use super::engine::Engine;
+use super::offers::can_write;
+use super::report::{OURS, label};
+use crate::Drivers;
+
+/// The containers are listed again after this long, in case a user has started one of them.
+const LIST_PAUSE: Duration = Duration::from_secs(300);
+/// The freezer has this long for an answer.
+const ANSWER_TIMEOUT: Duration = FREEZE_LIMIT.saturating_mul(4);
+
+/// The socket to the freezer, once that runs.
+type Freezer = Option<UnixStream>;
+
+/// The state that the freezes of all groups share.
+#[derive(Debug, Default)]
+pub(crate) struct Freezes {
+    turn: Arc<RwLock<Freezer>>,
+    /// True once this node makes cuts.
+    are_expected: AtomicBool,
+    /// The starts of containers with data that have begun, and those that have ended.
+    begun: AtomicU64,
+    ended: AtomicU64,
+}
+
+/// A start of a container that is in progress until this is dropped.
+pub(crate) struct Starting<'a>(&'a Freezes);
+
+impl Drop for Starting<'_> {
+    fn drop(&mut self) {
+        self.0.ended.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+impl Freezes {
+    pub(crate) fn count_start(&self) -> Starting<'_> {
+        self.begun.fetch_add(1, Ordering::SeqCst);
+        Starting(self)
+    }
+
+    /// Waits for the end of a freeze. No other begins while the result lives. None if this node makes no cuts.
+    pub(crate) async fn hold_off(&self) -> Option<OwnedRwLockReadGuard<Freezer>> {
+        if self.are_expected.load(Ordering::Relaxed) { Some(Arc::clone(&self.turn).read_owned().await) } else { None }
+    }
+}
+
+impl Engine {
+    /// The control groups of this node's containers that are meant to run, and that `is_wanted`.
+    async fn find_groups(&self, is_wanted: impl Fn(&ContainerSummary) -> bool) -> io::Result<Vec<ControlGroup>> {
+        let docker = self.client().map_err(|_| io::Error::other("the container engine does not answer"))?;
+        let failed = |error| io::Error::other(describe_error(&error));
+        let listed = call(docker.list_containers(None::<ListContainersOptions>)).await.map_err(failed)?;
+        let running = listed.iter().filter(|it| it.state == Some(ContainerSummaryStateEnum::RUNNING));
+        let mut groups = Vec::new();
+        for id in running.filter(|it| label(it, OURS).is_some() && is_wanted(it)).filter_map(|it| it.id.as_deref()) {
+            let find = async || {
+                let pid = call(self.inspect(&docker, id)).await.ok()?.state?.pid?;
+                Some(ControlGroup::find(u32::try_from(pid).ok().filter(|pid| *pid > 0)?, id))
+            };
+            // A container that has just exited has no group. The engine learns of that a moment later.
+            let mut found = find().await;
+            if found.as_ref().is_some_and(Result::is_err) {
+                tokio::time::sleep(FREEZE_LIMIT).await;
+                found = find().await;
+            }
+            groups.extend(found.transpose()?);
+        }
+        Ok(groups)
+    }
+}
+
+impl Drivers {
+    /// The containers that write to these volumes and folders. Only a thread outside the runtime may use the result.
+    #[must_use]
+    pub fn writers_of(&self, names: BTreeSet<VolumeName>) -> Box<dyn Writers> {
+        let engine = Arc::clone(&self.shared.engine);
+        engine.freezes.are_expected.store(true, Ordering::Relaxed);
+        let program = self.shared.guards.program().to_owned();
+        let runtime = self.shared.runtime.clone();
+        Box::new(Containers { engine, runtime, program, names, groups: Vec::new(), listed: None, turn: None })
+    }
+
+    /// Thaws the containers that were frozen when an earlier agent and its freezer were both killed.
+    ///
+    /// # Errors
+    /// The engine does not answer.
+    pub async fn thaw_containers(&self) -> io::Result<()> {
+        let engine = &self.shared.engine;
+        let groups = engine.find_groups(|_| true).await?;
+        let _turn = engine.freezes.turn.write().await;
+        groups.iter().filter(|it| it.is_frozen().unwrap_or(false)).try_for_each(|group| group.set_frozen(false))
+    }
+}
+
+struct Containers {
+    engine: Arc<Engine>,
+    runtime: Handle,
+    /// The program that has the `keep` subcommand.
+    program: PathBuf,
+    names: BTreeSet<VolumeName>,
+    groups: Vec<ControlGroup>,
+    /// When the groups were listed, and how many starts had ended before.
+    listed: Option<(Instant, u64)>,
+    /// Set during a freeze.
+    turn: Option<OwnedRwLockWriteGuard<Freezer>>,
+}
+
+fn start_freezer(program: &Path) -> io::Result<UnixStream> {
+    let (ours, theirs) = UnixStream::pair()?;
+    ours.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    let mut command = tokio::process::Command::new(program);
+    command.args(["keep", "--freezer"]).env_clear().current_dir("/").stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.stdin(OwnedFd::from(theirs)).spawn()?;
+    // This task reaps the child. If the agent exits first, the child's new parent does.
+    tokio::spawn(async move { child.wait().await });
+    Ok(ours)
+}
+
+impl Containers {
+    fn refresh(&mut self) -> io::Result<()> {
+        let ended = self.engine.freezes.ended.load(Ordering::SeqCst);
+        if !self.listed.is_some_and(|(at, before)| before == ended && at.elapsed() < LIST_PAUSE) {
+            let is_writer = |container: &ContainerSummary| self.names.iter().any(|name| can_write(container, name));
+            match self.runtime.block_on(self.engine.find_groups(is_writer)) {
+                Ok(groups) => self.groups = groups,
+                // Containers outlive their engine, and none starts without it.
+                Err(_) if self.listed.is_some_and(|(_, before)| before == ended) => {}
+                Err(error) => return Err(error),
+            }
+            self.listed = Some((Instant::now(), ended));
+        }
+        Ok(())
+    }
+
+    /// Sends a request to the freezer, and returns its answer. If the freezer has failed, thaws the groups.
+    fn ask(&mut self, request: &[u8]) -> bool {
+        let Some(freezer) = self.turn.as_deref_mut() else { return false };
+        let mut answer = [0];
+        if freezer.as_mut().is_none_or(|it| it.write_all(request).and_then(|()| it.read_exact(&mut answer)).is_err()) {
+            *freezer = None;
+            for group in &self.groups {
+                let _is_gone = group.set_frozen(false);
+            }
+        }
+        answer == [1]
+    }
+}
+
+impl Writers for Containers {
+    fn list(&mut self) -> io::Result<Vec<u32>> {
+        if self.turn.is_none() {
+            self.refresh()?;
+        }
+        Ok(self.groups.iter().flat_map(ControlGroup::processes).collect())
+    }
+
+    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+        self.refresh()?;
+        let mut turn = self.runtime.block_on(Arc::clone(&self.engine.freezes.turn).write_owned());
+        if turn.is_none() {
+            let _context = self.runtime.enter();
+            *turn = Some(start_freezer(&self.program)?);
+        }
+        self.turn = Some(turn);
+        let request = serde_json::to_string(&self.groups)? + "\n";
+        let began = Instant::now();
+        Ok(self.ask(request.as_bytes()).then_some(began))
+    }
+
+    fn thaw(&mut self) -> bool {
+        let has_held = self.ask(&[0]);
+        self.turn = None;
+        // A container that has started since the list was made was not frozen.
+        has_held && self.listed.is_some_and(|(_, ended)| ended == self.engine.freezes.begun.load(Ordering::SeqCst))
+    }
+}

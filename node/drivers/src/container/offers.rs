@@ -1,0 +1,387 @@
+//! Finds the files of data that is copied to another node, and the places for the copies that this node receives.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bollard::Docker;
+use bollard::models::{ContainerSummary, SystemInfo, Volume};
+use bollard::query_parameters::ListContainersOptions;
+use dunlin_core::contract::{FetchOutcome, MoveFailure, StartFailure, Transfer};
+use dunlin_core::storage::groups::standby::OfferedData;
+use dunlin_core::storage::is_within;
+use dunlin_data::{CopyError, Examined, Mirror, Mirrored, Original};
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::model::{GroupId, MoveId, MovedData, VolumeName};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::calls::{call, describe_error, status};
+use super::engine::Engine;
+use super::report::{OURS, container_name, is_local, label, writes};
+use super::volumes::sees_host;
+use crate::Drivers;
+
+/// The folder for copies of volumes, in the engine's root. The engine takes each folder in `volumes` for a volume.
+const ENGINE_STAGING: &str = "dunlin-copies";
+
+/// The data that a node offers to another.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Offer {
+    /// The group in whose name the other node holds the copy.
+    pub group: GroupId,
+    /// Set if the stream ends with the last cut of this move.
+    pub moving: Option<MoveId>,
+    /// True if the other node may rename data that is in the way.
+    pub may_replace: bool,
+    /// Describes how the engine maps the users of containers to those of the host. Empty if it does not.
+    user_mapping: String,
+    roots: Vec<OfferedRoot>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct OfferedRoot {
+    data: OfferedData,
+    is_protected: bool,
+    is_marked: bool,
+    /// The labels and options of a volume.
+    labels: BTreeMap<String, String>,
+    options: BTreeMap<String, String>,
+    /// Its place on the node that offers it. None if it is gone.
+    #[serde(skip)]
+    path: Option<PathBuf>,
+}
+
+impl Offer {
+    /// Its volumes and folders.
+    #[must_use]
+    pub fn data(&self) -> Vec<OfferedData> {
+        self.roots.iter().map(|root| root.data.clone()).collect()
+    }
+
+    fn names(&self) -> BTreeSet<VolumeName> {
+        self.roots.iter().map(|root| root.data.name.clone()).collect()
+    }
+}
+
+/// Why data cannot be offered.
+#[derive(Debug)]
+pub enum OfferError {
+    /// This root cannot be copied, for this reason.
+    Unfit(VolumeName, String),
+    /// Something else has failed.
+    Failed(MoveFailure),
+}
+
+impl From<MoveFailure> for OfferError {
+    fn from(failure: MoveFailure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<OfferError> for MoveFailure {
+    fn from(error: OfferError) -> Self {
+        match error {
+            OfferError::Unfit(name, why) => lasting(format!("{}: {why}", name.describe())),
+            OfferError::Failed(failure) => failure,
+        }
+    }
+}
+
+pub(super) fn lasting(why: impl Display) -> MoveFailure {
+    MoveFailure::Lasting(why.to_string())
+}
+
+pub(super) fn engine_failure(error: bollard::errors::Error) -> MoveFailure {
+    MoveFailure::Passing(describe_error(&error))
+}
+
+/// Sorts an error of a copy by whether it may pass.
+#[must_use]
+pub fn judge_copy_error(error: CopyError) -> MoveFailure {
+    match error {
+        CopyError::Stream(_) | CopyError::Busy | CopyError::Cancelled | CopyError::Writers(_) => {
+            MoveFailure::Passing(error.to_string())
+        }
+        other => lasting(other),
+    }
+}
+
+/// Runs long work with files on a thread of its own, for which the agent does not wait when it stops.
+///
+/// # Errors
+/// The thread cannot start, or panics.
+pub async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, MoveFailure> {
+    let (done, result) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().name("copy".into()).spawn(move || done.send(work()).is_ok());
+    thread.map_err(|error| MoveFailure::Passing(format!("cannot start a thread: {error}")))?;
+    result.await.map_err(|_| lasting("the thread that copies has panicked"))
+}
+
+/// With `userns-remap`, the engine's root is named after the first mapped user and group.
+fn describe_user_mapping(info: &SystemInfo) -> String {
+    let has = |name: &str| info.security_options.iter().flatten().any(|option| option == name);
+    let root = info.docker_root_dir.as_deref().unwrap_or_default();
+    match (has("name=userns"), has("name=rootless")) {
+        (true, _) => format!("userns-remap {}", root.rsplit('/').next().unwrap_or_default()),
+        (false, true) => format!("rootless {}", nix::unistd::geteuid()),
+        (false, false) => String::new(),
+    }
+}
+
+/// The place of a folder or file. If its path is a link, as to a data disk, the link stays.
+pub(super) fn resolve(path: &str) -> PathBuf {
+    std::fs::canonicalize(path).unwrap_or_else(|_| path.into())
+}
+
+/// The final place of a volume or folder, and the staging folder of its copy on the same file system. Blocks.
+fn find_places(name: &VolumeName, group: GroupId, info: &SystemInfo) -> (PathBuf, PathBuf) {
+    if name.is_folder() {
+        let place = resolve(&name.0);
+        let staging = place.with_file_name(format!(".dunlin-copy-{:016x}", hash64(name.0.as_bytes()) ^ group.0));
+        return (place, staging);
+    }
+    let root = Path::new(info.docker_root_dir.as_deref().unwrap_or_default());
+    (root.join("volumes").join(&name.0).join("_data"), root.join(ENGINE_STAGING).join(format!("{name}.{group}")))
+}
+
+/// Checks that the folders and files in a root are really there, and no links to other places. Blocks.
+fn check_nested(roots: &MovedData, nested: &[VolumeName]) -> Result<(), MoveFailure> {
+    for name in nested {
+        let place = resolve(&name.0);
+        if !roots.keys().any(|root| is_within(&name.0, &root.0) && place.starts_with(resolve(&root.0))) {
+            return Err(lasting(format!("{name} is a link to {}, outside the folder that is copied", place.display())));
+        }
+    }
+    Ok(())
+}
+
+/// Reads the marks of the protected roots, and decides which of them get one. Blocks.
+fn examine(roots: &mut [OfferedRoot], size_limits: &BTreeMap<VolumeName, Option<u64>>) -> Result<(), OfferError> {
+    for root in roots.iter_mut() {
+        let (Some(path), Some(limit)) = (&root.path, size_limits.get(&root.data.name)) else { continue };
+        match dunlin_data::examine(path, *limit) {
+            Ok(Examined { mark, is_file }) => root.data = OfferedData { mark, is_file, ..root.data.clone() },
+            Err(error @ CopyError::File { .. }) => return Err(lasting(error).into()),
+            Err(error @ CopyError::TooLarge(_)) => {
+                let name = &root.data.name;
+                let why = format!("{error}; `dunlin volume protect standby {name}` copies it anyway");
+                return Err(OfferError::Unfit(name.clone(), why));
+            }
+            Err(error) => return Err(OfferError::Unfit(root.data.name.clone(), error.to_string())),
+        }
+    }
+    // A mark changes a file's stamp, so the next cut reads it again. Files get one only in a group without a folder.
+    let has_folder = roots.iter().any(|root| root.is_protected && !root.data.is_file);
+    for root in roots {
+        root.is_marked = root.is_protected && !(root.data.is_file && has_folder);
+    }
+    Ok(())
+}
+
+/// Checks that a copy could take its place. Blocks.
+fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo) -> Result<Mirrored, MoveFailure> {
+    let OfferedRoot { data: OfferedData { name, since, .. }, is_protected, is_marked, labels, options, .. } =
+        root.clone();
+    let (destination, staging) = find_places(&name, offer.group, info);
+    if !offer.may_replace && dunlin_data::is_occupied(&destination).map_err(lasting)? {
+        let name = name.describe();
+        return Err(lasting(format!("{name} exists there already; remove it, or use `dunlin volume move --replace`")));
+    }
+    dunlin_data::check_destination(&staging, &destination).map_err(lasting)?;
+    Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging })
+}
+
+/// The place of a volume or folder on this node, and the engine's record of a volume. None if it is not there.
+async fn locate(docker: &Docker, name: &VolumeName) -> Result<Option<(PathBuf, Option<Volume>)>, MoveFailure> {
+    let (path, volume) = match name.is_folder() {
+        true => (PathBuf::from(&name.0), None),
+        false => match call(docker.inspect_volume(&name.0)).await {
+            Err(error) if status(&error) == Some(404) => return Ok(None),
+            found => found.map(|volume| (PathBuf::from(&volume.mountpoint), Some(volume))).map_err(engine_failure)?,
+        },
+    };
+    let is_elsewhere = volume.as_ref().is_some_and(|volume| !is_local(volume));
+    Ok((is_elsewhere || tokio::fs::try_exists(&path).await.map_err(lasting)?).then_some((path, volume)))
+}
+
+impl Drivers {
+    /// Describes data for another node. Data that is gone is part of the offer, because its standby may have it.
+    ///
+    /// # Errors
+    /// The data cannot be copied, or the engine does not answer.
+    pub async fn offer_data(&self, transfer: &Transfer, moving: Option<MoveId>) -> Result<Offer, OfferError> {
+        let (docker, info) = self.shared.engine.connect_for_copy().await?;
+        let mut roots = Vec::new();
+        for (name, since) in &transfer.roots {
+            let (path, volume) = locate(&docker, name).await?.unzip();
+            let volume = volume.flatten();
+            if volume.as_ref().is_some_and(|volume| !is_local(volume)) {
+                return Err(OfferError::Unfit(name.clone(), "it keeps its data in a plugin or on a device".to_owned()));
+            }
+            roots.push(OfferedRoot {
+                data: OfferedData { name: name.clone(), since: *since, mark: None, is_file: false },
+                is_protected: transfer.protected.contains_key(name),
+                is_marked: false,
+                labels: volume.iter().flat_map(|volume| volume.labels.clone()).collect(),
+                options: volume.iter().flat_map(|volume| volume.options.clone()).collect(),
+                path,
+            });
+        }
+        let size_limits = transfer.protected.clone();
+        let roots = on_thread(move || examine(&mut roots, &size_limits).map(|()| roots)).await??;
+        let user_mapping = describe_user_mapping(&info);
+        Ok(Offer { group: transfer.group, moving, may_replace: transfer.may_replace, user_mapping, roots })
+    }
+
+    /// The files of an offer.
+    ///
+    /// # Errors
+    /// Some are gone, or are no data with which a container may start here.
+    pub async fn find_originals(&self, offer: &Offer, transfer: &Transfer) -> Result<Vec<Original>, MoveFailure> {
+        let engine = &self.shared.engine;
+        let (docker, _) = engine.connect_for_copy().await?;
+        if offer.moving.is_some() {
+            check_writers(&docker, &offer.names(), Writers::Foreign).await?;
+        }
+        for name in transfer.roots.keys().chain(&transfer.nested) {
+            engine.check_installed(name).await.map_err(lasting)?;
+            engine.await_arrival(&docker, name).await.map_err(lasting)?;
+        }
+        let checked = transfer.clone();
+        on_thread(move || check_nested(&checked.roots, &checked.nested)).await??;
+        let original = |root: &OfferedRoot| {
+            let path = root.path.clone().ok_or_else(|| lasting(format!("{} is gone", root.data.name.describe())))?;
+            Ok(Original { path, is_marked: root.is_marked })
+        };
+        offer.roots.iter().map(original).collect()
+    }
+
+    /// The places of those of these volumes and folders that hold data here. With `must_be_unused`, no container may
+    /// write to them.
+    ///
+    /// # Errors
+    /// One does, or the engine does not answer.
+    pub async fn find_data(
+        &self,
+        names: &BTreeSet<VolumeName>,
+        must_be_unused: bool,
+    ) -> Result<Vec<(VolumeName, PathBuf)>, MoveFailure> {
+        let (docker, _) = self.shared.engine.connect_for_copy().await?;
+        if must_be_unused {
+            check_writers(&docker, names, Writers::All).await?;
+        }
+        let mut found = Vec::new();
+        for name in names {
+            let Some((path, _)) = locate(&docker, name).await? else { continue };
+            let place = tokio::fs::canonicalize(&path).await.map_err(lasting)?;
+            let checked = place.clone();
+            if on_thread(move || dunlin_data::is_occupied(&checked)).await?.map_err(lasting)? {
+                found.push((name.clone(), place));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Takes old data out of its place. It becomes the base of the next copy that the mirror receives.
+    ///
+    /// # Errors
+    /// A container writes to it, or it cannot be renamed.
+    pub async fn release_data(
+        &self,
+        group: GroupId,
+        names: &BTreeSet<VolumeName>,
+        mirror: &Arc<Mirror>,
+    ) -> Result<(), MoveFailure> {
+        let (_, info) = self.shared.engine.connect_for_copy().await?;
+        for (name, path) in self.find_data(names, true).await? {
+            let mirror = Arc::clone(mirror);
+            let info = info.clone();
+            let absorb = move || {
+                mirror.absorb(&path, &find_places(&name, group, &info).1).map_err(io::Error::other)?;
+                // The engine expects a volume to have its folder.
+                if name.is_folder() { Ok(()) } else { std::fs::create_dir(&path) }
+            };
+            on_thread(absorb).await?.map_err(lasting)?;
+        }
+        for name in names.iter().filter(|name| !name.is_folder()) {
+            if let Err(why) = self.remove_volume(&name.0).await {
+                tracing::warn!(%name, why, "cannot remove a volume whose old data is saved; it stays, empty");
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches images, each with whether it may be pulled. Returns false if some are still on their way.
+    ///
+    /// # Errors
+    /// An image cannot be had.
+    pub async fn fetch_images(&self, images: &BTreeMap<String, bool>) -> Result<bool, MoveFailure> {
+        let fetches = images.iter().map(|(image, may_pull)| self.shared.engine.fetch(image, *may_pull));
+        let mut has_all = true;
+        for (image, outcome) in images.keys().zip(join_all(fetches).await) {
+            match outcome {
+                FetchOutcome::Here => {}
+                FetchOutcome::Coming | FetchOutcome::Failed(StartFailure::NoDriver) => has_all = false,
+                FetchOutcome::Failed(StartFailure::Other(why)) => return Err(lasting(format!("image {image}: {why}"))),
+                FetchOutcome::Failed(StartFailure::PortTaken(..)) => return Err(lasting(format!("no image {image}"))),
+            }
+        }
+        Ok(has_all)
+    }
+
+    /// Finds the staging folders for an offer. An earlier seal of the group's copy ends here.
+    ///
+    /// # Errors
+    /// The data could not take its place on this host.
+    pub async fn accept_data(&self, offer: &Offer) -> Result<Vec<Mirrored>, MoveFailure> {
+        let (docker, info) = self.shared.engine.connect_for_copy().await?;
+        if describe_user_mapping(&info) != offer.user_mapping {
+            return Err(lasting("the two engines map the users of containers differently"));
+        }
+        if offer.moving.is_some() {
+            check_writers(&docker, &offer.names(), Writers::All).await?;
+        }
+        self.unseal_data(offer.group, None).await?;
+        let offer = offer.clone();
+        on_thread(move || offer.roots.iter().map(|root| prepare(&offer, root, &info)).collect()).await?
+    }
+}
+
+/// The containers that must not write to data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writers {
+    /// Those that dunlin did not start.
+    Foreign,
+    All,
+}
+
+/// True if a container can write to a volume or folder. Monitors mount the host's root, and do not count.
+pub(super) fn can_write(container: &ContainerSummary, name: &VolumeName) -> bool {
+    let writable = container.mounts.iter().flatten().filter(|mount| mount.rw == Some(true));
+    let mut sources = writable.filter_map(|mount| mount.source.as_ref());
+    writes(container, name) || sources.any(|source| source.len() > 1 && is_within(&name.0, source))
+}
+
+async fn check_writers(docker: &Docker, names: &BTreeSet<VolumeName>, which: Writers) -> Result<(), MoveFailure> {
+    let running = call(docker.list_containers(None::<ListContainersOptions>)).await.map_err(engine_failure)?;
+    for container in running.iter().filter(|it| which == Writers::All || label(it, OURS).is_none()) {
+        if let Some(name) = names.iter().find(|name| can_write(container, name)) {
+            return Err(lasting(format!("container {} writes to {}", container_name(container), name.describe())));
+        }
+    }
+    Ok(())
+}
+
+impl Engine {
+    pub(super) async fn connect_for_copy(&self) -> Result<(Docker, SystemInfo), MoveFailure> {
+        let docker = self.client().map_err(|_| MoveFailure::Passing("the container engine does not answer".into()))?;
+        let info = call(docker.info()).await.map_err(engine_failure)?;
+        if !sees_host(&info).await {
+            return Err(lasting("the agent does not see the files of its container engine"));
+        }
+        Ok((docker, info))
+    }
+}

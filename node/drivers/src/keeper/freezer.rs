@@ -1,0 +1,123 @@
+//! The process that freezes containers for the agent's cuts. It thaws them by the clock, whatever becomes of the agent.
+//!
+//! Its standard input is a socket to the agent:
+//!
+//! 1. The agent sends control groups, as a line of JSON.
+//! 2. It answers 1 once they are frozen, and 0 if that takes too long.
+//! 3. The agent sends any byte.
+//! 4. It answers 1 if they have been frozen until then. They are thawed by now.
+//!
+//! It exits when the socket closes.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use dunlin_data::{ControlGroup, FREEZE_LIMIT};
+use nix::unistd::setsid;
+
+use super::run::{block_signals, close_inherited_fds};
+
+/// The pause between two looks at groups that are being frozen.
+const POLL: Duration = Duration::from_micros(200);
+
+/// Control groups that are thawed when this is dropped.
+struct Frozen(Vec<ControlGroup>);
+
+impl Frozen {
+    /// A group that is gone has no writer.
+    fn is_complete(&self) -> bool {
+        self.0.iter().all(|group| group.is_frozen().unwrap_or_else(|error| error.kind() == io::ErrorKind::NotFound))
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        for group in &self.0 {
+            let _is_gone = group.set_frozen(false);
+        }
+    }
+}
+
+pub(super) fn run() -> io::Result<()> {
+    close_inherited_fds();
+    // Fails only for a process group leader, which already has its own group.
+    let _leader = setsid();
+    // The signals are blocked and never read.
+    let _signals = block_signals()?;
+    serve(&UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))
+}
+
+fn serve(mut agent: &UnixStream) -> io::Result<()> {
+    let mut input = BufReader::new(agent);
+    let mut line = String::new();
+    while input.read_line(&mut line)? > 0 {
+        let mut groups: Vec<ControlGroup> = serde_json::from_str(&std::mem::take(&mut line))?;
+        // A container that a user has paused stays paused.
+        groups.retain(|group| !group.is_frozen().unwrap_or(false));
+        let deadline = Instant::now() + FREEZE_LIMIT;
+        let frozen = Frozen(groups);
+        for group in &frozen.0 {
+            let _shows_below = group.set_frozen(true);
+        }
+        let mut is_complete = frozen.is_complete();
+        while !is_complete && Instant::now() < deadline {
+            std::thread::sleep(POLL);
+            is_complete = frozen.is_complete();
+        }
+        agent.write_all(&[is_complete.into()])?;
+        agent.set_read_timeout(Some(deadline.saturating_duration_since(Instant::now()).max(POLL)))?;
+        let is_in_time = input.read_exact(&mut [0]).is_ok();
+        let has_held = is_complete && is_in_time && frozen.is_complete();
+        drop(frozen);
+        agent.set_read_timeout(None)?;
+        if !is_in_time {
+            input.read_exact(&mut [0])?;
+        }
+        agent.write_all(&[has_held.into()])?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// Has a freezer freeze a file that stands in for a group of version 1, and runs `then` with the socket.
+    fn with_frozen_group(then: impl FnOnce(UnixStream)) -> String {
+        let folder = tempfile::tempdir().unwrap();
+        let state = folder.path().join("freezer.state");
+        fs::write(&state, "THAWED").unwrap();
+        let (mut agent, socket) = UnixStream::pair().unwrap();
+        let freezer = std::thread::spawn(move || serve(&socket));
+        writeln!(agent, "{}", serde_json::to_string(&[ControlGroup::V1(folder.path().into())]).unwrap()).unwrap();
+        let mut answer = [0];
+        agent.read_exact(&mut answer).unwrap();
+        assert_eq!(answer, [1]);
+        then(agent);
+        let _ends_either_way = freezer.join().unwrap();
+        fs::read_to_string(state).unwrap()
+    }
+
+    #[test]
+    fn groups_are_thawed_when_the_agent_dies() {
+        assert_eq!(with_frozen_group(drop), "THAWED");
+    }
+
+    #[test]
+    fn agent_that_is_late_learns_that_the_freeze_has_not_held() {
+        let state = with_frozen_group(|mut agent| {
+            let mut answer = [9];
+            agent.set_read_timeout(Some(10 * FREEZE_LIMIT)).unwrap();
+            agent.read_exact(&mut answer).expect_err("the freezer says nothing before the agent does");
+            agent.write_all(&[0]).unwrap();
+            agent.set_read_timeout(None).unwrap();
+            agent.read_exact(&mut answer).unwrap();
+            assert_eq!(answer, [0]);
+        });
+        assert_eq!(state, "THAWED");
+    }
+}
