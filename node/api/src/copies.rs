@@ -22,7 +22,7 @@ routes! {
     POST "/v1/checks/{id}" CheckCopy {
         /// The volume's name, or the folder's path.
         id: String,
-    } -> Checked, Write("dunlin problems");
+    } -> Checked, Write("dunlin volume ls");
 
     /// The points of history of a volume or folder (percent-encode its path), on all nodes that are up
     GET "/v1/history/{id}" ListHistory {

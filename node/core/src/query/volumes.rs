@@ -83,7 +83,7 @@ pub(super) fn describe_hold(view: &View, node: NodeId, alloc: &Allocation) -> Op
             .concerns
             .get(&Concern::Waiting)
             .cloned()
-            .unwrap_or_else(|| format!("{standby} has later data; see `dunlin problems`")),
+            .unwrap_or_else(|| format!("{standby} has later data; see `dunlin volume ls`")),
     )
 }
 
@@ -102,6 +102,13 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
             }
         })
         .collect();
+    for old in view.copies.old_data.values().filter(|old| old.members.contains_key(volume)) {
+        let node = home_name(view, old.node);
+        notes.extend(old.error.iter().map(|error| format!("{node} cannot put its old data away: {error}")));
+        if old.is_released {
+            notes.push(format!("{node} keeps writes that a promotion may have lost; see `dunlin volume history`"));
+        }
+    }
     let Some((_, group)) = view.group_of(volume) else {
         let mut groups = view.data_groups().values().filter(|group| group.home == home.node);
         let why = match groups.find_map(|group| group.excluded.get(volume)) {
@@ -124,9 +131,18 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
         CopyState::Copying => ("copying", None),
         CopyState::Current => ("current", None),
         CopyState::Behind { why, .. } => ("behind", Some(format!("behind: {why}"))),
-        CopyState::Diverged(_) => ("diverged", Some(format!("{standby} has later data; see `dunlin problems`"))),
+        CopyState::Diverged(name) => {
+            let home = home_name(view, group.home);
+            let remedy =
+                format!("take that with `dunlin volume promote {name}`, or run `dunlin volume home {name} {home}`");
+            ("diverged", Some(format!("nothing starts, because {standby} has later data than {home}; {remedy}")))
+        }
     };
     notes.extend(note);
+    if !view.is_up(group.home) && !matches!(group.state, CopyState::Missing(_) | CopyState::Copying) {
+        let first = group.members.keys().next().unwrap_or(volume);
+        notes.push(format!("its home is down; `dunlin volume promote {first}` continues on {standby}"));
+    }
     notes.extend(group.concerns.iter().map(|(concern, text)| match concern {
         Concern::Waiting => format!("{} {text}", home_name(view, group.home)),
         Concern::CannotRun | Concern::NoImage => format!("{standby} could not take over: {text}"),

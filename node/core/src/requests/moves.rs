@@ -63,7 +63,7 @@ pub(crate) fn order(
     check_members(cluster, &set).map_err(|why| refuse(&why))?;
     let group = set.members.keys().find_map(|name| view.group_of(name));
     if group.is_some_and(|(_, group)| matches!(group.state, CopyState::Diverged(_))) {
-        return Err(refuse("its standby has later data; see `dunlin problems`").into());
+        return Err(refuse("its standby has later data").into());
     }
     // The standby has most of the data already.
     let standby = group.and_then(|(_, group)| group.standby).filter(|node| to.is_none() && *node != from);
