@@ -7,6 +7,8 @@ mod apply;
 mod journal;
 mod points;
 mod receive;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -202,6 +204,7 @@ impl Mirror {
         );
         let told = channel.send_now(&reply);
         drop(channel);
+        let _is_dropped_later = self.drop_journal_tail();
         if matches!(result, Err(CopyError::NoRoom(_))) {
             self.drop_oldest_point()?;
         }
@@ -351,6 +354,7 @@ impl Mirror {
 
     /// Puts the last cut on the disk, and starts the journal again. Only the stream's thread may call it.
     fn empty_journal(&self, files: &mut Files) -> Result<JournalWriter, CopyError> {
+        self.drop_journal_tail()?;
         self.catch_up(files)?;
         let ledger = lock(&self.ledger).clone();
         for member in ledger.cut.iter().flat_map(|cut| &cut.members).filter(|_| ledger.unapplied.end > 0) {
@@ -359,6 +363,16 @@ impl Mirror {
         let epoch = ledger.epoch + 1;
         self.replace_ledger(Ledger { epoch, unapplied: 0..0, ..ledger })?;
         JournalWriter::create(&self.folder.join(JOURNAL), epoch)
+    }
+
+    /// Frees the room of changes that have not become a cut. Only the stream's thread may call it.
+    fn drop_journal_tail(&self) -> Result<(), CopyError> {
+        let path = self.folder.join(JOURNAL);
+        let end = lock(&self.ledger).unapplied.end;
+        if fs::metadata(&path).is_ok_and(|journal| journal.len() > end) {
+            fs::File::options().write(true).open(&path).and_then(|journal| journal.set_len(end)).at(&path)?;
+        }
+        Ok(())
     }
 
     fn forget_cut(&self, stagings: Vec<PathBuf>) -> Result<(), CopyError> {

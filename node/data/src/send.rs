@@ -93,6 +93,9 @@ pub struct Progress {
     total: AtomicU64,
     copied: AtomicU64,
     is_cancelled: AtomicBool,
+    /// How often a file was read only where write events said.
+    #[cfg(test)]
+    pub(crate) reads_by_range: AtomicU64,
 }
 
 impl Progress {
@@ -302,6 +305,12 @@ impl Sender {
         self.follows_from = None;
     }
 
+    /// Works as on a host without fanotify.
+    #[cfg(test)]
+    pub(crate) fn drop_watcher(&mut self) {
+        self.watcher = None;
+    }
+
     /// True if a change is known to wait. Some changes show only in a cut.
     #[must_use]
     pub fn has_changes(&self) -> bool {
@@ -369,11 +378,12 @@ impl Sender {
     fn make_last_cut(&mut self) -> Result<(), CopyError> {
         let summarize = |source: &Source| Summary::of(&source.open()?, &source.path);
         let before: Vec<Summary> = self.sources.iter().map(summarize).collect::<Result<_, _>>()?;
-        // Nothing rests on events here: all entries are walked, and each file that was followed is read whole.
+        // Nothing rests on events here: all entries are walked, and each followed or suspect file is read whole.
         self.follows_from = None;
         for source in &mut self.sources {
             source.add_hint(PathBuf::new(), Hint::Tree);
-            for path in std::mem::take(&mut source.followed).into_keys() {
+            let suspects = std::mem::take(&mut source.suspects).into_keys();
+            for path in std::mem::take(&mut source.followed).into_keys().chain(suspects) {
                 source.add_hint(path, Hint::Written);
             }
         }
@@ -425,7 +435,7 @@ impl Sender {
             followed.on_freeze();
         }
         let is_complete = Round { open_files, began, ..round }.run(sources)?;
-        self.is_committed &= self.backlog == 0;
+        self.is_committed &= self.backlog == 0 && !self.sources.iter().any(Source::has_unsent);
         Ok(is_complete)
     }
 

@@ -49,8 +49,13 @@ impl Applier {
             (Command::Remove(path), _) => self.change(staging, &PathBuf::from(path), remove).map(drop),
             (Command::HardLink { path, original }, _) => {
                 let path = PathBuf::from(path);
-                let link =
-                    |original: &Path| in_parent(staging, &path, |at| replace(at, || fs::hard_link(original, at)));
+                let link = |original: &Path| {
+                    // In a replay, a folder of a later cut may have taken the original's name.
+                    if fs::symlink_metadata(original)?.is_dir() {
+                        return Err(Errno::NOENT.into());
+                    }
+                    in_parent(staging, &path, |at| replace(at, || fs::hard_link(original, at)))
+                };
                 self.change(staging, &PathBuf::from(original), link).map(drop)
             }
             (Command::Open(path, kind), _) => {

@@ -1,7 +1,7 @@
 //! Saves the cuts of a mirror as points of history, lets them expire, and sends them to another mirror.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,7 +13,7 @@ use crate::error::{AtPath as _, CopyError};
 use crate::history::{History, Point, PointKind, expired};
 use crate::staging::DATA;
 use crate::tree::{Entry, changed_at, walk};
-use crate::wire::{Channel, Command, Commit, Reply};
+use crate::wire::{Channel, Command, Commit, Kind, Reply};
 
 const HISTORY: &str = "history";
 /// The time between two points of a group that changes.
@@ -118,7 +118,7 @@ impl Mirror {
         dunlin_atomic_file::ignore_missing(fs::remove_dir_all(&self.folder)).at(&self.folder).map(|()| true)
     }
 
-    /// Sends volumes and folders of a point to a mirror that has no copy, as one final cut.
+    /// Sends volumes and folders of a point to a mirror that has no cut, as one final cut.
     ///
     /// # Errors
     /// The point is damaged or lacks one of them, or the receiver fails.
@@ -127,6 +127,9 @@ impl Mirror {
             let Reply::Ready(0) = channel.read_reply()? else { return Err(CopyError::Protocol) };
             for (root, volume) in (0..).zip(volumes) {
                 channel.queue(&Command::Select(root), &[]);
+                // A broken stream may have left a part of a copy. Only an entry that exists can be removed.
+                channel.queue(&Command::Open(Path::new("").into(), Kind::Folder), &[]);
+                channel.queue(&Command::Remove(Path::new("").into()), &[]);
                 history.read(id, volume, &mut |command, payload| channel.send(&command, payload))?;
             }
             let commit = Commit { number: 1, after_reply: Duration::ZERO, bytes: 0, is_checked: true };

@@ -39,8 +39,6 @@ pub(super) struct Receiver<'a> {
     direct: Applier,
     journal: JournalWriter,
     emptied_at: Instant,
-    /// The journal's length at the start of the current cut.
-    cut_start: u64,
     /// The root that the journal has selected in the current cut, and whether that cut has its barrier.
     journal_root: Option<usize>,
     has_barrier: bool,
@@ -64,7 +62,6 @@ impl<'a> Receiver<'a> {
             direct: Applier::new(false),
             journal,
             emptied_at: Instant::now(),
-            cut_start: 0,
             journal_root: None,
             has_barrier: false,
             number: None,
@@ -146,9 +143,10 @@ impl<'a> Receiver<'a> {
         // Somebody may have deleted a staging folder.
         last.iter().try_for_each(Cut::check_present)?;
         if self.number != Some(number) {
+            let unapplied = self.journal.length() - lock(&self.mirror.ledger).unapplied.start;
             for (staging, is_whole) in self.stagings.iter().zip(&mut self.is_whole) {
                 match std::mem::replace(is_whole, true) {
-                    true => staging.check_room(self.journal.length() - self.cut_start)?,
+                    true => staging.check_room(unapplied)?,
                     false => staging.sync()?,
                 }
             }
@@ -176,7 +174,6 @@ impl<'a> Receiver<'a> {
                 self.emptied_at = Instant::now();
             }
         }
-        self.cut_start = self.journal.length();
         Ok(())
     }
 

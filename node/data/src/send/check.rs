@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::Sender;
-use super::index::Copied;
-use super::source::Source;
+use super::index::{Copied, inode_of};
+use super::source::{Source, Special};
 use crate::attributes::Attributes;
 use crate::blocks::Block;
 use crate::error::{AtPath as _, CopyError};
@@ -104,7 +104,8 @@ impl Source {
             |copy: &Description| copy.shape != Shape::Folder || copy.names == digest_names(self.index.names(path));
         let copy = copy.filter(|copy| copy.shape == copied.shape && copy.blocks == *blocks && has_names(copy));
         let copy = copy.ok_or_else(|| CopyError::Damaged(label.clone()))?;
-        let Some(entry) = self.open()?.find(path, &self.path)? else {
+        let found = self.open()?.find(path, &self.path)?;
+        let Some(entry) = found.filter(|entry| inode_of(entry.identity()) == copied.inode) else {
             self.suspects.insert(path.clone(), None);
             return Ok(());
         };
@@ -113,7 +114,10 @@ impl Source {
             return Ok(());
         }
         let attributes = Attributes::read(&entry).at(&label)?;
-        if attributes.digest(&entry) == copied.attributes && attributes.coarse_digest(&entry) != copy.attributes {
+        let is_as_sent = attributes.digest(&entry) == copied.attributes;
+        if (is_as_sent && attributes.coarse_digest(&entry) != copy.attributes)
+            || (original.shape == Shape::Other && Special::read(&entry).at(&label)?.stamp == copied.stamp)
+        {
             return Err(CopyError::Damaged(label));
         }
         let is_in = |others: &[Block], block: &Block| others.binary_search(block).is_ok();

@@ -202,6 +202,10 @@ impl Source {
                 self.add_hint(path.to_owned(), hint);
                 return Ok(());
             }
+            #[cfg(test)]
+            if !ranges.is_empty() && ranges != [ALL] {
+                round.progress.reads_by_range.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            }
             // A new size can cut the last block short.
             ranges.push(count.saturating_sub(1)..count);
         }

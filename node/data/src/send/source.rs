@@ -4,8 +4,12 @@
 //! read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::wire::codec;
 
 use super::Round;
 use super::content::Followed;
@@ -22,6 +26,27 @@ use crate::wire::{Command, Kind, Shape};
 struct Names {
     first: PathBuf,
     further: BTreeSet<PathBuf>,
+}
+
+/// A link, a pipe or a device.
+pub(super) struct Special {
+    kind: Kind,
+    attributes: Attributes,
+    /// A digest of all that its copy has. Two changes within one tick of the clock would leave a file's stamp alone.
+    pub(super) stamp: u64,
+}
+
+impl Special {
+    pub(super) fn read(entry: &Entry) -> io::Result<Self> {
+        let metadata = &entry.metadata;
+        let kind = match metadata.is_symlink() {
+            true => Kind::Link { target: entry.read_link()? },
+            false => Kind::PipeOrDevice { mode: metadata.mode(), device: metadata.rdev() },
+        };
+        let attributes = Attributes::read(entry)?;
+        let stamp = hash64(&codec::encode(&(&kind, attributes.digest(entry), entry.identity())));
+        Ok(Self { kind, attributes, stamp })
+    }
 }
 
 /// A folder or file, and the state of its copy.
@@ -83,10 +108,14 @@ impl Source {
         *known = hint.max(*known);
     }
 
-    /// True if only a freeze can complete or confirm the cut, although nothing may have been sent.
+    /// True if changes wait for the end of the cut.
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.unsent_links.is_empty() || !self.unsent_folders.is_empty()
+    }
+
+    /// True if only a freeze can confirm the cut, although nothing may have changed.
     pub(super) fn needs_freeze(&self) -> bool {
-        let has_unsent = !self.unsent_links.is_empty() || !self.unsent_folders.is_empty();
-        has_unsent || !self.suspects.is_empty() || self.followed.values().any(Followed::needs_freeze)
+        !self.suspects.is_empty() || self.followed.values().any(Followed::needs_freeze)
     }
 
     /// Looks at the entries that have hints, until the round's budget is spent.
@@ -190,29 +219,26 @@ impl Source {
             return Ok(());
         }
         let shape = Shape::of(&entry.metadata);
-        let stamp = stamp_of(entry);
+        let label = self.path.join(path);
+        // A link or a pipe is read each time. It is sent only if it differs, because its further names go with it.
+        let special = (shape == Shape::Other).then(|| Special::read(entry)).transpose().at(&label)?;
+        let stamp = special.as_ref().map_or_else(|| stamp_of(entry), |special| special.stamp);
         let copied = self.index.get(path).filter(|copied| copied.shape == shape);
-        // A link or a pipe has no content that could change unnoticed.
-        let is_same = copied.is_some_and(|it| it.stamp == stamp && (it.is_settled || shape == Shape::Other));
-        if is_same && hint < Hint::Written && !round.is_mapped(entry) && !self.followed.contains_key(path) {
+        let is_quiet = hint < Hint::Written && !round.is_mapped(entry) && !self.followed.contains_key(path);
+        if copied.is_some_and(|it| it.stamp == stamp && (special.is_some() || (it.is_settled && is_quiet))) {
+            // A check misses an entry while a folder above it has another name.
+            if self.suspects.get(path) == Some(&None) {
+                self.suspects.remove(path);
+            }
             return Ok(());
         }
-        let label = self.path.join(path);
-        if copied.is_none() || shape == Shape::Other {
+        if copied.is_none() || special.is_some() {
             self.remove(round, root, path)?;
             self.index.insert(path, Copied::new(shape, 0));
             self.note_new_name(root, path)?;
             self.record_name(round, root, path, entry, hint)?;
         }
-        if shape == Shape::File {
-            return self.send_file(round, path, entry, hint);
-        }
-        let metadata = &entry.metadata;
-        let kind = match metadata.is_symlink() {
-            true => Kind::Link { target: entry.read_link().at(&label)? },
-            false => Kind::PipeOrDevice { mode: metadata.mode(), device: metadata.rdev() },
-        };
-        let attributes = Attributes::read(entry).at(&label)?;
+        let Some(Special { kind, attributes, .. }) = special else { return self.send_file(round, path, entry, hint) };
         let copied = Copied::new(shape, attributes.digest(entry));
         self.index.insert(path, Copied { inode: inode_of(entry.identity()), stamp, is_unchecked: true, ..copied });
         round.send(self.number, &Command::Open(path.into(), kind), &[])?;
@@ -243,7 +269,8 @@ impl Source {
             self.remove(round, root, &first)?;
             self.add_hint(first, Hint::Replaced);
         }
-        if entry.has_other_names() && !self.linked.contains_key(path) {
+        // A root that is a file has no further names in its copy, and that copy must never be removed.
+        if entry.has_other_names() && self.id.is_some() && !self.linked.contains_key(path) {
             self.linked.insert(path.to_owned(), identity);
             self.names.insert(identity, Names { first: path.to_owned(), further: BTreeSet::new() });
             self.newly_linked.insert(inode_of(identity));

@@ -1,27 +1,54 @@
 //! Copies between two threads, and compares both trees with code that shares nothing with the copy.
 
-mod model;
+mod checks;
+mod copies;
+mod cuts;
+mod exact;
+pub(crate) mod model;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::VolumeName;
 use tempfile::TempDir;
 
-use crate::blocks::BLOCK;
-use crate::wire::{Channel, Command, Kind, Reply};
+use crate::blocks::MIN_BLOCK as BLOCK;
 use crate::*;
 
 /// Longer than a tick of the kernel's clock for file times.
 const SETTLING: Duration = Duration::from_millis(20);
+
+/// The description of each path below a root.
+pub(crate) type Tree = BTreeMap<PathBuf, String>;
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+/// True if a test has to be skipped.
+fn lacks_root(test: &str) -> bool {
+    if !is_root() {
+        dunlin_test_host::skip_test(test, "needs root");
+    }
+    !is_root()
+}
+
+/// Returns once the stamps of all earlier changes have settled.
+fn let_stamps_settle() {
+    let settled = SystemTime::now() + SETTLING;
+    while let Ok(left) = settled.duration_since(SystemTime::now()) {
+        thread::park_timeout(left);
+    }
+}
 
 /// Counts the bytes that it passes on, and fails at a limit.
 #[derive(Debug)]
@@ -47,65 +74,137 @@ impl Write for Meter {
     }
 }
 
-/// An original, a staging folder and a destination.
-struct Hosts {
+/// Processes that write only between cuts.
+struct Idle(Vec<u32>);
+
+impl Writers for Idle {
+    fn list(&mut self) -> io::Result<Vec<u32>> {
+        Ok(self.0.clone())
+    }
+
+    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+        Ok(Some(Instant::now()))
+    }
+
+    fn thaw(&mut self) -> bool {
+        true
+    }
+}
+
+/// An original in `original`, and a mirror in `standby/mirror` with its copy in `standby/staging/data`.
+pub(crate) struct Hosts {
     folder: TempDir,
+    pub(crate) mirror: Arc<Mirror>,
     sent: Arc<AtomicU64>,
+    progress: Arc<Progress>,
     receiver: Option<JoinHandle<Result<(), CopyError>>>,
-    reserve_percent: u64,
 }
 
 impl Hosts {
-    fn new() -> Self {
-        let hosts = Self { folder: TempDir::new().unwrap(), sent: Arc::default(), receiver: None, reserve_percent: 0 };
-        fs::create_dir(hosts.path("original")).unwrap();
-        hosts
+    pub(crate) fn new() -> Self {
+        let folder = TempDir::new().unwrap();
+        fs::create_dir(folder.path().join("original")).unwrap();
+        let mirror = Arc::new(Mirror::open(&folder.path().join("standby/mirror"), "bergen").unwrap());
+        Self { folder, mirror, sent: Arc::default(), progress: Arc::default(), receiver: None }
     }
 
-    fn path(&self, path: &str) -> PathBuf {
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.folder.path().join(path)
+    }
+
+    pub(crate) fn copy(&self) -> PathBuf {
+        self.path("standby/staging/data")
+    }
+
+    /// Waits for the receiver, whose sender must have ended.
+    pub(crate) fn join(&mut self) -> Option<Result<(), CopyError>> {
+        self.receiver.take().map(|receiver| receiver.join().unwrap())
+    }
+
+    /// Opens the mirror again, as after a crash of the agent.
+    pub(crate) fn restart(&mut self) {
+        self.join();
+        self.mirror = Arc::new(Mirror::open(&self.path("standby/mirror"), "bergen").unwrap());
     }
 
     /// Starts a receiver, once the last one has ended.
     fn listen(&mut self) -> UnixStream {
-        let _earlier = self.receiver.take().map(|receiver| receiver.join().unwrap());
+        self.join();
         let (near, far) = UnixStream::pair().unwrap();
-        let mut staging = Staging::open(&self.path("staging")).unwrap();
-        staging.reserve_percent = self.reserve_percent;
-        self.receiver = Some(thread::spawn(move || receive(&[staging], &far, &far, || Ok(()))));
+        let root = Mirrored {
+            name: VolumeName("data".into()),
+            since: Hlc::default(),
+            is_protected: true,
+            is_marked: is_root(),
+            labels: BTreeMap::new(),
+            options: BTreeMap::new(),
+            staging: self.path("standby/staging"),
+        };
+        let mirror = Arc::clone(&self.mirror);
+        self.receiver = Some(thread::spawn(move || mirror.receive(&[root], false, open_channel(far), |_| Ok(()))));
         near
     }
 
-    /// Starts a transfer whose stream breaks after `limit` bytes.
-    fn connect_for(&mut self, limit: u64) -> Result<Sender<UnixStream, Meter>, CopyError> {
-        let stream = self.listen();
-        self.sent = Arc::default();
-        let meter = Meter { stream: stream.try_clone().unwrap(), sent: Arc::clone(&self.sent), limit };
-        let mut sender = Sender::start(&[self.path("original")], stream, meter, Arc::default())?;
+    fn start(&mut self, channel: Channel, writers: impl Writers + 'static) -> Result<Sender, CopyError> {
+        self.progress = Arc::default();
+        let original = Original { path: self.path("original"), is_marked: is_root() };
+        let mut sender = Sender::start(&[original], channel, Box::new(writers), Arc::clone(&self.progress))?;
         sender.settling = SETTLING;
         Ok(sender)
     }
 
-    fn connect(&mut self) -> Sender<UnixStream, Meter> {
-        self.connect_for(u64::MAX).unwrap()
+    /// Starts a stream that breaks after `limit` bytes.
+    fn connect_for(&mut self, limit: u64, writers: impl Writers + 'static) -> Result<Sender, CopyError> {
+        let stream = self.listen();
+        self.sent = Arc::default();
+        let meter = Meter { stream: stream.try_clone().unwrap(), sent: Arc::clone(&self.sent), limit };
+        self.start(Channel::new(stream, meter), writers)
+    }
+
+    fn connect_with(&mut self, writers: impl Writers + 'static) -> Sender {
+        self.connect_for(u64::MAX, writers).unwrap()
+    }
+
+    pub(crate) fn connect(&mut self) -> Sender {
+        self.connect_with(Idle(Vec::new()))
     }
 
     fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 
-    fn copy_id(&mut self) -> CopyId {
-        self.receiver.take().unwrap().join().unwrap().unwrap();
-        Staging::open(&self.path("staging")).unwrap().copy_id().unwrap()
+    pub(crate) fn describe_copy(&self) -> Tree {
+        self.mirror.apply_journal();
+        describe(&self.copy())
     }
 
+    #[track_caller]
     fn assert_same(&self) {
-        assert_eq!(describe(&self.path("staging/data")), describe(&self.path("original")));
+        assert_eq!(self.describe_copy(), describe(&self.path("original")));
+    }
+}
+
+fn open_channel(stream: UnixStream) -> Channel {
+    Channel::new(stream.try_clone().unwrap(), stream)
+}
+
+/// Makes a cut. On a busy machine, a freeze can be too short for anything.
+#[track_caller]
+pub(crate) fn make_cut(sender: &mut Sender) -> CutOutcome {
+    try_cut(sender).unwrap()
+}
+
+fn try_cut(sender: &mut Sender) -> Result<CutOutcome, CopyError> {
+    loop {
+        let outcome = sender.cut()?;
+        if outcome.moment.is_some() {
+            return Ok(outcome);
+        }
     }
 }
 
 /// Everything that a copy must preserve, for each path.
-fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
+pub(crate) fn describe(root: &Path) -> Tree {
     let mut found = BTreeMap::new();
     let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
@@ -131,209 +230,4 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
 fn write_blocks(path: &Path, count: u64) -> File {
     fs::write(path, vec![7; (count * BLOCK) as usize]).unwrap();
     File::options().read(true).write(true).open(path).unwrap()
-}
-
-#[test]
-fn changed_page_of_a_large_file_costs_one_block() {
-    let mut hosts = Hosts::new();
-    let file = write_blocks(&hosts.path("original/table"), 100);
-    let mut sender = hosts.connect();
-    sender.send_changes().unwrap();
-    let before = hosts.sent();
-    file.write_all_at(&[8; 8_192], 40 * BLOCK).unwrap();
-    sender.finish().unwrap();
-    assert!(hosts.sent() - before < BLOCK + 500, "{}", hosts.sent() - before);
-    hosts.assert_same();
-}
-
-#[test]
-fn broken_transfer_continues_where_it_stopped() {
-    let mut hosts = Hosts::new();
-    write_blocks(&hosts.path("original/table"), 100);
-    let broken = hosts.connect_for(80 * BLOCK).unwrap().send_changes();
-    assert!(broken.is_err());
-    hosts.connect().finish().unwrap();
-    assert!(hosts.sent() < 22 * BLOCK, "{}", hosts.sent());
-    hosts.assert_same();
-}
-
-#[test]
-fn write_to_a_page_that_was_mapped_and_dirty_reaches_the_copy() {
-    let mut hosts = Hosts::new();
-    let file = write_blocks(&hosts.path("original/mapped"), 1);
-    let protection = libc::PROT_READ | libc::PROT_WRITE;
-    // SAFETY: the mapping is new, stays for the rest of the test, and the file is longer than a page.
-    let page = unsafe { libc::mmap(std::ptr::null_mut(), 4_096, protection, libc::MAP_SHARED, file.as_raw_fd(), 0) };
-    assert_ne!(page, libc::MAP_FAILED);
-    // SAFETY: the page is mapped for writing.
-    let write = |byte: u8| unsafe { page.cast::<u8>().write_volatile(byte) };
-    write(1);
-    thread::sleep(2 * SETTLING);
-    let mut sender = hosts.connect();
-    sender.send_changes().unwrap();
-    write(2);
-    sender.finish().unwrap();
-    assert_eq!(fs::read(hosts.path("staging/data/mapped")).unwrap()[0], 2);
-}
-
-#[test]
-fn holes_stay_holes() {
-    let mut hosts = Hosts::new();
-    File::create(hosts.path("original/disk")).unwrap().write_all_at(b"end", 1 << 40).unwrap();
-    hosts.connect().finish().unwrap();
-    let copy = fs::metadata(hosts.path("staging/data/disk")).unwrap();
-    assert_eq!((copy.len(), copy.blocks() * 512 <= BLOCK), ((1 << 40) + 3, true));
-}
-
-#[test]
-fn single_file_is_copied() {
-    let mut hosts = Hosts::new();
-    fs::remove_dir(hosts.path("original")).unwrap();
-    fs::write(hosts.path("original"), "{}").unwrap();
-    let mut sender = hosts.connect();
-    sender.send_changes().unwrap();
-    fs::write(hosts.path("original"), "{\"a\": 1}").unwrap();
-    sender.finish().unwrap();
-    hosts.assert_same();
-}
-
-#[test]
-fn folder_that_becomes_a_link_leads_nowhere_on_either_side() {
-    let mut hosts = Hosts::new();
-    fs::create_dir_all(hosts.path("original/a")).unwrap();
-    fs::create_dir(hosts.path("outside")).unwrap();
-    fs::write(hosts.path("original/a/file"), "inside").unwrap();
-    fs::write(hosts.path("outside/file"), "outside").unwrap();
-    let outside = describe(&hosts.path("outside"));
-    let mut sender = hosts.connect();
-    sender.send_changes().unwrap();
-    fs::remove_dir_all(hosts.path("original/a")).unwrap();
-    symlink(hosts.path("outside"), hosts.path("original/a")).unwrap();
-    sender.finish().unwrap();
-    hosts.assert_same();
-    assert_eq!(describe(&hosts.path("outside")), outside);
-}
-
-#[test]
-fn receiver_writes_nothing_outside_its_staging_folder() {
-    let mut hosts = Hosts::new();
-    fs::create_dir(hosts.path("outside")).unwrap();
-    let absolute = hosts.path("outside/file");
-    for path in [Path::new("link/file"), Path::new("../../outside/file"), &absolute] {
-        let stream = hosts.listen();
-        let _is_new = fs::remove_dir_all(hosts.path("staging/data"));
-        let mut channel = Channel::new(&stream, &stream);
-        let target = hosts.path("outside").into_os_string().into_encoded_bytes();
-        channel.send(&Command::Open(Path::new("").into(), Kind::Folder)).unwrap();
-        channel.send(&Command::Open(Path::new("link").into(), Kind::Link { target })).unwrap();
-        channel.send_now(&Command::Open(path.into(), Kind::File { size: 1 })).unwrap();
-        assert!(matches!(channel.receive().unwrap(), Reply::Failed(_)), "{path:?}");
-        assert!(!absolute.exists(), "{path:?}");
-    }
-}
-
-/// Calls a function before the first write.
-struct Intruder<F>(UnixStream, Option<F>);
-
-impl<F: FnOnce()> Write for Intruder<F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if let Some(intrude) = self.1.take_if(|_| bytes.len() > 1_000) {
-            intrude();
-        }
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-#[test]
-fn write_during_the_last_pass_fails_the_copy() {
-    let mut hosts = Hosts::new();
-    let file = write_blocks(&hosts.path("original/table"), 10);
-    thread::sleep(SETTLING);
-    let stream = hosts.listen();
-    let output = Intruder(stream.try_clone().unwrap(), Some(|| file.write_all_at(b"x", 0).unwrap()));
-    let sender = Sender::start(&[hosts.path("original")], stream, output, Arc::default()).unwrap();
-    assert!(matches!(sender.finish(), Err(CopyError::Changed(_))));
-}
-
-#[test]
-fn copy_that_has_lost_a_file_is_not_sealed() {
-    let mut hosts = Hosts::new();
-    fs::write(hosts.path("original/file"), "a").unwrap();
-    let mut sender = hosts.connect();
-    sender.send_changes().unwrap();
-    fs::write(hosts.path("staging/data/stranger"), "b").unwrap();
-    assert!(matches!(sender.finish(), Err(CopyError::Mismatch(_))));
-}
-
-#[test]
-fn sender_learns_that_the_disk_has_no_room() {
-    let mut hosts = Hosts { reserve_percent: 100, ..Hosts::new() };
-    write_blocks(&hosts.path("original/table"), 1_000);
-    let error = hosts.connect_for(u64::MAX).unwrap_err();
-    assert!(error.to_string().ends_with("would have less than 10 % free"), "{error}");
-}
-
-#[test]
-fn second_transfer_to_a_staging_folder_is_refused() {
-    let hosts = Hosts::new();
-    let _first = Staging::open(&hosts.path("staging")).unwrap();
-    assert!(matches!(Staging::open(&hosts.path("staging")), Err(CopyError::Busy(_))));
-    assert!(matches!(discard(&hosts.path("staging")), Err(CopyError::Busy(_))));
-}
-
-#[test]
-fn install_keeps_other_data_and_can_be_repeated() {
-    let mut hosts = Hosts::new();
-    fs::write(hosts.path("original/file"), "new").unwrap();
-    hosts.connect().finish().unwrap();
-    let id = hosts.copy_id();
-    let [staging, destination, aside] = ["staging", "destination", "aside"].map(|name| hosts.path(name));
-    fs::create_dir(&destination).unwrap();
-    fs::write(destination.join("file"), "old").unwrap();
-    assert!(matches!(install(&staging, id, &destination, None), Err(CopyError::Occupied(_))));
-    for _ in 0..2 {
-        assert!(install(&staging, id, &destination, Some(&aside)).unwrap());
-        assert_eq!(describe(&destination), describe(&hosts.path("original")));
-        assert_eq!(fs::read_to_string(aside.join("file")).unwrap(), "old");
-    }
-    assert!(!staging.exists());
-}
-
-#[test]
-fn new_folder_at_the_destination_is_not_taken_for_a_lost_copy() {
-    let mut hosts = Hosts::new();
-    hosts.connect().finish().unwrap();
-    let id = hosts.copy_id();
-    thread::sleep(SETTLING);
-    fs::remove_dir(hosts.path("staging/data")).unwrap();
-    fs::create_dir(hosts.path("destination")).unwrap();
-    assert!(matches!(install(&hosts.path("staging"), id, &hosts.path("destination"), None), Err(CopyError::Lost(_))));
-}
-
-#[test]
-fn destination_on_another_mount_is_found_beforehand() {
-    let hosts = Hosts::new();
-    let staging = Staging::open(&hosts.path("staging")).unwrap();
-    for destination in ["original", "missing/below"] {
-        staging.check_destination(&hosts.path(destination)).unwrap();
-    }
-    assert_eq!(fs::read_dir(hosts.folder.path()).unwrap().count(), 2, "nothing is left behind");
-    for destination in ["/proc", "/proc/missing"] {
-        assert!(matches!(staging.check_destination(Path::new(destination)), Err(CopyError::OtherMount(_))));
-    }
-}
-
-#[test]
-fn file_with_many_names_counts_once() {
-    let mut hosts = Hosts::new();
-    write_blocks(&hosts.path("original/a"), 2);
-    fs::hard_link(hosts.path("original/a"), hosts.path("original/b")).unwrap();
-    let stream = hosts.listen();
-    let progress = Arc::<Progress>::default();
-    Sender::start(&[hosts.path("original")], &stream, &stream, Arc::clone(&progress)).unwrap();
-    assert_eq!(progress.bytes(), (0, 2 * BLOCK));
 }

@@ -1,9 +1,10 @@
-//! Changes a tree at random, between and during the passes, and breaks the stream at random.
+//! Changes a tree at random, between and during the cuts, and breaks the stream at random.
 
 use std::ffi::OsStr;
 use std::fs::Permissions;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, lchown};
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use rand::{RngExt as _, SeedableRng as _};
@@ -52,56 +53,125 @@ fn change(root: &Path, rng: &mut ChaCha8Rng) -> io::Result<()> {
     }
 }
 
-fn change_some(root: &Path, rng: &mut ChaCha8Rng, most: u32) {
+pub(crate) fn change_some(root: &Path, rng: &mut ChaCha8Rng, most: u32) {
     for _ in 0..rng.random_range(0..=most) {
         let _may_fail = change(root, rng);
     }
 }
 
-/// Makes a pass while another thread changes the tree.
-fn pass_under_load(sender: &mut Sender<UnixStream, Meter>, root: &Path, rng: &mut ChaCha8Rng) -> Result<(), CopyError> {
-    let is_done = AtomicBool::new(false);
-    let mut writer = ChaCha8Rng::seed_from_u64(rng.random());
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(Ordering::Relaxed) {
-                let _may_fail = change(root, &mut writer);
-            }
-        });
-        let result = sender.send_changes();
-        is_done.store(true, Ordering::Relaxed);
-        result
-    })
+/// A thread that changes the tree at random, except in a freeze.
+#[derive(Clone)]
+pub(super) struct Load {
+    root: PathBuf,
+    state: Arc<Mutex<LoadState>>,
 }
 
-fn run(seed: u64) {
+#[derive(Default)]
+struct LoadState {
+    is_frozen: bool,
+    /// The tree in the last freeze.
+    frozen: Tree,
+}
+
+impl Writers for Load {
+    fn list(&mut self) -> io::Result<Vec<u32>> {
+        Ok(Vec::new())
+    }
+
+    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+        let mut state = self.state.lock().unwrap();
+        *state = LoadState { is_frozen: true, frozen: describe(&self.root) };
+        Ok(Some(Instant::now()))
+    }
+
+    fn thaw(&mut self) -> bool {
+        self.state.lock().unwrap().is_frozen = false;
+        true
+    }
+}
+
+impl Load {
+    pub(super) fn new(hosts: &Hosts) -> Self {
+        Self { root: hosts.path("original"), state: Arc::default() }
+    }
+
+    /// Makes a limited number of changes while `work` runs.
+    pub(super) fn run_during<T>(&self, seed: u64, work: impl FnOnce() -> T) -> T {
+        let is_done = AtomicBool::new(false);
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut left = 2_000;
+                while left > 0 && !is_done.load(Ordering::Relaxed) {
+                    let state = self.state.lock().unwrap();
+                    if !state.is_frozen {
+                        let _may_fail = change(&self.root, &mut rng);
+                    }
+                    drop(state);
+                    left -= 1;
+                    thread::yield_now();
+                }
+            });
+            let result = work();
+            is_done.store(true, Ordering::Relaxed);
+            result
+        })
+    }
+}
+
+fn run(seed: u64) -> Result<(), CopyError> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut hosts = Hosts::new();
     let root = hosts.path("original");
+    let load = Load::new(&hosts);
     change_some(&root, &mut rng, 200);
-    // An earlier transfer breaks anywhere, or completes and is not used.
-    if let Ok(sender) = hosts.connect_for(rng.random_range(0..40 * BLOCK)) {
-        let _may_break = sender.finish();
+    // An earlier stream breaks anywhere, or completes. The mirror then holds its last cut.
+    if let Ok(mut sender) = hosts.connect_for(rng.random_range(0..40 * BLOCK), load.clone()) {
+        let mut last = None;
+        for _ in 0..4 {
+            if try_cut(&mut sender).is_err() {
+                break;
+            }
+            last = Some(describe(&root));
+            change_some(&root, &mut rng, 20);
+        }
+        drop(sender);
+        hosts.restart();
+        assert_eq!(hosts.mirror.cut().map(|_| hosts.describe_copy()), last, "seed {seed}");
     }
-    change_some(&root, &mut rng, 20);
-    let mut sender = hosts.connect();
-    pass_under_load(&mut sender, &root, &mut rng).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    if rng.random() {
-        thread::sleep(2 * SETTLING);
-        sender.send_changes().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    let mut sender = hosts.connect_with(load.clone());
+    sender.follows_from = rng.random_bool(0.1).then_some(BLOCK);
+    if seed.is_multiple_of(3) {
+        sender.drop_watcher();
     }
-    change_some(&root, &mut rng, 20);
-    sender.finish().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    assert_eq!(describe(&hosts.path("staging/data")), describe(&root), "seed {seed}");
+    for _ in 0..4 {
+        if !load.run_during(rng.random(), || try_cut(&mut sender))?.is_empty {
+            assert_eq!(hosts.describe_copy(), load.state.lock().unwrap().frozen, "seed {seed}");
+        }
+        if rng.random_bool(0.2) {
+            let_stamps_settle();
+            sender.send_changes()?;
+        }
+        change_some(&root, &mut rng, 20);
+    }
+    sender.finish()?;
+    assert_eq!(hosts.describe_copy(), describe(&root), "seed {seed}");
+    Ok(())
+}
+
+fn run_all(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
+        run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
 }
 
 #[test]
 fn copy_equals_the_original_after_random_changes_and_faults() {
-    (0..40).for_each(run);
+    run_all(0..24);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn copy_equals_the_original_for_a_thousand_seeds() {
-    (40..1_040).for_each(run);
+    run_all(24..1_024);
 }

@@ -1,0 +1,163 @@
+//! Crashes a mirror at each step of its journal.
+
+use rand::SeedableRng as _;
+use rand_chacha::ChaCha8Rng;
+
+use super::*;
+use crate::tests::model::change_some;
+use crate::tests::{Hosts, Tree, describe, make_cut};
+
+impl Mirror {
+    /// Returns once the files are those of the last cut.
+    pub(crate) fn apply_journal(&self) {
+        self.catch_up(&mut self.take_files()).unwrap();
+    }
+
+    /// Keeps further cuts in the journal, as the saving of a point does.
+    pub(crate) fn hold(&self) -> impl Sized {
+        self.take_files()
+    }
+}
+
+/// A standby whose journal has cuts that are acknowledged, but not applied.
+struct Crashed {
+    hosts: Hosts,
+    state: Vec<u8>,
+    journal: Vec<u8>,
+    /// The original at each cut, with the journal's length then. Only the first cut is applied.
+    cuts: Vec<(Tree, usize)>,
+}
+
+impl Crashed {
+    /// Calls `change` with the original and the index of each cut, before that cut.
+    fn new(count: usize, mut change: impl FnMut(&Path, usize)) -> Self {
+        let mut hosts = Hosts::new();
+        let original = hosts.path("original");
+        let mirror = std::sync::Arc::clone(&hosts.mirror);
+        let mut sender = hosts.connect();
+        let held = mirror.hold();
+        let mut cuts = Vec::new();
+        for index in 0..count {
+            change(&original, index);
+            make_cut(&mut sender);
+            cuts.push((describe(&original), fs::read(mirror.folder.join(JOURNAL)).unwrap().len()));
+        }
+        drop(sender);
+        hosts.join();
+        drop(held);
+        copy_tree(&hosts.copy(), &hosts.path("first"));
+        let [state, journal] = [STATE, JOURNAL].map(|name| fs::read(mirror.folder.join(name)).unwrap());
+        Self { hosts, state, journal, cuts }
+    }
+
+    /// Returns to the first cut, with this journal. The root stays, because the cuts identify it.
+    fn rewind(&mut self, journal: &[u8]) {
+        for entry in fs::read_dir(self.hosts.copy()).unwrap() {
+            apply::remove(&entry.unwrap().path()).unwrap();
+        }
+        let _may_lack_it = rustix::fs::removexattr(self.hosts.copy(), "user.note");
+        copy_tree(&self.hosts.path("first"), &self.hosts.copy());
+        fs::write(self.hosts.mirror.folder.join(STATE), &self.state).unwrap();
+        fs::write(self.hosts.mirror.folder.join(JOURNAL), journal).unwrap();
+        self.hosts.restart();
+    }
+
+    /// The offset after each record.
+    fn list_steps(&self) -> Vec<u64> {
+        let mut reader = JournalReader::open(&self.hosts.mirror.folder.join(JOURNAL), 0).unwrap();
+        std::iter::from_fn(|| reader.next(&mut Vec::new()).ok().map(|_| reader.offset)).collect()
+    }
+
+    /// Applies the journal up to an offset, and restarts the mirror.
+    fn crash_at(&mut self, offset: u64) {
+        let mirror = &self.hosts.mirror;
+        let end = lock(&mirror.ledger).unapplied.end;
+        lock(&mirror.ledger).unapplied.end = offset;
+        mirror.apply_journal();
+        // A barrier has stored the shortened end.
+        let mut stored: Ledger = serde_json::from_slice(&fs::read(mirror.folder.join(STATE)).unwrap()).unwrap();
+        if stored.unapplied.end > 0 {
+            stored.unapplied.end = end;
+            fs::write(mirror.folder.join(STATE), serde_json::to_vec(&stored).unwrap()).unwrap();
+        }
+        self.hosts.restart();
+    }
+
+    /// Crashes at each step, and again at an earlier step of the replay.
+    fn assert_replays(mut self, label: &str) {
+        let journal = self.journal.clone();
+        let steps = self.list_steps();
+        for (index, step) in steps.iter().enumerate() {
+            self.rewind(&journal);
+            self.crash_at(*step);
+            if index % 2 == 1 {
+                self.crash_at(steps[index / 2]);
+            }
+            assert_eq!(self.hosts.describe_copy(), self.cuts.last().unwrap().0, "{label}, step {index}");
+        }
+    }
+}
+
+fn copy_tree(from: &Path, to: &Path) {
+    assert!(std::process::Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+}
+
+fn replay_random_cuts(seed: u64) {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let crashed = Crashed::new(5, |root, cut| change_some(root, &mut rng, if cut == 0 { 100 } else { 15 }));
+    crashed.assert_replays(&format!("seed {seed}"));
+}
+
+#[test]
+fn acknowledged_cuts_survive_a_crash_at_any_step() {
+    (0..3).for_each(replay_random_cuts);
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn acknowledged_cuts_survive_a_crash_at_any_step_for_a_hundred_seeds() {
+    (3..103).for_each(replay_random_cuts);
+}
+
+#[test]
+fn replay_survives_names_that_change_their_file_and_type() {
+    let crashed = Crashed::new(5, |root, cut| {
+        let [a, b, c] = ["a", "b", "c"].map(|name| root.join(name));
+        match cut {
+            0 => fs::write(&a, "a").and_then(|()| fs::write(&b, "b")),
+            1 => fs::write(&b, "written before b is a name of a"),
+            2 => fs::remove_file(&b).and_then(|()| fs::hard_link(&a, &b)),
+            3 => fs::rename(&a, &c).and_then(|()| fs::remove_file(&b)).and_then(|()| fs::create_dir_all(a.join("d"))),
+            _ => fs::rename(&a, &b).and_then(|()| std::os::unix::fs::symlink("b", &a)),
+        }
+        .unwrap();
+    });
+    crashed.assert_replays("by hand");
+}
+
+#[test]
+fn torn_tail_of_the_journal_counts_for_nothing() {
+    let mut crashed = Crashed::new(3, |root, cut| fs::write(root.join(cut.to_string()), "content").unwrap());
+    let whole = crashed.journal.clone();
+    let (second, start) = crashed.cuts[1].clone();
+    for offset in (start..whole.len()).step_by(23).chain([whole.len() - 1]) {
+        let mut flipped = whole.clone();
+        flipped[offset] ^= 1;
+        let zeroed = [&whole[..offset], &vec![0; 4_096]].concat();
+        for torn in [&whole[..offset], &flipped, &zeroed].into_iter().filter(|torn| !torn.starts_with(&whole)) {
+            crashed.rewind(torn);
+            assert_eq!(crashed.hosts.mirror.cut().unwrap().number, 2, "offset {offset}");
+            assert_eq!(crashed.hosts.describe_copy(), second, "offset {offset}");
+        }
+    }
+}
+
+#[test]
+fn journal_that_was_emptied_is_not_replayed() {
+    let mut crashed = Crashed::new(2, |root, cut| fs::write(root.join("file"), [cut as u8]).unwrap());
+    fs::write(crashed.hosts.path("original/file"), "later").unwrap();
+    crashed.hosts.connect().finish().unwrap();
+    fs::write(crashed.hosts.mirror.folder.join(JOURNAL), &crashed.journal).unwrap();
+    crashed.hosts.restart();
+    assert_eq!(crashed.hosts.describe_copy(), describe(&crashed.hosts.path("original")));
+}

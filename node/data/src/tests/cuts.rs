@@ -1,0 +1,227 @@
+//! Tests what a stream of cuts costs, marks, saves and refuses.
+
+use rustix::mount::{MountFlags, MountPropagationFlags};
+
+use super::*;
+
+#[test]
+fn changed_page_of_a_large_file_costs_one_block() {
+    for follows_from in [None, Some(BLOCK)] {
+        let mut hosts = Hosts::new();
+        let file = write_blocks(&hosts.path("original/table"), 500);
+        let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+        sender.follows_from = follows_from;
+        make_cut(&mut sender);
+        let before = hosts.sent();
+        file.write_all_at(&[8; 8_192], 40 * BLOCK).unwrap();
+        make_cut(&mut sender);
+        assert!(hosts.sent() - before < BLOCK + 500, "{}", hosts.sent() - before);
+        hosts.assert_same();
+    }
+}
+
+#[test]
+fn idle_cut_is_empty_and_writes_nothing() {
+    let mut hosts = Hosts::new();
+    let _open = write_blocks(&hosts.path("original/table"), 3);
+    let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+    assert!(!make_cut(&mut sender).is_empty);
+    hosts.assert_same();
+    let first = hosts.mirror.cut().unwrap();
+    let read_stamps = || {
+        let root = tree::Entry::open_root(hosts.folder.path()).unwrap();
+        tree::Summary::of(&root, Path::new("")).unwrap().stamps()
+    };
+    let before = read_stamps();
+    let_stamps_settle();
+    let idle = make_cut(&mut sender);
+    assert!(idle.is_empty);
+    assert_eq!(idle.frozen_for, Duration::ZERO);
+    assert_eq!(read_stamps(), before);
+    assert!(!sender.has_changes());
+    let last = hosts.mirror.cut().unwrap();
+    assert_eq!((last.number, last.changed_at), (first.number, first.changed_at));
+    assert!(last.at > first.at);
+}
+
+#[test]
+fn mark_follows_the_cuts_and_reaches_the_sealed_copy() {
+    if lacks_root("mark_follows_the_cuts_and_reaches_the_sealed_copy") {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    let original = hosts.path("original");
+    let read_mark = |path: &Path| examine(path, None).unwrap().mark;
+    assert_eq!(read_mark(&original), None);
+    for number in 1..=2 {
+        let mut sender = hosts.connect();
+        make_cut(&mut sender);
+        fs::write(original.join("file"), [number as u8]).unwrap();
+        make_cut(&mut sender);
+        assert_eq!(read_mark(&original), Some(2 * number));
+        assert_eq!(hosts.mirror.cut().unwrap().number, 2 * number);
+    }
+    hosts.restart();
+    hosts.mirror.seal().unwrap();
+    assert_eq!(read_mark(&hosts.copy()), Some(4));
+}
+
+#[test]
+fn replaced_root_ends_the_stream_and_the_copy_stays() {
+    let mut hosts = Hosts::new();
+    fs::write(hosts.path("original/file"), "a").unwrap();
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    let last = describe(&hosts.path("original"));
+    let_stamps_settle();
+    fs::remove_dir_all(hosts.path("original")).unwrap();
+    fs::create_dir(hosts.path("original")).unwrap();
+    assert!(matches!(sender.cut(), Err(CopyError::Replaced(_))));
+    assert_eq!(hosts.describe_copy(), last);
+}
+
+#[test]
+fn root_file_with_another_name_may_be_replaced() {
+    let mut hosts = Hosts::new();
+    fs::remove_dir(hosts.path("original")).unwrap();
+    fs::write(hosts.path("backup"), "old").unwrap();
+    fs::hard_link(hosts.path("backup"), hosts.path("original")).unwrap();
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    let_stamps_settle();
+    fs::write(hosts.path("edited"), "new").unwrap();
+    fs::rename(hosts.path("edited"), hosts.path("original")).unwrap();
+    sender.finish().unwrap();
+    hosts.assert_same();
+}
+
+#[test]
+fn changes_beyond_the_queue_of_events_reach_the_copy() {
+    let Ok(limit) = fs::read_to_string("/proc/sys/fs/fanotify/max_queued_events") else { return };
+    let mut hosts = Hosts::new();
+    let original = hosts.path("original");
+    fs::create_dir_all(original.join("deep/below")).unwrap();
+    let file = write_blocks(&original.join("deep/below/table"), 2);
+    fs::write(original.join("0"), "a").unwrap();
+    let_stamps_settle();
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    for name in 0..limit.trim().parse::<u32>().unwrap() + 1 {
+        fs::rename(original.join(name.to_string()), original.join((name + 1).to_string())).unwrap();
+    }
+    file.write_all_at(b"lost", BLOCK).unwrap();
+    fs::create_dir(original.join("deep/new")).unwrap();
+    make_cut(&mut sender);
+    hosts.assert_same();
+    fs::write(original.join("deep/new/file"), "b").unwrap();
+    make_cut(&mut sender);
+    hosts.assert_same();
+}
+
+#[test]
+fn point_that_is_saved_while_cuts_go_on_restores_one_cut() {
+    let mut hosts = Hosts::new();
+    let original = hosts.path("original");
+    let mut rng = rand::SeedableRng::seed_from_u64(1);
+    model::change_some(&original, &mut rng, 400);
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    let mut cuts = vec![describe(&original)];
+    let points = thread::scope(|scope| {
+        let saving = scope.spawn(|| [(); 3].map(|()| hosts.mirror.save_point(PointKind::Hourly).unwrap()));
+        while !saving.is_finished() {
+            model::change_some(&original, &mut rng, 20);
+            make_cut(&mut sender);
+            cuts.push(describe(&original));
+        }
+        saving.join().unwrap()
+    });
+    hosts.assert_same();
+    for point in points {
+        let mut third = Hosts::new();
+        hosts.mirror.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
+        assert!(cuts.contains(&third.describe_copy()));
+    }
+}
+
+#[test]
+fn point_replaces_the_rest_of_a_broken_stream() {
+    let mut hosts = Hosts::new();
+    fs::write(hosts.path("original/file"), "a").unwrap();
+    hosts.connect().finish().unwrap();
+    let point = hosts.mirror.save_point(PointKind::Hourly).unwrap();
+    let mut third = Hosts::new();
+    fs::write(third.path("original/stranger"), "b").unwrap();
+    third.connect().send_changes().unwrap();
+    hosts.mirror.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
+    assert_eq!(third.describe_copy(), hosts.describe_copy());
+}
+
+/// Runs a test whose standby has a disk of 4 MiB.
+fn with_small_disk(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
+    if lacks_root(name) {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    let disk = hosts.path("standby");
+    fs::create_dir(&disk).unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            // SAFETY: the table of descriptors stays shared.
+            unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }.unwrap();
+            rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
+            rustix::mount::mount("tmpfs", &disk, "tmpfs", MountFlags::empty(), c"size=4m").unwrap();
+            test(&mut hosts);
+        });
+    });
+}
+
+#[test]
+fn first_copy_that_does_not_fit_is_refused() {
+    with_small_disk("first_copy_that_does_not_fit_is_refused", |hosts| {
+        write_blocks(&hosts.path("original/table"), 240);
+        let error = hosts.connect_for(u64::MAX, Idle(Vec::new())).unwrap_err();
+        assert!(error.to_string().ends_with("would have less than 10 % free"), "{error}");
+    });
+}
+
+#[test]
+fn cut_that_does_not_fit_is_refused_and_the_last_one_stays() {
+    // The first size fits into the journal, but not into the copy as well.
+    for blocks in [150, 400] {
+        with_small_disk("cut_that_does_not_fit_is_refused_and_the_last_one_stays", |hosts| {
+            fs::write(hosts.path("original/a"), "old").unwrap();
+            let mut sender = hosts.connect();
+            make_cut(&mut sender);
+            let last = describe(&hosts.path("original"));
+            fs::write(hosts.path("original/a"), "new").unwrap();
+            write_blocks(&hosts.path("original/table"), blocks);
+            let refused = try_cut(&mut sender);
+            assert!(matches!(refused, Err(CopyError::PeerFull(_))), "{refused:?}");
+            hosts.restart();
+            assert!(fs::metadata(hosts.path("standby/mirror/journal")).unwrap().len() < BLOCK);
+            assert_eq!(hosts.mirror.seal().unwrap().number, 1);
+            assert_eq!(hosts.describe_copy(), last);
+        });
+    }
+}
+
+#[test]
+fn cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk() {
+    with_small_disk("cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk", |hosts| {
+        let mut sender = hosts.connect();
+        make_cut(&mut sender);
+        let held = hosts.mirror.hold();
+        let mut last = Tree::new();
+        for name in 0.. {
+            write_blocks(&hosts.path(&format!("original/{name}")), 20);
+            if try_cut(&mut sender).is_err() {
+                break;
+            }
+            last = describe(&hosts.path("original"));
+        }
+        drop(held);
+        hosts.mirror.seal().unwrap();
+        assert_eq!(hosts.describe_copy(), last);
+    });
+}

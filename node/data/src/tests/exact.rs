@@ -1,0 +1,206 @@
+//! Compares each cut with an exact model of the folder, while a process in a control group writes to it in all ways.
+
+mod writer;
+
+use std::process::{Child, Command, Stdio};
+
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+use super::*;
+
+/// Makes the test program the writer in this folder.
+const WRITER_FOLDER: &str = "DUNLIN_TEST_WRITER_FOLDER";
+
+/// The writer's process. It gets a few steps whenever the sender looks for it, so that it runs beside each round.
+struct Process {
+    child: Child,
+    group: ControlGroup,
+    rng: ChaCha8Rng,
+    is_consistent: bool,
+    is_frozen: bool,
+}
+
+impl Process {
+    fn start(hosts: &Hosts, is_consistent: bool) -> Self {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", "tests::exact::writer_process", "--nocapture"]).env(WRITER_FOLDER, hosts.path(""));
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let name = format!("dunlin-test-{}", child.id());
+        let mount = ["/sys/fs/cgroup/freezer", "/sys/fs/cgroup"].map(Path::new).into_iter().find(|it| it.is_dir());
+        let folder = mount.unwrap().join(&name);
+        fs::create_dir(&folder).unwrap();
+        fs::write(folder.join("cgroup.procs"), child.id().to_string()).unwrap();
+        let group = ControlGroup::find(child.id(), &name).unwrap();
+        Self { child, group, rng: ChaCha8Rng::seed_from_u64(0), is_consistent, is_frozen: false }
+    }
+
+    fn grant_steps(&mut self) -> io::Result<()> {
+        let most = if self.is_consistent { [2, 10, 40][self.rng.random_range(0..3)] } else { 100 };
+        self.child.stdin.as_mut().unwrap().write_all(&vec![0; self.rng.random_range(0..most)])
+    }
+}
+
+impl Writers for Process {
+    fn list(&mut self) -> io::Result<Vec<u32>> {
+        if !self.is_frozen {
+            self.grant_steps()?;
+        }
+        Ok(self.group.processes())
+    }
+
+    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+        self.grant_steps()?;
+        let began = Instant::now();
+        self.is_frozen = self.is_consistent;
+        self.group.set_frozen(self.is_frozen)?;
+        while self.is_frozen && !self.group.is_frozen()? {
+            if began.elapsed() > FREEZE_LIMIT {
+                return Ok(None);
+            }
+            thread::yield_now();
+        }
+        Ok(Some(began))
+    }
+
+    fn thaw(&mut self) -> bool {
+        self.is_frozen = false;
+        self.group.set_frozen(false).is_ok()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.thaw();
+        let _has_ended = self.child.kill().and_then(|()| self.child.wait());
+        let (ControlGroup::V1(folder) | ControlGroup::V2(folder)) = &self.group;
+        let _is_removed = fs::remove_dir(folder);
+    }
+}
+
+fn digest_copy(hosts: &Hosts) -> u64 {
+    hosts.mirror.apply_journal();
+    let mut names = BTreeMap::new();
+    let mut digests = BTreeMap::new();
+    for folder in writer::FOLDERS.into_iter().chain([""]) {
+        for entry in fs::read_dir(hosts.copy().join(folder)).unwrap().map(Result::unwrap) {
+            let metadata = entry.metadata().unwrap();
+            if metadata.is_file() {
+                let inode = writer::Inode { words: read_words(&entry.path()), mode: metadata.mode() & 0o777 };
+                digests.insert(metadata.ino(), inode.digest());
+                names.insert(Path::new(folder).join(entry.file_name()).display().to_string(), metadata.ino());
+            }
+        }
+    }
+    writer::digest_folder(&names, |file| digests[&file])
+}
+
+fn read_words(path: &Path) -> Vec<u64> {
+    fs::read(path).unwrap().as_chunks().0.iter().copied().map(u64::from_ne_bytes).collect()
+}
+
+/// A stream of cuts of the writer's folder.
+struct Trial {
+    sender: Sender,
+    hosts: Hosts,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+enum Verdict {
+    Right,
+    /// The state had ended before the cut began.
+    Stale,
+    NeverExisted,
+}
+
+impl Trial {
+    fn start(follows_from: Option<u64>, is_consistent: bool) -> Self {
+        let mut hosts = Hosts::new();
+        for folder in writer::FOLDERS {
+            fs::create_dir(hosts.path("original").join(folder)).unwrap();
+        }
+        fs::write(hosts.path("notes"), writer::digest_folder(&BTreeMap::new(), |_| 0).to_ne_bytes()).unwrap();
+        let mut sender = hosts.connect_with(Process::start(&hosts, is_consistent));
+        sender.follows_from = follows_from;
+        Self { sender, hosts }
+    }
+
+    /// Judges each cut up to the next one that is not empty.
+    fn judge_next_cut(&mut self) -> Verdict {
+        loop {
+            let noted = fs::metadata(self.hosts.path("notes")).unwrap().len() as usize / 8;
+            let outcome = make_cut(&mut self.sender);
+            let digest = digest_copy(&self.hosts);
+            // The last state that was noted may not have begun yet.
+            match read_words(&self.hosts.path("notes")).iter().rposition(|state| *state == digest) {
+                None => return Verdict::NeverExisted,
+                Some(state) if state + 2 < noted => return Verdict::Stale,
+                Some(_) if outcome.is_empty => {}
+                Some(_) => return Verdict::Right,
+            }
+        }
+    }
+}
+
+/// Returns how often a file was read by its write events.
+fn assert_right_cuts(follows_from: Option<u64>, count: u32) -> u64 {
+    let mut trial = Trial::start(follows_from, true);
+    for cut in 0..count {
+        assert_eq!(trial.judge_next_cut(), Verdict::Right, "cut {cut}");
+        if cut % 8 == 0 {
+            trial.sender.begin_check();
+            trial.sender.check_some().unwrap();
+        }
+    }
+    let states = read_words(&trial.hosts.path("notes")).len();
+    let reads_by_range = trial.hosts.progress.reads_by_range.load(Ordering::Relaxed);
+    println!("{count} right cuts of {states} states, with {reads_by_range} reads by range");
+    reads_by_range
+}
+
+/// The other tests of this module start it.
+#[test]
+fn writer_process() {
+    if let Some(folder) = std::env::var_os(WRITER_FOLDER) {
+        writer::run(folder.as_ref());
+    }
+}
+
+#[test]
+fn cuts_by_hashing_are_states_that_existed() {
+    if !lacks_root("cuts_by_hashing_are_states_that_existed") {
+        assert_eq!(assert_right_cuts(None, 50), 0);
+    }
+}
+
+#[test]
+fn cuts_by_write_events_are_states_that_existed() {
+    if !lacks_root("cuts_by_write_events_are_states_that_existed") {
+        assert!(assert_right_cuts(Some(BLOCK), 50) > 0);
+    }
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn thousand_cuts_by_hashing_are_states_that_existed() {
+    assert_eq!(assert_right_cuts(None, 1_000), 0);
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn thousand_cuts_by_write_events_are_states_that_existed() {
+    assert!(assert_right_cuts(Some(BLOCK), 1_000) > 100);
+}
+
+#[test]
+fn sender_without_consistency_makes_a_state_that_never_existed() {
+    if lacks_root("sender_without_consistency_makes_a_state_that_never_existed") {
+        return;
+    }
+    let mut trial = Trial::start(None, false);
+    // With events, the last round repeats until the writer pauses.
+    trial.sender.drop_watcher();
+    let right = (0..1_000).take_while(|_| trial.judge_next_cut() != Verdict::NeverExisted).count();
+    println!("wrong after {right} right cuts");
+    assert!(right < 1_000);
+}

@@ -1,0 +1,218 @@
+//! Changes a folder at random, and notes the digest of each state *before* it makes that state.
+//!
+//! A freeze can come between any two instructions, so each step is one atomic change: one system call, or a change of
+//! one word for the ways that go on outside a system call.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use dunlin_gossip::hash::{hash64, mix};
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+use crate::write_events::ways::{self, ALIGNMENT, MappedFile};
+
+pub(super) const FOLDERS: [&str; 2] = ["d", "e"];
+const PAGE_WORDS: usize = ALIGNMENT / 8;
+/// Files have about this many pages, which is several blocks.
+const PAGES: usize = 24;
+
+/// The content and the mode of a file.
+pub(super) struct Inode {
+    pub(super) words: Vec<u64>,
+    pub(super) mode: u32,
+}
+
+impl Inode {
+    pub(super) fn digest(&self) -> u64 {
+        let start = mix(self.words.len() as u64, self.mode.into());
+        let words = self.words.iter().enumerate().filter(|(_, word)| **word != 0);
+        words.fold(start, |digest, (index, word)| digest.wrapping_add(mix(index as u64, *word)))
+    }
+}
+
+/// The digest of a folder, from the number of the file of each name, and the digests of those files.
+pub(super) fn digest_folder(names: &BTreeMap<String, u64>, digest_file: impl Fn(u64) -> u64) -> u64 {
+    let mut first_names = BTreeMap::new();
+    names.iter().fold(0, |digest, (name, file)| {
+        let name = hash64(name.as_bytes());
+        let first_name = *first_names.entry(*file).or_insert(name);
+        mix(mix(digest, name), mix(first_name, digest_file(*file)))
+    })
+}
+
+/// The way in which the writer keeps a file open.
+enum Held {
+    Not,
+    Buffered(File),
+    Direct(File),
+    /// The file's descriptor is closed. The mapping has this many words.
+    Mapped(MappedFile, usize),
+}
+
+struct Writer {
+    rng: ChaCha8Rng,
+    notes: File,
+    names: BTreeMap<String, u64>,
+    files: BTreeMap<u64, (Inode, Held)>,
+    digests: BTreeMap<u64, u64>,
+}
+
+fn open(name: &str) -> File {
+    File::options().read(true).write(true).open(name).unwrap()
+}
+
+fn to_bytes(words: &[u64]) -> Vec<u8> {
+    words.iter().flat_map(|word| word.to_ne_bytes()).collect()
+}
+
+/// Makes one step in `original` for each byte of the standard input.
+pub(super) fn run(folder: &Path) {
+    std::env::set_current_dir(folder.join("original")).unwrap();
+    let mut writer = Writer {
+        rng: ChaCha8Rng::seed_from_u64(std::process::id().into()),
+        notes: File::options().append(true).open(folder.join("notes")).unwrap(),
+        names: BTreeMap::new(),
+        files: BTreeMap::new(),
+        digests: BTreeMap::new(),
+    };
+    for _ in io::stdin().lock().bytes() {
+        writer.step();
+    }
+}
+
+impl Writer {
+    /// Notes the state that the next change makes.
+    fn note(&mut self, changed: u64) {
+        self.digests.insert(changed, self.files[&changed].0.digest());
+        let digest = digest_folder(&self.names, |file| self.digests[&file]);
+        self.notes.write_all(&digest.to_ne_bytes()).unwrap();
+    }
+
+    fn choose_name(&mut self) -> String {
+        format!("{}{}", ["", "d/", "e/"][self.rng.random_range(0..3)], self.rng.random_range(0..3))
+    }
+
+    fn step(&mut self) {
+        self.files.retain(|file, _| self.names.values().any(|named| named == file));
+        let name = self.choose_name();
+        let other = self.choose_name();
+        let Some(&number) = self.names.get(&name) else {
+            let number = self.digests.len() as u64;
+            self.files.insert(number, (Inode { words: Vec::new(), mode: 0o600 }, Held::Not));
+            self.names.insert(name.clone(), number);
+            self.note(number);
+            File::options().write(true).create_new(true).mode(0o600).open(name).unwrap();
+            return;
+        };
+        let (inode, held) = self.files.get_mut(&number).unwrap();
+        match self.rng.random_range(0..100) {
+            0 => {
+                self.names.remove(&name);
+                self.note(number);
+                fs::remove_file(name).unwrap();
+            }
+            1..=2 if self.names.get(&other) != Some(&number) => {
+                self.names.remove(&name);
+                self.names.insert(other.clone(), number);
+                self.note(number);
+                fs::rename(name, other).unwrap();
+            }
+            3 if self.rng.random() => self.swap_folders(number),
+            4..=12 if !self.names.contains_key(&other) => {
+                self.names.insert(other.clone(), number);
+                self.note(number);
+                fs::hard_link(name, other).unwrap();
+            }
+            13 => {
+                inode.mode ^= 0o044;
+                let mode = Permissions::from_mode(inode.mode);
+                self.note(number);
+                fs::set_permissions(name, mode).unwrap();
+            }
+            14..=17 if !matches!(held, Held::Mapped(..)) => {
+                let length = self.rng.random_range(0..PAGES * PAGE_WORDS);
+                inode.words.resize(length, 0);
+                self.note(number);
+                open(&name).set_len(8 * length as u64).unwrap();
+            }
+            18..=24 => {
+                *held = match self.rng.random_range(0..5) {
+                    0 => Held::Buffered(open(&name)),
+                    1 => Held::Direct(ways::open_direct(&open(&name))),
+                    2 if !inode.words.is_empty() => Held::Mapped(MappedFile::new(&open(&name)), inode.words.len()),
+                    _ => Held::Not,
+                };
+            }
+            _ => {
+                let mut kept = std::mem::replace(held, Held::Not);
+                self.write(&name, number, &mut kept);
+                self.files.get_mut(&number).unwrap().1 = kept;
+            }
+        }
+    }
+
+    fn swap_folders(&mut self, any_file: u64) {
+        let swap = |name: String| match name.split_once('/') {
+            Some((folder, name)) => format!("{}/{name}", FOLDERS[usize::from(folder == FOLDERS[0])]),
+            None => name,
+        };
+        self.names = std::mem::take(&mut self.names).into_iter().map(|(name, file)| (swap(name), file)).collect();
+        self.note(any_file);
+        let here = rustix::fs::CWD;
+        rustix::fs::renameat_with(here, FOLDERS[0], here, FOLDERS[1], rustix::fs::RenameFlags::EXCHANGE).unwrap();
+    }
+
+    fn write(&mut self, name: &str, number: u64, held: &mut Held) {
+        let length = self.files[&number].0.words.len();
+        let direct = [ways::by_pwrite, ways::by_libaio, ways::by_io_uring][self.rng.random_range(0..3)];
+        match (held, self.rng.random_range(0..10)) {
+            (Held::Mapped(mapped, length), _) => {
+                let (offset, bytes) = self.change_word(number, *length);
+                mapped.write(offset, &bytes);
+            }
+            (Held::Not, 0) if length > 0 => {
+                let (offset, bytes) = self.change_word(number, length);
+                ways::by_mmap(&open(name), offset, &bytes);
+            }
+            (Held::Direct(file), _) => self.write_direct(file, number, direct),
+            (Held::Not, 1..=3) => self.write_direct(&ways::open_direct(&open(name)), number, direct),
+            (Held::Buffered(file), _) => self.write_buffered(file, number),
+            (Held::Not, _) => self.write_buffered(&open(name), number),
+        }
+    }
+
+    /// Changes one of the first words of a file in the model, and returns its offset and its bytes.
+    fn change_word(&mut self, number: u64, among: usize) -> (u64, [u8; 8]) {
+        // Few pages, so that most writes find their page dirty.
+        let index = self.rng.random_range(0..among.min(3 * PAGE_WORDS));
+        let word = self.rng.random();
+        self.files.get_mut(&number).unwrap().0.words[index] = word;
+        self.note(number);
+        (8 * index as u64, word.to_ne_bytes())
+    }
+
+    fn write_direct(&mut self, file: &File, number: u64, way: ways::Way) {
+        let start = self.rng.random_range(0..PAGES) * PAGE_WORDS;
+        let words = &mut self.files.get_mut(&number).unwrap().0.words;
+        words.resize(words.len().max(start + PAGE_WORDS), 0);
+        words[start + self.rng.random_range(0..PAGE_WORDS)] = self.rng.random();
+        let bytes = to_bytes(&words[start..start + PAGE_WORDS]);
+        self.note(number);
+        way(file, 8 * start as u64, &bytes);
+    }
+
+    fn write_buffered(&mut self, file: &File, number: u64) {
+        let start = self.rng.random_range(0..PAGES * PAGE_WORDS);
+        let end = start + self.rng.random_range(1..=PAGE_WORDS - start % PAGE_WORDS);
+        let words = &mut self.files.get_mut(&number).unwrap().0.words;
+        words.resize(words.len().max(end), 0);
+        words[start..end].fill(if self.rng.random_bool(0.1) { 0 } else { self.rng.random() });
+        let bytes = to_bytes(&words[start..end]);
+        self.note(number);
+        ways::BUFFERED[self.rng.random_range(0..ways::BUFFERED.len())].1(file, 8 * start as u64, &bytes);
+    }
+}
