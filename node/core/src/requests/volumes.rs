@@ -5,7 +5,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CopyState, DataOwner, Home, ImplicitData, ReplicaKey, ServiceKey, StackName, VolumeName};
+use dunlin_gossip::model::{
+    CopyState, DataOwner, Home, ImplicitData, Phase, ReplicaKey, ServiceKey, StackName, VolumeName,
+};
 use dunlin_gossip::time::Wall;
 
 use crate::contract::{Rejection, Reply, VolumeRejection};
@@ -64,9 +66,14 @@ fn slot_owning(home: &Home) -> Option<&ReplicaKey> {
 /// Refuses while a replica runs with a volume. Waiting replicas do not count.
 fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Rejection> {
     let runs = |service: &&ServiceKey| {
+        let force = view.services().get(*service);
+        let is_held = force.is_some_and(|force| view.holding_group(home.node, service, &force.service.spec).is_some());
         view.of_service(service).any(|(node, _, alloc)| {
             let has_started = node == home.node && alloc.holds_resources() && alloc.endpoint.is_some();
+            // A replica keeps its endpoint while it waits for the standby after a boot.
+            let is_waiting = is_held && alloc.phase == Phase::Pending;
             has_started
+                && !is_waiting
                 && slot_owning(home).is_none_or(|replica| replica.service != **service || *replica == alloc.replica)
         })
     };
