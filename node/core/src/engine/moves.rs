@@ -28,8 +28,8 @@ impl Node {
         if !self.may_move_data() {
             return;
         }
-        let effects =
-            self.mover.update(snapshot!(self), self.durable, self.scheduler.draining().is_overdue(), now, wall);
+        let is_overdue = self.scheduler.draining().is_overdue();
+        let effects = self.mover.update(snapshot!(self), &self.protector, self.durable, is_overdue, now, wall);
         for command in effects.commands {
             out.push(Output::Move(Box::new(command)));
         }

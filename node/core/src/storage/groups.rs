@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::PersistSeq;
-use dunlin_gossip::model::{GroupId, ServiceKey, ServiceSpec, VolumeName};
+use dunlin_gossip::model::{DataGroup, GroupId, ServiceKey, ServiceSpec, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 pub use feed::{BOOT_WAIT, MAX_LAG, STANDBY_PATIENCE};
@@ -106,13 +106,18 @@ impl Protector {
 
     /// True if a service must not start with this node's data, because the standby has, or may have, a later state.
     pub(crate) fn holds(&self, view: &View, service: &ServiceKey, spec: &ServiceSpec, now: Instant) -> bool {
+        let is_used = |group: &DataGroup| view.ties(service, spec).iter().any(|name| group.members.contains_key(name));
+        !planted(Bug::StartsBeforeStandbyAnswers) && self.doubtful_groups(view, now).any(is_used)
+    }
+
+    /// This node's groups of which the standby has, or may have, a later state.
+    pub(crate) fn doubtful_groups<'a>(&'a self, view: &'a View, now: Instant) -> impl Iterator<Item = &'a DataGroup> {
         let own = view.data_groups().iter().filter(|(_, group)| group.home == view.me() && group.standby.is_some());
-        let mut held = own.filter(|(id, _)| match self.feeds.get(id) {
+        let held = own.filter(move |(id, _)| match self.feeds.get(id) {
             Some(feed) => feed.holds_services(),
             None => self.plans.is_none() && now < self.booted + BOOT_WAIT,
         });
-        !planted(Bug::StartsBeforeStandbyAnswers)
-            && held.any(|(_, group)| view.ties(service, spec).iter().any(|name| group.members.contains_key(name)))
+        held.map(|(_, group)| group)
     }
 
     /// Records a report of the shell. [`Self::update`] acts on it.

@@ -25,6 +25,7 @@ use step::Step;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep};
 use crate::network::open_ports::live_headers;
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::groups::Protector;
 use crate::view::moves::DataSet;
 
 /// The most volumes and folders of one move. Their names must fit into one record.
@@ -263,6 +264,7 @@ impl Mover {
     pub(crate) fn update(
         &mut self,
         cluster: Snapshot<'_>,
+        protector: &Protector,
         durable: Option<PersistSeq>,
         is_overdue: bool,
         now: Instant,
@@ -286,6 +288,7 @@ impl Mover {
                 order,
                 run: &mut run,
                 mover: self,
+                protector,
                 effects: &mut effects,
                 is_overdue,
                 now,

@@ -302,7 +302,9 @@ impl Feed {
             // A promotion would be known to the majority.
             let is_futile =
                 |node| waited >= STANDBY_WAIT && !tick.cluster.view.is_up(node) && tick.has_heard_majority();
-            waited >= BOOT_WAIT || standby.is_none_or(is_futile) || (standby.is_some() && tick.is_moving())
+            // A former home has no copy yet, and takes none before the services have been ready.
+            let has_no_copy = |node| tick.cluster.view.awaits_release(node, tick.plan.members.keys());
+            waited >= BOOT_WAIT || standby.is_none_or(|node| is_futile(node) || has_no_copy(node))
         };
         self.waits_since.take_if(is_over);
         let is_notable = self.waits_since.is_some_and(|since| tick.now.since(since) >= STANDBY_WAIT);
@@ -319,7 +321,8 @@ impl Feed {
     fn update_stream(&mut self, tick: &mut Tick<'_>, to: Option<NodeId>) {
         let Plan { id, members, set, .. } = tick.plan;
         let view = tick.cluster.view;
-        let wanted = to.filter(|_| !tick.is_moving()).map(|to| {
+        // A move waits for the standby's answer too.
+        let wanted = to.filter(|_| self.holds_services() || !tick.is_moving()).map(|to| {
             let mut transfer = view.transfer_of(*id, members, set);
             transfer.images.clear();
             transfer.trusts_write_events = !self.concerns.contains_key(&Concern::MissedWrite);

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{
-    AllocId, Mode, MoveId, MoveKind, MoveOrder, MoveState, NodeOrders, ReplicaKey, ServiceKey, ServiceSpec, Slot,
-    VolumeName,
+    AllocId, CopyState, Mode, MoveId, MoveKind, MoveOrder, MoveState, NodeOrders, ReplicaKey, ServiceKey, ServiceSpec,
+    Slot, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_placement::orders_misfit;
@@ -20,6 +20,7 @@ use crate::claims::judge::cannot_stay;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
 use crate::forecast::data_move::find_obstacle;
 use crate::snapshot::Snapshot;
+use crate::storage::groups::Protector;
 use crate::text::node_name;
 use crate::view::moves::{DataSet, Stage, roots_of};
 
@@ -45,6 +46,7 @@ pub(super) struct Step<'a> {
     pub(super) run: &'a mut Run,
     /// The other moves.
     pub(super) mover: &'a mut Mover,
+    pub(super) protector: &'a Protector,
     pub(super) effects: &'a mut MoveEffects,
     /// True once the deadline of this node's drain has passed.
     pub(super) is_overdue: bool,
@@ -235,6 +237,20 @@ impl Step<'_> {
         find_obstacle(self.cluster.view, &self.run.set, self.order.to).map(MoveFailure::Lasting).map_or(Ok(()), Err)
     }
 
+    /// Checks that a move would not carry off older data than the standby has. The target could not tell.
+    fn check_standby(&self, set: &DataSet) -> Result<(), MoveFailure> {
+        let mut groups = self.protector.doubtful_groups(self.cluster.view, self.now);
+        match groups.find(|group| group.members.keys().any(|name| set.members.contains_key(name))) {
+            Some(group) if self.order.kind == MoveKind::Move => Err(match group.state {
+                CopyState::Diverged(_) => {
+                    MoveFailure::Lasting("its standby has later data; see `dunlin problems`".to_string())
+                }
+                _ => MoveFailure::Passing("its node waits for the standby, which may have later data".to_string()),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// Starts a transfer, unless other moves are sending too much, or the same data.
     fn start(&mut self) -> Result<(), MoveFailure> {
         let sending = || self.mover.runs.values().filter(|run| run.is_sending());
@@ -242,6 +258,7 @@ impl Step<'_> {
             return Ok(());
         }
         let set = self.checked_set()?;
+        self.check_standby(&set)?;
         if !sending().any(|other| other.set.members.keys().any(|name| set.members.contains_key(name))) {
             self.run.set = set;
             self.begin_transfer(Phase::Copying);
