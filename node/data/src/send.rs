@@ -220,7 +220,7 @@ impl Round<'_> {
 /// Turns events into hints. Without events, or after a gap in them, all roots are walked.
 fn distribute(events: Option<Events>, sources: &mut [Source]) {
     let Events { named, files, has_overflowed } =
-        events.unwrap_or(Events { has_overflowed: true, ..Events::default() });
+        events.unwrap_or_else(|| Events { has_overflowed: true, ..Events::default() });
     for (root, path, hint) in named {
         sources[root].add_hint(path, hint);
     }

@@ -260,13 +260,15 @@ impl Channel {
 
     /// Returns the receiver's reason instead of an error of the stream, if the receiver has closed it.
     pub(crate) fn explain(&mut self, error: CopyError) -> CopyError {
-        while matches!(error, CopyError::Stream(_)) {
+        if !matches!(error, CopyError::Stream(_)) {
+            return error;
+        }
+        loop {
             match self.read_reply() {
                 Ok(_) => {}
                 Err(reason @ (CopyError::Peer(_) | CopyError::PeerFull(_))) => return reason,
-                Err(_) => break,
+                Err(_) => return error,
             }
         }
-        error
     }
 }

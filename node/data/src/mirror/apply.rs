@@ -20,6 +20,7 @@ use crate::wire::{Command, Kind};
 
 /// The entry that commands apply to.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "there is only one")]
 enum Open {
     Nothing,
     /// A replay has not found the entry's folder.

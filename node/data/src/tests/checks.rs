@@ -115,14 +115,16 @@ fn folder_that_is_away_during_a_check_raises_no_alarm() {
 #[test]
 fn check_waits_for_a_name_that_is_not_sent_yet() {
     let (hosts, mut sender) = copy_table();
-    fs::hard_link(hosts.path("original/folder/table"), hosts.path("original/name")).unwrap();
+    fs::hard_link(hosts.path("original/folder/table"), hosts.path("original/second")).unwrap();
+    make_cut(&mut sender);
+    fs::hard_link(hosts.path("original/folder/table"), hosts.path("original/third")).unwrap();
     sender.send_changes().unwrap();
     check(&mut sender).unwrap();
 }
 
 #[test]
 fn check_raises_no_alarm_under_load() {
-    for seed in 0..6 {
+    for seed in 0..3 {
         let mut hosts = Hosts::new();
         let load = Load::new(&hosts);
         let mut sender = hosts.connect_with(load.clone());

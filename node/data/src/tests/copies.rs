@@ -205,7 +205,8 @@ fn links_pipes_and_odd_names_are_copied_as_they_are() {
     make_cut(&mut sender);
     hosts.assert_same();
     for name in ["link", "pipe"] {
-        fs::hard_link(original.join(name), original.join(format!("{name} again"))).unwrap();
+        fs::hard_link(original.join(name), original.join(format!("{name} 2"))).unwrap();
+        fs::hard_link(original.join(name), original.join(format!("{name} 3"))).unwrap();
     }
     make_cut(&mut sender);
     hosts.assert_same();

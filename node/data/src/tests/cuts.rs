@@ -119,6 +119,36 @@ fn changes_beyond_the_queue_of_events_reach_the_copy() {
 }
 
 #[test]
+fn large_followed_file_is_read_whole_after_the_freeze_that_asks_for_it() {
+    if lacks_root("large_followed_file_is_read_whole_after_the_freeze_that_asks_for_it") {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    let file = write_blocks(&hosts.path("original/table"), 3);
+    file.set_len(40 << 20).unwrap();
+    let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+    assert_eq!(sender.cut().unwrap().moment, None);
+    assert!(hosts.mirror.cut().is_none());
+    file.write_all_at(b"x", BLOCK).unwrap();
+    make_cut(&mut sender);
+    hosts.assert_same();
+}
+
+#[test]
+fn absorbed_data_is_no_cut_and_is_not_sent_again() {
+    let mut hosts = Hosts::new();
+    fs::create_dir(hosts.path("old")).unwrap();
+    for path in ["old/table", "old/gone", "original/table"] {
+        write_blocks(&hosts.path(path), 10);
+    }
+    hosts.mirror.absorb(&hosts.path("old"), &hosts.path("standby/staging")).unwrap();
+    assert!(matches!(hosts.mirror.seal(), Err(CopyError::Incomplete)));
+    hosts.connect().finish().unwrap();
+    assert!(hosts.sent() < BLOCK, "{}", hosts.sent());
+    hosts.assert_same();
+}
+
+#[test]
 fn point_that_is_saved_while_cuts_go_on_restores_one_cut() {
     let mut hosts = Hosts::new();
     let original = hosts.path("original");

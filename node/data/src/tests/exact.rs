@@ -145,17 +145,17 @@ impl Trial {
 /// Returns how often a file was read by its write events.
 fn assert_right_cuts(follows_from: Option<u64>, count: u32) -> u64 {
     let mut trial = Trial::start(follows_from, true);
-    for cut in 0..count {
+    for cut in 1..=count {
         assert_eq!(trial.judge_next_cut(), Verdict::Right, "cut {cut}");
+        if cut % 50 == 0 {
+            println!("{cut} right cuts, with {:?} reads by range", trial.hosts.progress.reads_by_range);
+        }
         if cut % 8 == 0 {
             trial.sender.begin_check();
             trial.sender.check_some().unwrap();
         }
     }
-    let states = read_words(&trial.hosts.path("notes")).len();
-    let reads_by_range = trial.hosts.progress.reads_by_range.load(Ordering::Relaxed);
-    println!("{count} right cuts of {states} states, with {reads_by_range} reads by range");
-    reads_by_range
+    trial.hosts.progress.reads_by_range.load(Ordering::Relaxed)
 }
 
 /// The other tests of this module start it.

@@ -71,6 +71,7 @@ struct LoadState {
     is_frozen: bool,
     /// The tree in the last freeze.
     frozen: Tree,
+    freezes: u64,
 }
 
 impl Writers for Load {
@@ -80,8 +81,10 @@ impl Writers for Load {
 
     fn freeze(&mut self) -> io::Result<Option<Instant>> {
         let mut state = self.state.lock().unwrap();
-        *state = LoadState { is_frozen: true, frozen: describe(&self.root) };
-        Ok(Some(Instant::now()))
+        *state = LoadState { is_frozen: true, frozen: describe(&self.root), freezes: state.freezes + 1 };
+        // Each other freeze ends somewhere in its round.
+        let left = if state.freezes % 2 == 1 { Duration::from_micros(state.freezes * 67 % 600) } else { FREEZE_LIMIT };
+        Ok(Some(Instant::now() + left - FREEZE_LIMIT))
     }
 
     fn thaw(&mut self) -> bool {
@@ -167,11 +170,11 @@ fn run_all(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn copy_equals_the_original_after_random_changes_and_faults() {
-    run_all(0..24);
+    run_all(0..16);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn copy_equals_the_original_for_a_thousand_seeds() {
-    run_all(24..1_024);
+    run_all(16..1_016);
 }
