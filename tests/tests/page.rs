@@ -143,6 +143,8 @@ fn use_page_in_chromium() {
     predict_loss_of_node(&browser, &cluster);
     pause_and_undo_rollout(&browser, &cluster);
     follow_crash_loop_to_its_log(&browser, &cluster);
+    browser.click("//nav/a[.='Volumes']");
+    browser.wait_for_text("main", "No volume or folder has a home");
     check_narrow_screen(&browser);
 
     cluster.kill_node(2);
@@ -231,7 +233,9 @@ fn follow_crash_loop_to_its_log(browser: &Browser, cluster: &Cluster) {
 
 fn check_narrow_screen(browser: &Browser) {
     browser.set_width(400);
-    for (key, tab) in [("1", "Overview"), ("2", "Replicas"), ("3", "Nodes"), ("4", "Logs"), ("5", "Events")] {
+    for (key, tab) in
+        [("1", "Overview"), ("2", "Replicas"), ("3", "Nodes"), ("4", "Logs"), ("5", "Events"), ("6", "Volumes")]
+    {
         browser.press(key);
         browser.wait_for_text("nav [aria-current]", tab);
         let overflows = "[...document.querySelectorAll('html, .table')].some((e) => e.scrollWidth > e.clientWidth)";

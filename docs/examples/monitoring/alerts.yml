@@ -59,6 +59,46 @@ groups:
           summary: "Node {{ $labels.node }} keeps disappearing and returning."
           command: dunlin doctor
 
+      - alert: DunlinDataDiverged
+        expr: max(dunlin_problems{reason="data-diverged"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} group(s) of volumes are older on their home than on their standby."
+          command: dunlin problems
+
+      - alert: DunlinCopyCheckFailed
+        expr: max(dunlin_problems{reason="check-failed"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} group(s) of volumes have a copy that has failed a check."
+          command: dunlin problems
+
+      - alert: DunlinStandbyFull
+        expr: max(dunlin_problems{reason="standby-full"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} group(s) of volumes have a standby whose disk is full."
+          command: dunlin volume ls
+
+      - alert: DunlinStandbyMissing
+        expr: max(dunlin_problems{reason="no-standby"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} group(s) of volumes should have a standby, and have none."
+          command: dunlin volume ls
+
+      - alert: DunlinStandbyBehind
+        expr: max(dunlin_problems{reason="standby-behind"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} group(s) of volumes have a copy that is more than a minute behind."
+          command: dunlin volume ls
+
   # These rules are about the agent that is scraped.
   - name: dunlin-agents
     rules:

@@ -352,6 +352,7 @@ impl Agent {
                     addresses: query::addresses(&self.node),
                     problems: query::problems(&self.node, clock::wall()),
                     ports: query::own_ports(&self.node),
+                    groups: self.measure_groups(),
                 };
                 Box::new(move || metrics::text(&measured).into_bytes())
             }

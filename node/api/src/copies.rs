@@ -10,7 +10,7 @@ use crate::{VolumeRow, WrittenBody};
 
 routes! {
     /// The volumes as in /v1/volumes, each with the figures that its standby reports now
-    GET "/v1/copies" ListCopies -> Vec<VolumeRow>, Read;
+    GET "/v1/copies" ListCopies -> Vec<VolumeRow>, Read, open_to_ui();
 
     /// Set the level of protection of the cluster or of one volume
     POST "/v1/protection" SetProtection(ProtectionBody) -> WrittenBody, Write("dunlin volume ls");

@@ -1,6 +1,6 @@
 //! Nodes: their listing, an operator's orders, and predictions about changes to them.
 
-pub use dunlin_core::query::ask::{Change, Supposed};
+pub use dunlin_core::query::ask::{Change, DataChange, Supposed};
 pub use dunlin_core::query::{ClusterExport, ExportedNode, ExportedService, NodeRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

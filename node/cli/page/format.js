@@ -13,6 +13,9 @@ export function duration(ms) {
   return seconds < 86_400 ? `${Math.floor(seconds / 3600)}h` : `${Math.floor(seconds / 86_400)}d`;
 }
 
+/** A duration with its started second, for a lag. */
+export const roundUp = (ms) => duration(ms + 999);
+
 export function bytes(n) {
   if (n < 2 ** 20) return `${Math.round(n / 2 ** 10)} KiB`;
   if (n < 2 ** 30) return `${Math.round(n / 2 ** 20)} MiB`;

@@ -4,7 +4,7 @@ import { h } from './dom.js';
 import { showDialog } from './widgets.js';
 
 const HELP = [
-  ['1 … 5', 'Overview, replicas, nodes, logs, events'],
+  ['1 … 6', 'Overview, replicas, nodes, logs, events, volumes'],
   ['j  k', 'Next and previous row'],
   ['Enter', 'Open the row'],
   ['l', 'Logs of the row, or of this view'],

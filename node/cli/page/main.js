@@ -13,10 +13,11 @@ import { overview } from './views/overview.js';
 import { worstTone } from './views/problems.js';
 import { replicaView, replicasView } from './views/replicas.js';
 import { serviceView } from './views/services.js';
+import { volumesView } from './views/volumes.js';
 import { whatIfView } from './views/whatif.js';
 import { badge, note } from './widgets.js';
 
-const TABS = ['Overview', 'Replicas', 'Nodes', 'Logs', 'Events'];
+const TABS = ['Overview', 'Replicas', 'Nodes', 'Logs', 'Events', 'Volumes'];
 
 /** Each view's function, and the tab that it belongs to. */
 const VIEWS = new Map([
@@ -29,6 +30,7 @@ const VIEWS = new Map([
   ['whatif', [whatIfView, 'Nodes']],
   ['logs', [logsView, 'Logs']],
   ['events', [eventsView, 'Events']],
+  ['volumes', [volumesView, 'Volumes']],
 ]);
 
 function toggleTheme() {

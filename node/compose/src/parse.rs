@@ -13,7 +13,7 @@ use dunlin_core::requests::contradictions::{
 use dunlin_core::storage::PathUse;
 use dunlin_gossip::limits::MAX_SERVICES;
 use dunlin_gossip::model::{
-    Constraint, Mode, NameError, Protocol, RolloutPolicy, Service, ServiceName, StackName, Waves,
+    Constraint, Mode, NameError, ProtectionLevel, Protocol, RolloutPolicy, Service, ServiceName, StackName, Waves,
 };
 
 use crate::build::Build;
@@ -64,6 +64,8 @@ pub struct Project {
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
     /// How the file uses each mounted host path, keyed by the normalized path.
     pub paths: BTreeMap<String, PathUse>,
+    /// `x-dunlin.protect` of volumes and folders. `VolumeName::resolve` turns a key into the name of the data.
+    pub protect: BTreeMap<String, ProtectionLevel>,
     /// The pull policy of each service that sets one: when a deploy checks the registry for its image.
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
     /// How to build the image of each service that has `build`, and of the inactive services that those need.
@@ -114,11 +116,23 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let clean = log.is_clean();
     let (errors, warnings) = log.finish();
     match project {
-        Some(((name, (services, without_count), waves, pulls), paths, builds)) if clean => {
+        Some(((name, (services, without_count), waves, pulls, protect), paths, builds)) if clean => {
             let stated = services.iter().filter(|(_, (_, policy))| *policy != RolloutPolicy::default());
             let policies = stated.map(|(name, (_, policy))| (name.clone(), *policy)).collect();
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
-            Ok(Project { name, folder, services, without_count, waves, policies, paths, pulls, builds, warnings })
+            Ok(Project {
+                name,
+                folder,
+                services,
+                without_count,
+                waves,
+                policies,
+                paths,
+                protect,
+                pulls,
+                builds,
+                warnings,
+            })
         }
         Some(_) | None => Err(errors),
     }
@@ -145,7 +159,13 @@ pub fn service_names(
 pub(crate) type Services = BTreeMap<ServiceName, (Service, RolloutPolicy)>;
 /// All services, and the names of the replicated ones without a number of replicas.
 type ParsedServices = (Services, BTreeSet<ServiceName>);
-type ParsedDocument = (Option<StackName>, ParsedServices, Option<Waves>, BTreeMap<ServiceName, PullPolicy>);
+type ParsedDocument = (
+    Option<StackName>,
+    ParsedServices,
+    Option<Waves>,
+    BTreeMap<ServiceName, PullPolicy>,
+    BTreeMap<String, ProtectionLevel>,
+);
 
 fn read_document(
     root: &Node,
@@ -176,8 +196,9 @@ fn read_document(
     let networks = fields::Networks::read(fields.get("networks"), log);
     let order = Dependencies::read(services, inactive, log);
     let pulls = fields::pull_policies(services, log);
+    let protect = fields::protection_levels(services, &volumes, log);
     let services = read_services(services, name.as_ref(), (variables, &volumes, &order, &networks), log);
-    Some((name, services, waves, pulls))
+    Some((name, services, waves, pulls, protect))
 }
 
 /// Validates a stack name by the rules for the top-level `name`.

@@ -45,7 +45,7 @@ pub struct Touched {
     /// Services whose desired state changed, which may show in each of their allocations.
     pub(crate) redefined: BTreeSet<ServiceKey>,
     pub(crate) stacks: BTreeSet<StackName>,
-    /// True if a register changed that can hold a conflict.
+    /// True if a register changed that can hold a conflict, or that describes data.
     pub(crate) registers: bool,
 }
 

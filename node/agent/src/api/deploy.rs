@@ -36,15 +36,17 @@ pub(super) fn add_routes(router: &mut Router) {
 }
 
 async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Rejection> {
-    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, options, .. } =
+    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, mut options, .. } =
         call.read_body().await?;
     let context = &call.context;
     let stack = deployable_stack(&stack)?;
     let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
     let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
+    let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
     let mut plan = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??;
     plan.warnings.extend(warnings);
+    plan.notes.extend(protection_notes);
     plan.notes.extend(unnamed.into_iter().flat_map(|row| row.notes));
     Ok(plan)
 }
@@ -68,13 +70,14 @@ fn forecast(
 }
 
 async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection> {
-    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, waves, options, ack, timeout_ms } =
+    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, waves, mut options, ack, timeout_ms } =
         call.read_body().await?;
     let ApiCall { context, by, .. } = &call;
     let stack = deployable_stack(&stack)?;
     let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
     let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
+    let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
     let mut notes: Vec<String> = decided.remarks().collect();
     if !decided.homes.is_empty() || !decided.detached.is_empty() || ask::may_have_notes(&stack, &decided.services) {
         // A deploy that the core would refuse must change no homes.
@@ -95,6 +98,7 @@ async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection
     let mut written = context.submit(by, request).await?;
     written.warnings.splice(..0, data_warnings);
     written.warnings.extend(warnings);
+    notes.extend(protection_notes);
     for row in unnamed {
         notes.extend(row.notes);
         written.unknown_images.extend((!row.is_image_known).then_some(row.service));
@@ -159,6 +163,20 @@ async fn decide(
         Ok(decided) => Ok((decided, unnamed)),
         Err(obstacles) => Err(Rejection::Several(obstacles.iter().map(Rejection::from).collect())),
     }
+}
+
+/// Gives the file's levels of protection to the data that its services really get, and returns the notes on copies.
+async fn decide_protection(
+    context: &Context,
+    stack: &StackName,
+    decided: &Decided,
+    options: &mut DeployOptions,
+) -> Result<Vec<String>, Rejection> {
+    options.protect = decided.redirect_levels(std::mem::take(&mut options.protect));
+    let stack = stack.clone();
+    let decided = decided.clone();
+    let levels = options.protect.clone();
+    context.handle.read(move |node| decided.describe_protection(node.view(), &stack, &levels)).await
 }
 
 /// Records on all nodes where data was found. A node that saw the services first would start them without the data.

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_api::{
-    AppointVoters, ExportCluster, ListNodes, OrderNode, OrderNodeBody, OrderWord, OrderedNode, Supposed, WhatIf,
-    WhatIfBody, WrittenBody,
+    AppointVoters, DataChange, ExportCluster, ListNodes, OrderNode, OrderNodeBody, OrderWord, OrderedNode, Supposed,
+    WhatIf, WhatIfBody, WrittenBody,
 };
+use dunlin_core::Node;
 use dunlin_core::contract::{NodeRejection, OrderEdit, Rejection, Request};
 use dunlin_core::query::{self, ask};
 use dunlin_gossip::model::{Taint, TaintEffect};
 
 use super::context::write_timeout;
+use super::copies::list_with_figures;
 use super::router::{ApiCall, Router};
 
 pub(super) fn add_routes(router: &mut Router) {
@@ -24,7 +26,17 @@ pub(super) fn add_routes(router: &mut Router) {
 
 async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let WhatIfBody { changes } = call.read_body().await?;
-    call.context.handle.read(move |node| ask::suppose(node.view(), &node.voters().voters, &changes)).await?
+    let suppose = move |node: &Node| ask::suppose(node.view(), &node.voters().voters, &changes);
+    let mut supposed = call.context.handle.read(suppose).await??;
+    let is_promotion = |change: &DataChange| change.action == DataChange::PROMOTE;
+    if supposed.data.iter().any(is_promotion) {
+        let rows = list_with_figures(&call.context).await?;
+        for change in supposed.data.iter_mut().filter(|change| is_promotion(change)) {
+            change.copy =
+                rows.iter().filter(|row| change.volumes.contains(&row.volume)).find_map(|row| row.copy.clone());
+        }
+    }
+    Ok(supposed)
 }
 
 async fn appoint_voters(call: ApiCall<AppointVoters>) -> Result<WrittenBody, Rejection> {

@@ -1,8 +1,8 @@
 //! Renders [`StatusSnapshot`] for `/metrics` in the Prometheus text format (0.0.4). It needs no library: a table and a
 //! loop are enough.
 //!
-//! Label values are members, floating addresses or fixed words, so the number of series is bounded. A test
-//! compares the table with the reference page.
+//! Label values are members, floating addresses, groups of data or fixed words, so the number of series is bounded. A
+//! test compares the table with the reference page.
 
 use std::fmt::Write as _;
 
@@ -11,8 +11,10 @@ use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::{AddressRow, OwnPorts, ProblemRow};
 use dunlin_dns::{AnswerTimes, DnsAnswers};
 use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::model::{Concern, CopyState};
 
 use crate::network::{TunnelPeerStatus, TunnelStatus};
+use crate::storage::copies::lag::OwnGroup;
 
 /// The values behind the metrics, taken in one turn of the loop.
 pub(crate) struct Measured {
@@ -22,6 +24,7 @@ pub(crate) struct Measured {
     pub(crate) addresses: Vec<AddressRow>,
     pub(crate) problems: Vec<ProblemRow>,
     pub(crate) ports: OwnPorts,
+    pub(crate) groups: Vec<OwnGroup>,
 }
 
 /// The Prometheus type of a metric.
@@ -97,6 +100,10 @@ const FAMILIES: &[(&str, Kind, &str)] = &[
     ("dunlin_replicas", Gauge, "Replicas of all services by state: wanted, ready, or waiting for a node."),
     ("dunlin_problems", Gauge, "Problems of the cluster by reason; a service counts once for each."),
     ("dunlin_driver_commands_total", Counter, "Commands to drivers, health probes included."),
+    ("dunlin_copy_lag_seconds", Gauge, "The standby has all writes that are older than this; +Inf if no cut is known."),
+    ("dunlin_copy_state", Gauge, "1 for the state that the group's copy is in, 0 for the others."),
+    ("dunlin_copy_check_failed", Gauge, "1 from a failed check of the copy until a check passes."),
+    ("dunlin_copy_no_room", Gauge, "1 while the standby's disk has no room for the copy."),
     ("dunlin_disk_commits_total", Counter, "Commits to disk."),
     ("dunlin_disk_commit_seconds_total", Counter, "Total duration of commits."),
     ("dunlin_turns_total", Counter, "Turns of the agent's loop."),
@@ -154,6 +161,7 @@ fn samples(family: &str, measured: &Measured) -> Vec<Sample> {
         .or_else(|| traffic(family, status))
         .or_else(|| service_network(family, &status.service_network, tunnel))
         .or_else(|| floating(family, &measured.addresses))
+        .or_else(|| family.strip_prefix("copy_").map(|family| copies(family, &measured.groups)))
         .or_else(|| (family == "cluster_ports").then(|| count_ports(&measured.ports)))
         .unwrap_or_else(|| members(family, status))
 }
@@ -164,6 +172,41 @@ fn count_ports(ports: &OwnPorts) -> Vec<Sample> {
         by("state", "unserved", ports.unserved.len()),
         by("state", "taken", ports.taken),
     ]
+}
+
+/// Samples about the copies of this node's data.
+fn copies(family: &str, groups: &[OwnGroup]) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for OwnGroup { id, record, lag } in groups {
+        let id = id.to_string();
+        let group = ("group", id.as_str());
+        let volume = ("volume", record.members.keys().next().map_or("", |name| name.0.as_str()));
+        let flag = |is_set: bool| u8::from(is_set).to_string();
+        let has = |concern| record.concerns.contains_key(&concern);
+        let value = match family {
+            "lag_seconds" => {
+                // Rounding up keeps the figure an upper bound.
+                let ms = lag.and_then(|lag| i64::try_from(lag.as_nanos().div_ceil(1_000_000)).ok());
+                ms.map_or_else(|| "+Inf".to_owned(), millis)
+            }
+            "check_failed" => flag(has(Concern::Damaged) || has(Concern::MissedWrite)),
+            "no_room" => flag(has(Concern::NoRoom)),
+            _ => {
+                let states = [
+                    ("none", matches!(record.state, CopyState::Missing(_))),
+                    ("copying", record.state == CopyState::Copying),
+                    ("current", record.state == CopyState::Current),
+                    ("behind", matches!(record.state, CopyState::Behind { .. })),
+                    ("diverged", matches!(record.state, CopyState::Diverged(_))),
+                ];
+                samples
+                    .extend(states.map(|(state, is_set)| (labels(&[group, volume, ("state", state)]), flag(is_set))));
+                continue;
+            }
+        };
+        samples.push((labels(&[group, volume]), value));
+    }
+    samples
 }
 
 /// Samples about the floating addresses.
@@ -396,6 +439,11 @@ fn micros(us: u64) -> String {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::time::Duration;
+
+    use dunlin_gossip::hlc::Hlc;
+    use dunlin_gossip::id::NodeId;
+    use dunlin_gossip::model::{DataGroup, GroupId, VolumeName};
 
     use super::*;
 
@@ -410,6 +458,27 @@ mod tests {
             assert_eq!(name.ends_with("_total"), *kind == Counter, "{name}");
             assert!(page.contains(&format!("| `{name}` |")), "{name} has no line of its own");
         }
+    }
+
+    #[test]
+    fn lag_of_a_copy_is_rounded_up_and_infinite_if_unknown() {
+        let record = DataGroup {
+            generation: 1,
+            home: NodeId([1; 16]),
+            members: [(VolumeName("data".to_owned()), Hlc::default())].into(),
+            excluded: [].into(),
+            standby: Some(NodeId([2; 16])),
+            state: CopyState::Current,
+            concerns: [(Concern::MissedWrite, String::new())].into(),
+        };
+        let lags = [Some(Duration::from_micros(1_500_001)), None];
+        let groups = lags.map(|lag| OwnGroup { id: GroupId(7), record: record.clone(), lag });
+        let values = |family| copies(family, &groups).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
+        assert_eq!(values("lag_seconds"), ["1.501", "+Inf"]);
+        assert_eq!(values("check_failed"), ["1", "1"]);
+        assert_eq!(values("no_room"), ["0", "0"]);
+        let current = (r#"{group="0000000000000007",volume="data",state="current"}"#.to_owned(), "1".to_owned());
+        assert_eq!(copies("state", &groups)[2], current);
     }
 
     #[test]

@@ -22,14 +22,16 @@ function excerpt({ allocation }) {
 
 function problemCard(problem, hasExcerpt) {
   const { kind, subject, replica, node, since_ms: since } = problem;
-  const hasView = kind === 'node' || kind === 'service';
+  const views = { node: ['node', { name: subject }], service: ['service', { name: subject }] };
+  const view = kind === 'volume' ? ['volumes', { q: subject }] : views[kind];
+  const needsSubject = ['node', 'address', 'volume', 'conflict'].includes(kind);
   const logs = { of: replica ?? subject, allocation: problem.allocation };
   return h('article.problem', { key: problem.key, class: problemTone(problem) },
     h('div.title',
-      h('h3', hasView ? rowLink(kind, { name: subject }, subject) : subject),
+      h('h3', view ? rowLink(...view, subject) : subject),
       badge(problemTone(problem), problemLabel(problem)),
       since ? h('span.since', 'for ', age(since), h('span.wide', `, since ${clock(since)}`)) : null),
-    h('p', ['node', 'address', 'conflict'].includes(kind) ? `${subject} ${problem.text}` : capitalize(problem.text)),
+    h('p', needsSubject ? `${subject} ${problem.text}` : capitalize(problem.text)),
     hasExcerpt && excerpt(problem),
     h('div.actions',
       problem.allocation && logsLink(logs, 'Open the log', 'button'),

@@ -56,12 +56,33 @@ function describeAddress({ address, from, candidates }) {
 
 const describeUrl = ({ url, instead }) => (instead ? `${url} (then at ${instead})` : url);
 
+function describeData({ volumes, action, home, other, why, without, copy }) {
+  if (action === 'unprotect') return `Stays on ${home}, and loses its standby ${other}`;
+  if (action !== 'promote') return capitalize(why || 'there is no other copy');
+  const figures = copy
+    ? `has a copy of ${bytes(copy.bytes)} that lacks up to ${Math.ceil(copy.behind_ms / 1000)} s of writes`
+    : 'should have a copy, but does not report it';
+  const command = ['dunlin volume promote', volumes[0], ...without.map((name) => `--without ${name}`)].join(' ');
+  return [`${other} ${figures}${why && `, and could not take over: ${why}`}`, h('div', h('code', command))];
+}
+
+function dataBadge({ action, copy, why }) {
+  if (action === 'promote') return badge(copy && !why ? 'ok' : 'warn', 'copied');
+  return action === 'unprotect' ? badge('warn', 'one copy') : badge('bad', 'lost');
+}
+
+const DATA_COLUMNS = [
+  ['Volumes', ({ volumes }) => listNames(volumes), 'wrapped'],
+  ['Outcome', dataBadge],
+  ['Details', describeData, 'wrapped'],
+];
+
 export function whatIfView({ lose = '' }) {
   const [label, value] = lose.split('=');
   const title = heading(`What if ${label} ${findRow('nodes', value)?.name ?? value} were lost?`);
   const { value: result, error } = poll('/v1/whatif', REFRESH_MS, { body: { changes: [{ lose }] } });
   if (!result) return [title, note(error ? capitalize(error) : 'Asking the agent…')];
-  const { headroom, urls = [], addresses = [] } = result;
+  const { headroom, urls = [], addresses = [], data = [] } = result;
   const unplacedFirst = result.changes.toSorted((a, b) => !b.to - !a.to);
   return [
     title,
@@ -74,6 +95,7 @@ export function whatIfView({ lose = '' }) {
       ['URLs that stop', listNames(urls.filter(({ returns }) => !returns).map(describeUrl))],
       ['Free afterwards', `${cpus(headroom.cpu_milli)} CPUs, ${bytes(headroom.memory_bytes)}`],
     ]),
+    data.length > 0 && section('Data', table(DATA_COLUMNS, paginate(data, 'data'))),
     h('div.comparison',
       section('Before', nodeMap(rows('nodes'), { hasWhatIf: false })),
       section('After', nodeMap(applyMoves(result), { hasWhatIf: false }))),

@@ -4,8 +4,8 @@ use clap::Args;
 
 /// Watch the cluster in the terminal, problems first
 ///
-/// Shows problems, stacks, services, replicas, nodes, rollouts and events as they change, with live logs from all
-/// nodes. If the agent restarts or the connection breaks, it says so and reconnects.
+/// Shows problems, stacks, services, replicas, nodes, rollouts, events and volumes as they change, with live logs from
+/// all nodes. If the agent restarts or the connection breaks, it says so and reconnects.
 ///
 /// The keys follow k9s: `:` jumps, `/` filters, `l` shows logs, `p` previous logs, `s` a shell, `d` details, and `?`
 /// all keys. Enter on a problem opens the log that explains it.

@@ -7,6 +7,7 @@ use std::time::Instant;
 use dunlin_api::{DeployBody, DeployStack, ListUnnamedVolumes, LocationRow, WrittenBody, default_timeout_ms};
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
+use dunlin_gossip::model::{StackName, VolumeName};
 use serde::Serialize;
 
 use super::wait::StackWait;
@@ -99,6 +100,10 @@ pub(super) fn build_body(
         folder = folder.map(|folder| format!("{}:{folder}", dunlin_host::name()));
     }
     let switch_data = source.switch_data.iter().map(|name| volume::parse_name(name)).collect();
+    // The agent refuses an invalid name of a stack.
+    let protect = StackName::new(&stack)
+        .map(|stack| project.protect.iter().map(|(name, level)| (VolumeName::resolve(name, &stack), *level)).collect())
+        .unwrap_or_default();
     Ok(DeployBody {
         stack,
         paths: local_paths::read(&project, push_to)?,
@@ -107,7 +112,7 @@ pub(super) fn build_body(
             replace: source.replace,
             keep_replicas: project.without_count,
             switch_data,
-            protect: [].into(),
+            protect,
         },
         services: project.services,
         waves: project.waves,
@@ -126,6 +131,16 @@ mod tests {
     use super::*;
     use crate::args::{BuildFlags, Durability};
     use crate::command::tests::agent;
+
+    #[test]
+    fn levels_of_the_file_are_sent_under_the_names_of_the_volumes() {
+        let text = "services: {db: {image: i, volumes: ['data:/db']}}\nvolumes: {data: {x-dunlin: {protect: off}}}";
+        let source = dunlin_compose::Source { file: "compose.yaml", text };
+        let project = dunlin_compose::parse(source, &|_| None, &|_| Ok(None)).expect("a valid file");
+        let client = crate::client::local(Path::new("/nonexistent"));
+        let body = build_body("shop".to_owned(), project, &StackSource::default(), &client, None).expect("a body");
+        assert_eq!(json!(body.options.protect), json!({"shop_data": "off"}));
+    }
 
     #[test]
     fn unchanged_deploy_waits_for_monitor_period() {

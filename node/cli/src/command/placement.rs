@@ -1,10 +1,11 @@
 //! `dunlin plan`, `whatif` and `explain`: read-only queries about placement.
 
 use dunlin_api::{
-    AddressMove, CandidateRow, Endpoint as _, ExplainReplica, Explained, Headroom, Move, PlanDeploy, Planned, Supposed,
-    UrlChange, WhatIf, WhatIfBody,
+    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, Move, PlanDeploy,
+    Planned, Supposed, UrlChange, WhatIf, WhatIfBody,
 };
 use dunlin_core::query::ask::Change;
+use dunlin_core::text::listed;
 
 use super::listing::{fetch, show};
 use super::{CommandResult, deploy, image};
@@ -14,7 +15,7 @@ use crate::failure::Failure;
 use crate::render::table::{Table, cell};
 use crate::render::{self, bytes};
 
-/// The request timeout. These queries do not wait for other nodes.
+/// The request timeout. These queries wait only briefly for other nodes.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
@@ -54,7 +55,36 @@ fn print_whatif(answer: Supposed) -> Result<(), Failure> {
     for line in describe_reach(&answer) {
         render::print_line(&line)?;
     }
+    for change in &answer.data {
+        render::print_line(&cell(&describe_data(change)))?;
+    }
     print_headroom(&answer.headroom)
+}
+
+/// Says what would become of some data, and what its loss would cost.
+pub(super) fn describe_data(change: &DataChange) -> String {
+    let DataChange { volumes, action, home, other, why, without, copy } = change;
+    let names = listed(volumes.clone());
+    match action.as_str() {
+        DataChange::PROMOTE => {
+            let figures = copy.as_ref().map_or_else(
+                || format!("{other} should have a copy, but does not report it"),
+                |copy| {
+                    let seconds = copy.behind_ms.div_ceil(1_000);
+                    format!("{other} has a copy of {} that lacks up to {seconds} s of writes", bytes(copy.bytes))
+                },
+            );
+            let obstacle = if why.is_empty() { String::new() } else { format!(", and could not take over: {why}") };
+            let first = volumes.first().map_or("", String::as_str);
+            let options: Vec<String> = without.iter().map(|name| format!(" --without {name}")).collect();
+            format!("{names}: {figures}{obstacle}; `dunlin volume promote {first}{}` uses it", options.concat())
+        }
+        DataChange::LOSE if why.is_empty() => format!("{names} would be lost with {home}: there is no other copy"),
+        DataChange::LOSE => format!("{names} would be lost with {home}: {why}"),
+        DataChange::UNPROTECT => format!("{names} on {home} would lose the standby {other}"),
+        DataChange::MOVE => format!("{names} would move from {home} to {other}; the services stop meanwhile"),
+        _ => format!("{names}: {action}"),
+    }
 }
 
 /// One sentence for each floating address that would move, and for each URL that would stop answering.
@@ -169,6 +199,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn loss_of_a_home_is_told_in_bytes_and_whole_seconds_with_its_command() {
+        let change = json!({"volumes": ["db", "logs"], "action": "promote", "home": "oslo", "other": "bergen",
+            "without": ["/films"], "copy": {"behind_ms": 1_001, "bytes": 3 << 30}});
+        let expected = format!(
+            "db, logs: bergen has a copy of {} that lacks up to 2 s of writes; \
+             `dunlin volume promote db --without /films` uses it",
+            bytes(3 << 30)
+        );
+        assert_eq!(describe_data(&read_lenient(&change)), expected);
+    }
 
     #[test]
     fn replica_that_stays_for_lack_of_room_counts_as_unchanged() {

@@ -9,9 +9,11 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_core::storage::normalize;
-use dunlin_gossip::model::{Constraint, ContainerOption, HostPath, Mount, MountSource, Volume, Workload};
+use dunlin_gossip::model::{
+    Constraint, ContainerOption, HostPath, Mount, MountSource, ProtectionLevel, Volume, Workload,
+};
 
-use super::{amounts, labels};
+use super::{amounts, labels, protection};
 use crate::diagnostic::Log;
 use crate::schema::{
     Fields,
@@ -46,7 +48,8 @@ const VOLUME: Table = Table {
     ],
 };
 /// `x-dunlin` of a volume or of a bind mount.
-const DUNLIN: Table = Table { name: "'x-dunlin' of a volume", extensible: false, keys: &[("shared", Used)] };
+const DUNLIN: Table =
+    Table { name: "'x-dunlin' of a volume", extensible: false, keys: &[("protect", Used), ("shared", Used)] };
 const EXTERNAL: Table = Table { name: "'external'", extensible: true, keys: &[("name", Used)] };
 /// An item of a service's `volumes`, in its long form.
 const LONG: Table = Table {
@@ -83,6 +86,14 @@ pub(crate) struct Declaration {
     volume: Volume,
     /// True if every node sees the same data.
     is_shared: bool,
+    level: Option<ProtectionLevel>,
+}
+
+impl Declaration {
+    /// The volume's name in a specification and its level of protection, if the file states one.
+    pub(super) fn protection(&self) -> Option<(String, ProtectionLevel)> {
+        self.volume.name.clone().zip(self.level)
+    }
 }
 
 /// Reads `volumes` of the top level.
@@ -101,7 +112,7 @@ fn declaration(member: &Member<'_>, log: &mut Log<'_>) -> Option<Declaration> {
     // The leading `_` marks a name that gets the stack name as prefix.
     let own = Volume { name: Some(format!("_{key}")), ..Volume::default() };
     if value.is_null() {
-        return Some(Declaration { volume: own, is_shared: false });
+        return Some(Declaration { volume: own, ..Declaration::default() });
     }
     let fields = Fields::read(&VOLUME, value, log)?;
     // Older files write `external: {name: NAME}`.
@@ -124,11 +135,12 @@ fn declaration(member: &Member<'_>, log: &mut Log<'_>) -> Option<Declaration> {
     let of_server = driver.as_ref().is_none_or(|driver| driver == "local")
         && options.get("type").is_some_and(|kind| SHARED.contains(&kind.as_str()));
     let dunlin = fields.get("x-dunlin").and_then(|v| Fields::read(&DUNLIN, v, log));
-    let shared = dunlin.and_then(|fields| fields.get("shared")?.boolean(log));
+    let is_shared = dunlin.as_ref().and_then(|fields| fields.get("shared")?.boolean(log)).unwrap_or(of_server);
+    let level = dunlin.and_then(|fields| protection::level(fields.get("protect")?, is_shared, log));
     let name = stated.or_else(|| external.then(|| (*key).to_string())).or(own.name);
     let labels = texts(fields.get("labels"), log);
     let volume = Volume { name, external, no_copy: false, driver, options, labels };
-    Some(Declaration { volume, is_shared: shared.unwrap_or(of_server) })
+    Some(Declaration { volume, is_shared, level })
 }
 
 /// The pairs of `labels` or `driver_opts`.
@@ -244,7 +256,7 @@ fn mount(item: &Value<'_>, declared: &Declarations, log: &mut Log<'_>) -> Option
     };
     let subpath = if is_long { subpath(item, log) } else { None };
     let Some(name) = named else { return Some(MountItem { mount, subpath, has_home: false }) };
-    let Some(Declaration { volume, is_shared }) = declared.get(name) else {
+    let Some(Declaration { volume, is_shared, .. }) = declared.get(name) else {
         item.error(log, format!("the file declares no volume {}", quoted(name)), DECLARE);
         return None;
     };

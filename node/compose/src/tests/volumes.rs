@@ -223,3 +223,32 @@ fn cache_is_refused_for_a_relative_path_a_named_volume_or_a_process() {
     let process = "services: {s: {command: [a], x-dunlin: {cache: true}}}";
     assert!(problems(process).contains("'cache' is only for containers"));
 }
+
+fn bind_with(dunlin: &str) -> String {
+    format!("{{type: bind, source: /srv/a/, target: /a, x-dunlin: {{{dunlin}}}}}")
+}
+
+#[test]
+fn protect_is_read_from_volumes_and_binds_and_changes_no_service() {
+    let volumes = "{a: {x-dunlin: {protect: off}}, b: {name: own, x-dunlin: {protect: false}}}";
+    let project = parse_ok(&file(&format!("[a:/b, {}]", bind_with("protect: standby")), volumes));
+    let levels: Vec<_> = project.protect.iter().map(|(name, level)| (name.as_str(), level.as_str())).collect();
+    assert_eq!(levels, [("/srv/a", "standby"), ("_a", "off"), ("own", "off")]);
+    assert_eq!(project.services, parse_ok(&file(&format!("[a:/b, {}]", bind_with("")), "{a: }")).services);
+}
+
+#[test]
+fn protect_is_refused_for_failover_shared_data_and_contradictions() {
+    let both = format!("[{}, {}]", bind_with("protect: off"), bind_with("protect: standby"));
+    for (mounts, volumes, problem) in [
+        ("[]", "{a: {x-dunlin: {protect: failover}}}", "\"failover\" does not exist yet"),
+        ("[]", "{a: {x-dunlin: {protect: true}}}", "\"true\" is not a level"),
+        ("[]", "{a: {x-dunlin: {protect: standby, shared: true}}}", "shared data has no home"),
+        (&format!("[{}]", bind_with("protect: off, shared: true")), "{}", "shared data has no home"),
+        ("[{type: volume, source: a, target: /a, x-dunlin: {protect: off}}]", "{a: }", "only a bind mount"),
+        (&both, "{}", "another mount gives /srv/a a different level"),
+    ] {
+        let errors = read(&file(mounts, volumes)).expect_err(problem);
+        assert!(matches!(&errors[..], [error] if error.what.contains(problem)), "{errors:?}");
+    }
+}

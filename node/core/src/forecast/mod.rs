@@ -3,6 +3,7 @@
 //! A forecast runs the real placement functions on a copy of the view, so nodes with equal views give equal answers.
 //! Deploy warnings and `query` both use forecasts.
 
+mod data_loss;
 pub(crate) mod data_move;
 pub(crate) mod misses;
 mod plan;
@@ -18,6 +19,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+pub use data_loss::DataChange;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Prefer, ReplicaKey, ServiceKey, Slot, VoterList};

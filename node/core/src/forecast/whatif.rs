@@ -18,6 +18,7 @@ use dunlin_placement::{ConstraintSet, WaitingReplica};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::data_loss::{DataChange, move_protected, predict_loss};
 use super::turns::{StopFirstQueue, queue_kept};
 use super::urls::{self, AddressMove, UrlChange};
 use super::{
@@ -79,6 +80,9 @@ pub struct Supposed {
     pub urls: Vec<UrlChange>,
     /// The floating addresses that would lose their owner.
     pub addresses: Vec<AddressMove>,
+    /// The data that would lose its home or its standby, or would move.
+    #[serde(default)]
+    pub data: Vec<DataChange>,
     /// The resources that would be free.
     pub headroom: Headroom,
 }
@@ -109,8 +113,10 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     }
     end_unsuited(&mut after);
     end_without_majority(&mut after, voters);
-    // Compute this before removing drained replicas. They run until their successors are ready, so a drain never leaves
-    // a DNS name without replicas.
+    let mut data = predict_loss(view, &gone);
+    data.extend(move_protected(view, &mut after, &drained));
+    // Compute this before removing the other drained replicas. They run until their successors are ready, so they never
+    // leave a DNS name without replicas.
     let names_empty = names_empty(view, &after);
     let interrupted = urls::interrupted(view, &after);
     let leaving = end_leaving(&mut after);
@@ -133,6 +139,7 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
         names_change,
         urls,
         addresses,
+        data,
         headroom,
         changes: moves,
     })

@@ -40,6 +40,8 @@ enum Subject {
     Ports,
     /// The problems of floating addresses, which depend on the headers of all nodes.
     Addresses,
+    /// The problems of moves and second copies. They depend on registers, and on which nodes are up.
+    Data,
 }
 
 /// A row with its topic and key.
@@ -89,7 +91,7 @@ impl Feed {
         }
         self.stale.extend(view.waves().map(|(stack, _)| Subject::Stack(stack.clone())));
         self.stale.extend(touched.services.into_iter().map(Subject::Service));
-        self.stale.extend(touched.registers.then_some(Subject::Conflicts));
+        self.stale.extend(touched.registers.then_some([Subject::Conflicts, Subject::Data]).into_iter().flatten());
         self.stale.extend((touched.registers || !touched.redefined.is_empty()).then_some(Subject::Ports));
         for service in &touched.redefined {
             self.mark_service(node, service);
@@ -141,7 +143,7 @@ impl Feed {
         let known = node.view().nodes().get(&id);
         self.stale_allocations
             .extend(known.iter().flat_map(|known| known.allocations.keys()).map(|alloc| (id, *alloc)));
-        self.stale.extend([Subject::Node(id), Subject::Addresses, Subject::Ports, Subject::Networks]);
+        self.stale.extend([Subject::Node(id), Subject::Addresses, Subject::Ports, Subject::Networks, Subject::Data]);
     }
 
     fn mark_service(&mut self, node: &Node, service: &ServiceKey) {
@@ -163,6 +165,7 @@ impl Feed {
                 Subject::Addresses => {
                     problems::addresses::of_addresses(node.view()).into_iter().map(problem_entry).collect()
                 }
+                Subject::Data => problems::of_data(node).map(problem_entry).collect(),
                 Subject::Networks => super::network_problems(node).into_iter().map(problem_entry).collect(),
             };
             self.replace(subject, entries);

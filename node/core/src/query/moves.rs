@@ -13,12 +13,10 @@ use serde::{Deserialize, Serialize};
 use crate::engine::Node;
 use crate::storage::is_within;
 use crate::storage::moves::Phase;
+use crate::storage::protection::NO_DATA;
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::moves::Stage;
-
-/// Folders with devices, sockets and the kernel's files.
-const NO_DATA: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];
 
 /// A move of data to another node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -4,7 +4,7 @@
 //! an example, and the allocation whose log has the details.
 
 pub(super) mod addresses;
-pub(super) mod copies;
+mod copies;
 mod data;
 pub(super) mod hosts;
 pub(super) mod network;
@@ -108,8 +108,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(network::network_problems(node));
     rows.extend(ports::port_problems(node));
     rows.extend(addresses::of_addresses(view));
-    rows.extend(of_moves(node));
-    rows.extend(copies::problems(view));
+    rows.extend(of_data(node));
     for (key, force) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();
         rows.extend(of_service(node, key, force, &waiting, &rollouts::row(node, key, force), wall));
@@ -118,6 +117,11 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(of_conflicts(node));
     rows.sort_by(|a, b| (a.rank, &a.key).cmp(&(b.rank, &b.key)));
     rows
+}
+
+/// The failed moves, and the problems of second copies.
+pub(super) fn of_data(node: &Node) -> impl Iterator<Item = ProblemRow> {
+    of_moves(node).chain(copies::problems(node.view()))
 }
 
 fn of_moves(node: &Node) -> impl Iterator<Item = ProblemRow> {

@@ -6,7 +6,7 @@ pub mod cluster_ports;
 pub mod contradictions;
 pub mod copies;
 pub(crate) mod merge;
-mod moves;
+pub(crate) mod moves;
 pub(crate) mod newer_fields;
 pub(crate) mod one_service;
 pub(crate) mod origin;

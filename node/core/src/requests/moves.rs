@@ -105,7 +105,12 @@ pub(super) fn find_order<'a>(view: &'a View, volume: &VolumeName) -> Option<(Mov
 }
 
 /// Checks the wanted node, or else finds one that can run the services: with few other moves, and much free memory.
-fn choose_target(view: &View, set: &DataSet, from: NodeId, wanted: Option<NodeId>) -> Result<NodeId, String> {
+pub(crate) fn choose_target(
+    view: &View,
+    set: &DataSet,
+    from: NodeId,
+    wanted: Option<NodeId>,
+) -> Result<NodeId, String> {
     let check = |node: NodeId| {
         let is_old = header_of(view, node).is_some_and(is_older);
         let obstacle = is_old.then(|| "it runs an older dunlin".to_string()).or_else(|| find_obstacle(view, set, node));

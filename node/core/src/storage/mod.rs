@@ -8,8 +8,8 @@
 //!
 //! Reading order: `facts`, `mounts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
-//! changed specifications), `notes`, `unnamed` and `obstacles` (the messages). `homes` and `implicit` maintain the
-//! homes once replicas run, and `moves` takes data to another node.
+//! changed specifications), `notes`, `protection`, `unnamed` and `obstacles` (the messages). `homes` and `implicit`
+//! maintain the homes once replicas run, and `moves` takes data to another node.
 
 pub(crate) mod apply;
 mod continuity;
@@ -25,6 +25,7 @@ pub(crate) mod moves;
 mod notes;
 mod obstacles;
 mod paths;
+pub(crate) mod protection;
 #[cfg(test)]
 mod tests;
 mod unnamed;

@@ -13,6 +13,7 @@ use dunlin_gossip::model::{Concern, GroupId};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
+use super::lag::LastCut;
 use super::peers::FETCH_IMAGES;
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
@@ -41,6 +42,7 @@ type CheckReply = oneshot::Sender<Result<Option<String>, MoveFailure>>;
 pub(super) struct Feeding {
     _sending: Sending,
     checks: mpsc::Sender<CheckReply>,
+    pub(super) last_cut: LastCut,
 }
 
 impl Agent {
@@ -52,8 +54,11 @@ impl Agent {
                 let feed = Feed { copier, standby: self.peer(to), group, attempt };
                 let progress = Arc::<Progress>::default();
                 let (checks, asked) = mpsc::channel();
-                let task = tokio::spawn(feed.run(transfer, Arc::clone(&progress), asked)).abort_handle();
-                self.transfers.feeds.insert(group, Feeding { _sending: Sending { task, progress }, checks });
+                let earlier = self.transfers.feeds.get(&group).map(|feeding| &feeding.last_cut);
+                let last_cut = LastCut::resume(earlier, to, &transfer.roots);
+                let task =
+                    tokio::spawn(feed.run(transfer, Arc::clone(&progress), asked, last_cut.clone())).abort_handle();
+                self.transfers.feeds.insert(group, Feeding { _sending: Sending { task, progress }, checks, last_cut });
             }
             CopyCommand::Stop(group) => {
                 self.transfers.feeds.remove(&group);
@@ -102,8 +107,14 @@ impl Feed {
         }
     }
 
-    async fn run(self, transfer: Transfer, progress: Arc<Progress>, checks: mpsc::Receiver<CheckReply>) {
-        let Err(end) = self.send(&transfer, progress, checks).await;
+    async fn run(
+        self,
+        transfer: Transfer,
+        progress: Arc<Progress>,
+        checks: mpsc::Receiver<CheckReply>,
+        last_cut: LastCut,
+    ) {
+        let Err(end) = self.send(&transfer, progress, checks, last_cut).await;
         tracing::debug!(group = %self.group, ?end, "the feed of a standby has ended");
         self.report(end).await;
     }
@@ -113,6 +124,7 @@ impl Feed {
         transfer: &Transfer,
         progress: Arc<Progress>,
         checks: mpsc::Receiver<CheckReply>,
+        last_cut: LastCut,
     ) -> Result<Infallible, FeedOutcome> {
         let drivers = &self.copier.drivers;
         let offer = drivers.offer_data(transfer, None).await.map_err(|error| match error {
@@ -134,7 +146,7 @@ impl Feed {
             if !trusts_write_events {
                 sender.distrust_write_events();
             }
-            Cutter::new(sender, news, checks).run()
+            Cutter::new(sender, news, checks, last_cut).run()
         });
         let forward = async {
             while let Some(outcome) = arriving.recv().await {
@@ -168,6 +180,7 @@ struct Cutter {
     sender: Sender,
     news: UnboundedSender<FeedOutcome>,
     checks: mpsc::Receiver<CheckReply>,
+    last_cut: LastCut,
     /// The checks that wait for their result.
     waiting: Vec<CheckReply>,
     /// The time by which the freezes so far are within their share.
@@ -178,8 +191,22 @@ struct Cutter {
 }
 
 impl Cutter {
-    fn new(sender: Sender, news: UnboundedSender<FeedOutcome>, checks: mpsc::Receiver<CheckReply>) -> Self {
-        Self { sender, news, checks, waiting: Vec::new(), paid_until: Instant::now(), failed: 0, reported: None }
+    fn new(
+        sender: Sender,
+        news: UnboundedSender<FeedOutcome>,
+        checks: mpsc::Receiver<CheckReply>,
+        last_cut: LastCut,
+    ) -> Self {
+        Self {
+            sender,
+            news,
+            checks,
+            last_cut,
+            waiting: Vec::new(),
+            paid_until: Instant::now(),
+            failed: 0,
+            reported: None,
+        }
     }
 
     /// Blocks until the stream fails.
@@ -242,6 +269,7 @@ impl Cutter {
             return;
         };
         self.failed = 0;
+        self.last_cut.record(moment);
         if !self
             .reported
             .as_ref()

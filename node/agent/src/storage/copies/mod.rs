@@ -2,6 +2,7 @@
 
 mod feed;
 pub(crate) mod history;
+pub(crate) mod lag;
 mod link;
 pub(crate) mod mirrors;
 mod moves;

@@ -4,12 +4,12 @@ mod actions;
 mod keys;
 mod polls;
 
-use dunlin_api::{PastAllocationRow, RolloutWord, Topic, WrittenBody};
+use dunlin_api::{PastAllocationRow, RolloutWord, WrittenBody};
 use ratatui::crossterm::event::KeyEvent;
 use ratatui::layout::Size;
 
 use super::cluster::{Cluster, Subject};
-use super::list::{ListView, Order};
+use super::list::{ListView, Order, Tab};
 use super::log_view::{LogView, Run};
 use super::page::{Content, PageView};
 use super::requests::{Reply, Request};
@@ -145,7 +145,7 @@ impl App {
             incoming: None,
             link: Link::Connecting,
             node: String::new(),
-            view: View::List(ListView::new(Topic::Problems, Subject::Cluster)),
+            view: View::List(ListView::new(Tab::Problems, Subject::Cluster)),
             history: Vec::new(),
             mode: Mode::Browse,
             notice: None,
@@ -295,7 +295,7 @@ impl App {
             Message::Rows { topic, put, delete } => {
                 self.incoming.as_mut().unwrap_or(&mut self.cluster).apply(topic, &put, &delete);
                 self.has_unsynced_rows = true;
-                self.mark_stale(|shown| shown == topic);
+                self.mark_stale(|shown| shown == topic.into());
             }
             Message::Synced { now_ms, node } => {
                 self.clock_offset_ms = now_ms.wrapping_sub(self.wall_ms).cast_signed();
@@ -326,11 +326,11 @@ impl App {
         self.request_frame();
     }
 
-    fn mark_stale(&mut self, has_changed: impl Fn(Topic) -> bool) {
+    fn mark_stale(&mut self, has_changed: impl Fn(Tab) -> bool) {
         for view in self.views_mut() {
             match view {
                 View::List(list) => list.is_stale |= has_changed(list.topic),
-                View::Logs(logs) => logs.is_stale |= logs.run == Run::Current && has_changed(Topic::Allocations),
+                View::Logs(logs) => logs.is_stale |= logs.run == Run::Current && has_changed(Tab::Allocations),
                 View::Page(_) => {}
             }
         }
@@ -355,6 +355,18 @@ impl App {
             Reply::Locations(rows) => {
                 self.polls.locations.is_open = false;
                 self.cluster.locations = rows;
+            }
+            Reply::Volumes(result) => {
+                self.polls.volumes.is_open = false;
+                // Old rows would show too small a lag.
+                self.cluster.volumes = match result {
+                    Ok(rows) => Some(rows.into_iter().map(|row| (row.volume.as_str().into(), row)).collect()),
+                    Err(failure) => {
+                        self.notice = Some(Tone::Bad.cell(failure.message()));
+                        None
+                    }
+                };
+                self.mark_stale(|shown| shown == Tab::Volumes);
             }
             Reply::PastAllocations(result) => self.show_previous_logs(result),
             Reply::Explain(explanation) => {

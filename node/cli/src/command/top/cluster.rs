@@ -6,7 +6,7 @@ use std::rc::Rc;
 use dunlin_api::status::PeerSnapshot;
 use dunlin_api::{
     AllocationRow, EventRow, LocationRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, Topic, UsageRow,
-    read_lenient,
+    VolumeRow, read_lenient,
 };
 use serde_json::{Map, Value};
 
@@ -33,6 +33,8 @@ pub(super) struct Cluster {
     pub(super) peers: BTreeMap<String, PeerSnapshot>,
     /// The services of the stack whose ports were on screen last.
     pub(super) locations: Vec<LocationRow>,
+    /// None until the agent has answered.
+    pub(super) volumes: Option<BTreeMap<Key, VolumeRow>>,
 }
 
 impl Cluster {

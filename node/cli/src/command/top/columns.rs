@@ -1,46 +1,74 @@
 //! The columns of each list, and the cells of one row.
 
-use dunlin_api::{AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, Topic};
+use dunlin_api::{AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, VolumeRow};
 use dunlin_core::text::cpus;
 
 use super::cluster::{Cluster, Subject};
-use super::list::Item;
+use super::list::{Item, Tab};
 use super::text::{Cell, Clock, Tone, bar, count, fraction, percent, plain, state};
 use crate::command::listing;
+use crate::command::volume::describe_copy;
 use crate::render::table::{or_empty, short_id};
 use crate::render::{self, bytes};
 
 /// The headings of a list. The last column takes the remaining width.
-pub(super) const fn headings(topic: Topic) -> &'static [&'static str] {
+pub(super) const fn headings(topic: Tab) -> &'static [&'static str] {
     match topic {
-        Topic::Problems => &["SEVERITY", "SUBJECT", "SINCE", "REASON", "WHY"],
-        Topic::Stacks => &["STACK", "READY", "PROBLEMS", "SERVICES"],
-        Topic::Services => &["SERVICE", "STATE", "READY", "KIND", "PORTS", "DETAIL"],
-        Topic::Allocations => &["REPLICA", "STATE", "NODE", "AGE", "RESTARTS", "CPU", "MEMORY", "ENDPOINT", "DETAIL"],
-        Topic::Nodes => &["NODE", "STATE", "HEARD", "REPLICAS", "CPU RESERVED", "MEMORY RESERVED", "ADDRESS", "SIZE"],
-        Topic::Rollouts => &["SERVICE", "STATE", "UPDATED", "PROGRESS", "REVISION", "FROM", "DETAIL"],
-        Topic::Events => &["AGE", "LEVEL", "KIND", "SUBJECT", "EVENT"],
+        Tab::Problems => &["SEVERITY", "SUBJECT", "SINCE", "REASON", "WHY"],
+        Tab::Stacks => &["STACK", "READY", "PROBLEMS", "SERVICES"],
+        Tab::Services => &["SERVICE", "STATE", "READY", "KIND", "PORTS", "DETAIL"],
+        Tab::Allocations => &["REPLICA", "STATE", "NODE", "AGE", "RESTARTS", "CPU", "MEMORY", "ENDPOINT", "DETAIL"],
+        Tab::Nodes => &["NODE", "STATE", "HEARD", "REPLICAS", "CPU RESERVED", "MEMORY RESERVED", "ADDRESS", "SIZE"],
+        Tab::Rollouts => &["SERVICE", "STATE", "UPDATED", "PROGRESS", "REVISION", "FROM", "DETAIL"],
+        Tab::Events => &["AGE", "LEVEL", "KIND", "SUBJECT", "EVENT"],
+        Tab::Volumes => &[
+            "VOLUME",
+            "NODE",
+            "STATE",
+            "AGE",
+            "STANDBY",
+            "BEHIND",
+            "CHECKED",
+            "HISTORY",
+            "PROTECT",
+            "SIZE",
+            "MOUNTED BY",
+            "NOTES",
+        ],
     }
 }
 
 /// The columns that a narrow terminal drops, the least important first.
-pub(super) const OPTIONAL: [&str; 9] =
-    ["ENDPOINT", "ADDRESS", "SIZE", "PORTS", "FROM", "REVISION", "KIND", "REASON", "PROGRESS"];
+pub(super) const OPTIONAL: [&str; 12] = [
+    "MOUNTED BY",
+    "HISTORY",
+    "CHECKED",
+    "ENDPOINT",
+    "ADDRESS",
+    "SIZE",
+    "PORTS",
+    "FROM",
+    "REVISION",
+    "KIND",
+    "REASON",
+    "PROGRESS",
+];
 
 /// One cell for each heading; none if the row no longer exists.
-pub(super) fn cells(topic: Topic, item: &Item, cluster: &Cluster, clock: &Clock) -> Vec<Cell> {
+pub(super) fn cells(topic: Tab, item: &Item, cluster: &Cluster, clock: &Clock) -> Vec<Cell> {
     let key = match item {
         Item::Row(key) => key,
         Item::Zone(name) => return zone(name, cluster),
     };
     let cells = match topic {
-        Topic::Problems => cluster.problems.get(key).map(|row| problem(row, clock)),
-        Topic::Stacks => cluster.stacks.get(key).map(|row| stack(row, cluster)),
-        Topic::Services => cluster.services.get(key).map(|row| service(row, cluster)),
-        Topic::Allocations => cluster.allocations.get(key).map(|row| allocation(row, cluster, clock)),
-        Topic::Nodes => cluster.nodes.get(key).map(|row| node(row, cluster)),
-        Topic::Rollouts => cluster.rollouts.get(key).map(rollout),
-        Topic::Events => cluster.events.get(key).map(|row| event(row, clock)),
+        Tab::Problems => cluster.problems.get(key).map(|row| problem(row, clock)),
+        Tab::Stacks => cluster.stacks.get(key).map(|row| stack(row, cluster)),
+        Tab::Services => cluster.services.get(key).map(|row| service(row, cluster)),
+        Tab::Allocations => cluster.allocations.get(key).map(|row| allocation(row, cluster, clock)),
+        Tab::Nodes => cluster.nodes.get(key).map(|row| node(row, cluster)),
+        Tab::Rollouts => cluster.rollouts.get(key).map(rollout),
+        Tab::Events => cluster.events.get(key).map(|row| event(row, clock)),
+        Tab::Volumes => cluster.volumes.as_ref().and_then(|rows| rows.get(key)).map(|row| volume(row, clock)),
     };
     cells.unwrap_or_default()
 }
@@ -172,6 +200,29 @@ fn rollout(row: &RolloutRow) -> Vec<Cell> {
         plain(short_id(&row.revision)),
         plain(short_id(or_empty(&row.from))),
         plain(&row.detail),
+    ]
+}
+
+fn volume(row: &VolumeRow, clock: &Clock) -> Vec<Cell> {
+    let [standby, behind, checked, history, protect, size] = describe_copy(row).map(plain);
+    let tone = match row.copy_state.as_str() {
+        "diverged" => Tone::Bad,
+        "behind" | "copying" => Tone::Warning,
+        _ => behind.tone,
+    };
+    vec![
+        plain(&row.volume),
+        plain(&row.node),
+        state(or_empty(&row.state)),
+        plain(clock.age(row.since_ms)),
+        standby,
+        tone.cell(behind.text),
+        checked,
+        history,
+        protect,
+        size,
+        plain(row.mounted_by.join(", ")),
+        plain(row.notes.join("; ")),
     ]
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The colours are the terminal's own 16, so they suit dark and light themes.
 
-use dunlin_api::{RolloutWord, Topic};
+use dunlin_api::RolloutWord;
 use ratatui::Frame;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -11,7 +11,7 @@ use ratatui::style::{Color, Modifier, Style};
 use super::app::{App, Link, Mode, PREVIEW_ROWS, View};
 use super::cluster::Subject;
 use super::columns::{self, OPTIONAL};
-use super::list::{ListView, Order, TABS, tab_of};
+use super::list::{ListView, Order, TABS, Tab, tab_of};
 use super::log_view::{LABEL_RULE, LogView, Run};
 use super::page::Content;
 use super::text::{Cell, Clock, Tone, count, fraction, width, wrap};
@@ -145,8 +145,7 @@ impl Painter {
             }
         }
         // The last cell explains the row, except for nodes.
-        let last =
-            rows.get(list.cursor - list.offset).and_then(|row| row.last()).filter(|_| list.topic != Topic::Nodes);
+        let last = rows.get(list.cursor - list.offset).and_then(|row| row.last()).filter(|_| list.topic != Tab::Nodes);
         if let Some(cut) = last.filter(|cell| widths.last().is_some_and(|max| width(&cell.text) > *max)) {
             for (y, part) in (height.min(rows.len() + 1)..height + PREVIEW_ROWS).zip(wrap(&cut.text, app.columns())) {
                 Pen::new(buffer, BODY_TOP + 1 + y).text(cut.tone, part);
@@ -177,12 +176,11 @@ fn fit_columns(headings: &[Cell], natural: &[usize], columns: usize) -> Vec<usiz
 fn explain_emptiness(list: &ListView, app: &App) -> Cell {
     match list.topic {
         _ if app.node.is_empty() => Tone::Faint.cell("Waiting for the agent."),
+        Tab::Volumes if app.cluster.volumes.is_none() => Tone::Faint.cell("Waiting for the agent."),
         _ if !list.filter.is_empty() => Tone::Faint.cell("No row matches. Esc clears the filter."),
-        Topic::Problems if app.link != Link::Live => {
-            Tone::Faint.cell("Nothing was wrong when the agent last answered.")
-        }
-        Topic::Problems => Tone::Good.cell("Nothing is wrong."),
-        Topic::Stacks | Topic::Services | Topic::Allocations | Topic::Rollouts if app.cluster.stacks.is_empty() => {
+        Tab::Problems if app.link != Link::Live => Tone::Faint.cell("Nothing was wrong when the agent last answered."),
+        Tab::Problems => Tone::Good.cell("Nothing is wrong."),
+        Tab::Stacks | Tab::Services | Tab::Allocations | Tab::Rollouts if app.cluster.stacks.is_empty() => {
             Tone::Faint.cell("Nothing is deployed. Try: dunlin deploy -f compose.yaml")
         }
         _ => Tone::Faint.cell("None."),
@@ -217,10 +215,13 @@ fn draw_summary(pen: &mut Pen<'_>, app: &App, clock: &Clock) {
 /// On a narrow screen, only the current tab has its name.
 fn draw_tabs(pen: &mut Pen<'_>, app: &App) {
     pen.x = 0;
-    let is_wide = pen.room() >= TABS.iter().map(|(_, name, _)| name.len() + 4).sum();
+    let needed: usize = TABS.iter().map(|(_, name, _)| name.len() + 3).sum();
+    let is_wide = pen.room() >= needed;
+    let margin = if is_wide && pen.room() < needed + TABS.len() { "" } else { " " };
     for (tab, (_, name, _)) in TABS.iter().enumerate() {
         let is_current = tab == app.tab();
-        let label = if is_wide || is_current { format!(" {} {name} ", tab + 1) } else { format!(" {} ", tab + 1) };
+        let label =
+            if is_wide || is_current { format!("{margin}{} {name} ", tab + 1) } else { format!(" {} ", tab + 1) };
         pen.write(&label, if is_current { REVERSED.fg(Color::Cyan) } else { Style::new() }, usize::MAX);
     }
 }
@@ -330,13 +331,14 @@ fn draw_footer(pen: &mut Pen<'_>, app: &App) {
 const fn hints(view: &View) -> &'static [&'static str] {
     match view {
         View::List(list) => match list.topic {
-            Topic::Problems => &["Enter why", "d details", "l logs", "p previous", "/ filter", ": jump"],
-            Topic::Stacks => &["Enter services", "l logs", "d details", "/ filter", ": jump"],
-            Topic::Services => &["Enter replicas", "l logs", "s shell", "d details", "/ filter", ": jump"],
-            Topic::Allocations => &["l logs", "p previous", "s shell", "d details", "/ filter", ": jump", "C/M/T sort"],
-            Topic::Nodes => &["Enter replicas", "w what if lost", "z zone lost", "d details", "/ filter", ": jump"],
-            Topic::Rollouts => &["P pause", "R resume", "U undo", "O promote", "d details", "l logs", "/ filter"],
-            Topic::Events => &["Enter details", "l logs", "/ filter", ": jump"],
+            Tab::Problems => &["Enter why", "d details", "l logs", "p previous", "/ filter", ": jump"],
+            Tab::Stacks => &["Enter services", "l logs", "d details", "/ filter", ": jump"],
+            Tab::Services => &["Enter replicas", "l logs", "s shell", "d details", "/ filter", ": jump"],
+            Tab::Allocations => &["l logs", "p previous", "s shell", "d details", "/ filter", ": jump", "C/M/T sort"],
+            Tab::Nodes => &["Enter replicas", "w what if lost", "z zone lost", "d details", "/ filter", ": jump"],
+            Tab::Rollouts => &["P pause", "R resume", "U undo", "O promote", "d details", "l logs", "/ filter"],
+            Tab::Volumes => &["Enter node", "w what if lost", "/ filter", ": jump"],
+            Tab::Events => &["Enter details", "l logs", "/ filter", ": jump"],
         },
         View::Logs(_) => &["/ search", "p previous", "l live", "s autoscroll", "w wrap"],
         View::Page(page) => match page.content {

@@ -10,19 +10,47 @@ use super::columns;
 use super::text::{Clock, Filter, percent};
 use crate::render::table::or_empty;
 
+/// The rows that a list shows: a topic of the stream of changes, or the volumes, which are polled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Tab {
+    Problems,
+    Stacks,
+    Services,
+    Allocations,
+    Nodes,
+    Rollouts,
+    Events,
+    Volumes,
+}
+
+impl From<Topic> for Tab {
+    fn from(topic: Topic) -> Self {
+        match topic {
+            Topic::Problems => Self::Problems,
+            Topic::Stacks => Self::Stacks,
+            Topic::Services => Self::Services,
+            Topic::Allocations => Self::Allocations,
+            Topic::Nodes => Self::Nodes,
+            Topic::Rollouts => Self::Rollouts,
+            Topic::Events => Self::Events,
+        }
+    }
+}
+
 /// The lists in the order of their tabs, each with its name and with the short names that `:` accepts too.
-pub(super) const TABS: [(Topic, &str, &[&str]); 7] = [
-    (Topic::Problems, "problems", &[]),
-    (Topic::Stacks, "stacks", &["ns"]),
-    (Topic::Services, "services", &["svc", "deploy"]),
-    (Topic::Allocations, "replicas", &["ps", "po", "pods", "allocations"]),
-    (Topic::Nodes, "nodes", &["zones"]),
-    (Topic::Rollouts, "rollouts", &[]),
-    (Topic::Events, "events", &[]),
+pub(super) const TABS: [(Tab, &str, &[&str]); 8] = [
+    (Tab::Problems, "problems", &[]),
+    (Tab::Stacks, "stacks", &["ns"]),
+    (Tab::Services, "services", &["svc", "deploy"]),
+    (Tab::Allocations, "replicas", &["ps", "po", "pods", "allocations"]),
+    (Tab::Nodes, "nodes", &["zones"]),
+    (Tab::Rollouts, "rollouts", &[]),
+    (Tab::Events, "events", &[]),
+    (Tab::Volumes, "volumes", &["pv", "pvc"]),
 ];
 
 /// The position of a topic in [`TABS`].
-pub(super) fn tab_of(topic: Topic) -> usize {
+pub(super) fn tab_of(topic: Tab) -> usize {
     TABS.iter().position(|(tab, ..)| *tab == topic).unwrap_or(0)
 }
 
@@ -45,7 +73,7 @@ pub(super) enum Order {
 }
 
 pub(super) struct ListView {
-    pub(super) topic: Topic,
+    pub(super) topic: Tab,
     pub(super) scope: Subject,
     pub(super) filter: Filter,
     pub(super) order: Order,
@@ -58,7 +86,7 @@ pub(super) struct ListView {
 }
 
 impl ListView {
-    pub(super) fn new(topic: Topic, scope: Subject) -> Self {
+    pub(super) fn new(topic: Tab, scope: Subject) -> Self {
         let filter = Filter::default();
         Self { topic, scope, filter, order: Order::Name, items: Vec::new(), is_stale: true, cursor: 0, offset: 0 }
     }
@@ -91,20 +119,27 @@ impl ListView {
     fn sorted_items(&self, cluster: &Cluster) -> Vec<Item> {
         let covers = |name: &str| self.scope.covers(name, "", "") || self.scope.service() == Some(name);
         let keys: Vec<&Key> = match self.topic {
-            Topic::Problems => cluster.problems_of(&self.scope).into_iter().map(|(key, _)| key).collect(),
-            Topic::Stacks => cluster.stacks.keys().filter(|key| covers(key)).collect(),
-            Topic::Services => cluster.services.keys().filter(|key| covers(key)).collect(),
-            Topic::Allocations => self.sorted_allocations(cluster),
-            Topic::Nodes => return self.sorted_nodes(cluster),
-            Topic::Rollouts => {
+            Tab::Problems => cluster.problems_of(&self.scope).into_iter().map(|(key, _)| key).collect(),
+            Tab::Stacks => cluster.stacks.keys().filter(|key| covers(key)).collect(),
+            Tab::Services => cluster.services.keys().filter(|key| covers(key)).collect(),
+            Tab::Allocations => self.sorted_allocations(cluster),
+            Tab::Nodes => return self.sorted_nodes(cluster),
+            Tab::Rollouts => {
                 let mut rows: Vec<_> = cluster.rollouts.iter().filter(|(key, _)| covers(key)).collect();
                 rows.sort_by_key(|(_, row)| row.state == "done");
                 rows.into_iter().map(|(key, _)| key).collect()
             }
-            Topic::Events => {
+            Tab::Events => {
                 let newest_first = cluster.events.iter().rev();
                 let rows = newest_first.filter(|(_, row)| {
                     self.scope.covers(or_empty(&row.service), or_empty(&row.replica), or_empty(&row.node))
+                });
+                rows.map(|(key, _)| key).collect()
+            }
+            Tab::Volumes => {
+                let rows = cluster.volumes.iter().flatten().filter(|(_, row)| {
+                    let mut users = row.mounted_by.iter().map(String::as_str).chain([or_empty(&row.stack)]);
+                    users.any(|user| self.scope.covers(user, "", &row.node))
                 });
                 rows.map(|(key, _)| key).collect()
             }
@@ -170,25 +205,27 @@ impl ListView {
             Item::Zone(name) => return Some(cluster.zone(name).into()),
         };
         Some(match self.topic {
-            Topic::Problems => {
+            Tab::Problems => {
                 let row = cluster.problems.get(key)?;
                 let subject = match row.kind.as_str() {
                     "node" => Subject::Node(row.subject.clone()),
                     "stack" => Subject::Stack(row.subject.clone()),
+                    "volume" => Subject::of("", "", or_empty(&row.node)),
                     "service" => Subject::of(&row.subject, or_empty(&row.replica), ""),
                     _ => Subject::Cluster,
                 };
                 Target { subject, allocation: row.allocation.clone(), node: row.node.clone().unwrap_or_default() }
             }
-            Topic::Stacks => Subject::Stack(key.to_string()).into(),
-            Topic::Services | Topic::Rollouts => Subject::Service(key.to_string()).into(),
-            Topic::Allocations => {
+            Tab::Stacks => Subject::Stack(key.to_string()).into(),
+            Tab::Services | Tab::Rollouts => Subject::Service(key.to_string()).into(),
+            Tab::Allocations => {
                 let row = cluster.allocations.get(key)?;
                 let allocation = (!row.id.is_empty()).then(|| row.id.clone());
                 Target { subject: Subject::of(&row.service, &row.replica, ""), allocation, node: row.node.clone() }
             }
-            Topic::Nodes => Subject::Node(cluster.nodes.get(key)?.name.clone()).into(),
-            Topic::Events => {
+            Tab::Volumes => Subject::Node(cluster.volumes.as_ref()?.get(key)?.node.clone()).into(),
+            Tab::Nodes => Subject::Node(cluster.nodes.get(key)?.name.clone()).into(),
+            Tab::Events => {
                 let row = cluster.events.get(key)?;
                 let subject = Subject::of(or_empty(&row.service), or_empty(&row.replica), or_empty(&row.node));
                 Target { subject, allocation: None, node: row.node.clone().unwrap_or_default() }

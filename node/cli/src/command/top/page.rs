@@ -17,7 +17,7 @@ const HELP: [(&str, &[(&str, &str)]); 5] = [
     (
         "Go to",
         &[
-            ("1-7, Tab", "problems, stacks, services, replicas, nodes, rollouts, events"),
+            ("1-8, Tab", "problems, stacks, services, replicas, nodes, rollouts, events, volumes"),
             (":", "a list (:nodes, :svc, :events shop), a name (:shop, :web, :n2), :logs NAME, :whatif zone=a, :q"),
             ("Enter", "what the row contains; from a problem, the log that says why"),
             ("Esc, q", "back; q quits from the first view, and Ctrl-C from any"),

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use dunlin_api::status::PeerSnapshot;
 use dunlin_api::{
-    Endpoint as _, ExplainReplica, Explained, GetStatus, ListLocations, ListPastAllocations, ListUsage, LocationRow,
-    OrderRollout, PastAllocationRow, RolloutBody, RolloutWord, Supposed, UsageRow, WhatIf, WhatIfBody, WrittenBody,
-    read_lenient,
+    Endpoint as _, ExplainReplica, Explained, GetStatus, ListCopies, ListLocations, ListPastAllocations, ListUsage,
+    LocationRow, OrderRollout, PastAllocationRow, RolloutBody, RolloutWord, Supposed, UsageRow, VolumeRow, WhatIf,
+    WhatIfBody, WrittenBody, read_lenient,
 };
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
@@ -24,6 +24,7 @@ pub(super) enum Request {
     Peers,
     /// Where the services of this stack are.
     Locations(String),
+    Volumes,
     PastAllocations,
     /// The placement of this replica.
     Explain(String),
@@ -40,6 +41,7 @@ pub(super) enum Reply {
     Usage(Vec<UsageRow>),
     Peers(Vec<PeerSnapshot>),
     Locations(Vec<LocationRow>),
+    Volumes(Result<Vec<VolumeRow>, Failure>),
     PastAllocations(Result<Vec<PastAllocationRow>, Failure>),
     Explain(Explained),
     WhatIf { selector: String, result: Result<Supposed, Failure> },
@@ -57,6 +59,7 @@ pub(super) fn send(client: &Client, request: Request) -> Reply {
         Request::Locations(stack) => {
             Reply::Locations(client.get(ListLocations { stack: Some(stack) }).unwrap_or_default())
         }
+        Request::Volumes => Reply::Volumes(client.call(ListCopies, timeout)),
         Request::PastAllocations => Reply::PastAllocations(client.get(ListPastAllocations)),
         Request::Explain(replica) => Reply::Explain(client.get(ExplainReplica { replica }).unwrap_or_default()),
         Request::WhatIf(selector) => {

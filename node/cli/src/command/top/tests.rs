@@ -381,10 +381,33 @@ fn last_of_ten_thousand_replicas_is_one_key_away() {
 fn every_view_fits_any_size() {
     for (columns, rows) in [(0, 0), (1, 1), (7, 4), (20, 8), (300, 5)] {
         let mut viewer = Viewer::new(columns, rows);
-        for key in "1d?GqqlGgk/é\n2\n\nG34dq5wq67:shop/".chars() {
+        for key in "1d?GqqlGgk/é\n2\n\nG34dq5wq678:shop/".chars() {
             viewer.press(&key.to_string());
             viewer.log("db.1", "日本語 é wide");
             assert!(viewer.screen().lines().count() <= rows.into());
         }
     }
+}
+
+#[test]
+fn volumes_are_polled_only_while_their_list_is_open() {
+    let mut viewer = Viewer::new(120, 24);
+    assert_eq!(viewer.requests("8"), [Request::Volumes]);
+    let row = json!({"volume": "shop_data", "node": "n1", "state": "alive", "standby": "n2", "protect": "standby",
+        "copy_state": "current", "copy": {"behind_ms": 1_200, "checked_ago_ms": 7_200_000}, "mounted_by": ["shop/db"]});
+    viewer.input(Input::Reply(Reply::Volumes(Ok(vec![read_lenient(&row)]))));
+    viewer.assert_shows(&["8 volumes", "STANDBY BEHIND CHECKED", "shop_data n1 alive", "n2 2s 2h ago", "shop/db"]);
+    viewer.wall_ms += 6_000;
+    assert_eq!(viewer.requests("1"), []);
+    assert_eq!(viewer.requests("8"), [Request::Volumes]);
+}
+
+#[test]
+fn problem_of_a_volume_opens_the_details_of_its_home() {
+    let mut viewer = Viewer::new(120, 24);
+    let problem = json!({"key": "v", "rank": 0, "severity": "error", "kind": "volume", "subject": "shop_data",
+        "node": "n2", "text": "is on n2, which is down", "remedy": "dunlin volume promote shop_data"});
+    viewer.put(Topic::Problems, "key", [problem]);
+    viewer.press("\n");
+    viewer.assert_shows(&["Details of node n2", "shop_data: is on n2", "dunlin volume promote shop_data"]);
 }

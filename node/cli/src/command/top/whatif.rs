@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{AllocationRow, Move, NodeRow, Supposed};
+use dunlin_api::{AllocationRow, DataChange, Move, NodeRow, Supposed};
 use dunlin_core::text::cpus;
 
 use super::cluster::Cluster;
 use super::list::natural_key;
 use super::page::{PageLine, add_section, align};
 use super::text::{Cell, Tone, bar, count, percent, plain};
+use crate::command::placement::describe_data;
 use crate::render::bytes;
 
 /// A change of a node's load.
@@ -48,6 +49,10 @@ fn outcome(result: &Supposed) -> Vec<PageLine> {
         lines.push(Tone::Warning.cell(format!("Without any replica meanwhile: {}", result.names_empty.join(", "))));
     }
     lines.extend(crate::command::placement::describe_reach(result).into_iter().map(|line| Tone::Warning.cell(line)));
+    for change in &result.data {
+        let tone = if change.action == DataChange::LOSE { Tone::Bad } else { Tone::Warning };
+        lines.push(tone.cell(describe_data(change)));
+    }
     let left = &result.headroom;
     lines.push(plain(format!(
         "Free afterwards: {} CPU, {} of memory.",

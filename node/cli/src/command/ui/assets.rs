@@ -27,6 +27,7 @@ const FILES: &[(&str, &str)] = embed![
     "views/replicas.js",
     "views/rollout.js",
     "views/services.js",
+    "views/volumes.js",
     "views/whatif.js",
 ];
 

@@ -186,6 +186,7 @@ mod tests {
         let gets = [
             "GET /v1/allocations/past",
             "GET /v1/changes",
+            "GET /v1/copies",
             "GET /v1/explain",
             "GET /v1/locations",
             "GET /v1/status",

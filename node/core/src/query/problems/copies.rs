@@ -13,7 +13,7 @@ use crate::text::{listed, node_name};
 use crate::view::View;
 
 /// The problems of all groups and all old data.
-pub(in crate::query) fn problems(view: &View) -> Vec<ProblemRow> {
+pub(super) fn problems(view: &View) -> Vec<ProblemRow> {
     let groups = view.data_groups().values().filter(|group| view.is_at_home(group));
     let mut rows: Vec<ProblemRow> = groups.flat_map(|group| of_group(view, group)).collect();
     for (id, old) in &view.copies.old_data {

@@ -4,6 +4,7 @@ mod acks;
 mod agents;
 mod cluster;
 mod conflicts;
+mod copy_reports;
 mod crons;
 mod dependencies;
 mod deploys;

@@ -1,10 +1,10 @@
 //! Moves between views, runs the commands after `:`, and starts actions on a row.
 
-use dunlin_api::{RolloutWord, Topic};
+use dunlin_api::RolloutWord;
 
 use super::{App, Effect, Link, Mode, View};
 use crate::command::top::cluster::{Subject, Target};
-use crate::command::top::list::{ListView, TABS, natural_key};
+use crate::command::top::list::{ListView, TABS, Tab, natural_key};
 use crate::command::top::log_view::{LogView, Run};
 use crate::command::top::page::{Content, PageView};
 use crate::command::top::requests::Request;
@@ -34,7 +34,7 @@ impl App {
     }
 
     /// Replaces all views by a list. From a narrowed list, Esc leads to the whole one.
-    pub(super) fn jump_to(&mut self, topic: Topic, scope: Subject) {
+    pub(super) fn jump_to(&mut self, topic: Tab, scope: Subject) {
         self.go_to_first_view();
         self.view = View::List(ListView::new(topic, Subject::Cluster));
         if scope != Subject::Cluster {
@@ -42,12 +42,12 @@ impl App {
         }
     }
 
-    pub(super) fn drill_down(&mut self, from: Topic, target: Target) {
+    pub(super) fn drill_down(&mut self, from: Tab, target: Target) {
         match from {
-            Topic::Problems | Topic::Allocations if target.allocation.is_some() => self.open_logs(target, Run::Current),
-            Topic::Problems | Topic::Allocations | Topic::Rollouts | Topic::Events => self.open_details(target),
-            Topic::Stacks => self.open(View::List(ListView::new(Topic::Services, target.subject))),
-            Topic::Services | Topic::Nodes => self.open(View::List(ListView::new(Topic::Allocations, target.subject))),
+            Tab::Problems | Tab::Allocations if target.allocation.is_some() => self.open_logs(target, Run::Current),
+            Tab::Problems | Tab::Allocations | Tab::Rollouts | Tab::Events | Tab::Volumes => self.open_details(target),
+            Tab::Stacks => self.open(View::List(ListView::new(Tab::Services, target.subject))),
+            Tab::Services | Tab::Nodes => self.open(View::List(ListView::new(Tab::Allocations, target.subject))),
         }
     }
 
@@ -138,8 +138,8 @@ impl App {
                 self.suppose_loss(&scope.into(), false);
             }
             (_, Some((topic, ..)), ..) | (_, None, None, Some((topic, ..))) => self.jump_to(*topic, scope),
-            (_, None, Some(stack @ Subject::Stack(_)), _) => self.jump_to(Topic::Services, stack),
-            (_, None, Some(subject), _) => self.jump_to(Topic::Allocations, subject),
+            (_, None, Some(stack @ Subject::Stack(_)), _) => self.jump_to(Tab::Services, stack),
+            (_, None, Some(subject), _) => self.jump_to(Tab::Allocations, subject),
             (_, None, None, None) => {
                 self.warn(format!("no list, stack, service or node is named {word}; ? shows help"))
             }

@@ -1,11 +1,11 @@
 //! What each key does. The keys follow k9s where it has the same function.
 
-use dunlin_api::{RolloutWord, Topic};
+use dunlin_api::RolloutWord;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{App, Effect, Mode, View};
 use crate::command::top::cluster::Subject;
-use crate::command::top::list::{Order, TABS, tab_of};
+use crate::command::top::list::{Order, TABS, Tab, tab_of};
 use crate::command::top::log_view::Run;
 use crate::command::top::page::{Content, PageView};
 use crate::command::top::requests::Request;
@@ -63,7 +63,7 @@ impl App {
             KeyCode::PageUp => self.scroll(-page),
             KeyCode::End | KeyCode::Char('G') => self.scroll(isize::MAX),
             KeyCode::Home | KeyCode::Char('g') => self.scroll(isize::MIN),
-            KeyCode::Char(digit @ '1'..='7') => self.open_tab(usize::from(digit as u8 - b'1')),
+            KeyCode::Char(digit @ '1'..='8') => self.open_tab(usize::from(digit as u8 - b'1')),
             KeyCode::Tab => self.open_tab(self.tab() + 1),
             KeyCode::BackTab => self.open_tab(self.tab() + TABS.len() - 1),
             KeyCode::Char(':') => self.mode = Mode::Command(String::new()),
@@ -94,10 +94,10 @@ impl App {
             }
             (View::List(list), KeyCode::Char(key @ ('N' | 'C' | 'M' | 'T' | 'A'))) => {
                 list.order = match (list.topic, key) {
-                    (Topic::Allocations | Topic::Nodes, 'C') => Order::Cpu,
-                    (Topic::Allocations | Topic::Nodes, 'M') => Order::Memory,
-                    (Topic::Allocations, 'T') => Order::Restarts,
-                    (Topic::Allocations, 'A') => Order::Age,
+                    (Tab::Allocations | Tab::Nodes, 'C') => Order::Cpu,
+                    (Tab::Allocations | Tab::Nodes, 'M') => Order::Memory,
+                    (Tab::Allocations, 'T') => Order::Restarts,
+                    (Tab::Allocations, 'A') => Order::Age,
                     _ => Order::Name,
                 };
                 list.is_stale = true;

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_api::Topic;
-
 use super::{App, Link, MAX_OPEN_REQUESTS, View};
 use crate::command::top::cluster::Subject;
-use crate::command::top::list::{Item, Order};
+use crate::command::top::list::{Item, Order, Tab};
 use crate::command::top::page::{Content, PageView};
 use crate::command::top::requests::Request;
 
@@ -18,6 +16,8 @@ const SCROLL_INTERVAL_MS: u64 = 1_000;
 const PEERS_INTERVAL_MS: u64 = 5_000;
 /// The period for a service's URLs, in milliseconds.
 const LOCATIONS_INTERVAL_MS: u64 = 2_000;
+/// The period for volumes, in milliseconds. Each request asks all standbys.
+const VOLUMES_INTERVAL_MS: u64 = 5_000;
 /// The most nodes that the agent accepts in one request for usage.
 const MAX_USAGE_NODES: usize = 64;
 
@@ -39,6 +39,7 @@ pub(super) struct Polls {
     pub(super) usage: Poll,
     pub(super) peers: Poll,
     pub(super) locations: Poll,
+    pub(super) volumes: Poll,
     /// The ids of the nodes in the last poll of usage.
     usage_nodes: BTreeSet<String>,
 }
@@ -54,6 +55,11 @@ impl App {
             if self.polls.locations.is_due(self.wall_ms, LOCATIONS_INTERVAL_MS) {
                 self.polls.locations = started;
                 self.send(Request::Locations(stack));
+            }
+        } else if matches!(&self.view, View::List(list) if list.topic == Tab::Volumes) {
+            if self.polls.volumes.is_due(self.wall_ms, VOLUMES_INTERVAL_MS) {
+                self.polls.volumes = started;
+                self.send(Request::Volumes);
             }
         } else if self.shows_nodes() {
             if self.polls.peers.is_due(self.wall_ms, PEERS_INTERVAL_MS) {
@@ -82,7 +88,7 @@ impl App {
 
     fn shows_nodes(&self) -> bool {
         match &self.view {
-            View::List(list) => list.topic == Topic::Nodes,
+            View::List(list) => list.topic == Tab::Nodes,
             View::Page(PageView { content: Content::Details { target, .. }, .. }) => {
                 matches!(target.subject, Subject::Node(_))
             }
@@ -99,7 +105,7 @@ impl App {
             nodes.len() < MAX_USAGE_NODES
         };
         match &self.view {
-            View::List(list) if list.topic == Topic::Allocations => {
+            View::List(list) if list.topic == Tab::Allocations => {
                 let is_by_usage = matches!(list.order, Order::Cpu | Order::Memory);
                 // Ten rows per node find the nodes of a list without a walk through all of a long one.
                 let (first, rows) =

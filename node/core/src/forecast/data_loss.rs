@@ -1,0 +1,144 @@
+//! Predicts what the loss or the drain of nodes would do to volumes and their second copies.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Concern, CopyState, DataGroup, Home};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::query::CopyFigures;
+use crate::requests::moves::choose_target;
+use crate::text::node_name;
+use crate::view::View;
+use crate::view::implicit::is_superseded;
+
+/// The predicted effect on some data.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct DataChange {
+    /// The volumes and folders.
+    pub volumes: Vec<String>,
+    /// `promote` (the home is lost, and the standby has a copy), `lose` (there is no other copy), `unprotect` (the
+    /// standby is lost), or `move` (a drain takes the data along).
+    pub action: String,
+    /// The name of their home.
+    pub home: String,
+    /// The name of their standby, or of the target of a move; empty if there is none.
+    pub other: String,
+    /// For `lose`, why the standby is of no use. For `promote`, why it could not run the services. Otherwise empty.
+    pub why: String,
+    /// For `promote`, the data that the services also need and that has no copy.
+    pub without: Vec<String>,
+    /// For `promote`, the standby's own figures. None if it does not answer.
+    pub copy: Option<CopyFigures>,
+}
+
+impl DataChange {
+    /// The action for data whose standby can replace its lost home.
+    pub const PROMOTE: &str = "promote";
+    /// The action for data that has no other copy.
+    pub const LOSE: &str = "lose";
+    /// The action for data whose standby is lost.
+    pub const UNPROTECT: &str = "unprotect";
+    /// The action for data that a drain moves.
+    pub const MOVE: &str = "move";
+
+    fn of_group(view: &View, group: &DataGroup, action: &str) -> Self {
+        Self {
+            volumes: group.members.keys().map(ToString::to_string).collect(),
+            action: action.to_string(),
+            home: node_name(view, group.home),
+            other: group.standby.map(|node| node_name(view, node)).unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+}
+
+/// The groups that copy some data at its current home.
+fn current_groups(view: &View) -> impl Iterator<Item = &DataGroup> {
+    let groups = view.data_groups().values();
+    groups.filter(|group| group.members.iter().any(|(name, since)| view.is_home_of(group.home, name, *since)))
+}
+
+/// Lists the data on the nodes that are `gone`, and the data whose standby they are.
+pub(super) fn predict_loss(view: &View, gone: &BTreeSet<NodeId>) -> Vec<DataChange> {
+    let mut changes = Vec::new();
+    for node in gone {
+        let here = view.volumes().iter().filter(|(_, home)| home.node == *node && !home.vacant && !is_superseded(home));
+        let volumes: Vec<String> =
+            here.filter(|(name, _)| view.group_of(name).is_none()).map(|(name, _)| name.to_string()).collect();
+        if !volumes.is_empty() {
+            let action = DataChange::LOSE.to_string();
+            changes.push(DataChange { volumes, action, home: node_name(view, *node), ..DataChange::default() });
+        }
+    }
+    for group in current_groups(view) {
+        if gone.contains(&group.home) {
+            changes.push(judge_standby(view, group, gone));
+        } else if group.standby.is_some_and(|node| gone.contains(&node)) {
+            changes.push(DataChange::of_group(view, group, DataChange::UNPROTECT));
+        }
+    }
+    changes
+}
+
+/// Judges whether the standby of a group could replace its home.
+fn judge_standby(view: &View, group: &DataGroup, gone: &BTreeSet<NodeId>) -> DataChange {
+    let lost = DataChange::of_group(view, group, DataChange::LOSE);
+    let name = &lost.other;
+    let why = match (group.standby, &group.state) {
+        (_, CopyState::Missing(why)) => format!("it has no standby: {why}"),
+        (None, _) => "it has no standby".to_string(),
+        (Some(node), _) if gone.contains(&node) => format!("its standby {name} would be lost too"),
+        (Some(node), _) if !view.is_up(node) => format!("its standby {name} is down"),
+        (Some(_), CopyState::Copying) => format!("its standby {name} has no whole copy yet"),
+        (Some(_), CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_)) => {
+            let obstacle = [Concern::CannotRun, Concern::NoImage].iter().find_map(|it| group.concerns.get(it));
+            let tied = view.data_set(group.home, group.members.keys()).members.into_keys();
+            let missing = tied.filter(|name| {
+                !group.members.contains_key(name) && view.volumes().get(name).is_some_and(|home| !home.vacant)
+            });
+            return DataChange {
+                action: DataChange::PROMOTE.to_string(),
+                why: obstacle.cloned().unwrap_or_default(),
+                without: missing.map(|name| name.to_string()).collect(),
+                ..lost
+            };
+        }
+    };
+    DataChange { why, ..lost }
+}
+
+/// Moves the used data that has a standby off the `drained` nodes, as `dunlin node drain` does. Its services stop.
+pub(super) fn move_protected(view: &View, after: &mut View, drained: &BTreeSet<NodeId>) -> Vec<DataChange> {
+    let mut changes = Vec::new();
+    for group in current_groups(view).filter(|group| drained.contains(&group.home)) {
+        let from = group.home;
+        let set = after.data_set(from, group.members.keys());
+        let may_move = after.is_up(from) && !matches!(group.state, CopyState::Diverged(_));
+        if !may_move || group.standby.is_none() || set.services.is_empty() || set.members.is_empty() {
+            continue;
+        }
+        let preferred = choose_target(after, &set, from, group.standby.filter(|node| *node != from));
+        let Ok(to) = preferred.or_else(|_| choose_target(after, &set, from, None)) else { continue };
+        for (volume, home) in set.members.keys().filter_map(|volume| view.volumes().get_key_value(volume)) {
+            after.set_home(volume, Some(Home { node: to, ..home.clone() }));
+        }
+        // The move waits for jobs to finish.
+        let is_job = |key| view.services().get(key).is_some_and(|force| force.service.mode.job().is_some());
+        for (node, id, _) in set.services.iter().filter(|key| !is_job(*key)).flat_map(|key| view.of_service(key)) {
+            if node == from {
+                after.set_allocation(node, id, None);
+            }
+        }
+        changes.push(DataChange {
+            volumes: set.members.keys().map(ToString::to_string).collect(),
+            other: node_name(after, to),
+            ..DataChange::of_group(view, group, DataChange::MOVE)
+        });
+    }
+    changes
+}

@@ -1,0 +1,159 @@
+//! What deploys, forecasts and the feed of changes say about second copies of data.
+
+use dunlin_gossip::model::{
+    Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Mount, MountSource, Protection, ProtectionLevel,
+    Service, VolumeName, Workload,
+};
+
+use super::failures::{container, with_engines};
+use super::*;
+use crate::query::ask::{Change, DataChange, Supposed, suppose};
+use crate::query::feed::{Feed, Topic};
+use crate::storage::{Decided, Note};
+use crate::view::View;
+
+const GROUP: GroupId = GroupId(1);
+
+fn volume(name: &str) -> VolumeName {
+    VolumeName(name.to_string())
+}
+
+/// A service with volumes that have a home, and with writable host paths that have none.
+fn mounting(volumes: &[&str], paths: &[&str]) -> Service {
+    let mut service = container();
+    service.spec.constraints.extend(volumes.iter().map(|volume| Constraint::on_volume(volume)));
+    let mounts = paths.iter().map(|path| {
+        let source = MountSource::Host(HostPath { path: (*path).to_string(), ..HostPath::default() });
+        Mount { target: (*path).to_string(), read_only: false, source }
+    });
+    if let Workload::Docker(image) = &mut service.spec.workload {
+        image.options.extend((!paths.is_empty()).then(|| ContainerOption::Mounts(mounts.collect())));
+    }
+    service
+}
+
+fn running(nodes: usize, db: Service) -> Cluster {
+    let mut cluster = with_engines(nodes);
+    cluster.deploy(0, &[("db", db)]);
+    cluster.until("it is up", 20, |f| f.is_up("db", 1));
+    cluster.run(Duration::from_secs(1));
+    cluster
+}
+
+fn view_of(cluster: &Cluster) -> View {
+    cluster.hosts[0].node.as_ref().expect("it runs").view().clone()
+}
+
+/// A view in which `db` mounts these volumes, and only `data` has a current copy. Also returns the home and standby.
+fn with_standby(volumes: &[&str]) -> (View, String, String) {
+    let cluster = running(3, mounting(volumes, &[]));
+    let (_, home) = cluster.placed("db")[0];
+    let standby = (home + 1) % 3;
+    let mut view = view_of(&cluster);
+    let group = DataGroup {
+        generation: 1,
+        home: id(home),
+        members: [(volume("data"), view.volumes()[&volume("data")].since)].into(),
+        excluded: BTreeMap::new(),
+        standby: Some(id(standby)),
+        state: CopyState::Current,
+        concerns: BTreeMap::new(),
+    };
+    view.copies.groups.insert(GROUP, group);
+    (view, format!("n{home}"), format!("n{standby}"))
+}
+
+fn lose(view: &View, nodes: &str) -> Vec<DataChange> {
+    suppose(view, &[], &[Change::Lose(format!("node={nodes}"))]).expect("known nodes").data
+}
+
+#[test]
+fn loss_of_a_home_names_the_copy_and_the_data_without_one() {
+    let (mut view, home, standby) = with_standby(&["data", "films"]);
+    view.copies.groups.get_mut(&GROUP).expect("a group").concerns.insert(Concern::CannotRun, "no GPU".into());
+    let [lost, promoted] = &lose(&view, &home)[..] else { panic!("two changes") };
+    assert_eq!((lost.action.as_str(), lost.volumes.join(",")), ("lose", "films".into()));
+    assert_eq!((promoted.action.as_str(), &promoted.other), ("promote", &standby));
+    assert_eq!(promoted.without, ["films"]);
+    assert_eq!(promoted.why, "no GPU");
+}
+
+#[test]
+fn standby_that_is_lost_or_incomplete_is_no_copy() {
+    let (mut view, home, standby) = with_standby(&["data"]);
+    assert_eq!(lose(&view, &standby)[0].action, "unprotect");
+    assert_eq!(lose(&view, &format!("{home},{standby}"))[0].why, format!("its standby {standby} would be lost too"));
+    view.copies.groups.get_mut(&GROUP).expect("a group").state = CopyState::Copying;
+    assert_eq!(lose(&view, &home)[0].action, "lose");
+}
+
+#[test]
+fn drain_moves_a_replica_only_if_its_data_has_a_standby() {
+    let (mut view, home, standby) = with_standby(&["data"]);
+    let drain = |view: &View| suppose(view, &[], &[Change::Drain(format!("node={home}"))]).expect("a known node");
+    let Supposed { changes, data, .. } = drain(&view);
+    assert_eq!((changes[0].action.as_str(), &changes[0].to), ("move", &standby));
+    assert_eq!((data[0].action.as_str(), &data[0].other), ("move", &standby));
+    view.copies.groups.clear();
+    assert_eq!(drain(&view).changes[0].action, "stay");
+}
+
+fn decided(db: Service) -> Decided {
+    Decided { services: [(key("db").service, db)].into(), homes: Vec::new(), detached: Vec::new(), notes: Vec::new() }
+}
+
+fn deploy_notes(cluster: &Cluster, db: Service, levels: &[(&str, ProtectionLevel)]) -> Vec<String> {
+    let mut view = view_of(cluster);
+    view.copies.protections.insert(None, Protection::OF_NEW_CLUSTER);
+    let levels = levels.iter().map(|(name, level)| (volume(name), *level)).collect();
+    decided(db).describe_protection(&view, &stack(), &levels)
+}
+
+#[test]
+fn deploy_names_the_default_standby_and_uncopied_paths_once() {
+    let db = mounting(&["data"], &["/srv/logs", "/run/db"]);
+    let expected = [
+        "another host keeps a copy of data (up to 20 GB each); `x-dunlin: {protect: off}` prevents that",
+        "/srv/logs gets no second copy: each host has its own, so it has no home",
+    ];
+    assert_eq!(deploy_notes(&with_engines(2), db.clone(), &[]), expected);
+    assert_eq!(deploy_notes(&with_engines(2), db.clone(), &[("data", ProtectionLevel::Standby)]), expected[1..]);
+    assert_eq!(deploy_notes(&running(2, db.clone()), db, &[]), [""; 0]);
+}
+
+#[test]
+fn deploy_without_protected_data_says_nothing_about_copies() {
+    let db = mounting(&["data"], &["/srv/logs"]);
+    assert_eq!(deploy_notes(&with_engines(1), db.clone(), &[]), [""; 0]);
+    assert_eq!(deploy_notes(&with_engines(2), db, &[("data", ProtectionLevel::Off)]), [""; 0]);
+}
+
+#[test]
+fn level_follows_the_folder_that_a_deploy_from_another_checkout_keeps() {
+    let notes = vec![Note::FolderKept { written: "/new/data".into(), kept: "/old/data".into(), node: None }];
+    let levels = ["/new/data", "/new/database"].map(|name| (volume(name), ProtectionLevel::Off));
+    let redirected = Decided { notes, ..decided(container()) }.redirect_levels(levels.into());
+    assert_eq!(redirected.into_keys().collect::<Vec<_>>(), ["/new/database", "/old/data"].map(volume));
+}
+
+#[test]
+fn feed_follows_the_problems_of_volumes() {
+    let mut cluster = running(1, mounting(&["data"], &[]));
+    let mut feed = Feed::default();
+    let mut has_problem = |cluster: &mut Cluster| {
+        let wall = cluster.wall();
+        let node = cluster.hosts[0].node.as_mut().expect("it runs");
+        let touched = node.take_touched();
+        feed.mark(node, touched);
+        while feed.step(node, wall) {}
+        let problems = feed.tables().rows().get(&Topic::Problems);
+        problems.is_some_and(|rows| rows.values().flatten().any(|row| row.contains("no-standby")))
+    };
+    assert!(!has_problem(&mut cluster));
+    for level in [ProtectionLevel::Standby, ProtectionLevel::Off] {
+        let request = cluster.request(0, Request::Protect { volume: None, level, standby: None });
+        written(&cluster.reply(request));
+        cluster.run(Duration::from_secs(15));
+        assert_eq!(has_problem(&mut cluster), level == ProtectionLevel::Standby);
+    }
+}
