@@ -29,6 +29,7 @@ pub const STATE_FILES: &[&str] = &[
     "docker",
     "guards",
     "images",
+    "marked",
     "moves",
     "network",
     "upgrade",

@@ -70,6 +70,9 @@ pub struct PromotionBody {
     /// Volumes and folders that have no copy, and that the services may start without.
     #[serde(default)]
     pub without: Vec<String>,
+    /// Take a copy that is not known to be current.
+    #[serde(default)]
+    pub force: bool,
 }
 
 /// The answer to `POST /v1/promotions`.

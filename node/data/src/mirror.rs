@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{AtPath as _, CopyError};
 use crate::history::PointKind;
-use crate::root::write_mark;
+use crate::root::{read_mark, write_mark};
 use crate::staging::{self, CopyId, DATA, Staging, identify};
 use crate::tree::Entry;
 use crate::wire::{Channel, Command, Reply};
@@ -66,6 +66,25 @@ pub struct Member {
     pub id: CopyId,
 }
 
+impl Member {
+    fn is_present(&self) -> bool {
+        identify(&self.root.staging).ok() == Some(self.id)
+    }
+
+    /// Gives the copy the mark of the data that it is to replace, if that has one.
+    ///
+    /// # Errors
+    /// The mark cannot be written.
+    pub fn inherit_mark(&self, data: &Path) -> Result<(), CopyError> {
+        Entry::open_root(data).and_then(|data| read_mark(&data)).ok().flatten().map_or(Ok(()), |mark| self.mark(mark))
+    }
+
+    fn mark(&self, number: u64) -> Result<(), CopyError> {
+        let copy = Entry::open_root(&self.root.staging).and_then(|folder| folder.open(Path::new(DATA)));
+        copy.and_then(|copy| write_mark(&copy, number)).at(&self.root.staging)
+    }
+}
+
 /// A state that the originals had. All times are by this host's clock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cut {
@@ -89,7 +108,7 @@ impl Cut {
     /// # Errors
     /// One was deleted, or its disk is not mounted.
     pub fn check_present(&self) -> Result<(), CopyError> {
-        let lost = self.members.iter().find(|member| identify(&member.root.staging).ok() != Some(member.id));
+        let lost = self.members.iter().find(|member| !member.is_present());
         lost.map_or(Ok(()), |member| Err(CopyError::Lost(member.root.staging.clone())))
     }
 }
@@ -177,24 +196,22 @@ impl Mirror {
     }
 
     /// Takes the cuts of a [`Sender`](crate::Sender), or a point of another mirror, and deletes the copies of other
-    /// roots. With `keeps_last`, it first saves its last cut as a point. Calls `seal` with the final cut, if one comes.
-    /// The sender learns of any error.
+    /// roots. It first saves its last cut as `last_point`, if that is set. Calls `seal` with the final cut, if one
+    /// comes. The sender learns of any error.
     ///
     /// # Errors
     /// The stream ends early, a file cannot be written, or `seal` fails.
     pub fn receive(
         &self,
         roots: &[Mirrored],
-        keeps_last: bool,
+        last_point: Option<PointKind>,
         mut channel: Channel,
         seal: impl FnOnce(&Cut) -> Result<(), CopyError>,
     ) -> Result<(), CopyError> {
         // An earlier stream ends as soon as its thread notices that.
         let _stream = lock(&self.stream);
         let result = (|| {
-            if keeps_last {
-                self.save_last_point()?;
-            }
+            last_point.map_or(Ok(()), |kind| self.save_last_point(kind))?;
             Receiver::new(self, &mut channel, roots)?.run()?;
             seal(&self.settle()?)
         })();
@@ -205,8 +222,8 @@ impl Mirror {
         let told = channel.send_now(&reply);
         drop(channel);
         let _is_dropped_later = self.drop_journal_tail();
-        if matches!(result, Err(CopyError::NoRoom(_))) {
-            self.drop_oldest_point()?;
+        if let Err(CopyError::NoRoom(disk)) = &result {
+            self.drop_oldest_point(disk)?;
         }
         result.and(told)
     }
@@ -239,7 +256,7 @@ impl Mirror {
     pub fn clear(&self, keeps_last: bool) -> Result<(), CopyError> {
         let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
         if keeps_last {
-            self.save_last_point()?;
+            self.save_last_point(PointKind::Last)?;
         }
         let _files = self.take_files();
         let stagings = lock(&self.ledger).stagings.clone();
@@ -273,14 +290,14 @@ impl Mirror {
         files
     }
 
-    /// Saves the last cut as a point for some days, unless it is gone or has been saved so already.
-    fn save_last_point(&self) -> Result<(), CopyError> {
+    /// Saves the last cut as a point, unless it is gone or has been saved so already.
+    fn save_last_point(&self, kind: PointKind) -> Result<(), CopyError> {
         let Some(cut) = self.cut() else { return Ok(()) };
-        if self.points()?.iter().any(|point| point.kind == PointKind::Last && point.at == cut.at) {
+        if self.points()?.iter().any(|point| point.kind == kind && point.at == cut.at) {
             return Ok(());
         }
-        match self.save_point(PointKind::Last) {
-            Ok(_) | Err(CopyError::Incomplete | CopyError::Lost(_)) => Ok(()),
+        match self.save_point(kind) {
+            Ok(_) | Err(CopyError::Incomplete) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -291,10 +308,7 @@ impl Mirror {
         let cut = self.cut().ok_or(CopyError::Incomplete)?;
         cut.check_present()?;
         self.empty_journal(&mut files)?;
-        for Mirrored { staging, .. } in cut.members.iter().map(|member| &member.root).filter(|root| root.is_marked) {
-            let copy = Entry::open_root(staging).and_then(|folder| folder.open(Path::new(DATA)));
-            copy.and_then(|copy| write_mark(&copy, cut.number)).at(staging)?;
-        }
+        cut.members.iter().filter(|member| member.root.is_marked).try_for_each(|member| member.mark(cut.number))?;
         Ok(cut)
     }
 

@@ -101,6 +101,11 @@ impl AllocDirs {
         self.root.with_file_name("moves")
     }
 
+    /// The folder that names the data that has the mark of a cut.
+    pub(crate) fn marked(&self) -> PathBuf {
+        self.root.with_file_name("marked")
+    }
+
     pub(crate) fn log(&self, alloc: AllocId) -> PathBuf {
         self.alloc(alloc).join("log")
     }

@@ -11,7 +11,7 @@ use dunlin_core::contract::{MoveFailure, ProblemReason, Promotion, Rejection, Re
 use dunlin_core::{Node, query};
 use dunlin_data::{Point, PointKind};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, PointId, VolumeName};
+use dunlin_gossip::model::{CopyState, GroupId, PointId, VolumeName};
 use dunlin_gossip::time::Wall;
 use dunlin_host::clock;
 use futures_util::{StreamExt as _, stream};
@@ -131,7 +131,8 @@ pub(super) async fn list_with_figures(context: &Context) -> Result<Vec<VolumeRow
                 let current = it.copy.roots.iter().filter(|(root, since)| group.members.get(*root) == Some(*since));
                 it.copy.group == id && group.standby == Some(it.node) && covers(current.map(|(root, _)| root), &volume)
             };
-            row.copy = held.iter().find(is_copy).map(|it| CopyFigures {
+            // A standby whose clock has gone back does not know the age of its copy.
+            row.copy = held.iter().find(is_copy).filter(|it| it.copy.at <= it.copy.now).map(|it| CopyFigures {
                 behind_ms: it.age_ms(it.copy.at),
                 checked_ago_ms: it.age_ms(it.copy.checked_at),
                 history_ms: it.copy.points.first().map(|point| it.age_ms(point.at)),
@@ -169,11 +170,19 @@ async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejectio
                 it.copy.roots.iter().filter(|(root, since)| homes.get(*root).is_some_and(|it| it.since == **since));
             covers(current.map(|(root, _)| root), &named)
         };
-        let newest = held.into_iter().filter(is_copy).min_by_key(|it| it.age_ms(it.copy.at));
+        let newest = held.into_iter().filter(is_copy).max_by_key(|it| it.copy.number);
+        let newest = newest.ok_or_else(|| VolumeRejection::NoCopy { volume: named.clone() })?;
+        let is_recent = node.view().group_of(&named).is_some_and(|(_, group)| {
+            group.standby == Some(newest.node) && matches!(group.state, CopyState::Current | CopyState::Diverged(_))
+        });
+        if !is_recent && !body.force {
+            let seconds = newest.age_ms(newest.copy.at) / 1_000;
+            return Err(VolumeRejection::CopyIsOld { volume: named, node: newest.name, seconds });
+        }
         let from = home.name.as_ref().map_or_else(|| name(node, home.node), ToString::to_string);
         let mut problems = query::problems(node, clock::wall()).into_iter();
         let down = problems.find(|row| row.reason == ProblemReason::NodeDown.code() && row.subject == from);
-        Ok::<_, VolumeRejection>((newest.ok_or(VolumeRejection::NoCopy { volume: named })?, from, down))
+        Ok((newest, from, down))
     });
     let (newest, from, down) = found.await??;
     let behind_ms = newest.age_ms(newest.copy.at);
@@ -259,7 +268,7 @@ async fn delete_points(call: ApiCall<DeletePoints>) -> Result<History, Rejection
         if context.handle.read(move |node| node.view().volumes().contains_key(&named)).await? {
             return Err(VolumeRejection::PurgesUsed { volume }.into());
         }
-        held.iter().map(|holder| (holder, HistoryChange::Purge)).collect()
+        held.iter().map(|holder| (holder, HistoryChange::Purge(volume.clone()))).collect()
     };
     let mut points = Vec::new();
     for (holder, change) in changes {

@@ -174,7 +174,7 @@ mod tests {
         golden.check_query(&copies::PROGRESS, r#"{"move-progress":7}"#, progress);
         golden.check(&copies::SEND_POINT, r#""send-point""#);
         let point = r#"{"id":"0f","at":1,"saved_at":2,"kind":"last","is_suspect":false,"volumes":["a"],"bytes":3}"#;
-        let times = r#""at":1,"checked_at":2,"now":3"#;
+        let times = r#""number":9,"at":1,"checked_at":2,"now":3"#;
         let held = format!(r#"[{{"group":7,"roots":{{"a":8}},{times},"bytes":4,"points":[{point}],"history":"/h"}}]"#);
         golden.check_query(&copies::COPIES, r#"{"copies":"a"}"#, &held);
         let deleted = format!(r#"{{"Ok":[{point}]}}"#);

@@ -154,6 +154,9 @@ pub(crate) struct VolumePromote {
     /// Start the services without this volume or directory, which has no copy (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) without: Vec<String>,
+    /// Take a copy that was more than a minute behind, or is that of a former standby
+    #[arg(long)]
+    pub(crate) force: bool,
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,

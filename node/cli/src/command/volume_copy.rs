@@ -38,8 +38,11 @@ pub(super) fn protect(client: &Client, args: &VolumeProtect) -> CommandResult {
 pub(super) fn promote(client: &Client, args: &VolumePromote) -> CommandResult {
     let name = parse_name(&args.name);
     let before = volume_move::find_home(client, &name.0)?.unwrap_or_default();
-    let body =
-        PromotionBody { volume: name.0.clone(), without: args.without.iter().map(|it| parse_name(it).0).collect() };
+    let body = PromotionBody {
+        force: args.force,
+        volume: name.0.clone(),
+        without: args.without.iter().map(|it| parse_name(it).0).collect(),
+    };
     let promoted = client.send(StartPromotion, &body, SURVEY_TIMEOUT)?;
     let volumes = volume_move::wait_for_renewal(&client.at_least(Some(promoted.written.hlc)), &before)?;
     for warning in &promoted.written.warnings {

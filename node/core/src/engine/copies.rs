@@ -16,7 +16,7 @@ impl Node {
         if !self.may_move_data() {
             return;
         }
-        let effects = self.protector.update(snapshot!(self), self.durable, now, wall);
+        let effects = self.protector.update(snapshot!(self), &self.mover, self.durable, now, wall);
         for command in effects.commands {
             out.push(Output::Copy(Box::new(command)));
         }

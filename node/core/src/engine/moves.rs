@@ -31,6 +31,8 @@ impl Node {
         let is_overdue = self.scheduler.draining().is_overdue();
         let effects = self.mover.update(snapshot!(self), &self.protector, self.durable, is_overdue, now, wall);
         for command in effects.commands {
+            // A group's feed gives way to its move.
+            self.protector.mark_changed();
             out.push(Output::Move(Box::new(command)));
         }
         for (id, why) in effects.stops {

@@ -135,12 +135,11 @@ pub(super) fn allocation_row(
         ended_ms: end.map(|end| end.at.0),
         exit_code: end.and_then(|end| end.code),
         reason: None,
-        detail: record
-            .map(|r| r.detail)
+        detail: super::volumes::describe_hold(view, at, alloc)
+            .or_else(|| record.map(|r| r.detail))
             .filter(|detail| !detail.is_empty())
             .or_else(|| super::problems::network::describe_reach(node, at, alloc))
             .or(leaves)
-            .or_else(|| super::volumes::describe_hold(view, at, alloc))
             .or_else(|| refused_update(node, at, alloc))
             .or_else(|| waits_for_old(node, at, alloc))
             .or_else(|| super::network::lacks_address(view, at, alloc))

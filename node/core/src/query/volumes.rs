@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, Concern, CopyState, DataOwner, Fate, Home, ProtectionLevel, ServiceKey, VolumeName,
+    Allocation, Concern, CopyState, DataOwner, Fate, Home, Phase, ProtectionLevel, ServiceKey, VolumeName,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,9 @@ use crate::network::open_ports::header_of;
 use crate::storage::moves::is_older;
 use crate::text::replica_text;
 use crate::view::View;
+
+/// Why a home that has gone back to version 0.2.0 sends no cuts.
+pub(super) const OLDER: &str = "its node runs an older dunlin";
 
 /// A volume that has a home.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -75,8 +78,9 @@ pub struct CopyFigures {
 /// Why a node does not start an allocation with its data, if the reason is its standby.
 pub(super) fn describe_hold(view: &View, node: NodeId, alloc: &Allocation) -> Option<String> {
     let service = &alloc.replica.service;
-    let group =
-        view.holding_group(node, service, &view.services().get(service)?.service.spec).filter(|_| !alloc.ready)?;
+    let group = view
+        .holding_group(node, service, &view.services().get(service)?.service.spec)
+        .filter(|_| alloc.phase == Phase::Pending)?;
     let standby = home_name(view, group.standby?);
     Some(
         group
@@ -114,7 +118,7 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
         let why = match groups.find_map(|group| group.excluded.get(volume)) {
             _ if view.protection_of(volume).is_none() => None,
             Some(why) => Some(why.as_str()),
-            None if header_of(view, home.node).is_some_and(is_older) => Some("its node runs an older dunlin"),
+            None if header_of(view, home.node).is_some_and(is_older) => Some(OLDER),
             None if home.implicit.is_some() && view.implicit_users(volume).next().is_some() => {
                 let is_tie =
                     |key| view.services().get(key).is_some_and(|it| view.ties(key, &it.service.spec).contains(volume));
@@ -127,6 +131,7 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
     };
     let standby = group.standby.map(|node| home_name(view, node)).unwrap_or_default();
     let (state, note) = match &group.state {
+        _ if header_of(view, group.home).is_some_and(is_older) => ("behind", Some(format!("behind: {OLDER}"))),
         CopyState::Missing(why) => ("none", Some(format!("no standby: {why}"))),
         CopyState::Copying => ("copying", None),
         CopyState::Current => ("current", None),

@@ -111,15 +111,15 @@ pub(crate) fn set_home(
     let implicit = before.and_then(|before| before.implicit.as_ref());
     let others = implicit.into_iter().flat_map(|implicit| view.data_of(&implicit.owner));
     let others = others.filter(|(other, _)| *other != volume);
+    let stranded = view.group_of(volume).filter(|(_, it)| !view.is_up(it.home) && it.state != CopyState::Copying);
+    let standby = stranded.and_then(|(_, group)| group.standby).filter(|_| view.protection_of(volume).is_some());
+    // Without a promotion, the standby's copy would only be history. An operator may return to a former home.
+    let drops_copy =
+        |standby: &NodeId| to.is_none_or(|to| view.is_up(*standby) && view.old_data_at(to, volume).is_none());
+    if let Some(standby) = standby.filter(drops_copy) {
+        return Err(VolumeRejection::HasStandby { volume: volume.clone(), standby: node_name(view, standby) }.into());
+    }
     let Some(node) = to else {
-        let stranded = view.group_of(volume).filter(|(_, it)| !view.is_up(it.home) && it.state != CopyState::Copying);
-        if let Some(standby) =
-            stranded.and_then(|(_, group)| group.standby).filter(|_| view.protection_of(volume).is_some())
-        {
-            return Err(
-                VolumeRejection::HasStandby { volume: volume.clone(), standby: node_name(view, standby) }.into()
-            );
-        }
         // Data that was set aside must not take the place of the data that is given up.
         let unused =
             others.filter(|(other, _)| view.implicit_users(other).next().is_none() && is_current(view, volume));

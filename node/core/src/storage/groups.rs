@@ -25,6 +25,7 @@ use plan::Plan;
 
 use crate::contract::{CopyCommand, CopyReport, FeedOutcome};
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::moves::Mover;
 use crate::view::View;
 
 /// The shortest pause between two updates.
@@ -150,6 +151,7 @@ impl Protector {
     pub(crate) fn update(
         &mut self,
         cluster: Snapshot<'_>,
+        mover: &Mover,
         durable: Option<PersistSeq>,
         now: Instant,
         wall: Wall,
@@ -170,9 +172,9 @@ impl Protector {
         }
         for plan in self.plans.iter().flatten() {
             let record = view.data_groups().get(&plan.id);
-            let feed = self.feeds.entry(plan.id).or_insert_with(|| Feed::new(cluster.me, record, self.booted, now));
+            let feed = self.feeds.entry(plan.id).or_insert_with(|| Feed::new(cluster, plan, self.booted, now));
             let attempts = &mut self.attempts;
-            let mut tick = Tick { cluster, plan, record, attempts, commands: &mut effects.commands, now, wall };
+            let mut tick = Tick { cluster, mover, plan, record, attempts, commands: &mut effects.commands, now, wall };
             let wanted = feed.update(&mut tick);
             if record != Some(&wanted) {
                 effects.batch.push((RecordId::data_group(plan.id), Some(codec::encode(&wanted))));

@@ -197,6 +197,11 @@ impl Mover {
         self.runs.get(&id)
     }
 
+    /// True while this node copies data for an order.
+    pub(crate) fn is_sending(&self, id: MoveId) -> bool {
+        self.runs.get(&id).is_some_and(Run::is_sending)
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.runs.is_empty() && self.next_deadline.is_none()
     }

@@ -1,6 +1,7 @@
 //! Saves the cuts of a mirror as points of history, lets them expire, and sends them to another mirror.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
@@ -43,19 +44,30 @@ impl Mirror {
             let mut files = lock(&self.files);
             // A cut that arrives in between makes the point newer than it says.
             let cut = self.cut().ok_or(CopyError::Incomplete)?;
-            cut.check_present()?;
-            self.catch_up(&mut files)?;
-            let protected = cut.members.iter().map(|member| &member.root).filter(|root| root.is_protected);
+            let mut is_suspect = false;
+            match cut.check_present() {
+                Ok(()) => self.catch_up(&mut files)?,
+                Err(lost) if kind == PointKind::Hourly => return Err(lost),
+                // This may be the last chance for the roots that are left.
+                Err(_) => is_suspect = !lock(&self.ledger).unapplied.is_empty(),
+            }
+            let present = cut.members.iter().filter(|member| member.is_present());
+            let protected = present.map(|member| &member.root).filter(|root| root.is_protected);
             let roots: Vec<_> = protected.map(|root| (root.name.clone(), root.staging.join(DATA))).collect();
             if roots.is_empty() {
                 return Err(CopyError::Incomplete);
             }
             let gives_way = || kind == PointKind::Hourly && self.waiting.load(Ordering::Relaxed) > 0;
-            history.save(cut.at, kind, &self.host, &roots, &gives_way)
+            let point = history.save(cut.at, kind, &self.host, &roots, &gives_way)?;
+            if is_suspect {
+                history.mark_suspect(cut.at)?;
+            }
+            Ok(Point { is_suspect, ..point })
         })
     }
 
     /// Saves data that is in its place, and that nothing writes to, as a point. Its time is that of the last change.
+    /// Returns an earlier point instead, if one has this data.
     ///
     /// # Errors
     /// The data cannot be read, or the repository cannot be written.
@@ -68,6 +80,14 @@ impl Mirror {
             })?;
         }
         let at = Wall(millis(changed.duration_since(UNIX_EPOCH).unwrap_or_default())).min(crate::now());
+        let has_data = |point: &Point| {
+            point.kind != PointKind::Hourly
+                && point.at == at
+                && roots.iter().all(|(name, _)| point.volumes.contains(name))
+        };
+        if let Some(point) = self.points()?.into_iter().rfind(has_data) {
+            return Ok(point);
+        }
         self.change_history(|history| history.save(at, kind, &self.host, roots, &|| false))
     }
 
@@ -85,8 +105,8 @@ impl Mirror {
     /// The repository cannot be read or written.
     pub fn maintain_history(&self) -> Result<(), CopyError> {
         let result = self.save_and_expire();
-        if matches!(result, Err(CopyError::NoRoom(_))) {
-            self.drop_oldest_point()?;
+        if let Err(CopyError::NoRoom(disk)) = &result {
+            self.drop_oldest_point(disk)?;
         }
         *lock(&self.history_error) = result.as_ref().err().map(ToString::to_string);
         result
@@ -149,9 +169,12 @@ impl Mirror {
         self.change_history(|history| history.mark_suspect(cut.checked_at))
     }
 
-    /// Makes room for the copy. Only hourly points go: the others have data that is nowhere else.
-    pub(super) fn drop_oldest_point(&self) -> Result<(), CopyError> {
-        let oldest = self.points()?.into_iter().find(|point| point.kind == PointKind::Hourly);
+    /// Makes room on the disk of a folder, if the history is there. The newest hourly point stays, and so do the points
+    /// of other kinds, whose data is nowhere else.
+    pub(super) fn drop_oldest_point(&self, disk: &Path) -> Result<(), CopyError> {
+        let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+        let mut hourly = self.points()?.into_iter().filter(|point| point.kind == PointKind::Hourly);
+        let oldest = hourly.next().filter(|_| hourly.next().is_some() && device(disk) == device(&self.folder));
         self.remove_points(oldest.map(|point| point.id).as_slice())
     }
 

@@ -141,7 +141,7 @@ impl Hosts {
             staging: self.path("standby/staging"),
         };
         let mirror = Arc::clone(&self.mirror);
-        self.receiver = Some(thread::spawn(move || mirror.receive(&[root], false, open_channel(far), |_| Ok(()))));
+        self.receiver = Some(thread::spawn(move || mirror.receive(&[root], None, open_channel(far), |_| Ok(()))));
         near
     }
 

@@ -258,7 +258,7 @@ impl Engine {
     /// Starts a created container.
     pub(crate) async fn start_container(&self, id: &str, spec: &StartSpec) -> Result<(), StartFailure> {
         let _starting =
-            (!spec.workload.mounts().is_empty() || !spec.data.is_empty()).then(|| self.freezes.count_start());
+            (!spec.workload.mounts().is_empty() || !spec.data.is_empty()).then(|| self.freezes.count_start(spec));
         let start = async |docker: Docker| docker.start_container(id, None::<StartContainerOptions>).await;
         let started = self.long_call(&self.client()?, start).await;
         started.map_err(|error| start_failure(&error, spec))

@@ -3,24 +3,26 @@
 //! `docker pause` would mark them unhealthy, so the engine knows nothing of a freeze. Its runtime refuses to start a
 //! command in a frozen container, so freezes and the starts of commands take turns.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use bollard::query_parameters::ListContainersOptions;
+use dunlin_core::contract::StartSpec;
+use dunlin_core::storage::is_within;
 use dunlin_data::{ControlGroup, FREEZE_LIMIT, Writers};
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{AllocId, VolumeName};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
-use super::calls::{call, describe_error};
+use super::calls::{call, describe_error, status};
 use super::engine::Engine;
 use super::offers::can_write;
 use super::report::{OURS, label};
@@ -28,6 +30,8 @@ use crate::Drivers;
 
 /// The containers are listed again after this long, in case a user has started one of them.
 const LIST_PAUSE: Duration = Duration::from_secs(300);
+/// The pause between two looks whether a container has started. The engine has a time limit for that.
+const START_POLL: Duration = Duration::from_millis(50);
 /// The freezer has this long for an answer.
 const ANSWER_TIMEOUT: Duration = FREEZE_LIMIT.saturating_mul(4);
 
@@ -40,24 +44,36 @@ pub(crate) struct Freezes {
     turn: Arc<RwLock<Freezer>>,
     /// True once this node makes cuts.
     are_expected: AtomicBool,
-    /// The starts of containers with data that have begun, and those that have ended.
-    begun: AtomicU64,
+    /// The data of each container that is being started.
+    starting: Mutex<BTreeMap<AllocId, BTreeSet<VolumeName>>>,
+    /// The number of such starts that have ended.
     ended: AtomicU64,
 }
 
 /// A start of a container that is in progress until this is dropped.
-pub(crate) struct Starting<'a>(&'a Freezes);
+pub(crate) struct Starting<'a>(&'a Freezes, AllocId);
 
 impl Drop for Starting<'_> {
     fn drop(&mut self) {
         self.0.ended.fetch_add(1, Ordering::SeqCst);
+        self.0.starting().remove(&self.1);
     }
 }
 
 impl Freezes {
-    pub(crate) fn count_start(&self) -> Starting<'_> {
-        self.begun.fetch_add(1, Ordering::SeqCst);
-        Starting(self)
+    fn starting(&self) -> MutexGuard<'_, BTreeMap<AllocId, BTreeSet<VolumeName>>> {
+        // A poisoned lock is safe to use: each entry is valid by itself.
+        self.starting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn count_start(&self, spec: &StartSpec) -> Starting<'_> {
+        self.starting().insert(spec.alloc, spec.data.clone());
+        Starting(self, spec.alloc)
+    }
+
+    /// True while a container is being started with one of these roots.
+    fn is_starting(&self, roots: &BTreeSet<VolumeName>) -> bool {
+        self.starting().values().flatten().any(|name| roots.iter().any(|root| is_within(&name.0, &root.0)))
     }
 
     /// Waits for the end of a freeze. No other begins while the result lives. None if this node makes no cuts.
@@ -67,25 +83,33 @@ impl Freezes {
 }
 
 impl Engine {
-    /// The control groups of this node's containers that are meant to run, and that `is_wanted`.
-    async fn find_groups(&self, is_wanted: impl Fn(&ContainerSummary) -> bool) -> io::Result<Vec<ControlGroup>> {
+    /// The control groups of those of this node's containers that are running or paused, and that `is_wanted`.
+    async fn find_groups(
+        &self,
+        is_wanted: impl Fn(&ContainerSummary) -> bool,
+    ) -> io::Result<Vec<io::Result<ControlGroup>>> {
         let docker = self.client().map_err(|_| io::Error::other("the container engine does not answer"))?;
         let failed = |error| io::Error::other(describe_error(&error));
         let listed = call(docker.list_containers(None::<ListContainersOptions>)).await.map_err(failed)?;
-        let running = listed.iter().filter(|it| it.state == Some(ContainerSummaryStateEnum::RUNNING));
         let mut groups = Vec::new();
-        for id in running.filter(|it| label(it, OURS).is_some() && is_wanted(it)).filter_map(|it| it.id.as_deref()) {
-            let find = async || {
-                let pid = call(self.inspect(&docker, id)).await.ok()?.state?.pid?;
-                Some(ControlGroup::find(u32::try_from(pid).ok().filter(|pid| *pid > 0)?, id))
+        for id in
+            listed.iter().filter(|it| label(it, OURS).is_some() && is_wanted(it)).filter_map(|it| it.id.as_deref())
+        {
+            let find = async || match call(self.inspect(&docker, id)).await {
+                Err(error) if status(&error) == Some(404) => Ok(None),
+                Err(error) => Err(failed(error)),
+                Ok(details) => {
+                    let pid = details.state.and_then(|state| u32::try_from(state.pid?).ok()).filter(|pid| *pid > 0);
+                    Ok(pid.map(|pid| ControlGroup::find(pid, id)))
+                }
             };
             // A container that has just exited has no group. The engine learns of that a moment later.
-            let mut found = find().await;
+            let mut found = find().await?;
             if found.as_ref().is_some_and(Result::is_err) {
                 tokio::time::sleep(FREEZE_LIMIT).await;
-                found = find().await;
+                found = find().await?;
             }
-            groups.extend(found.transpose()?);
+            groups.extend(found);
         }
         Ok(groups)
     }
@@ -108,9 +132,14 @@ impl Drivers {
     /// The engine does not answer.
     pub async fn thaw_containers(&self) -> io::Result<()> {
         let engine = &self.shared.engine;
-        let groups = engine.find_groups(|_| true).await?;
+        let groups =
+            engine.find_groups(|container| container.state == Some(ContainerSummaryStateEnum::RUNNING)).await?;
         let _turn = engine.freezes.turn.write().await;
-        groups.iter().filter(|it| it.is_frozen().unwrap_or(false)).try_for_each(|group| group.set_frozen(false))
+        groups
+            .iter()
+            .flatten()
+            .filter(|it| it.is_frozen().unwrap_or(false))
+            .try_for_each(|group| group.set_frozen(false))
     }
 }
 
@@ -143,7 +172,7 @@ impl Containers {
         let ended = self.engine.freezes.ended.load(Ordering::SeqCst);
         if !self.listed.is_some_and(|(at, before)| before == ended && at.elapsed() < LIST_PAUSE) {
             let is_writer = |container: &ContainerSummary| self.names.iter().any(|name| can_write(container, name));
-            match self.runtime.block_on(self.engine.find_groups(is_writer)) {
+            match self.runtime.block_on(self.engine.find_groups(is_writer)).and_then(|all| all.into_iter().collect()) {
                 Ok(groups) => self.groups = groups,
                 // Containers outlive their engine, and none starts without it.
                 Err(_) if self.listed.is_some_and(|(_, before)| before == ended) => {}
@@ -177,6 +206,9 @@ impl Writers for Containers {
     }
 
     fn freeze(&mut self) -> io::Result<Option<Instant>> {
+        while self.engine.freezes.is_starting(&self.names) {
+            std::thread::sleep(START_POLL);
+        }
         self.refresh()?;
         let mut turn = self.runtime.block_on(Arc::clone(&self.engine.freezes.turn).write_owned());
         if turn.is_none() {
@@ -193,6 +225,8 @@ impl Writers for Containers {
         let has_held = self.ask(&[0]);
         self.turn = None;
         // A container that has started since the list was made was not frozen.
-        has_held && self.listed.is_some_and(|(_, ended)| ended == self.engine.freezes.begun.load(Ordering::SeqCst))
+        let freezes = &self.engine.freezes;
+        let is_listed = |(_, ended)| ended == freezes.ended.load(Ordering::SeqCst);
+        has_held && !freezes.is_starting(&self.names) && self.listed.is_some_and(is_listed)
     }
 }

@@ -14,6 +14,7 @@ pub(crate) mod hooks;
 pub(crate) mod implicit;
 pub(crate) mod logging;
 pub(crate) mod main_process;
+mod marks;
 pub(crate) mod moves;
 pub(crate) mod network;
 pub(crate) mod offers;

@@ -187,6 +187,7 @@ impl Engine {
             volume_folder = Some(PathBuf::from(volume.mountpoint));
         }
         self.set_arriving(&name, None).await;
+        self.forget_mark(&name).await;
         let dirs = self.dirs.clone();
         let set_aside = on_thread(move || arrival.install(volume_folder, &dirs)).await??;
         // The volume needs its holder.

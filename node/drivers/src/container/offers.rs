@@ -61,6 +61,10 @@ impl Offer {
         self.roots.iter().map(|root| root.data.clone()).collect()
     }
 
+    pub(super) fn marked_folders(&self) -> impl Iterator<Item = &VolumeName> {
+        self.roots.iter().filter(|root| root.is_marked && !root.data.is_file).map(|root| &root.data.name)
+    }
+
     fn names(&self) -> BTreeSet<VolumeName> {
         self.roots.iter().map(|root| root.data.name.clone()).collect()
     }
@@ -195,7 +199,10 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo) -> Result<Mirro
 }
 
 /// The place of a volume or folder on this node, and the engine's record of a volume. None if it is not there.
-async fn locate(docker: &Docker, name: &VolumeName) -> Result<Option<(PathBuf, Option<Volume>)>, MoveFailure> {
+pub(super) async fn locate(
+    docker: &Docker,
+    name: &VolumeName,
+) -> Result<Option<(PathBuf, Option<Volume>)>, MoveFailure> {
     let (path, volume) = match name.is_folder() {
         true => (PathBuf::from(&name.0), None),
         false => match call(docker.inspect_volume(&name.0)).await {
@@ -248,6 +255,7 @@ impl Drivers {
         }
         for name in transfer.roots.keys().chain(&transfer.nested) {
             engine.check_installed(name).await.map_err(lasting)?;
+            engine.check_mark(&docker, name).await.map_err(lasting)?;
             engine.await_arrival(&docker, name).await.map_err(lasting)?;
         }
         let checked = transfer.clone();

@@ -50,6 +50,7 @@ impl Drivers {
                 for name in &inquiry.names {
                     engine.set_arriving(name, (!is_complete).then_some(arrival)).await;
                     engine.unseal(name).await;
+                    engine.forget_mark(name).await;
                 }
                 None
             }

@@ -197,6 +197,19 @@ impl Engine {
         for name in &spec.data {
             self.check_installed(name).await.map_err(StartFailure::Other)?;
         }
+        for mount in spec.workload.mounts() {
+            let name = match &mount.source {
+                MountSource::Host(host) => VolumeName(host.path.clone()),
+                MountSource::Volume(Volume { name: Some(name), .. }) => {
+                    VolumeName::resolve(name, &spec.replica.service.stack)
+                }
+                MountSource::Volume(_) | MountSource::Memory { .. } => continue,
+            };
+            // Data that has not been in use at this home begins anew.
+            if !spec.data.contains(&name) && !mount.read_only {
+                self.forget_mark(&name).await;
+            }
+        }
         for folder in spec.data.iter().filter(|name| name.is_folder()) {
             if is_missing(docker, &folder.0).await {
                 return Err(StartFailure::Other(self.mark_missing(folder).await));
@@ -207,6 +220,7 @@ impl Engine {
             return Err(StartFailure::Other("volume.subpath needs Docker Engine 26 or later".to_owned()));
         }
         for name in &spec.data {
+            self.check_mark(docker, name).await.map_err(StartFailure::Other)?;
             self.await_arrival(docker, name).await.map_err(StartFailure::Other)?;
         }
         let mut spec = self.unpack(spec).await?;

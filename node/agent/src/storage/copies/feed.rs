@@ -33,6 +33,9 @@ const IDLE_SHARE: u32 = 50;
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The cuts that may fail in a row before the core hears of it.
 const MAX_FAILED: u32 = 3;
+/// The pause after those. It doubles with each further failure, because each freezes the containers in vain.
+const BACK_OFF: Duration = Duration::from_secs(10);
+const MAX_BACK_OFF: Duration = Duration::from_secs(600);
 
 /// Gets the result of a check: the first difference, if there is one.
 type CheckReply = oneshot::Sender<Result<Option<String>, MoveFailure>>;
@@ -149,7 +152,11 @@ impl Feed {
             Cutter::new(sender, news, checks, last_cut).run()
         });
         let forward = async {
+            let mut is_marked = false;
             while let Some(outcome) = arriving.recv().await {
+                if matches!(outcome, FeedOutcome::Cut(_)) && !std::mem::replace(&mut is_marked, true) {
+                    drivers.record_marks(&offer).await;
+                }
                 self.report(outcome).await;
             }
         };
@@ -166,12 +173,7 @@ impl Feed {
         if let Some(concern) = concern {
             self.report(FeedOutcome::Concern(concern, Some(failure.to_string()))).await;
         }
-        // A standby that cannot write gives way to another, unless the trouble was a passing one.
-        Err(if is_refusal && concern.is_some() {
-            FeedOutcome::Refused(failure.to_string())
-        } else {
-            FeedOutcome::Failed(failure)
-        })
+        Err(if is_refusal { FeedOutcome::Refused(failure.to_string()) } else { FeedOutcome::Failed(failure) })
     }
 }
 
@@ -239,6 +241,10 @@ impl Cutter {
         }
         let latest = if cut.is_empty { earliest.max(began + IDLE_INTERVAL) } else { earliest };
         self.report(cut);
+        if let Some(beyond) = self.failed.checked_sub(MAX_FAILED) {
+            earliest = earliest.max(began + (BACK_OFF * (1 << beyond.min(8))).min(MAX_BACK_OFF));
+        }
+        let latest = latest.max(earliest);
         self.sender.check_some()?;
         loop {
             let now = Instant::now();

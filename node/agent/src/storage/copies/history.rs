@@ -32,6 +32,8 @@ pub(crate) struct HeldCopy {
     pub(crate) group: GroupId,
     /// The roots of its last cut. Empty if it has none.
     pub(crate) roots: MovedData,
+    /// The number of that cut.
+    pub(crate) number: u64,
     /// The times of that cut and of the last complete check, and the time now, all by that node's clock.
     pub(crate) at: Wall,
     pub(crate) checked_at: Wall,
@@ -49,8 +51,8 @@ pub(crate) enum HistoryChange {
     Save,
     /// Deletes the point with this id.
     Delete(String),
-    /// Deletes the copy if no node needs it, and the points whose data has no home any more.
-    Purge,
+    /// Deletes the copy if no node needs it, and the points with this volume whose data has no home any more.
+    Purge(VolumeName),
 }
 
 /// True if one of these roots is a volume, or has it inside.
@@ -64,6 +66,7 @@ fn describe(group: GroupId, mirror: &Mirror) -> HeldCopy {
     HeldCopy {
         group,
         roots: members.map(|member| (member.root.name.clone(), member.root.since)).collect(),
+        number: cut.as_ref().map_or(0, |cut| cut.number),
         at: cut.as_ref().map_or(Wall(0), |cut| cut.at),
         checked_at: cut.as_ref().map_or(Wall(0), |cut| cut.checked_at),
         now: clock::wall(),
@@ -109,7 +112,8 @@ impl Copier {
                 return Ok(vec![slot.run(|mirror| mirror.save_point(PointKind::Last)).await?]);
             }
             HistoryChange::Delete(id) => points.retain(|point| point.id == id),
-            HistoryChange::Purge => {
+            HistoryChange::Purge(removed) => {
+                points.retain(|point| covers(point.volumes.iter(), &removed));
                 self.retire(group, false).await?;
                 let homes = self.ask(|agent| agent.node.view().volumes().keys().cloned().collect::<Vec<_>>()).await?;
                 points.retain(|point| !homes.iter().any(|volume| covers(point.volumes.iter(), volume)));
@@ -158,7 +162,7 @@ impl Copier {
         };
         let received = link.run(move |channel| {
             slot.mirror.clear(false)?;
-            slot.mirror.receive(&roots, false, channel, |_| Ok(()))?;
+            slot.mirror.receive(&roots, None, channel, |_| Ok(()))?;
             Ok((slot.mirror.cut().ok_or(CopyError::Incomplete)?, turn))
         });
         received.await?.map_err(|error| peer.judge_stream(error))

@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_core::contract::MoveFailure;
-use dunlin_core::storage::groups::standby::is_copy_needed;
+use dunlin_core::storage::groups::standby::{is_copy_needed, lacks_other_copy};
 use dunlin_data::{CopyError, Mirror};
 use dunlin_drivers::{judge_copy_error, on_thread};
-use dunlin_gossip::model::GroupId;
+use dunlin_gossip::model::{GroupId, MovedData};
 use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Copier;
@@ -18,6 +19,8 @@ use crate::run::Agent;
 
 /// The pause between two rounds in which points are saved and expire, and copies are given up.
 const UPKEEP_PAUSE: Duration = Duration::from_secs(60);
+/// The pause between two attempts to thaw the containers that an earlier agent has left frozen.
+const THAW_PAUSE: Duration = Duration::from_secs(2);
 /// The pause between two requests that a stream end.
 const INTERRUPT_PAUSE: Duration = Duration::from_millis(200);
 
@@ -90,7 +93,13 @@ impl Copier {
         let Some(turn) = Arc::clone(&slot.turn).try_lock_owned().ok().filter(|_| slot.mirror.has_copy()) else {
             return Ok(());
         };
-        if self.ask(move |agent| agent.node.has_come_up() && !is_copy_needed(agent.node.view(), group)).await? {
+        let members = slot.mirror.cut().into_iter().flat_map(|cut| cut.members);
+        let roots: MovedData = members.map(|member| (member.root.name, member.root.since)).collect();
+        let is_spare = move |agent: &mut Agent| {
+            let view = agent.node.view();
+            agent.node.has_come_up() && !is_copy_needed(view, group) && !lacks_other_copy(view, &roots)
+        };
+        if self.ask(is_spare).await? {
             self.drivers.unseal_data(group, None).await?;
             slot.run(move |mirror| mirror.clear(keeps_last).map(|()| drop(turn))).await?;
         }
@@ -99,11 +108,16 @@ impl Copier {
 
     /// Looks after the mirrors, for as long as the agent runs.
     pub(crate) async fn maintain(self) {
+        let mut thawing = JoinSet::new();
         let is_home = |agent: &mut Agent| agent.node.view().data_groups().values().any(|it| it.home == agent.me);
-        if self.ask(is_home).await.unwrap_or(false)
-            && let Err(error) = self.drivers.thaw_containers().await
-        {
-            tracing::debug!(%error, "cannot look for containers that were left frozen");
+        if self.ask(is_home).await.unwrap_or(false) {
+            // A home may be a standby too, so a dead engine must not stop the upkeep.
+            let drivers = Arc::clone(&self.drivers);
+            thawing.spawn(async move {
+                while drivers.thaw_containers().await.is_err() {
+                    sleep(THAW_PAUSE).await;
+                }
+            });
         }
         loop {
             sleep(UPKEEP_PAUSE).await;

@@ -106,11 +106,12 @@ impl Attempt {
     }
 
     async fn discard(&self, group: GroupId) -> Outcome {
+        // A thread of an attempt that was given up may still be about to seal.
+        let slot = self.copier.slot(group).await?;
+        let turn = slot.take_turn().await;
         self.copier.drivers.unseal_data(group, Some(self.id)).await?;
         // The copy of a group may be that of its standby. The upkeep deletes it once no node needs it.
         if group.0 == self.id.0 {
-            let slot = self.copier.slot(group).await?;
-            let turn = slot.take_turn().await;
             slot.run(move |mirror| mirror.clear(false).map(|()| drop(turn))).await?;
         }
         Ok(MoveOutcome::Done(Vec::new()))
@@ -161,6 +162,13 @@ impl Attempt {
             let _turn = turn;
             if !present.is_empty() {
                 mirror.save_data(&present, PointKind::Last)?;
+            }
+            // The data stays protected whatever its size, and the standby sees that none of its writes is dropped.
+            for (name, path) in &present {
+                cut.members
+                    .iter()
+                    .filter(|member| member.root.name == *name)
+                    .try_for_each(|it| it.inherit_mark(path))?;
             }
             drivers.seal_data(seal, &cut.members)
         });

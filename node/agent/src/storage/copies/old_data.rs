@@ -25,7 +25,13 @@ impl Copier {
             }
             OldDataStep::Release(names) => {
                 let _turn = slot.take_turn().await;
-                self.drivers.release_data(group, &names.into_iter().collect(), &slot.mirror).await?;
+                let names = names.into_iter().collect();
+                // The data may have changed since its point was saved, and that point may be gone.
+                let roots = self.drivers.find_data(&names, true).await?;
+                if !roots.is_empty() {
+                    slot.run(move |mirror| mirror.save_data(&roots, PointKind::SetAside)).await?;
+                }
+                self.drivers.release_data(group, &names, &slot.mirror).await?;
                 Ok(OldDataOutcome::Released)
             }
             OldDataStep::Find(names) => {

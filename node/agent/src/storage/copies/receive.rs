@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use dunlin_core::contract::MoveFailure;
-use dunlin_core::storage::groups::standby::{HeldCut, Verdict, judge_offer};
-use dunlin_data::{Cut, Mirrored};
+use dunlin_core::storage::groups::standby::{HeldCut, Verdict, has_later_writes, judge_offer};
+use dunlin_data::{Cut, Mirrored, PointKind};
 use dunlin_drivers::{InTheWay, Offer, Seal};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::VolumeName;
@@ -42,7 +42,8 @@ struct Reception {
     turn: Turn,
     interrupted: OwnedNotified,
     roots: Vec<Mirrored>,
-    keeps_last: bool,
+    /// The kind of point that the last cut becomes first, if any.
+    last_point: Option<PointKind>,
     /// Set for the stream of a move.
     seal: Option<Seal>,
 }
@@ -83,19 +84,21 @@ impl Copier {
         Ok(())
     }
 
-    /// Returns whether the last cut has to become a point first.
-    async fn judge(&self, from: NodeId, offer: &Offer, slot: &Slot) -> Result<bool, Refusal> {
+    /// Returns the kind of point that the last cut has to become first, if any.
+    async fn judge(&self, from: NodeId, offer: &Offer, slot: &Slot) -> Result<Option<PointKind>, Refusal> {
         let mut reason = String::new();
         for _ in 0..JUDGEMENTS {
             let group = offer.group;
             let data = offer.data();
             let held = slot.mirror.cut().map(describe_cut);
+            let has_later = held.as_ref().is_some_and(|held| has_later_writes(held, &data));
+            let kind = if has_later { PointKind::SetAside } else { PointKind::Last };
             let verdict = self.ask(move |agent| match agent.node.has_come_up() {
                 true => judge_offer(agent.node.view(), from, group, &data, held.as_ref()),
                 false => Verdict::NotNow("its agent is starting".to_owned()),
             });
             match verdict.await? {
-                Verdict::Accept { keeps_last } => return Ok(keeps_last),
+                Verdict::Accept { keeps_last } => return Ok(keeps_last.then_some(kind)),
                 Verdict::Diverged(name) => return Err(Refusal::Diverged(name)),
                 Verdict::NotNow(why) => reason = why,
             }
@@ -110,20 +113,20 @@ impl Copier {
         self.judge(from, offer, &slot).await?;
         let turn = slot.take_turn().await;
         let interrupted = slot.interrupt.clone().notified_owned();
-        let keeps_last = self.judge(from, offer, &slot).await?;
+        let last_point = self.judge(from, offer, &slot).await?;
         let roots = self.drivers.accept_data(offer).await?;
         let in_the_way = if offer.may_replace { InTheWay::IsRenamed } else { InTheWay::Stays };
         let seal = offer.moving.map(|id| Seal { id, group: offer.group, renewed: None, in_the_way });
-        Ok(Reception { slot, turn, interrupted, roots, keeps_last, seal })
+        Ok(Reception { slot, turn, interrupted, roots, last_point, seal })
     }
 
     /// Takes a stream until it ends. Its sender learns of any error.
     async fn receive(self, reception: Reception, link: Link) {
-        let Reception { slot, turn, interrupted, roots, keeps_last, seal } = reception;
+        let Reception { slot, turn, interrupted, roots, last_point, seal } = reception;
         let received = link.run(move |channel| {
             let _turn = turn;
             let record = |cut: &Cut| seal.map_or(Ok(()), |seal| self.drivers.seal_data(seal, &cut.members));
-            slot.mirror.receive(&roots, keeps_last, channel, record)
+            slot.mirror.receive(&roots, last_point, channel, record)
         });
         tokio::select! {
             result = received => tracing::debug!(?result, "a stream of data has ended"),

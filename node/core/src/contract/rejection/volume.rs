@@ -57,6 +57,9 @@ rejections! {
             NotCopied { volume: VolumeName, missing: VolumeName, standby: String } =>
                 error("the services of {volume} also need {}, and {standby} has no copy of it", missing.describe())
                 remedy("add `--without {missing}` to start them with an empty one"),
+            CopyIsOld { volume: VolumeName, node: String, seconds: u64 } =>
+                error("the newest copy of {volume} that answers is on {node}, and {seconds} s old")
+                remedy("wait for a host with later data (see `dunlin volume ls`), or accept the loss with --force"),
             NotMissing { volume: VolumeName } =>
                 error("{volume} is not among the data that the standby lacks") remedy("remove `--without {volume}`"),
         }

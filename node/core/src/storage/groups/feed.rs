@@ -19,7 +19,7 @@ use crate::contract::{CopyCommand, FeedOutcome, Transfer};
 use crate::forecast::data_move::find_obstacle;
 use crate::network::open_ports::{header_of, live_headers};
 use crate::snapshot::Snapshot;
-use crate::storage::moves::is_older;
+use crate::storage::moves::{Mover, is_older};
 use crate::text::node_name;
 use crate::view::moves::Stage;
 
@@ -43,6 +43,7 @@ const MAX_TRIED: usize = 8;
 /// The input and the commands of one update of a feed.
 pub(super) struct Tick<'a> {
     pub(super) cluster: Snapshot<'a>,
+    pub(super) mover: &'a Mover,
     pub(super) plan: &'a Plan,
     /// The group as the disk has it.
     pub(super) record: Option<&'a DataGroup>,
@@ -60,8 +61,9 @@ impl Tick<'_> {
     /// True if a move, a promotion or a restore works on the data. Only one stream at a time may cut it.
     fn is_moving(&self) -> bool {
         let view = self.cluster.view;
-        view.moves().values().any(|order| {
+        view.moves().iter().any(|(id, order)| {
             order.state == MoveState::Wanted
+                && (order.worker() != view.me() || self.mover.is_sending(*id))
                 && view.is_up(order.to)
                 && view.stage_of(order) == Stage::AtSource
                 && order.members.keys().any(|name| self.plan.members.contains_key(name))
@@ -116,9 +118,11 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// A feed that continues a record of this node from an earlier boot has the services wait.
-    pub(super) fn new(me: NodeId, record: Option<&DataGroup>, booted: Instant, now: Instant) -> Self {
-        let own = record.filter(|record| record.home == me);
+    /// A feed that continues a record from an earlier agent has the services wait, unless some have kept running.
+    pub(super) fn new(cluster: Snapshot<'_>, plan: &Plan, booted: Instant, now: Instant) -> Self {
+        let own = cluster.view.data_groups().get(&plan.id).filter(|record| record.home == cluster.me);
+        let mut replicas = cluster.owned.map.values().map(|own| &own.record);
+        let has_kept_running = replicas.any(|it| it.ready && plan.set.services.contains(&it.replica.service));
         let diverged = own.and_then(|record| match &record.state {
             CopyState::Diverged(name) => Some((name.clone(), *record.members.get(name)?)),
             _ => None,
@@ -130,7 +134,7 @@ impl Feed {
             error: None,
             last_cut: None,
             began: now,
-            waits_since: own.and_then(|record| record.standby).map(|_| booted),
+            waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
             diverged,
             refused: BTreeMap::new(),
             unfit_since: None,

@@ -92,15 +92,21 @@ pub(super) fn form_groups(cluster: Snapshot<'_>, excluded: &BTreeMap<VolumeName,
         if is_changing_homes(view, &set.members) {
             continue;
         }
+        // A container could put a link in the place of a folder that lies in its mount, so that is never a root.
+        let writable = view.host_mounts(&set).filter(|(_, is_writable)| *is_writable).map(|(path, _)| path);
+        let outer: Vec<&String> = set.members.keys().map(|name| &name.0).chain(writable).collect();
+        let find_outer = |name: &VolumeName| outer.iter().find(|it| ***it != name.0 && is_within(&name.0, it));
+        let is_root = |name: &VolumeName| !excluded.contains_key(name) && find_outer(name).is_none();
         // A folder's copy has all that lies in it.
-        let is_copied =
-            |name: &VolumeName| wanted.iter().any(|root| !excluded.contains_key(root) && is_within(&name.0, &root.0));
+        let is_copied = |name: &VolumeName| wanted.iter().any(|root| is_within(&name.0, &root.0) && is_root(root));
         let members = set.members.iter().filter(|(name, _)| is_copied(name)).take(MAX_MEMBERS);
         let members: MovedData = members.map(|(name, since)| (name.clone(), *since)).collect_map();
         let left_out = wanted.iter().filter(|name| !members.contains_key(*name)).take(MAX_MEMBERS).map(|name| {
             let too_many = || alloc::format!("its stack has more than {MAX_MEMBERS} volumes and folders");
-            (name.clone(), excluded.get(name).cloned().unwrap_or_else(too_many))
+            let inside = || find_outer(name).map(|outer| alloc::format!("it lies in {outer}, which is not copied"));
+            (name.clone(), excluded.get(name).cloned().or_else(inside).unwrap_or_else(too_many))
         });
+        let left_out = left_out.collect_map();
         let earlier = view.data_groups().iter().find(|(id, group)| {
             (group.home == cluster.me || !view.is_at_home(group))
                 && shares_data(group, &set)
@@ -108,7 +114,7 @@ pub(super) fn form_groups(cluster: Snapshot<'_>, excluded: &BTreeMap<VolumeName,
         });
         let new = || GroupId(mix(cluster.stamp(wall).0, hash64(&cluster.me.0) ^ plans.len() as u64));
         let id = earlier.map_or_else(new, |(id, _)| *id);
-        plans.push(Plan { id, excluded: left_out.collect_map(), members, set });
+        plans.push(Plan { id, excluded: left_out, members, set });
     }
     plans
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CopyState, GroupId, MoveKind, MoveOrder, MoveState, VolumeName};
+use dunlin_gossip::model::{CopyState, GroupId, MoveKind, MoveOrder, MoveState, MovedData, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::view::View;
@@ -89,11 +89,26 @@ pub fn judge_offer(
                     return Verdict::Diverged(name.clone());
                 }
             }
-            Some(_) => {}
+            Some(root) => keeps_last |= *is_marked && root.mark.is_none(),
             None => keeps_last = true,
         }
     }
     Verdict::Accept { keeps_last }
+}
+
+/// True if an offer would replace writes that its data does not have. An operator has chosen that, but they stay.
+#[must_use]
+pub fn has_later_writes(held: &HeldCut, roots: &[OfferedData]) -> bool {
+    let is_older = |root: &OfferedData| root.mark.is_none_or(|mark| mark < held.number);
+    held.roots.iter().any(|(name, _, is_marked)| *is_marked && roots.iter().any(|it| it.name == *name && is_older(it)))
+}
+
+/// True if one of these roots is in a group whose standby has no current copy yet, as after two groups have merged.
+#[must_use]
+pub fn lacks_other_copy(view: &View, roots: &MovedData) -> bool {
+    roots.iter().any(|(name, since)| {
+        view.group_of(name).is_some_and(|(_, it)| it.members.get(name) == Some(since) && it.state != CopyState::Current)
+    })
 }
 
 /// False once this node may turn its copy of a group into a point of history. A former standby keeps its copy until

@@ -46,6 +46,14 @@ pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder) -> Batch {
     let mut batch = batch_of(&homes);
     batch.push(write_order(id, Some(order)));
     batch.extend(reinstate(view, order.to, |name| order.members.contains_key(name)));
+    if matches!(order.kind, MoveKind::Promotion { .. }) {
+        // The source of an earlier move may have writes that never reached the standby.
+        for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.fate == Fate::Point && old.point.is_none()) {
+            if old.node != order.to && old.members.keys().any(|name| order.members.contains_key(name)) {
+                batch.push(write_old_data(*id, Some(&OldData { fate: Fate::SetAside, ..old.clone() })));
+            }
+        }
+    }
     for (members, fate) in [(saved, fate), (left, Fate::Left)] {
         if order.from != order.to && !members.is_empty() {
             let old = OldData {

@@ -132,7 +132,10 @@ impl Engine {
                 self.implicit.request_cleanup();
                 Err(describe_error(&error))
             }
-            _ => Ok(()),
+            _ => {
+                self.forget_mark(&VolumeName(name.to_owned())).await;
+                Ok(())
+            }
         }
     }
 

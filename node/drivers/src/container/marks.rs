@@ -1,0 +1,60 @@
+//! Remembers which volumes and folders carry the mark of a cut, in `DATA/marked`.
+//!
+//! If such data is there without its mark, other data has taken its place, as when its disk is not mounted. Then no
+//! container starts with it and no standby gets it, even if the standby that could say so is down.
+
+use std::path::{Path, PathBuf};
+
+use bollard::Docker;
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::model::VolumeName;
+use tokio::fs;
+
+use super::engine::Engine;
+use super::offers::{Offer, locate};
+use crate::Drivers;
+use crate::blocking::blocking;
+
+impl Drivers {
+    /// Records that the folders of an offer have got their marks.
+    pub async fn record_marks(&self, offer: &Offer) {
+        let engine = &self.shared.engine;
+        for name in offer.marked_folders() {
+            let written =
+                fs::create_dir_all(engine.dirs.marked()).await.and(fs::write(engine.marker(name), &name.0).await);
+            if let Err(error) = written {
+                tracing::warn!(%name, %error, "cannot note that data has a mark");
+            }
+        }
+    }
+}
+
+impl Engine {
+    fn marker(&self, name: &VolumeName) -> PathBuf {
+        self.dirs.marked().join(format!("{:016x}", hash64(name.0.as_bytes())))
+    }
+
+    /// Accepts whatever data has this name from now on.
+    pub(crate) async fn forget_mark(&self, name: &VolumeName) {
+        let _had_none = fs::remove_file(self.marker(name)).await;
+    }
+
+    /// Refuses data that has had a mark, or lies in such data, if that has none now.
+    pub(super) async fn check_mark(&self, docker: &Docker, name: &VolumeName) -> Result<(), String> {
+        for root in Path::new(&name.0).ancestors().map(|root| VolumeName(root.display().to_string())) {
+            if fs::try_exists(self.marker(&root)).await.unwrap_or(false)
+                && let Ok(Some((path, _))) = locate(docker, &root).await
+                && blocking(move || Ok(dunlin_data::examine(&path, None).is_ok_and(|it| it.mark.is_none())))
+                    .await
+                    .unwrap_or(false)
+            {
+                return Err(format!(
+                    "{} is not the data that was there; mount its disk, promote its standby, or accept it with \
+                     `dunlin volume home {root} NODE --now`",
+                    root.describe()
+                ));
+            }
+        }
+        Ok(())
+    }
+}
