@@ -1,8 +1,10 @@
 //! Tests the folders, files and volumes of a Compose project, on three agents with real engines.
 
+mod databases;
 mod moves;
 mod power;
 mod remedies;
+mod standby;
 mod support;
 
 use std::fs;

@@ -56,7 +56,10 @@ impl Machine {
         fs::create_dir_all(dir.join("root")).expect("a folder");
         let disk = dir.join("disk");
         File::create(&disk).and_then(|file| file.set_len(DISK_BYTES)).expect("a disk");
-        run_checked("mke2fs", &["-q", "-t", "ext4", "-E", "lazy_journal_init=1", &disk.display().to_string()]);
+        run_checked(
+            "mke2fs",
+            &["-qt", "ext4", "-N", "1000000", "-E", "lazy_journal_init=1", &disk.display().to_string()],
+        );
         let cgroup = format!("{}-{name}", site.file_name().expect("a folder's name").display());
         Self { name: name.to_owned(), address, agent_args: vec![], engine_args: vec![], cgroup, dir, init: None }
     }

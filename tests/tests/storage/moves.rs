@@ -51,6 +51,7 @@ fn data_moves_with_its_service_and_replaces_nothing_unasked() {
         return;
     }
     let mut site = Site::start(2);
+    run(&site.hosts[0], "/root", &["volume", "protect", "off"]).unwrap();
     site.hosts[0].deploy("shop", STACK);
     assert_eq!(host_of(&site, "shop/db"), 0, "its folder is beside the Compose file");
     inside(&site.hosts[0], "shop/db", "cd /data; ln -s /etc link; mkfifo pipe; ln rows twin; chown 70:71 rows");

@@ -1,5 +1,8 @@
 //! Helpers for tests of data on hosts with their own disks.
 
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
 use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::site::{Machine, Site};
 use dunlin_tests::wait::until;
@@ -54,4 +57,23 @@ pub(crate) fn stop(site: &Site, service: &str) {
             if left.trim().is_empty() { Ok(()) } else { Err(left) }
         });
     }
+}
+
+/// Waits until a volume's copy is current, and its lag is as wanted. Returns the standby's name.
+pub(crate) fn wait_for_copy(host: &Machine, volume: &str, is_wanted: impl Fn(Duration) -> bool) -> String {
+    until(&format!("a current copy of {volume}"), 3 * TIMEOUT, || {
+        let rows = host.json(&["volume", "ls"])?;
+        let row = rows.as_array().into_iter().flatten().find(|row| row["volume"] == volume);
+        let lag = row.filter(|row| row["copy_state"] == "current").and_then(|row| row["copy"]["behind_ms"].as_u64());
+        let standby = row.filter(|_| lag.map(Duration::from_millis).is_some_and(&is_wanted));
+        standby.and_then(|row| row["standby"].as_str()).map(str::to_owned).ok_or_else(|| rows.to_string())
+    })
+}
+
+/// Waits until a volume's standby has all writes from before this call.
+pub(crate) fn wait_for_writes(host: &Machine, volume: &str) -> String {
+    let began = Instant::now();
+    let asked = Cell::new(began);
+    // The lag counts from a moment after the question was asked.
+    wait_for_copy(host, volume, |lag| began + lag < asked.replace(Instant::now()))
 }

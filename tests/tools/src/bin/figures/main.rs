@@ -5,6 +5,7 @@
 //! It prints a table, or one JSON document. Timings depend on the machine and its load, so a missed goal is only
 //! reported and is no failure.
 
+mod data;
 mod disturb;
 mod dns;
 mod failover;
@@ -27,10 +28,8 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 11] =
-    ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "ingress", "images", "viewers"];
-const USAGE: &str =
-    "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network|ingress|images|viewers]... [--json]";
+const NAMES: [&str; 12] =
+    ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "ingress", "data", "images", "viewers"];
 
 struct Options {
     runs: usize,
@@ -97,6 +96,9 @@ fn measure(options: &Options) -> Vec<Figure> {
     if is_wanted("ingress") && site::can_run("figures of ingress") {
         figures.extend(ingress::figures(few));
     }
+    if is_wanted("data") && site::can_run("figures of data") {
+        figures.extend(data::figures(few));
+    }
     if is_wanted("images") && hosts::can_run("figures of images") {
         if has_program("skopeo") {
             figures.extend(images::figures());
@@ -109,7 +111,7 @@ fn measure(options: &Options) -> Vec<Figure> {
 
 fn main() -> std::process::ExitCode {
     let Some(options) = parse_options(std::env::args()) else {
-        eprintln!("{USAGE}");
+        eprintln!("usage: figures [RUNS] [--only {}]... [--json]", NAMES.join("|"));
         return std::process::ExitCode::from(2);
     };
     let figures = measure(&options);

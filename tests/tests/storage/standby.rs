@@ -1,0 +1,275 @@
+//! Data has a second copy on another host, which takes over on request and has a history.
+
+use dunlin_tests::cluster::TIMEOUT;
+use dunlin_tests::env::has_program;
+use dunlin_tests::site::{Machine, Site, can_run};
+use dunlin_tests::wait::until;
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use super::support::{IDLE, host_of, inside, remedy, run, until_shown, wait_for_copy, wait_for_writes};
+
+/// Deploys `db` with a volume and a folder on the first host, and writes `one` to both.
+fn start_shop(hosts: u8) -> Site {
+    let site = Site::start(hosts);
+    let compose = format!(
+        "name: shop
+services:
+  db: {{image: busybox, {IDLE}, volumes: ['data:/data', './uploads:/uploads']}}
+volumes: {{data: {{labels: {{kind: table}}}}}}"
+    );
+    site.hosts[0].deploy("shop", &compose);
+    assert_eq!(host_of(&site, "shop/db"), 0, "its folder is beside the Compose file");
+    write(&site.hosts[0], "one");
+    wait_for_writes(&site.hosts[0], "shop_data");
+    site
+}
+
+fn write(host: &Machine, word: &str) {
+    inside(host, "shop/db", &format!("echo {word} >>/data/rows; echo {word} >>/uploads/rows; sync"));
+}
+
+fn read(host: &Machine) -> String {
+    inside(host, "shop/db", "echo $(cat /data/rows) / $(cat /uploads/rows)")
+}
+
+/// Promotes the standby. A cluster of two cannot store the order twice, so the command's code says nothing.
+fn promote(host: &Machine) -> String {
+    let said = run(host, "/root", &["volume", "promote", "shop_data"]).unwrap_or_else(|said| said);
+    assert!(said.contains("is now the home of /root/shop/uploads, shop_data"), "{said}");
+    said
+}
+
+fn find_point(host: &Machine, kind: &str) -> Value {
+    until(&format!("a point of the kind {kind}"), 3 * TIMEOUT, || {
+        let history = host.json(&["volume", "history", "shop_data"])?;
+        let points = history["points"].as_array().into_iter().flatten();
+        points.rev().find(|point| point["kind"] == kind).cloned().ok_or_else(|| history.to_string())
+    })
+}
+
+fn wait_for_problem(host: &Machine, reason: &str, is_wanted: bool) {
+    until(&format!("the problem {reason} to be {is_wanted}"), 2 * TIMEOUT, || {
+        let rows = host.query("problems")?;
+        let is_there = rows.as_array().into_iter().flatten().any(|row| row["reason"] == reason);
+        if is_there == is_wanted { Ok(()) } else { Err(rows.to_string()) }
+    });
+}
+
+#[test]
+fn standby_takes_over_and_the_old_home_keeps_what_only_it_had() {
+    if !can_run("standby_takes_over_and_the_old_home_keeps_what_only_it_had") {
+        return;
+    }
+    let mut site = start_shop(2);
+    let refusal = run(&site.hosts[1], "/root", &["volume", "promote", "shop_data"]).unwrap_err();
+    assert!(refusal.contains("dunlin volume move shop_data h2"), "{refusal}");
+
+    site.drop_packets(0, 1);
+    site.hosts[0].sh("docker exec $(docker ps --quiet) sh -c 'echo unsent >>/data/rows; sync'");
+    site.cut_power(0);
+    site.heal();
+    wait_for_problem(&site.hosts[1], "home-down", true);
+    let refusal = run(&site.hosts[1], "/root", &["volume", "rm", "shop_data", "--forget"]).unwrap_err();
+    assert!(refusal.contains("dunlin volume promote shop_data"), "{refusal}");
+    assert!(promote(&site.hosts[1]).contains("of writes before h1 was found down"));
+    assert_eq!(read(&site.hosts[1]), "one / one");
+    assert_eq!(site.hosts[1].sh("docker volume inspect --format '{{.Labels.kind}}' shop_data"), "table");
+    write(&site.hosts[1], "two");
+
+    site.boot(0);
+    let point = find_point(&site.hosts[1], "set-aside");
+    let id = point["id"].as_str().unwrap();
+    assert_eq!(site.hosts[0].sh("docker ps --quiet"), "");
+    run(&site.hosts[1], "/root", &["volume", "restore", "shop_data", "--point", id, "--to", "lost"]).unwrap();
+    assert_eq!(site.hosts[1].sh("cat lost/rows"), "one\nunsent");
+    wait_for_problem(&site.hosts[1], "writes-set-aside", true);
+    run(&site.hosts[1], "/root", &["volume", "history", "shop_data", "--delete", id]).unwrap();
+    wait_for_problem(&site.hosts[1], "writes-set-aside", false);
+
+    assert_eq!(wait_for_writes(&site.hosts[1], "shop_data"), "h1");
+    write(&site.hosts[1], "three");
+    run(&site.hosts[1], "/root", &["node", "drain", "h2", "--wait"]).unwrap();
+    assert_eq!(host_of(&site, "shop/db"), 0);
+    assert_eq!(read(&site.hosts[0]), "one two three / one two three");
+}
+
+#[test]
+fn home_that_returns_with_old_or_no_data_starts_nothing_and_overwrites_nothing() {
+    if !can_run("home_that_returns_with_old_or_no_data_starts_nothing_and_overwrites_nothing") {
+        return;
+    }
+    let mut site = start_shop(2);
+    let return_with = |site: &mut Site, script: &str| {
+        site.hosts[0].stop("agent", Signal::SIGKILL);
+        site.hosts[0].sh(&format!("docker kill $(docker ps --quiet) || true; {script}; sync -f /"));
+        site.cut_power(0);
+        site.boot(0);
+    };
+    let assert_held = |site: &Site| {
+        until_shown(&site.hosts[0], &["ps", "shop/db"], "h2 has later data");
+        wait_for_problem(&site.hosts[1], "data-diverged", true);
+        assert_eq!(site.hosts[0].sh("docker ps --quiet"), "");
+        assert_eq!(site.hosts[1].sh("cat shop/.dunlin-copy-*/data/rows"), "one\ntwo");
+    };
+    site.hosts[0].sh("cp -a shop/uploads snapshot");
+    write(&site.hosts[0], "two");
+    wait_for_writes(&site.hosts[0], "shop_data");
+
+    return_with(&mut site, "mv shop/uploads disk; mkdir shop/uploads");
+    assert_held(&site);
+    // The disk is mounted late.
+    site.hosts[0].sh("rmdir shop/uploads; mv disk shop/uploads");
+    assert_eq!(read(&site.hosts[0]), "one two / one two");
+    wait_for_writes(&site.hosts[0], "shop_data");
+
+    return_with(&mut site, "rm -r shop/uploads; mv snapshot shop/uploads");
+    assert_held(&site);
+    let listed = run(&site.hosts[1], "/root", &["volume", "ls"]).unwrap();
+    run(&site.hosts[1], "/root", &remedy(&listed, "dunlin volume promote")[1..]).unwrap();
+    assert_eq!(host_of(&site, "shop/db"), 1);
+    assert_eq!(read(&site.hosts[1]), "one two / one two");
+}
+
+#[test]
+fn home_with_an_empty_mount_point_starts_nothing_although_its_standby_is_down() {
+    if !can_run("home_with_an_empty_mount_point_starts_nothing_although_its_standby_is_down") {
+        return;
+    }
+    let mut site = start_shop(3);
+    let standby = if wait_for_writes(&site.hosts[0], "shop_data") == "h2" { 1 } else { 2 };
+    site.cut_power(standby);
+    site.hosts[0].sh("mv shop/uploads disk; mkdir shop/uploads; sync -f /");
+    site.cut_power(0);
+    site.boot(0);
+    let said = until_shown(&site.hosts[0], &["ps", "shop/db"], "/root/shop/uploads is not the data that was there");
+    assert_eq!(site.hosts[0].sh("docker ps --quiet"), "");
+    let accept = remedy(&said, "dunlin volume home").join(" ").replace("NODE", "h1");
+    site.hosts[0].sh(&accept);
+    assert_eq!(inside(&site.hosts[0], "shop/db", "cat /data/rows; ls /uploads"), "one");
+    // The standby's later writes stay.
+    site.boot(standby);
+    let id = find_point(&site.hosts[0], "set-aside")["id"].as_str().unwrap().to_owned();
+    run(&site.hosts[0], "/root", &["volume", "restore", "./shop/uploads", "--point", &id, "--to", "lost"]).unwrap();
+    assert_eq!(site.hosts[0].sh("cat lost/rows"), "one");
+}
+
+#[test]
+fn history_returns_all_data_of_a_stack_to_a_point_and_restic_reads_it() {
+    if !can_run("history_returns_all_data_of_a_stack_to_a_point_and_restic_reads_it") {
+        return;
+    }
+    assert!(has_program("restic"), "`.ci/tools` installs restic");
+    let site = start_shop(2);
+    let [home, standby] = &site.hosts[..] else { unreachable!() };
+    run(home, "/root", &["volume", "history", "shop_data", "--save"]).unwrap();
+    let first = find_point(home, "saved");
+    let id = first["id"].as_str().unwrap();
+    write(home, "two");
+
+    let folder = first["folder"].as_str().unwrap();
+    let restic = format!("restic --no-cache --no-lock -r {folder}/repository -p {folder}/password");
+    assert_eq!(standby.sh(&format!("{restic} dump {id} /volumes/shop_data/rows")), "one");
+
+    run(standby, "/root", &["volume", "restore", "shop_data", "--point", id]).unwrap();
+    assert_eq!(read(home), "one / one");
+    let history = home.json(&["volume", "history", "shop_data"]).unwrap();
+    let before = history["points"].as_array().unwrap().iter().find(|point| point["node"] == "h1").expect("the present");
+    run(home, "/root", &["volume", "restore", "shop_data", "--point", before["id"].as_str().unwrap()]).unwrap();
+    assert_eq!(read(home), "one two / one two");
+    assert_eq!(home.sh("ls -A shop"), "compose.yaml\nuploads");
+    let refusal = run(home, "/root", &["volume", "restore", "shop_data", "--at", "2d"]).unwrap_err();
+    assert!(refusal.contains("has no point from"), "{refusal}");
+
+    wait_for_writes(home, "shop_data");
+    let said = run(home, "/root", &["rm", "shop", "--volumes"]).unwrap();
+    let purge = &remedy(&said, "dunlin volume history")[1..];
+    until("the purge to leave nothing", TIMEOUT, || {
+        run(home, "/root", purge)?;
+        let left = standby.sh("find /var/lib/dunlin/copies /var/lib/docker/dunlin-copies shop -mindepth 1");
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    });
+}
+
+#[test]
+fn damaged_copy_and_full_standby_are_problems_until_they_are_mended() {
+    if !can_run("damaged_copy_and_full_standby_are_problems_until_they_are_mended") {
+        return;
+    }
+    let site = start_shop(2);
+    let [home, standby] = &site.hosts[..] else { unreachable!() };
+    let check = || run(standby, "/root", &["volume", "check", "shop_data"]);
+    check().unwrap();
+    standby.sh("printf O | dd of=$(echo shop/.dunlin-copy-*/data/rows) conv=notrunc");
+    let finding = check().unwrap_err();
+    assert!(finding.contains("/root/shop/uploads/rows\" was damaged"), "{finding}");
+    wait_for_problem(standby, "check-failed", true);
+    until("the repair", TIMEOUT, check);
+    wait_for_problem(standby, "check-failed", false);
+    assert_eq!(standby.sh("cat shop/.dunlin-copy-*/data/rows"), "one");
+
+    standby.sh("fallocate -l $(($(df --output=avail -B1 / | tail -1) - 400000000)) /filler");
+    write(home, "two");
+    wait_for_problem(home, "standby-full", true);
+    write(home, "three");
+    standby.sh("rm /filler");
+    wait_for_problem(home, "standby-full", false);
+    wait_for_writes(home, "shop_data");
+    assert_eq!(standby.sh("cat shop/.dunlin-copy-*/data/rows"), "one\ntwo\nthree");
+}
+
+#[test]
+fn links_pipes_and_odd_names_lead_nowhere_on_either_host() {
+    if !can_run("links_pipes_and_odd_names_lead_nowhere_on_either_host") {
+        return;
+    }
+    let mut site = start_shop(2);
+    for host in &site.hosts {
+        host.sh("mkdir /outside; echo secret-$(hostname) >/outside/file; sync -f /");
+    }
+    let describe = |host: &Machine| host.sh("find /outside -printf '%p %m %U %s %T@ %C@\\n'; cat /outside/file");
+    let before: Vec<String> = site.hosts.iter().map(describe).collect();
+    let home = &site.hosts[0];
+    let names = r#"touch "$(printf 'a\nb')" "$(printf '\377\376')" ./-rf ...; mkfifo pipe"#;
+    inside(home, "shop/db", &format!("cd /data; {names}; mkdir dir; echo x >dir/file; echo y >file"));
+    wait_for_writes(home, "shop_data");
+    inside(home, "shop/db", "cd /data; rm -r dir file; ln -s /outside dir; ln -s ../../../../../../outside/file file");
+    wait_for_writes(home, "shop_data");
+    inside(home, "shop/db", "cd /data; mv dir link; mkdir dir; echo z >dir/file; chmod 777 dir; chown 7:7 dir/file");
+    let list = "cd /data; find . | sort | while read -r name; do stat -c '%N %F %a %u' \"$name\"; done 2>&1 | od -c";
+    let listed = inside(home, "shop/db", list);
+    run(home, "/root", &["volume", "history", "shop_data", "--save"]).unwrap();
+    run(home, "/root", &["volume", "check", "shop_data"]).unwrap();
+    run(home, "/root", &["volume", "restore", "shop_data", "--at", "0s", "--to", "/root/export"]).unwrap();
+    assert_eq!(home.sh("readlink export/link; grep -rl secret export || true"), "/outside");
+    assert_eq!(describe(home), before[0]);
+
+    site.cut_power(0);
+    let standby = &site.hosts[1];
+    wait_for_problem(standby, "home-down", true);
+    promote(standby);
+    assert_eq!(inside(standby, "shop/db", list), listed);
+    assert_eq!(describe(standby), before[1]);
+    assert_eq!(standby.sh("grep -rl secret-h1 /var/lib/docker/volumes /var/lib/dunlin || true"), "");
+}
+
+#[test]
+fn data_without_a_copy_must_be_given_up_by_name_in_a_promotion() {
+    if !can_run("data_without_a_copy_must_be_given_up_by_name_in_a_promotion") {
+        return;
+    }
+    let mut site = start_shop(2);
+    run(&site.hosts[0], "/root", &["volume", "protect", "off", "./shop/uploads"]).unwrap();
+    until("the standby to drop the folder", TIMEOUT, || {
+        let left = site.hosts[1].sh("ls -A shop");
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    });
+    wait_for_copy(&site.hosts[0], "shop_data", |_| true);
+    site.cut_power(0);
+    let standby = &site.hosts[1];
+    wait_for_problem(standby, "home-down", true);
+    let refusal = run(standby, "/root", &["volume", "promote", "shop_data"]).unwrap_err();
+    let again = [&["volume", "promote", "shop_data"][..], &remedy(&refusal, "--without")].concat();
+    let _is_stored_once = run(standby, "/root", &again);
+    assert_eq!(inside(standby, "shop/db", "cat /data/rows; ls /uploads"), "one");
+}

@@ -1,0 +1,242 @@
+//! Figures of standby copies and moves, on two hosts with their own disks.
+
+use std::fs::{self, File};
+use std::time::{Duration, Instant};
+
+use dunlin_tests::cluster::TIMEOUT;
+use dunlin_tests::site::{Machine, Site};
+use dunlin_tests::wait::until;
+use serde_json::Value;
+
+use crate::report::Figure;
+use crate::sleep;
+
+/// The time for a first copy or a first point.
+const LONG: Duration = Duration::from_secs(900);
+/// The length of one measurement of transactions or of idle cost.
+const WINDOW: u64 = 20;
+/// pgbench's scale for a database of 1 GB.
+const SCALE: u32 = 68;
+const IDLE_GROUPS: usize = 30;
+
+const POSTGRES: &str = r#"services:
+  db:
+    image: debian-apps
+    user: postgres
+    environment: {PGDATA: /var/lib/postgresql/data}
+    stop_signal: SIGINT
+    stop_grace_period: 1m
+    command:
+      - bash
+      - -ec
+      - |
+        PATH=$$(echo /usr/lib/postgresql/*/bin):$$PATH
+        [ -d $$PGDATA ] || { initdb --no-sync; echo 'host all all all trust' >>$$PGDATA/pg_hba.conf; }
+        exec postgres -c listen_addresses='*' -c jit=off
+    volumes: ['./data:/var/lib/postgresql']
+    healthcheck: {test: /usr/lib/postgresql/*/bin/pg_isready -h localhost, interval: 10s, start_period: 3m}
+  client:
+    image: debian-apps
+    command: [sleep, infinity]
+    environment: {PGHOST: db, PGUSER: postgres}
+    deploy: {placement: {constraints: [node.hostname == h2]}}
+"#;
+
+/// Inserts numbers until some seconds after an outage. Prints the longest pause, and the acknowledged rows that are gone.
+const INSERTER: &str = "
+import psycopg2, time
+db, acked, last, gap, end = None, set(), time.time(), 0, None
+while not end or time.time() < end:
+    try:
+        db = db or psycopg2.connect(connect_timeout=2); db.autocommit = True; row = time.time_ns()
+        db.cursor().execute('insert into acked values (%s)', (row,)); acked.add(row)
+        gap = max(gap, time.time() - last); last = time.time()
+        if end == 0: end = last + 3
+    except psycopg2.Error:
+        db, end = None, 0
+    time.sleep(0.02)
+rows = db.cursor(); rows.execute('select * from acked'); print(gap, len(acked - {row for row, in rows}))
+";
+
+pub(crate) fn figures(runs: usize) -> Vec<Figure> {
+    let mut figures = measure_first_copies(runs);
+    match std::env::var_os("DUNLIN_APPS_IMAGE") {
+        Some(image) => figures.extend(measure_postgres(&image, runs)),
+        None => eprintln!("skipped: PostgreSQL, which needs DUNLIN_APPS_IMAGE from .ci/debian-apps"),
+    }
+    figures.extend(measure_idle_groups());
+    figures
+}
+
+fn start_site() -> Site {
+    let site = Site::start(2);
+    site.hosts[0].sh("dunlin volume protect off");
+    site
+}
+
+/// Deploys a stack whose service idles beside the folder `/root/STACK/data` of this host.
+fn deploy_idle(host: &Machine, stack: &str) {
+    host.deploy(stack, "services: {app: {image: busybox, command: [sleep, '86400'], volumes: ['./data:/data']}}");
+}
+
+/// A script that fills a folder with small files, a hundred to each subfolder.
+fn create_files(folder: &str, count: usize) -> String {
+    format!(
+        "python3 -c \"import os
+for n in range({count}):
+    if n % 100 == 0: os.mkdir(f'{folder}/{{n // 100}}')
+    open(f'{folder}/{{n // 100}}/file-{{n}}.txt', 'wb').write(os.urandom(1000))\""
+    )
+}
+
+fn wait_for_rows(host: &Machine, route: &str, is_done: impl Fn(&Value) -> bool) {
+    until("the copies", LONG, || {
+        let rows = host.query(route)?;
+        let mut protected = rows.as_array().into_iter().flatten().filter(|row| row["protect"] == "standby").peekable();
+        if protected.peek().is_some() && protected.all(&is_done) { Ok(()) } else { Err(rows.to_string()) }
+    });
+}
+
+/// Sets a level, and returns the seconds until all copies are current.
+fn protect(host: &Machine, volume: &str) -> f64 {
+    let began = Instant::now();
+    host.sh(&format!("dunlin volume protect standby {volume}"));
+    wait_for_rows(host, "volumes", |row| row["copy_state"] == "current");
+    began.elapsed().as_secs_f64()
+}
+
+/// Waits until the standby has saved its first points, which would disturb a measurement.
+fn wait_for_history(host: &Machine) {
+    wait_for_rows(host, "copies", |row| {
+        sleep(Duration::from_millis(50));
+        row["copy"]["history_ms"].is_u64()
+    });
+}
+
+fn measure_first_copies(runs: usize) -> Vec<Figure> {
+    let large = "head -c 1G /dev/urandom >shop/data/file".to_owned();
+    let mut figures = Vec::new();
+    for (what, fill) in [("1 GB", large), ("100,000 small files", create_files("shop/data", 100_000))] {
+        let mut ratios = Vec::new();
+        let mut sent = Vec::new();
+        for _ in 0..runs {
+            let site = start_site();
+            let home = &site.hosts[0];
+            let peer = site.allow_ssh(1).replace("ssh://", "");
+            for file in ["id_ed25519", "config"] {
+                home.write(&format!("/root/.ssh/{file}"), site.laptop.sh(&format!("cat .ssh/{file}")));
+            }
+            deploy_idle(home, "shop");
+            home.sh(&format!("chmod 600 .ssh/*; {fill}; sync -f /"));
+            let began = Instant::now();
+            home.sh(&format!("rsync -aHAX shop/data {peer}:/root/ && ssh {peer} sync -f /"));
+            let by_rsync = began.elapsed().as_secs_f64();
+            let by_dunlin = protect(home, "");
+            eprintln!("{what}: rsync and sync {by_rsync:.1} s, dunlin {by_dunlin:.1} s");
+            ratios.push(by_dunlin / by_rsync);
+            sent.extend((what == "1 GB").then(|| measure_changed_page(home)));
+        }
+        let label = format!("first copy of {what}, to `rsync -aHAX` over SSH and `sync`");
+        figures.push(Figure::new(&label, "ratio", [Some(1.2), None], ratios));
+        figures.extend((!sent.is_empty()).then(|| {
+            Figure::new("sent for one changed page of 1 GB, with all other traffic", "KB", [None, Some(64.0)], sent)
+        }));
+    }
+    figures
+}
+
+fn measure_changed_page(home: &Machine) -> f64 {
+    let count = || home.sh("cat /sys/class/net/eth0/statistics/tx_bytes").trim().parse::<f64>().expect("a number");
+    let before = count();
+    home.sh("dd if=/dev/urandom of=shop/data/file bs=8k count=1 seek=70000 conv=notrunc");
+    sleep(Duration::from_secs(8));
+    (count() - before) / 1_000.0
+}
+
+fn measure_postgres(image: &std::ffi::OsStr, runs: usize) -> Vec<Figure> {
+    let site = start_site();
+    let [home, other] = &site.hosts[..] else { unreachable!("a site of two") };
+    for host in &site.hosts {
+        let mut import = host.command("/", "docker");
+        import.args(["import", "-", "debian-apps"]).stdin(File::open(image).expect("the image"));
+        assert!(import.output().expect("docker").status.success());
+    }
+    home.sh("mkdir -p shop/data; chmod 777 shop/data");
+    home.deploy("shop", POSTGRES);
+    let client = |script: &str| other.run("dunlin", &["exec", "shop/client", "--", "bash", "-c", script]);
+    let pgbench = |options: &str| client(&format!("/usr/lib/postgresql/*/bin/pgbench {options}"));
+    pgbench(&format!("-qi -s {SCALE}")).expect("pgbench");
+    client("/usr/lib/postgresql/*/bin/psql -c 'create table acked (id bigint)' -c checkpoint").expect("psql");
+    let count_transactions = || {
+        let said = pgbench(&format!("-n -c 4 -T {WINDOW}")).expect("pgbench");
+        let rate = said.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse::<f64>().ok());
+        rate.expect("a rate")
+    };
+    protect(home, "");
+    wait_for_history(home);
+    let mut ratios = Vec::new();
+    let mut lags = Vec::new();
+    for _ in 0..runs {
+        let protected = std::thread::scope(|scope| {
+            let load = scope.spawn(count_transactions);
+            while !load.is_finished() {
+                sleep(Duration::from_millis(370));
+                let rows = home.query("copies").unwrap_or_default();
+                lags.push(rows[0]["copy"]["behind_ms"].as_f64().map_or(f64::INFINITY, |ms| ms / 1_000.0));
+            }
+            load.join().expect("pgbench")
+        });
+        // The standby keeps its copy for a minute.
+        home.sh("dunlin volume protect off");
+        let plain = count_transactions();
+        protect(home, "");
+        eprintln!("transactions a second: {plain:.0} plain, {protected:.0} with a standby");
+        ratios.push(plain / protected);
+    }
+    let outcome = std::thread::scope(|scope| {
+        let inserter = scope.spawn(|| other.run("dunlin", &["exec", "shop/client", "--", "python3", "-c", INSERTER]));
+        scope.spawn(|| pgbench("-n -c 4 -T 900"));
+        sleep(Duration::from_secs(5));
+        home.sh("dunlin node drain h1 --wait");
+        inserter.join().expect("the client").expect("the client")
+    });
+    let numbers: Vec<f64> = outcome.split_whitespace().map(|word| word.parse().expect("a number")).collect();
+    vec![
+        Figure::new("lag of a busy 1 GB PostgreSQL", "s", [Some(2.0), None], lags),
+        Figure::new("its time for a transaction, to the plain folder", "ratio", [Some(1.0 / 0.9), None], ratios),
+        Figure::new("its drain: time without service", "s", [None, Some(5.0)], vec![numbers[0]]),
+        Figure::new("its drain: rows lost", "rows", [None, Some(0.0)], vec![numbers[1]]),
+    ]
+}
+
+/// The share of a core that a host's agent takes, in percent, and its memory in MB.
+fn measure_agent(host: &Machine) -> (f64, f64) {
+    let pid =
+        until("the agent", TIMEOUT, || fs::read_to_string(host.path("/run/agent.pid")).map_err(|it| it.to_string()));
+    let read = |file: &str| fs::read_to_string(host.path(&format!("/proc/{}/{file}", pid.trim()))).expect("the agent");
+    let ticks = || read("stat").split(' ').skip(13).take(2).map(|it| it.parse::<f64>().expect("ticks")).sum::<f64>();
+    let before = ticks();
+    sleep(Duration::from_secs(2 * WINDOW));
+    let status = read("status");
+    let kilobytes =
+        status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.trim().strip_suffix(" kB")?.parse().ok());
+    ((ticks() - before) / (2 * WINDOW) as f64, kilobytes.map_or(f64::INFINITY, |it: f64| it / 1_000.0))
+}
+
+fn measure_idle_groups() -> Vec<Figure> {
+    let site = start_site();
+    let home = &site.hosts[0];
+    for group in 0..IDLE_GROUPS {
+        deploy_idle(home, &format!("app{group}"));
+    }
+    home.sh(&create_files("app0/data", 500_000));
+    let (plain_cpu, plain_memory) = measure_agent(home);
+    protect(home, "");
+    sleep(Duration::from_secs(10));
+    let (cpu, memory) = measure_agent(home);
+    let what = format!("{IDLE_GROUPS} idle groups, one with 500,000 files: the home's added");
+    vec![
+        Figure::new(&format!("{what} CPU"), "% of a core", [None, Some(1.0)], vec![cpu - plain_cpu]),
+        Figure::new(&format!("{what} memory"), "MB", [None, Some(60.0)], vec![memory - plain_memory]),
+    ]
+}
