@@ -135,6 +135,35 @@ fn large_followed_file_is_read_whole_after_the_freeze_that_asks_for_it() {
 }
 
 #[test]
+fn root_joins_a_group_with_its_first_cut_and_leaves_with_its_copy() {
+    let mut hosts = Hosts::new();
+    let [original, second] = ["original", "original2"].map(|name| hosts.path(name));
+    let mut rng = rand::SeedableRng::seed_from_u64(2);
+    let mut change_both = || [&original, &second].map(|root| model::change_some(root, &mut rng, 200));
+    fs::create_dir(&second).unwrap();
+    change_both();
+    make_cut(&mut hosts.connect());
+    let last = describe(&original);
+    hosts.suffixes = &["2", ""];
+    change_both();
+    hosts.connect().send_changes().unwrap();
+    hosts.restart();
+    assert_eq!(hosts.mirror.cut().unwrap().members.len(), 1);
+    assert_eq!(hosts.describe_copy(), last);
+    let mut sender = hosts.connect();
+    for _ in 0..4 {
+        change_both();
+        make_cut(&mut sender);
+        hosts.assert_same();
+        assert_eq!(describe(&hosts.path("standby/staging2/data")), describe(&second));
+    }
+    drop(sender);
+    hosts.suffixes = &[""];
+    hosts.connect().finish().unwrap();
+    assert!(!hosts.path("standby/staging2").exists());
+}
+
+#[test]
 fn absorbed_data_is_no_cut_and_is_not_sent_again() {
     let mut hosts = Hosts::new();
     fs::create_dir(hosts.path("old")).unwrap();

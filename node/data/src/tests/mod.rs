@@ -94,6 +94,8 @@ impl Writers for Idle {
 /// An original in `original`, and a mirror in `standby/mirror` with its copy in `standby/staging/data`.
 pub(crate) struct Hosts {
     folder: TempDir,
+    /// For each root of the next stream, the end of the names `original` and `staging`.
+    suffixes: &'static [&'static str],
     pub(crate) mirror: Arc<Mirror>,
     sent: Arc<AtomicU64>,
     progress: Arc<Progress>,
@@ -105,7 +107,7 @@ impl Hosts {
         let folder = TempDir::new().unwrap();
         fs::create_dir(folder.path().join("original")).unwrap();
         let mirror = Arc::new(Mirror::open(&folder.path().join("standby/mirror"), "bergen").unwrap());
-        Self { folder, mirror, sent: Arc::default(), progress: Arc::default(), receiver: None }
+        Self { folder, suffixes: &[""], mirror, sent: Arc::default(), progress: Arc::default(), receiver: None }
     }
 
     pub(crate) fn path(&self, path: &str) -> PathBuf {
@@ -131,24 +133,26 @@ impl Hosts {
     fn listen(&mut self) -> UnixStream {
         self.join();
         let (near, far) = UnixStream::pair().unwrap();
-        let root = Mirrored {
-            name: VolumeName("data".into()),
+        let mirrored = |suffix| Mirrored {
+            name: VolumeName(format!("data{suffix}")),
             since: Hlc::default(),
             is_protected: true,
             is_marked: is_root(),
             labels: BTreeMap::new(),
             options: BTreeMap::new(),
-            staging: self.path("standby/staging"),
+            staging: self.path(&format!("standby/staging{suffix}")),
         };
+        let roots: Vec<Mirrored> = self.suffixes.iter().map(mirrored).collect();
         let mirror = Arc::clone(&self.mirror);
-        self.receiver = Some(thread::spawn(move || mirror.receive(&[root], None, open_channel(far), |_| Ok(()))));
+        self.receiver = Some(thread::spawn(move || mirror.receive(&roots, None, open_channel(far), |_| Ok(()))));
         near
     }
 
     fn start(&mut self, channel: Channel, writers: impl Writers + 'static) -> Result<Sender, CopyError> {
         self.progress = Arc::default();
-        let original = Original { path: self.path("original"), is_marked: is_root() };
-        let mut sender = Sender::start(&[original], channel, Box::new(writers), Arc::clone(&self.progress))?;
+        let original = |suffix| Original { path: self.path(&format!("original{suffix}")), is_marked: is_root() };
+        let originals: Vec<Original> = self.suffixes.iter().map(original).collect();
+        let mut sender = Sender::start(&originals, channel, Box::new(writers), Arc::clone(&self.progress))?;
         sender.settling = SETTLING;
         Ok(sender)
     }
