@@ -44,7 +44,7 @@ impl MountedData {
 }
 
 /// True if the cluster has another machine. Nodes on loopback addresses share this node's disk.
-fn has_other_host(view: &View) -> bool {
+pub(super) fn has_other_host(view: &View) -> bool {
     let others = view.nodes().iter().filter(|(node, _)| **node != view.me());
     let mut addresses = others.filter_map(|(_, known)| known.header.as_ref()).flat_map(|header| &header.addresses);
     addresses.any(|address| !address.ip().is_loopback())

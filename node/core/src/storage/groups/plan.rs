@@ -12,6 +12,7 @@ use dunlin_gossip::time::Wall;
 use crate::snapshot::Snapshot;
 use crate::storage::is_within;
 use crate::storage::moves::MAX_MEMBERS;
+use crate::storage::protection::has_other_host;
 use crate::view::View;
 use crate::view::implicit::is_superseded;
 use crate::view::moves::{DataSet, Stage};
@@ -37,10 +38,7 @@ fn is_worth_copying(view: &View, name: &VolumeName, home: &Home) -> bool {
 /// The data on this node that should have a standby.
 fn find_protected(view: &View) -> BTreeSet<VolumeName> {
     // Where nobody has asked for protection, a single machine is not worth a warning that it has no standby.
-    let mut others = view.nodes().iter().filter(|(node, _)| **node != view.me());
-    let has_other_host = others.any(|(_, known)| {
-        known.header.as_ref().is_some_and(|header| header.addresses.iter().any(|at| !at.ip().is_loopback()))
-    });
+    let has_other_host = has_other_host(view);
     let is_wanted = |name: &VolumeName| {
         let protection = view.protection_of(name);
         protection.is_some_and(|it| it.size_limit.is_none() || has_other_host || view.group_of(name).is_some())
