@@ -285,7 +285,7 @@ impl Mover {
                 false
             }
         });
-        for (id, order) in orders.iter().filter(|(_, order)| order.from == cluster.me || order.to == cluster.me) {
+        for (id, order) in orders.iter().filter(|(_, order)| takes_part(cluster, order)) {
             let mut run = self.runs.remove(id).unwrap_or_else(|| Run::new(now));
             let mut step = Step {
                 cluster,
@@ -317,6 +317,14 @@ impl Mover {
         effects.restarts.retain(|replica| cluster.view.refusals(replica).all(|(_, refusal)| refusal.until <= now));
         effects
     }
+}
+
+/// True if this node is the source or the target of an order, or else has its data since both were removed.
+fn takes_part(cluster: Snapshot<'_>, order: &MoveOrder) -> bool {
+    let ends = [order.from, order.to];
+    let is_here = |name| cluster.view.volumes().get(name).is_some_and(|home| home.node == cluster.me);
+    ends.contains(&cluster.me)
+        || (ends.iter().all(|node| cluster.gossip.roster().is_removed(*node)) && order.members.keys().any(is_here))
 }
 
 /// True if a run's last write removes its order.

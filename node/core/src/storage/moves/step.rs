@@ -69,6 +69,7 @@ impl Step<'_> {
                 self.run.write([write_order(self.id, None)].into());
             }
             (_, MoveState::Withdrawn) => has_work = false,
+            (Stage::Void, _) if self.is_worker_removed() => self.withdraw(),
             _ if self.order.worker() != self.cluster.me => has_work = false,
             (Stage::Void, _) | (Stage::AtSource, MoveState::Cancelled) => self.withdraw(),
             (Stage::AtSource, _) if self.is_target_removed() => self.withdraw(),
@@ -88,9 +89,13 @@ impl Step<'_> {
         self.cluster.gossip.roster().is_removed(self.order.to)
     }
 
+    fn is_worker_removed(&self) -> bool {
+        self.cluster.gossip.roster().is_removed(self.order.worker())
+    }
+
     /// True if only the target would act on the order from now on.
     fn is_abandoned(&self) -> bool {
-        self.order.state == MoveState::Withdrawn || self.order.worker() == self.order.to
+        self.order.state == MoveState::Withdrawn || self.is_worker_removed()
     }
 
     fn end_transfer(&mut self) {
