@@ -48,6 +48,8 @@ bugs! {
     StartsBeforeStandbyAnswers = "starts-before-standby-answers",
     /// A node takes the cuts of a former home (P12).
     OldHomeFeeds = "old-home-feeds",
+    /// A standby lets other data replace its copy without saving that as a point, and so destroys writes (P12).
+    LastCutUnsaved = "last-cut-unsaved",
     /// A former standby gives its copy up before the next one has a whole copy (P12).
     CopyDroppedEarly = "copy-dropped-early",
     /// A former home takes its old data out of its place without saving it, and so destroys writes (P12).

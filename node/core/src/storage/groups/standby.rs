@@ -40,7 +40,7 @@ pub struct HeldCut {
 pub enum Verdict {
     /// The cuts may replace the copy.
     Accept {
-        /// True if they do not continue the copy, which therefore becomes a point of history first.
+        /// True if they may not continue the copy, which therefore becomes a point of history first.
         keeps_last: bool,
     },
     /// The home has an older state of this root than the copy, or other data in its place.
@@ -81,6 +81,7 @@ pub fn judge_offer(
             "it saves its old data first, once the services have been ready for a minute".to_string(),
         );
     }
+    let is_new_standby = view.data_groups().get(&group).is_some_and(|it| it.state == CopyState::Copying);
     let mut keeps_last = false;
     for (number, (name, since, is_marked)) in held.iter().flat_map(|cut| cut.roots.iter().map(|it| (cut.number, it))) {
         match roots.iter().find(|root| root.name == *name && root.since == *since) {
@@ -89,11 +90,12 @@ pub fn judge_offer(
                     return Verdict::Diverged(name.clone());
                 }
             }
-            Some(root) => keeps_last |= *is_marked && root.mark.is_none(),
+            // Cuts for other nodes raise the mark too, even that of a home which has lost writes of this copy.
+            Some(root) => keeps_last |= is_new_standby || root.mark.map_or(*is_marked, |mark| mark > number + 1),
             None => keeps_last = true,
         }
     }
-    Verdict::Accept { keeps_last }
+    Verdict::Accept { keeps_last: keeps_last && !planted(Bug::LastCutUnsaved) }
 }
 
 /// True if an offer would replace writes that its data does not have. An operator has chosen that, but they stay.
