@@ -13,6 +13,7 @@ mod floating;
 mod limits;
 pub(crate) mod node_view;
 mod p11_removed;
+pub(crate) mod p12_data;
 pub(crate) mod p1_convergence;
 pub(crate) mod p2_disk_first;
 pub(crate) mod p2_durability;
@@ -216,6 +217,7 @@ impl World {
         service_network::is_whole(self)?;
         cluster_ports::check_settled(self)?;
         floating::check_settled(self)?;
+        p12_data::check_settled(self)?;
         p11_removed::check(self)
     }
 

@@ -44,6 +44,10 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
 
 /// Checks that a replica with a volume has not started while it runs on a half-dead host.
 pub(crate) fn check_start(world: &mut World, no: HostNo, replica: &ReplicaKey) {
+    // An operator may give the data another home at any time. P12 covers those runs.
+    if !world.data.mounts.is_empty() {
+        return;
+    }
     let mut hosts = world.truth.runs.get(replica).into_iter().flatten().map(|run| run.host);
     let Some(other) = hosts.find(|other| *other != no && world.hosts[*other as usize].is_half_dead()) else { return };
     if expected::wanted(world).iter().any(|(key, service)| *key == replica.service && expected::has_data(service)) {

@@ -9,10 +9,11 @@ use dunlin_gossip::model::{AllocId, ReplicaKey, Slot};
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
-use crate::check::p5_jobs;
+use crate::check::{p5_jobs, p12_data};
 use crate::scenario::{Action, Crash, Cut, DiskState, Target};
 use crate::trace::failover::Loss;
 use crate::world::World;
+use crate::world::data::Files;
 use crate::world::event::Event;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
@@ -91,14 +92,22 @@ impl World {
     }
 
     fn disk_after(&mut self, no: HostNo, disk_state: DiskState) {
+        if disk_state != DiskState::Kept {
+            self.data.losses.insert(no, self.now);
+        }
         let host = &mut self.hosts[no as usize];
         match disk_state {
             DiskState::Kept => {}
+            DiskState::EmptyMount => {
+                host.disk.data.places.values_mut().for_each(|files| *files = Files::default());
+                p12_data::record_state(self, no);
+            }
             DiskState::Old | DiskState::OldWithSlowClock => {
                 if disk_state == DiskState::OldWithSlowClock {
                     host.clock.skew_ms -= SET_BACK_MS;
                 }
-                let Some(mut image) = host.disk.saved.take() else { return };
+                let Some((mut image, data)) = host.disk.saved.take() else { return };
+                host.disk.data = data;
                 let differs = host.disk.image.differs(&mut image);
                 host.disk.image = image;
                 if differs {

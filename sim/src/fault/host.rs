@@ -13,7 +13,7 @@ impl World {
         let host = &mut self.hosts[no as usize];
         match how {
             HostFault::SaveDisk => {
-                host.disk.saved = Some(host.disk.image.clone());
+                host.disk.saved = Some((host.disk.image.clone(), host.disk.data.clone()));
                 self.faults.saved.push(no);
                 self.faults.count_effect(word);
             }

@@ -6,6 +6,7 @@
 
 mod choose;
 mod crash;
+mod data;
 mod host;
 mod network;
 pub(crate) mod state;
@@ -45,7 +46,7 @@ impl World {
         let turns = matches!(
             action,
             Action::Cut { how: Cut::FlipFlop { .. } | Cut::Swizzle { .. }, .. }
-                | Action::Crash { what: Crash::Rolling { .. }, .. }
+                | Action::Crash { what: Crash::Rolling { .. } | Crash::ShakeData { .. }, .. }
         );
         if !turns {
             self.faults.script.push(Step { at: self.now, action: action.clone() });
@@ -140,6 +141,7 @@ impl World {
             Action::Crash { what: Crash::Rolling { within, down, version }, hosts } => {
                 self.roll(&named(hosts), within, down, version);
             }
+            Action::Crash { what: Crash::ShakeData { within }, hosts } => self.shake_data(&named(hosts), within, rng),
             Action::Crash { what: Crash::Hosts, hosts } => {
                 for no in named(hosts) {
                     self.crash_host(no);
@@ -178,7 +180,7 @@ impl World {
         let mut words: BTreeSet<&'static str> = BTreeSet::new();
         for step in &self.timeline {
             match &step.action {
-                Action::Restart { disk: DiskState::Kept | DiskState::Lost, .. } => {
+                Action::Restart { disk: DiskState::Kept | DiskState::EmptyMount | DiskState::Lost, .. } => {
                     words.insert("restart");
                 }
                 Action::Restart { disk: DiskState::Old, .. } => {
@@ -188,6 +190,7 @@ impl World {
                     words.extend(["old-disk", "old-disk-noticed"])
                 }
                 Action::HostFault { how: HostFault::SaveDisk | HostFault::FreeDisk, .. }
+                | Action::Crash { what: Crash::ShakeData { .. }, .. }
                 | Action::Heal(_)
                 | Action::Network(_) => {}
                 // A node whose clock is this far off must have refused a write because of its clock.

@@ -1,6 +1,7 @@
 //! Simulated operators: people and programs that send writes to nodes and remember which ones were acknowledged.
 
 mod acked_writes;
+mod data;
 mod file;
 pub(crate) mod state;
 pub(crate) mod temporary_services;
@@ -139,6 +140,7 @@ impl World {
             Order::Undrain => OrderEdit::Undrain,
             Order::Cordon => OrderEdit::Cordon,
             Order::Uncordon => OrderEdit::Uncordon,
+            Order::Data(how) => return self.order_data(word, *how, about),
             Order::Remove => return self.remove_node(at, about),
             Order::Taint(effect) => {
                 let taint = Taint { key: TAINT.to_owned(), value: String::new(), effect: *effect };
@@ -336,6 +338,13 @@ impl World {
                 }
                 self.record_ack(from, written.hlc, about, &written.durable_on);
             }
+            (Pending::Data { word, new_home, .. }, Reply::Written(_)) => {
+                self.faults.count_effect(word);
+                if let Some((volume, node)) = new_home {
+                    self.declare_data(volume, node);
+                }
+            }
+            (Pending::Data { .. }, Reply::Rejected(_)) => {}
             (Pending::Loop { .. }, Reply::Written(_) | Reply::Rejected(_)) => self.faults.count_effect("write-loop"),
             (Pending::Admit { newcomer, .. }, Reply::Admitted(admission)) => {
                 self.complete_join(from, newcomer, &admission.records);

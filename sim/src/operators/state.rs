@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_core::contract::{Rejection, RequestId};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, NodeId};
-use dunlin_gossip::model::{AllocId, ServiceKey};
+use dunlin_gossip::model::{AllocId, ServiceKey, VolumeName};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::operators::stack;
@@ -29,6 +29,12 @@ pub(super) enum Pending {
     Removal {
         host: HostNo,
         about: HostNo,
+    },
+    /// An order about data. It may give a volume a new home.
+    Data {
+        host: HostNo,
+        word: &'static str,
+        new_home: Option<(VolumeName, NodeId)>,
     },
     /// A write whose reply does not matter: a write loop or a poison record.
     Loop {
@@ -61,6 +67,7 @@ impl Operator {
             Pending::Write { host: asked, .. }
             | Pending::Admit { seed: asked, .. }
             | Pending::Removal { host: asked, .. }
+            | Pending::Data { host: asked, .. }
             | Pending::Loop { host: asked } => *asked != host,
         });
     }

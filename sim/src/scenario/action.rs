@@ -163,6 +163,29 @@ pub enum Order {
     Untaint,
     /// Sets a label (`disk=ssd`), overriding the labels that the agent was started with.
     Label(String),
+    /// An order about the data of the services.
+    Data(DataOrder),
+}
+
+/// An operator's order about data. The node that it applies to also receives it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DataOrder {
+    /// Gives all data a standby, which its home chooses.
+    Protect,
+    /// Makes the node the standby of all data.
+    NameStandby,
+    /// Moves a volume to the node.
+    Move,
+    /// Cancels the move of a volume.
+    Cancel,
+    /// Promotes the newest copy of a volume that the node can reach.
+    Promote,
+    /// Restores a random point of a volume.
+    Restore,
+    /// Makes the node the home of all volumes, with whatever data it has.
+    SetHome,
+    /// Applies the remedy for each problem with data that the node knows.
+    Repair,
 }
 
 /// The versions that concurrent operators deploy.
@@ -208,6 +231,11 @@ pub enum Crash {
         /// The wire version of the restarted agents. `None` keeps the version.
         version: Option<WireVersion>,
     },
+    /// Mixes random crashes, other faults and orders about data.
+    ShakeData {
+        /// The time from the first fault to the end of the last.
+        within: Nanos,
+    },
     /// Crashes hosts, with their agents and workloads.
     Hosts,
     /// Kills workload processes.
@@ -225,6 +253,8 @@ pub enum DiskState {
     Old,
     /// The disk is restored like `Old`, and the wall clock is two minutes behind, as without a time server.
     OldWithSlowClock,
+    /// The disk holds everything but the data of volumes, whose places are empty.
+    EmptyMount,
     /// The disk is empty. The host joins as a new node with a new name.
     Lost,
 }
@@ -313,7 +343,9 @@ impl Action {
             } => *time,
             Self::WriteLoop { time, .. } | Self::Order { how: Order::Drain(Some(time)), .. } => *time,
             Self::Crash { what: Crash::Rolling { within, down, .. }, .. } => *within + *down,
-            Self::Cut { how: Cut::Swizzle { within }, .. } => *within,
+            Self::Cut { how: Cut::Swizzle { within }, .. } | Self::Crash { what: Crash::ShakeData { within }, .. } => {
+                *within
+            }
             Self::Cut { how: Cut::FlipFlop { on, off, times }, .. } => (*on + *off) * *times as u64,
             _ => 0,
         }

@@ -31,7 +31,7 @@ mod zones;
 use core::time::Duration;
 use std::sync::Arc;
 
-pub use action::{Action, Crash, Cut, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
+pub use action::{Action, Crash, Cut, DataOrder, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
 pub use churn::{Churn, Source};
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::model::{Cron, PublishScope, Resources, RolloutPolicy, Service, UpdatePolicy};
@@ -74,6 +74,11 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("partition-heal", include_str!("../../scenarios/partition-heal.yaml")),
     ("lossy", include_str!("../../scenarios/lossy.yaml")),
     ("stale-disk", include_str!("../../scenarios/stale-disk.yaml")),
+    ("data-moves", include_str!("../../scenarios/data-moves.yaml")),
+    ("data-promotion", include_str!("../../scenarios/data-promotion.yaml")),
+    ("data-stale-home", include_str!("../../scenarios/data-stale-home.yaml")),
+    ("data-former-home", include_str!("../../scenarios/data-former-home.yaml")),
+    ("data-random", include_str!("../../scenarios/data-random.yaml")),
     ("conflicting-writes", include_str!("../../scenarios/conflicting-writes.yaml")),
     ("tight", include_str!("../../scenarios/tight.yaml")),
     ("removal", include_str!("../../scenarios/removal.yaml")),
@@ -323,6 +328,16 @@ impl Scenario {
             Start::Warm | Start::Joined | Start::Running => steps,
             Start::Cold { within } => steps.max(within),
         }
+    }
+
+    /// True if the timeline has an action about data. Only then are the contents of volumes simulated.
+    pub(crate) fn has_data(&self) -> bool {
+        self.timeline.iter().any(|step| {
+            matches!(
+                step.action,
+                Action::Order { how: Order::Data(_), .. } | Action::Crash { what: Crash::ShakeData { .. }, .. }
+            )
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::wire::WireVersion;
 
-use super::action::{Action, Crash, Cut, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
+use super::action::{Action, Crash, Cut, DataOrder, DiskState, Files, HostFault, Order, PoisonStage, Step, Target};
 use super::latency::conditions;
 use super::notation::{COUNT, PERCENT, QUOTED, SERVICE, SIGNED_MILLIS, TIME, U32, U64};
 use super::notation::{zone_letter, zone_number};
@@ -84,6 +84,16 @@ actions! { |network|
     "no-execute": Order { how: Order::Taint(TaintEffect::NoExecute), hosts } => (hosts: TARGET);
     "untaint": Order { how: Order::Untaint, hosts } => (hosts: TARGET);
     "label": Order { how: Order::Label(set), hosts } => {hosts: TARGET, set: LABEL};
+
+    "protect": Order { how: Order::Data(DataOrder::Protect), hosts } => (hosts: TARGET);
+    "name-standby": Order { how: Order::Data(DataOrder::NameStandby), hosts } => (hosts: TARGET);
+    "move-data": Order { how: Order::Data(DataOrder::Move), hosts } => (hosts: TARGET);
+    "cancel-move": Order { how: Order::Data(DataOrder::Cancel), hosts } => (hosts: TARGET);
+    "promote": Order { how: Order::Data(DataOrder::Promote), hosts } => (hosts: TARGET);
+    "restore": Order { how: Order::Data(DataOrder::Restore), hosts } => (hosts: TARGET);
+    "set-home": Order { how: Order::Data(DataOrder::SetHome), hosts } => (hosts: TARGET);
+    "repair-data": Order { how: Order::Data(DataOrder::Repair), hosts } => (hosts: TARGET);
+    "shake-data": Crash { what: Crash::ShakeData { within }, hosts } => {hosts: TARGET, within: TIME};
 
     "write-loop": WriteLoop { at, time, every, kib } => {at: TARGET, time: TIME, every: INTERVAL, kib: RECORD_KIB};
     "poison": Poison { at, place, first } => {at: TARGET, place: POISON_STAGE, first: Maybe(&SATURATING_U32)};
@@ -285,6 +295,7 @@ const DISK: Words<DiskState> = Words(&[
     ("kept-disk", DiskState::Kept),
     ("old-disk", DiskState::Old),
     ("old-disk-and-clock", DiskState::OldWithSlowClock),
+    ("empty-mount", DiskState::EmptyMount),
     ("lost-disk", DiskState::Lost),
 ]);
 

@@ -462,6 +462,7 @@ fn order(how: &Order) -> String {
         Order::Drain(Some(deadline)) => format!("Order::Drain(Some(ms({})))", deadline / MS),
         Order::Taint(effect) => format!("Order::Taint(TaintEffect::{effect:?})"),
         Order::Label(label) => format!("Order::Label({label:?}.to_owned())"),
+        Order::Data(how) => format!("Order::Data(crate::scenario::DataOrder::{how:?})"),
         plain => format!("Order::{plain:?}"),
     }
 }

@@ -77,6 +77,7 @@ impl World {
         host.due = None;
         host.disk.crash(&mut host.rng);
         self.answers.clear(no);
+        self.data.stalls.insert(no, self.now);
         self.truth.stops_answering(no);
         self.withdrawals.stops_answering(no);
         self.operator.forget(no);

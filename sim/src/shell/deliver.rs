@@ -11,7 +11,7 @@ use super::RESTART_DELAY;
 use crate::check::answers::{Place, Reported};
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
-use crate::check::{p2_disk_first, p2_unknown_kinds, p8_honest_names};
+use crate::check::{p2_disk_first, p2_unknown_kinds, p8_honest_names, p12_data};
 use crate::trace::run_log::{Kind, Message};
 use crate::world::World;
 use crate::world::event::{Event, Seal};
@@ -52,12 +52,13 @@ impl World {
             Output::Driver(command) => {
                 if let DriverCommand::Start(spec) = &command {
                     p2_disk_first::check_start(self, no, spec.alloc);
+                    p12_data::check_not_stale(self, no, self.data.volumes_of(&spec.replica.service));
                     self.checks.epochs.record_command(spec);
                 }
                 self.drive(no, command);
             }
-            // No scenario orders a move.
-            Output::Move(_) | Output::Copy(_) => {}
+            Output::Move(command) => self.carry_out_move(no, *command),
+            Output::Copy(command) => self.carry_out_copy(no, *command),
             Output::Names(change) => self.names(no, *change),
             Output::NetworkChanged => {
                 let host = &mut self.hosts[no as usize];
@@ -75,6 +76,7 @@ impl World {
             GossipOutput::Hangup { link, reason } => self.hang_up(no, link.0, reason),
             GossipOutput::Persist { seq, ops } => {
                 p2_disk_first::check_persist(self, no, &ops);
+                p12_data::record_homes(self, no);
                 let host = &mut self.hosts[no as usize];
                 // After a failed commit, all later commits fail too.
                 if host.disk.failed {
@@ -147,9 +149,11 @@ impl World {
         }
         if let DriverCommand::Stop { alloc, .. } = &command {
             self.check_stop_signal(no, *alloc);
+            p12_data::check_stop(self, no, *alloc);
         }
+        let refusal = self.refuse_data(no, &command);
         let host = &mut self.hosts[no as usize];
-        if let Some(event) = host.refuse_start(&command) {
+        if let Some(event) = host.refuse_start(&command).or(refusal) {
             return self.effects(no, wait, vec![Effect::Report { after: MS, event }]);
         }
         let effects = host.processes.command(command, self.now + wait, host.clock, &mut host.rng);

@@ -3,6 +3,7 @@
 
 mod agent;
 mod backlog;
+mod data;
 mod deliver;
 mod initial_orders;
 pub(crate) mod join_queue;
@@ -31,6 +32,7 @@ use crate::fault::state::Faults;
 use crate::operators::state::Operator;
 use crate::scenario::{Scenario, Start};
 use crate::world::clock::Clock;
+use crate::world::data::DataWorld;
 use crate::world::disk::Image;
 use crate::world::event::Event;
 use crate::world::host::Host;
@@ -64,6 +66,7 @@ impl World {
             by_id: hosts.iter().map(|host| (host.id, host.no)).collect(),
             net: Net::new(scenario.network.clone(), scenario.zones.clone(), zone_of, seed.split("net").rng()),
             truth: Truth::default(),
+            data: DataWorld::new(&scenario, seed),
             answers: Answers::new(hosts.len()),
             withdrawals: Withdrawals::default(),
             operator: Operator::default(),
@@ -92,6 +95,9 @@ impl World {
         }
         self.schedule_temporaries();
         self.queue.push(0, Event::Check);
+        if scenario.has_data() {
+            self.queue.push(0, Event::DataRound);
+        }
         let count = self.hosts.len() as u64;
         match scenario.start {
             Start::Warm => {
@@ -199,6 +205,8 @@ impl World {
             Event::WriteAgain { host, again } => self.write_again(host, again),
             Event::RemoveAgain { host, asked } => self.remove_again(host, asked),
             Event::JoinEnds { seed, newcomer } => self.end_join(seed, newcomer),
+            Event::DataTask { host, id } => self.step_task(host, id),
+            Event::DataRound => self.data_round(),
             Event::Check => self.run_checks(),
         }
     }
@@ -368,6 +376,7 @@ impl World {
                 p6_at_most_one::check(self, &replica);
                 p6_epochs::check(self, no, &replica, alloc, attempt);
                 p4_overcommit::check(self, no, &replica);
+                self.write_data(no, &replica.service);
             }
             ProcessStep::Ready => {
                 self.truth.ready(self.now, &replica, alloc);
@@ -432,6 +441,7 @@ impl World {
     /// Records that a running process has exited, and which hosts still have it in their DNS answers.
     pub(crate) fn process_ended(&mut self, no: HostNo, replica: &ReplicaKey, alloc: AllocId, why: &str) {
         p6_at_most_one::check_end(self, replica);
+        self.write_data(no, &replica.service);
         self.truth.ended(self.now, replica, alloc, why);
         self.withdrawals.ends(self.now, replica, no);
         let place = (replica.slot, self.hosts[no as usize].id);

@@ -14,6 +14,7 @@ use dunlin_gossip::rng::Rng;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record};
 
+use crate::world::data::Store;
 use crate::world::queue::{MS, Nanos};
 
 /// The pause before an agent retries a commit that found no room.
@@ -135,7 +136,9 @@ type Commit = (PersistSeq, Vec<PersistOp>);
 pub(crate) struct Disk {
     pub(crate) image: Image,
     /// An earlier image, which the `old-disk` fault restores.
-    pub(crate) saved: Option<Image>,
+    pub(crate) saved: Option<(Image, Store)>,
+    /// The data of volumes, with its copies and history.
+    pub(crate) data: Store,
     waiting: VecDeque<Commit>,
     runs_in_progress: VecDeque<Commit>,
     /// The generation of a boot on a full disk, until the first commit stores it.

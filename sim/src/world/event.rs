@@ -64,6 +64,10 @@ pub(crate) enum Event {
     Inbox,
     /// An agent may be free for the first event of its backlog.
     Turn { host: HostNo },
+    /// An agent takes the next step of its work on data.
+    DataTask { host: HostNo, id: u64 },
+    /// Processes write to their data.
+    DataRound,
     /// The periodic checks run.
     Check,
 }
@@ -75,6 +79,7 @@ impl Event {
             Self::Deadline { host }
             | Self::Synced { host, .. }
             | Self::Report { host, .. }
+            | Self::DataTask { host, .. }
             | Self::Adopt { host, .. } => Some(*host),
             Self::Packet { to, .. }
             | Self::Refused { to, .. }
@@ -92,6 +97,7 @@ impl Event {
             | Self::Step(_)
             | Self::ScaleTemporary { .. }
             | Self::Inbox
+            | Self::DataRound
             | Self::Turn { .. }
             | Self::Check => None,
         }
@@ -127,6 +133,8 @@ impl Event {
             Self::RemoveAgain { host, asked } => (20, pair(*host, *asked), 0),
             Self::JoinEnds { seed, newcomer } => (21, pair(*seed, *newcomer), 0),
             Self::ScaleTemporary { line, tries } => (22, *line as u64, u64::from(*tries)),
+            Self::DataTask { host, id } => (23, u64::from(*host), *id),
+            Self::DataRound => (24, 0, 0),
         };
         mix(mix(at, kind), mix(a, b))
     }

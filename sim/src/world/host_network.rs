@@ -68,7 +68,9 @@ pub(crate) struct HostNetwork {
 
 impl HostNetwork {
     pub(crate) fn new(scenario: &Scenario, no: HostNo) -> Self {
-        let Some(network) = &scenario.service_network else { return Self::default() };
+        let Some(network) = &scenario.service_network else {
+            return Self { has_engine: scenario.has_data(), ..Self::default() };
+        };
         let has_listener = network.listeners.contains(&no);
         Self { has_engine: true, ingress: network.ingress_of(no), has_listener, ..Self::default() }
     }

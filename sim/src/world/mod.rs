@@ -3,6 +3,7 @@
 pub(crate) mod boot;
 pub(crate) mod by_id;
 pub(crate) mod clock;
+pub(crate) mod data;
 pub(crate) mod disk;
 pub(crate) mod event;
 pub(crate) mod host;
@@ -32,6 +33,7 @@ use crate::scenario::{Scenario, Step};
 use crate::trace::recording::Recorder;
 use crate::trace::run_log::RunLog;
 use crate::world::by_id::ById;
+use crate::world::data::DataWorld;
 use crate::world::event::Event;
 use crate::world::host::Host;
 use crate::world::net::Net;
@@ -50,6 +52,7 @@ pub(crate) struct World {
     pub(crate) by_id: ById,
     pub(crate) net: Net,
     pub(crate) truth: Truth,
+    pub(crate) data: DataWorld,
     /// The current DNS answers of each host.
     pub(crate) answers: Answers,
     pub(crate) withdrawals: Withdrawals,

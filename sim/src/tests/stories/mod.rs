@@ -30,6 +30,7 @@ macro_rules! stories {
 mod absences;
 mod claims;
 mod crons;
+mod data;
 mod disks;
 mod drains;
 mod jobs;
@@ -52,7 +53,7 @@ type StoryEntry = (&'static str, &'static [Bug], fn() -> Result<(), String>);
 /// Returns the stories of all files.
 #[cfg(debug_assertions)]
 fn all() -> Vec<StoryEntry> {
-    let early = [membership::ALL, disks::ALL, claims::ALL, drains::ALL, majority::ALL];
+    let early = [membership::ALL, disks::ALL, claims::ALL, drains::ALL, majority::ALL, data::ALL];
     let late = [jobs::ALL, crons::ALL, rollouts::ALL, versions::ALL, volumes::ALL, workloads::ALL];
     let last = [poison::ALL, priorities::ALL, shares::ALL, absences::ALL, removal::ALL, writes::ALL];
     early.into_iter().chain(late).chain(last).flatten().copied().collect()

@@ -1,0 +1,209 @@
+//! P12: data that is copied, moved, promoted or restored is a state that its group had, and no write is destroyed.
+//! The shell calls most checks at the step that they are about.
+
+use dunlin_core::Node;
+use dunlin_core::query;
+use dunlin_core::storage::groups::MAX_LAG;
+use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MovedData, OldData, VolumeName};
+use dunlin_gossip::wire::{Kind, RecordId};
+
+use super::Broken;
+use crate::check::node_view;
+use crate::check::subjects::Subjects;
+use crate::world::World;
+use crate::world::data::{Content, Origin, Sealed, Version};
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
+use crate::world::workload::Behaviour;
+
+const PROMISE: &str = "p12-data";
+/// The time beyond [`MAX_LAG`] that a home has to notice the lag and to write its record.
+const LAG_SLACK: Nanos = 10 * SECOND;
+/// A stop signal may come this long after the decision, because clients have cached the replica's address.
+const STOP_DELAY: Nanos = 30 * SECOND;
+
+fn report(world: &mut World, no: HostNo, topic: &str, what: &str) {
+    world.violation(PROMISE, Subjects::of_hosts([no]).with_topic(topic), format!("host {no} {what}"));
+}
+
+/// Records the state that the data in a host's places is in.
+pub(crate) fn record_state(world: &mut World, no: HostNo) {
+    let store = world.store(no);
+    let content = store.content(store.places.keys());
+    world.data.states.insert(content);
+}
+
+/// Checks that some disk still has each write of the versions that a host had before a change.
+pub(crate) fn check_change(world: &mut World, no: HostNo, before: Vec<Version>) {
+    record_state(world, no);
+    let all = || world.store(no).versions().chain(world.hosts.iter().flat_map(|host| host.disk.data.versions()));
+    let is_kept = |version: Version| all().any(|it| it == version) || all().any(|it| world.data.includes(it, version));
+    if let Some(version) = before.into_iter().find(|version| *version > 0 && !is_kept(*version)) {
+        report(world, no, "destroyed", &format!("destroys the last copy of write {version}"));
+    }
+}
+
+/// Checks that no process writes to data that is sent for the last time, saved or replaced.
+pub(crate) fn check_unused<'a>(world: &mut World, no: HostNo, mut names: impl Iterator<Item = &'a VolumeName>) {
+    let running = world.hosts[no as usize].processes.all.values().filter(|process| process.runs());
+    let used: Vec<VolumeName> = running.flat_map(|process| world.data.volumes_of(&process.replica.service)).collect();
+    if let Some(name) = names.find(|name| used.contains(name)) {
+        report(world, no, "in-use", &format!("gives up or replaces {name} while a process writes to it"));
+    }
+}
+
+/// Checks that copies are one state of their group, and that those of a move have all writes of their source.
+pub(crate) fn check_installation(world: &mut World, no: HostNo, seals: &[(VolumeName, Sealed)]) {
+    check_unused(world, no, seals.iter().map(|(name, _)| name));
+    let is_same = |state: &Content| seals.iter().all(|(name, seal)| state.get(name) == Some(&seal.files.version));
+    if !world.data.states.iter().any(is_same) {
+        report(world, no, "torn", "installs a state that its group never had");
+    }
+    for (name, seal) in seals {
+        let Origin::Move(source, at) = seal.origin else { continue };
+        let is_intact = world.data.losses.get(&source).is_none_or(|lost| *lost < at);
+        let left = world.store(source).places.get(name).filter(|_| is_intact);
+        if left.is_some_and(|files| !world.data.includes(seal.files.version, files.version)) {
+            report(world, no, "move", &format!("installs {name} without the last writes of host {source}"));
+        }
+    }
+}
+
+/// Checks that a node that takes a stream knows of no other home of its data.
+pub(crate) fn check_offer(world: &mut World, from: HostNo, to: HostNo, roots: &MovedData) {
+    let Some(node) = world.ready_node(to) else { return };
+    let sender = world.hosts[from as usize].id;
+    let homes = node.view().volumes();
+    if roots.iter().any(|(name, since)| homes.get(name).is_some_and(|it| (it.node, it.since) != (sender, *since))) {
+        report(world, to, "former-home", &format!("takes the cuts of the former home, host {from}"));
+    }
+}
+
+/// Checks that a former standby gives its copy up only after the next one has got a cut.
+pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId) {
+    let Some(group) = world.ready_node(no).and_then(|node| node.view().data_groups().get(&id)) else { return };
+    if !group.members.is_empty() && group.standby.is_none_or(|next| !world.data.cuts.contains_key(&(id, next))) {
+        report(world, no, "retired", "gives its copy up before the next standby has one");
+    }
+}
+
+/// Checks that a home starts or moves nothing with older data than its standby has, if the standby could say so. A home
+/// does not wait for a standby that it has just chosen.
+pub(crate) fn check_not_stale(world: &mut World, no: HostNo, names: Vec<VolumeName>) {
+    for name in names {
+        let host = &world.hosts[no as usize];
+        let Some(view) = host.node.as_deref().map(Node::view) else { return };
+        let Some((id, group)) =
+            view.group_of(&name).filter(|(_, it)| it.home == host.id && it.state != CopyState::Copying)
+        else {
+            continue;
+        };
+        let Some(standby) = group.standby.and_then(|node| world.reach(no, node)) else { continue };
+        let copy = world.store(standby).mirrors.get(&id).and_then(|cut| cut.members.get(&name));
+        let Some((_, copy)) = copy.filter(|(since, _)| group.members.get(&name) == Some(since)) else { continue };
+        let own = world.store(no).places.get(&name).map_or(0, |files| files.version);
+        if !world.data.includes(own, copy.version) && !world.data.unheard.contains(&copy.version) {
+            report(world, no, "stale", &format!("uses an older state of {name} than host {standby} has"));
+        }
+    }
+}
+
+/// Records that a host knows of data whose home is elsewhere. Runs at each commit.
+pub(crate) fn record_homes(world: &mut World, no: HostNo) {
+    let node = world.hosts[no as usize].node.as_deref().filter(|_| !world.data.mounts.is_empty());
+    if node.map(Node::view).is_some_and(|view| view.volumes().values().any(|home| home.node != view.me())) {
+        world.data.homes_elsewhere.insert(no, world.now);
+    }
+}
+
+/// Checks that a healthy process with data stops only for an operator's order, or because its data has another home.
+pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
+    let host = &world.hosts[no as usize];
+    let Some(process) = host.processes.all.get(&alloc).filter(|it| it.is_ready(world.now) && !it.is_stopping()) else {
+        return;
+    };
+    let replica = process.replica.clone();
+    let names = world.data.volumes_of(&replica.service);
+    let is_undisturbed = |node: &Node| {
+        let service = node.view().services().get(&replica.service).map(|force| &force.service);
+        let is_wanted = service
+            .is_some_and(|it| it.mode.has(replica.slot) && Behaviour::of(&it.spec.workload) == process.behaviour);
+        let is_home = |name| node.view().volumes().get(name).is_some_and(|home| home.node == host.id);
+        is_wanted && names.iter().all(is_home) && query::moves(node).is_empty()
+    };
+    let was_elsewhere = world.data.homes_elsewhere.get(&no).is_some_and(|at| at + STOP_DELAY > world.now);
+    let is_exempt = names.is_empty() || was_elsewhere || host.is_removed || world.operator.ordered.contains(&no);
+    if !is_exempt && world.hosts.iter().filter_map(|it| it.node.as_deref()).all(is_undisturbed) {
+        let view = host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
+        report(world, no, "stop", &format!("stops {replica}, although its data stays there; it sees: {view}"));
+    }
+}
+
+/// Records the copies that a home lacks and cannot ask for. It may start without them. Runs once a second.
+pub(crate) fn record_unheard(world: &mut World, no: HostNo) {
+    let Some(view) = world.hosts[no as usize].node.as_deref().map(Node::view) else { return };
+    let mut unheard = Vec::new();
+    for (id, group) in view.data_groups().iter().filter(|(_, group)| group.home == view.me()) {
+        let standby = group.standby.filter(|node| world.reach(no, *node).is_none());
+        let Some(cut) = standby.and_then(|node| world.store(*world.by_id.get(&node)?).mirrors.get(id)) else {
+            continue;
+        };
+        let own = world.store(no).content(cut.members.keys());
+        let is_lacking = |(name, version): &(VolumeName, Version)| {
+            own.get(name).is_none_or(|own| !world.data.includes(*own, *version))
+        };
+        unheard.extend(cut.content().into_iter().filter(is_lacking).map(|(_, version)| version));
+    }
+    world.data.unheard.extend(unheard);
+}
+
+/// Checks that a home calls a copy current only if it is. Runs once a second.
+pub(crate) fn check_lag(world: &mut World, no: HostNo) {
+    let now = world.now;
+    let host = &world.hosts[no as usize];
+    let node = world.ready_node(no).filter(|_| host.answers(now) && !host.disk.full && host.disk.slower == 0);
+    let Some(view) = node.map(Node::view) else {
+        world.data.stalls.insert(no, now);
+        return;
+    };
+    let groups = view.volumes().keys().filter_map(|name| view.group_of(name));
+    let current = groups.filter(|(_, group)| group.home == host.id && group.state == CopyState::Current);
+    let cuts = current.map(|(id, group)| group.standby.and_then(|node| world.data.cuts.get(&(id, node))));
+    let Some(oldest) = cuts.min() else { return };
+    let lag = now - oldest.max(world.data.stalls.get(&no)).copied().unwrap_or(0);
+    if lag > MAX_LAG.as_secs() * SECOND + LAG_SLACK {
+        world.data.stalls.insert(no, now);
+        report(world, no, "lag", &format!("calls a copy current that is {} s behind", lag / SECOND));
+    }
+}
+
+/// Checks that each volume has one home and a current standby, and that no order or unsaved old data is left.
+pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
+    let node = world.checked_hosts().find_map(|host| host.node.as_deref());
+    let Some(node) = node.filter(|_| !world.data.mounts.is_empty()) else { return Ok(()) };
+    let broken = |detail| Err(Broken { invariant: PROMISE, about: Subjects::default(), detail });
+    let state = node.gossip().state();
+    let records = |kind| state.of_kind(kind).map(|(_, record)| record).filter(|record| record.payload().is_some());
+    let is_up = |node| world.by_id.get(&node).is_some_and(|no| world.is_managed(*no));
+    if records(Kind::DATA_MOVE).next().is_some() {
+        return broken(format!("an order is left: {:?}", query::moves(node)));
+    }
+    let mut old_data = records(Kind::OLD_DATA).filter_map(|record| record.read_as::<OldData>());
+    if let Some(old) = old_data.find(|old| old.fate != Fate::Left && !old.is_released && is_up(old.node)) {
+        return broken(format!("old data is left: {old:?}"));
+    }
+    let needs_standby = records(Kind::PROTECTION).next().is_some();
+    for (name, _) in node.view().volumes().iter().filter(|(_, home)| is_up(home.node)) {
+        if state.siblings(&RecordId::volume(name)).iter().filter(|record| record.payload().is_some()).count() > 1 {
+            return broken(format!("{name} has several homes"));
+        }
+        let group = node.view().group_of(name);
+        let last_cut = group.and_then(|(id, group)| world.data.cuts.get(&(id, group.standby?)));
+        let is_current = group.is_some_and(|(_, group)| group.state == CopyState::Current)
+            && last_cut.is_some_and(|at| at + LAG_SLACK > world.now);
+        if needs_standby && !is_current {
+            return broken(format!("{name} has no current standby: {:?}", node.view().data_groups()));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! Operators who protect, move, promote and restore data. Each decides by the records of the node that it asks.
+
+use dunlin_core::contract::{Ack, Input, Promotion, Request};
+use dunlin_core::{Node, query};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{CopyState, PointId, ProtectionLevel, Requester, VolumeName};
+use dunlin_gossip::wire::RecordId;
+
+use super::TIMEOUT;
+use super::state::Pending;
+use crate::scenario::DataOrder;
+use crate::world::World;
+use crate::world::net::HostNo;
+
+impl World {
+    /// Sends an order about a random volume to the host `no`, or else to the next responsive one.
+    pub(super) fn order_data(&mut self, word: &'static str, how: DataOrder, no: HostNo) {
+        let Some(at) = self.next_to_ask(no + self.host_count() - 1) else { return };
+        let volumes: Vec<VolumeName> = self.data.mounts.values().flatten().cloned().collect();
+        let Some(volume) = self.data.rng.pick(&volumes).cloned() else { return };
+        let node = self.hosts[no as usize].id;
+        let protect = |standby| Request::Protect { volume: None, level: ProtectionLevel::Standby, standby };
+        let requests = match how {
+            DataOrder::Protect => vec![protect(None)],
+            DataOrder::NameStandby => vec![protect(Some(node))],
+            DataOrder::Move => vec![Request::MoveData { volume, to: Some(node), may_replace: true }],
+            DataOrder::Cancel => vec![Request::CancelMove { volume }],
+            DataOrder::Promote => Vec::from_iter(self.promotion(at, &volume)),
+            DataOrder::Restore => Vec::from_iter(self.restoration(at, volume)),
+            DataOrder::SetHome => volumes.into_iter().map(|volume| set_home(volume, node)).collect(),
+            DataOrder::Repair => self.repairs(at),
+        };
+        for request in requests {
+            let new_home = match &request {
+                Request::SetVolumeHome { volume, node: Some(node), .. } => Some((volume.clone(), *node)),
+                _ => None,
+            };
+            self.state_changed();
+            let id = self.operator.ask(Pending::Data { host: at, word, new_home });
+            self.feed(at, Input::Request(id, Requester::new("operator"), Box::new(request)));
+        }
+    }
+
+    /// Does what `dunlin volume home --now` does on the new home: whatever is at the volume's place counts as its data.
+    pub(super) fn declare_data(&mut self, volume: VolumeName, node: NodeId) {
+        let Some(no) = self.by_id.get(&node).copied() else { return };
+        self.change_store(no, |store| {
+            store.seals.retain(|name, seal| *name != volume || seal.is_installed);
+            store.places.entry(volume).or_default();
+        });
+    }
+
+    /// The hosts whose copies and points an operator at `at` can see.
+    fn survey(&self, at: HostNo) -> impl Iterator<Item = (NodeId, HostNo)> {
+        self.hosts.iter().filter_map(move |host| Some((host.id, self.reach(at, host.id)?)))
+    }
+
+    /// The promotion of the newest copy of a volume.
+    fn promotion(&self, at: HostNo, volume: &VolumeName) -> Option<Request> {
+        let since = self.ready_node(at)?.view().volumes().get(volume)?.since;
+        let copies = self.survey(at).flat_map(|(to, no)| self.store(no).mirrors.iter().map(move |copy| (to, copy)));
+        let copies = copies.filter(|(_, (_, cut))| cut.members.get(volume).is_some_and(|(it, _)| *it == since));
+        let (to, (group, cut)) = copies.max_by_key(|(to, (group, _))| self.data.cuts.get(&(**group, *to)))?;
+        let held = cut.members.iter().map(|(name, (since, _))| (name.clone(), *since)).collect();
+        Some(Request::Promote(Promotion { volume: volume.clone(), to, group: *group, held, without: [].into() }))
+    }
+
+    /// The restore of a random point.
+    fn restoration(&mut self, at: HostNo, volume: VolumeName) -> Option<Request> {
+        let mut requests = Vec::new();
+        for (node, no) in self.survey(at) {
+            for (id, (group, content)) in self.store(no).points.iter().filter(|(_, it)| it.1.contains_key(&volume)) {
+                let point = PointId { node, group: *group, id: id.clone() };
+                let roots = content.keys().cloned().collect();
+                requests.push(Request::RestoreData { volume: volume.clone(), point, roots });
+            }
+        }
+        self.data.rng.pick(&requests).cloned()
+    }
+
+    /// The remedies for the problems that need an operator.
+    fn repairs(&self, at: HostNo) -> Vec<Request> {
+        let Some(node) = self.ready_node(at) else { return Vec::new() };
+        let state = node.gossip().state();
+        let is_lost = |id: &NodeId| self.by_id.get(id).is_none();
+        let lost = state.rostered().filter(|id| is_lost(id) && node.gossip().roster().admits(*id));
+        let mut requests: Vec<Request> =
+            lost.map(|node| Request::RemoveNode { node, ack: Ack::Default, timeout: TIMEOUT }).collect();
+        for (volume, home) in node.view().volumes() {
+            let register = RecordId::volume(volume);
+            if let Some(kept) = state.value(&register).filter(|_| state.siblings(&register).len() > 1) {
+                requests.push(Request::Resolve { register, keep: kept.hash(), ack: Ack::Default, timeout: TIMEOUT });
+            } else {
+                requests.extend(self.repair(at, node, volume, home.node));
+            }
+        }
+        requests
+    }
+
+    fn repair(&self, at: HostNo, node: &Node, volume: &VolumeName, home: NodeId) -> Option<Request> {
+        let store = self.by_id.get(&home).map(|no| self.store(*no));
+        let order = query::moves(node).into_iter().find(|(row, _)| row.volumes.contains(&volume.0));
+        if let Some((row, _)) = order.filter(|_| store.is_some()) {
+            let is_failed = row.progress.state == query::MoveProgress::FAILED;
+            if !row.handed_over && (is_failed || row.kind == "restore") {
+                return Some(Request::CancelMove { volume: volume.clone() });
+            }
+            return is_failed.then(|| set_home(volume.clone(), home));
+        }
+        let group = node.view().group_of(volume);
+        let is_diverged = group.is_some_and(|(_, group)| matches!(group.state, CopyState::Diverged(_)));
+        let is_missing = store.is_none_or(|store| store.is_sealed(volume) || !store.places.contains_key(volume));
+        let fallback = || set_home(volume.clone(), if store.is_some() { home } else { node.view().me() });
+        (is_diverged || is_missing).then(|| self.promotion(at, volume).unwrap_or_else(fallback))
+    }
+}
+
+const fn set_home(volume: VolumeName, node: NodeId) -> Request {
+    Request::SetVolumeHome { volume, node: Some(node), stack: None, ack: Ack::Default, timeout: TIMEOUT }
+}

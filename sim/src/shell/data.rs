@@ -1,0 +1,417 @@
+//! Carries out the core's commands about data, as the agent's `storage/copies` does, and lets workloads write.
+//!
+//! Each command is a task that takes steps at random intervals. A step is atomic and durable at once.
+
+use dunlin_core::Node;
+use dunlin_core::contract::{
+    CopyCommand, CopyReport, DriverCommand, DriverEvent, FeedOutcome, Input, MoveCommand, MoveFailure, MoveOutcome,
+    MoveReport, MoveStep, OldDataOutcome, OldDataStep, StartFailure, Transfer,
+};
+use dunlin_core::storage::groups::standby::{HeldCut, OfferedData, Verdict, is_copy_needed, judge_offer};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{GroupId, MoveId, MovedData, ServiceKey};
+
+use crate::check::p12_data;
+use crate::world::World;
+use crate::world::data::{Cut, Files, Origin, Sealed, Store, Task, Work};
+use crate::world::event::Event;
+use crate::world::net::HostNo;
+use crate::world::queue::{MS, Nanos, SECOND};
+
+/// The core hears of a cut this often.
+const REPORT_INTERVAL: Nanos = 15 * SECOND;
+/// The seconds between two rounds in which an agent saves points and gives copies up.
+const UPKEEP_PAUSE: u64 = 60;
+
+/// The result of one step of a task.
+enum Progress<T> {
+    Continues(Option<T>),
+    Ends(T),
+}
+
+fn passing(why: &str) -> MoveFailure {
+    MoveFailure::Passing(why.to_owned())
+}
+
+fn lasting(why: &str) -> MoveFailure {
+    MoveFailure::Lasting(why.to_owned())
+}
+
+impl World {
+    pub(crate) fn store(&self, no: HostNo) -> &Store {
+        &self.hosts[no as usize].disk.data
+    }
+
+    /// Changes the data on a disk, and checks that no write is destroyed.
+    pub(crate) fn change_store<T>(&mut self, no: HostNo, change: impl FnOnce(&mut Store) -> T) -> T {
+        let store = &mut self.hosts[no as usize].disk.data;
+        let before = store.versions().collect();
+        let result = change(store);
+        p12_data::check_change(self, no, before);
+        result
+    }
+
+    /// The host of a node, if a stream from `from` reaches its agent.
+    pub(crate) fn reach(&self, from: HostNo, node: NodeId) -> Option<HostNo> {
+        let to = *self.by_id.get(&node)?;
+        (self.hosts[to as usize].answers(self.now) && (from == to || !self.net.is_partitioned(from, to))).then_some(to)
+    }
+
+    /// The core of a host, once it has come up.
+    pub(crate) fn ready_node(&self, no: HostNo) -> Option<&Node> {
+        self.hosts[no as usize].node.as_deref().filter(|node| node.has_come_up())
+    }
+
+    /// Lets a process write to each of its volumes.
+    pub(crate) fn write_data(&mut self, no: HostNo, service: &ServiceKey) {
+        for name in self.data.volumes_of(service) {
+            let store = &mut self.hosts[no as usize].disk.data;
+            self.data.write(store.places.entry(name).or_default());
+            p12_data::record_state(self, no);
+        }
+    }
+
+    /// The failure of a start with data that is missing, or whose copy is sealed and not installed.
+    pub(crate) fn refuse_data(&self, no: HostNo, command: &DriverCommand) -> Option<DriverEvent> {
+        let DriverCommand::Start(spec) = command else { return None };
+        let store = self.store(no);
+        let is_missing = |name| store.is_sealed(name) || (spec.data.contains(name) && !store.places.contains_key(name));
+        self.data.mounts.get(&spec.replica.service)?.iter().any(is_missing).then(|| {
+            let failure = StartFailure::Other("its data is not in its place".to_owned());
+            DriverEvent::StartFailed { alloc: spec.alloc, attempt: spec.attempt, failure }
+        })
+    }
+
+    /// Runs once a second: processes write, and some agents look after their mirrors.
+    pub(crate) fn data_round(&mut self) {
+        self.queue.push(self.now + SECOND, Event::DataRound);
+        for no in 0..self.host_count() {
+            let host = &self.hosts[no as usize];
+            let running = host.processes.all.values().filter(|it| it.runs() && host.clock.suspended_until <= self.now);
+            let services: Vec<ServiceKey> = running.map(|process| process.replica.service.clone()).collect();
+            if host.answers(self.now) && (self.now / SECOND + 7 * u64::from(no)).is_multiple_of(UPKEEP_PAUSE) {
+                self.maintain_mirrors(no);
+            }
+            for service in services {
+                self.write_data(no, &service);
+            }
+            p12_data::record_unheard(self, no);
+            p12_data::check_lag(self, no);
+        }
+    }
+
+    /// Gives up the copies that no node needs. The first point of a group stands for the hourly ones.
+    fn maintain_mirrors(&mut self, no: HostNo) {
+        let now = self.now;
+        for group in self.store(no).mirrors.keys().copied().collect::<Vec<_>>() {
+            let stream = self.data.turns.get(&(no, group)).and_then(|id| self.data.tasks.get(id));
+            let is_busy = stream.is_some_and(|task| self.hosts[task.host as usize].boot == task.boot);
+            if !is_busy && self.ready_node(no).is_some_and(|node| !is_copy_needed(node.view(), group)) {
+                p12_data::check_retirement(self, no, group);
+                self.change_store(no, |store| {
+                    store.unseal(group, None);
+                    store.save_cut(group, now);
+                    store.mirrors.remove(&group);
+                });
+            } else if self.store(no).points.values().all(|(of, _)| *of != group) {
+                self.change_store(no, |store| store.save_cut(group, now));
+            }
+        }
+    }
+
+    pub(crate) fn carry_out_move(&mut self, no: HostNo, command: MoveCommand) {
+        let is_transfer = |task: &Task| {
+            let Work::Move(MoveCommand { id, step, .. }) = &task.work else { return false };
+            task.host == no && *id == command.id && !matches!(step, MoveStep::Install(..) | MoveStep::Discard(_))
+        };
+        if command.step == MoveStep::Finish {
+            for task in self.data.tasks.values_mut().filter(|task| is_transfer(task)) {
+                task.may_finish = true;
+            }
+            return;
+        }
+        self.data.tasks.retain(|_, task| !is_transfer(task));
+        if command.step != MoveStep::Abort {
+            self.start_task(no, Work::Move(command));
+        }
+    }
+
+    pub(crate) fn carry_out_copy(&mut self, no: HostNo, command: CopyCommand) {
+        if let CopyCommand::Stop(group) | CopyCommand::Feed { transfer: Transfer { group, .. }, .. } = command {
+            let is_feed =
+                |work: &Work| matches!(work, Work::Copy(CopyCommand::Feed { transfer, .. }) if transfer.group == group);
+            self.data.tasks.retain(|_, task| task.host != no || !is_feed(&task.work));
+        }
+        // Every host has every image.
+        if matches!(command, CopyCommand::Feed { .. } | CopyCommand::OldData { .. }) {
+            self.start_task(no, Work::Copy(command));
+        }
+    }
+
+    fn start_task(&mut self, host: HostNo, work: Work) {
+        let boot = self.hosts[host as usize].boot;
+        let task =
+            Task { host, boot, work, accepted_by: None, number: None, reported: None, may_finish: false, result: None };
+        self.data.started_tasks += 1;
+        self.schedule_task(self.data.started_tasks, task);
+    }
+
+    fn schedule_task(&mut self, id: u64, task: Task) {
+        let longest = if self.data.rng.below(2) == 0 { 20 * MS } else { 2 * SECOND };
+        let after = self.data.rng.range(MS..longest) + self.hosts[task.host as usize].disk.slower;
+        self.queue.push(self.now + self.lag + after, Event::DataTask { host: task.host, id });
+        self.data.tasks.insert(id, task);
+    }
+
+    /// Takes one step of a task. Its last report is a step of its own, so that a crash can come before it.
+    pub(crate) fn step_task(&mut self, no: HostNo, id: u64) {
+        let boot = self.hosts[no as usize].boot;
+        let Some(mut task) = self.data.tasks.remove(&id).filter(|task| task.boot == boot) else { return };
+        if let Some(result) = task.result {
+            return self.feed(no, result);
+        }
+        let mut news = None;
+        match task.work.clone() {
+            Work::Move(MoveCommand { id: order, attempt, step }) => {
+                let input = |outcome| Input::Move(Box::new(MoveReport { id: order, attempt, outcome }));
+                match self.step_move(id, &mut task, order, &step) {
+                    Ok(Progress::Continues(outcome)) => news = outcome.map(input),
+                    Ok(Progress::Ends(outcome)) => task.result = Some(input(outcome)),
+                    Err(failure) => task.result = Some(input(MoveOutcome::Failed(failure))),
+                }
+            }
+            Work::Copy(CopyCommand::Feed { attempt, to, transfer }) => {
+                let input =
+                    |outcome| Input::Copy(Box::new(CopyReport::Feed { group: transfer.group, attempt, outcome }));
+                match self.step_stream(id, &mut task, to, &transfer) {
+                    Ok(Progress::Continues(outcome)) => news = outcome.map(input),
+                    Ok(Progress::Ends(outcome)) => task.result = Some(input(outcome)),
+                    Err(failure) => task.result = Some(input(FeedOutcome::Failed(failure))),
+                }
+            }
+            Work::Copy(CopyCommand::OldData { id, group, step }) => {
+                let outcome = self.work_on_old_data(no, group, step);
+                task.result = Some(Input::Copy(Box::new(CopyReport::OldData(id, outcome))));
+            }
+            Work::Copy(CopyCommand::Stop(_) | CopyCommand::FetchImages { .. }) => return,
+        }
+        self.schedule_task(id, task);
+        if let Some(input) = news {
+            self.feed(no, input);
+        }
+    }
+
+    /// Offers a stream, or sends its next cut.
+    fn step_stream(
+        &mut self,
+        id: u64,
+        task: &mut Task,
+        node: NodeId,
+        transfer: &Transfer,
+    ) -> Result<Progress<FeedOutcome>, MoveFailure> {
+        let Some(to) = self.reach(task.host, node) else {
+            // A stream may outlive a short fault.
+            return if self.data.rng.below(8) == 0 { Err(passing("timed out")) } else { Ok(Progress::Continues(None)) };
+        };
+        let Some(boot) = task.accepted_by else { return self.offer(id, task, to, transfer) };
+        let group = transfer.group;
+        if self.hosts[to as usize].boot != boot || self.data.turns.get(&(to, group)) != Some(&id) {
+            return Err(passing("the stream has ended"));
+        }
+        if self.hosts[to as usize].disk.full {
+            return Ok(Progress::Ends(FeedOutcome::Refused("its disk has no room".to_owned())));
+        }
+        let source = self.store(task.host);
+        let content = source.content(transfer.roots.keys());
+        if content.len() < transfer.roots.len() || content.keys().any(|name| source.is_sealed(name)) {
+            return Err(lasting("the data is not in its place"));
+        }
+        let last = self.store(to).mirrors.get(&group);
+        let marks = content.keys().filter_map(|name| source.places[name].mark);
+        let before = task.number.or_else(|| marks.chain(last.map(|cut| cut.number)).max()).unwrap_or(0);
+        let number = before + u64::from(task.number.is_none() || last.is_none_or(|cut| cut.content() != content));
+        task.number = Some(number);
+        let mut cut = Cut { number, ..Cut::default() };
+        for (name, version) in content {
+            let files = Files { version, mark: transfer.protected.contains_key(&name).then_some(number) };
+            if files.mark.is_some() {
+                self.hosts[task.host as usize].disk.data.places.insert(name.clone(), files);
+            }
+            cut.members.insert(name.clone(), (transfer.roots[&name], files));
+        }
+        self.change_store(to, |store| store.mirrors.insert(group, cut));
+        self.data.cuts.insert((group, node), self.now);
+        let is_due = task.reported.is_none_or(|at| at + REPORT_INTERVAL <= self.now);
+        if is_due {
+            task.reported = Some(self.now);
+        }
+        Ok(Progress::Continues(is_due.then(|| FeedOutcome::Cut(Default::default()))))
+    }
+
+    fn offer(
+        &mut self,
+        id: u64,
+        task: &mut Task,
+        to: HostNo,
+        transfer: &Transfer,
+    ) -> Result<Progress<FeedOutcome>, MoveFailure> {
+        let group = transfer.group;
+        let offered = transfer.roots.iter().map(|(name, since)| {
+            let files = self.store(task.host).places.get(name).filter(|_| transfer.protected.contains_key(name));
+            OfferedData { name: name.clone(), since: *since, mark: files.and_then(|files| files.mark), is_file: false }
+        });
+        let offered: Vec<OfferedData> = offered.collect();
+        let held = self.store(to).mirrors.get(&group).map(|cut| {
+            let protected = cut.members.iter().filter(|(_, (_, files))| files.mark.is_some());
+            HeldCut { number: cut.number, roots: protected.map(|(name, it)| (name.clone(), it.0, true)).collect() }
+        });
+        let view = self.ready_node(to).ok_or_else(|| passing("its agent is starting"))?.view();
+        let keeps_last = match judge_offer(view, self.hosts[task.host as usize].id, group, &offered, held.as_ref()) {
+            Verdict::Accept { keeps_last } => keeps_last,
+            Verdict::Diverged(name) => return Ok(Progress::Ends(FeedOutcome::Diverged(name))),
+            Verdict::NotNow(why) => return Err(MoveFailure::Passing(why)),
+        };
+        p12_data::check_offer(self, task.host, to, &transfer.roots);
+        let now = self.now;
+        self.change_store(to, |store| {
+            store.unseal(group, None);
+            if keeps_last {
+                store.save_cut(group, now);
+            }
+            if let Some(cut) = store.mirrors.get_mut(&group) {
+                cut.members.retain(|name, _| transfer.roots.contains_key(name));
+            }
+        });
+        self.data.turns.insert((to, group), id);
+        task.accepted_by = Some(self.hosts[to as usize].boot);
+        Ok(Progress::Continues(Some(FeedOutcome::Accepted)))
+    }
+
+    fn step_move(
+        &mut self,
+        id: u64,
+        task: &mut Task,
+        order: MoveId,
+        step: &MoveStep,
+    ) -> Result<Progress<MoveOutcome>, MoveFailure> {
+        let no = task.host;
+        let now = self.now;
+        let is_caught_up = task.reported.is_some();
+        let (to, transfer, renewed, origin, mut cut) = match step {
+            MoveStep::Send { to, transfer } => {
+                let is_last = is_caught_up && task.may_finish;
+                // Only a cut counts as progress here, so the stream has to report each one.
+                let reported = task.reported.take();
+                let progress = self.step_stream(id, task, *to, transfer)?;
+                task.reported = task.reported.or(reported);
+                match (progress, self.reach(no, *to)) {
+                    (Progress::Ends(why), _) => return Err(lasting(&format!("{why:?}"))),
+                    (Progress::Continues(Some(FeedOutcome::Cut(_))), Some(to)) if is_last => {
+                        p12_data::check_unused(self, no, transfer.roots.keys());
+                        p12_data::check_not_stale(self, no, transfer.roots.keys().cloned().collect());
+                        let cut = self.store(to).mirrors.get(&transfer.group).cloned().unwrap_or_default();
+                        (to, transfer, None, Origin::Move(no, now), cut)
+                    }
+                    _ => {
+                        let is_news = !is_caught_up && task.reported.is_some();
+                        return Ok(Progress::Continues(is_news.then_some(MoveOutcome::CaughtUp)));
+                    }
+                }
+            }
+            MoveStep::Promote { .. } | MoveStep::Restore { .. } if !is_caught_up || !task.may_finish => {
+                task.reported = Some(now);
+                return Ok(Progress::Continues((!is_caught_up).then_some(MoveOutcome::CaughtUp)));
+            }
+            MoveStep::Promote { since, transfer } => {
+                self.data.turns.remove(&(no, transfer.group));
+                let mut cut = self.store(no).mirrors.get(&transfer.group).cloned().unwrap_or_default();
+                cut.members.retain(|name, (since, _)| transfer.roots.get(name) == Some(since));
+                (no, transfer, Some(*since), Origin::Promotion, cut)
+            }
+            MoveStep::Restore { since, point, transfer } => {
+                let holder = self.reach(no, point.node).ok_or_else(|| passing("timed out"))?;
+                let content = self.store(holder).points.get(&point.id).into_iter().flat_map(|(_, content)| content);
+                let members = content.map(|(name, it)| (name.clone(), (*since, Files { version: *it, mark: None })));
+                let cut = Cut { number: 0, members: members.collect() };
+                p12_data::check_unused(self, no, transfer.roots.keys());
+                self.change_store(no, |store| store.save_point(point.group, store.content(transfer.roots.keys()), now));
+                (no, transfer, Some(*since), Origin::Restore, cut)
+            }
+            MoveStep::Install(group, roots) => return self.install(no, *group, roots).map(Progress::Ends),
+            MoveStep::Discard(group) => {
+                self.change_store(no, |store| {
+                    store.unseal(*group, Some(order));
+                    store.mirrors.retain(|other, _| other != group || group.0 != order.0);
+                });
+                return Ok(Progress::Ends(MoveOutcome::Done(Vec::new())));
+            }
+            MoveStep::Finish | MoveStep::Abort => unreachable!("no task is started for {step:?}"),
+        };
+        cut.members.retain(|name, _| transfer.roots.contains_key(name));
+        if cut.members.len() < transfer.roots.len() {
+            return Err(lasting("the copy is incomplete"));
+        }
+        for (name, (since, files)) in cut.members {
+            let since = renewed.unwrap_or(since);
+            let seal = Sealed { id: order, group: transfer.group, since, files, origin, is_installed: false };
+            self.hosts[to as usize].disk.data.seals.insert(name, seal);
+        }
+        Ok(Progress::Ends(MoveOutcome::Sealed))
+    }
+
+    fn install(&mut self, no: HostNo, group: GroupId, roots: &MovedData) -> Result<MoveOutcome, MoveFailure> {
+        self.data.turns.remove(&(no, group));
+        let seals = &self.store(no).seals;
+        let mut due = Vec::new();
+        for (name, since) in roots {
+            let seal =
+                seals.get(name).filter(|seal| seal.since == *since).ok_or_else(|| lasting("the copy is gone"))?;
+            due.extend((!seal.is_installed).then(|| (name.clone(), *seal)));
+        }
+        let Some(id) = due.first().map(|(_, seal)| seal.id) else { return Ok(MoveOutcome::Done(Vec::new())) };
+        if seals.iter().any(|(name, seal)| seal.id == id && !seal.is_installed && !roots.contains_key(name)) {
+            return Err(passing("this node is not the home of all data yet"));
+        }
+        p12_data::check_installation(self, no, &due);
+        self.faults.count_effect("install-data");
+        self.change_store(no, |store| {
+            store.mirrors.remove(&group);
+            for (name, seal) in due {
+                let other = store.places.insert(name.clone(), seal.files).filter(|_| seal.origin != Origin::Restore);
+                store.renamed.extend(other.map(|files| files.version));
+                store.seals.insert(name, Sealed { is_installed: true, ..seal });
+            }
+        });
+        Ok(MoveOutcome::Done(Vec::new()))
+    }
+
+    fn work_on_old_data(&mut self, no: HostNo, group: GroupId, step: OldDataStep) -> OldDataOutcome {
+        let now = self.now;
+        if let OldDataStep::Save(names, _) | OldDataStep::Release(names) = &step {
+            if self.hosts[no as usize].disk.full {
+                return OldDataOutcome::Failed("no space left on device".to_owned());
+            }
+            p12_data::check_unused(self, no, names.iter());
+        }
+        if matches!(step, OldDataStep::Release(_)) {
+            self.data.turns.remove(&(no, group));
+        }
+        self.change_store(no, |store| match step {
+            OldDataStep::Save(names, _) => {
+                let content = store.content(names.iter());
+                OldDataOutcome::Saved((!content.is_empty()).then(|| store.save_point(group, content, now)))
+            }
+            OldDataStep::Release(names) => {
+                for name in names {
+                    // The data becomes the base of the next copy, and takes the place of the last cut.
+                    if store.places.remove(&name).is_some() {
+                        store.mirrors.remove(&group);
+                    }
+                }
+                OldDataOutcome::Released
+            }
+            OldDataStep::Find(names) => OldDataOutcome::Remaining(store.content(names.iter()).into_keys().collect()),
+            OldDataStep::FindPoint(id) => OldDataOutcome::Saved(store.points.contains_key(&id).then_some(id)),
+        })
+    }
+}

@@ -1,0 +1,203 @@
+//! The data of volumes: what each disk has of it, the work of the agents on it, and the ground truth about it.
+//!
+//! Each write follows one earlier write, so all writes form a tree. A [`Version`] names the last write of some data,
+//! and stands for the set of writes from there to the root.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_core::contract::{CopyCommand, Input, MoveCommand};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{GroupId, MoveId, ServiceKey, VolumeName};
+use dunlin_gossip::rng::{Rng, Seed};
+
+use crate::operators::{service_key, stack};
+use crate::scenario::Scenario;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
+
+/// The number of the last write. Empty data has 0.
+pub(crate) type Version = usize;
+/// The versions that some volumes had at one moment.
+pub(crate) type Content = BTreeMap<VolumeName, Version>;
+
+/// The data at a volume's place.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Files {
+    pub(crate) version: Version,
+    /// The number of its last cut.
+    pub(crate) mark: Option<u64>,
+}
+
+/// The last whole cut of a mirror.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Cut {
+    pub(crate) number: u64,
+    /// Each root with the stamp of its home. Only protected roots have a mark.
+    pub(crate) members: BTreeMap<VolumeName, (Hlc, Files)>,
+}
+
+impl Cut {
+    pub(crate) fn content(&self) -> Content {
+        self.members.iter().map(|(name, (_, files))| (name.clone(), files.version)).collect()
+    }
+}
+
+/// Where a sealed copy comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    /// A move from this host, whose last cut was at this time.
+    Move(HostNo, Nanos),
+    Promotion,
+    Restore,
+}
+
+/// The record of a copy that is complete.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sealed {
+    pub(crate) id: MoveId,
+    pub(crate) group: GroupId,
+    pub(crate) since: Hlc,
+    pub(crate) files: Files,
+    pub(crate) origin: Origin,
+    pub(crate) is_installed: bool,
+}
+
+/// The data on one disk.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Store {
+    pub(crate) places: BTreeMap<VolumeName, Files>,
+    pub(crate) mirrors: BTreeMap<GroupId, Cut>,
+    pub(crate) seals: BTreeMap<VolumeName, Sealed>,
+    /// The points of history, by their ids. None expires within a run.
+    pub(crate) points: BTreeMap<String, (GroupId, Content)>,
+    /// The data that was in the way of a copy.
+    pub(crate) renamed: Vec<Version>,
+}
+
+impl Store {
+    /// The data in the places of these volumes.
+    pub(crate) fn content<'a>(&self, names: impl Iterator<Item = &'a VolumeName>) -> Content {
+        names.filter_map(|name| Some((name.clone(), self.places.get(name)?.version))).collect()
+    }
+
+    /// All data, wherever it lies.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = Version> {
+        let copies = self.mirrors.values().flat_map(|cut| cut.members.values()).map(|(_, files)| files);
+        let points = self.points.values().flat_map(|(_, content)| content.values());
+        self.places.values().chain(copies).map(|files| files.version).chain(points.chain(&self.renamed).copied())
+    }
+
+    pub(crate) fn is_sealed(&self, name: &VolumeName) -> bool {
+        self.seals.get(name).is_some_and(|seal| !seal.is_installed)
+    }
+
+    /// Ends the seals of a group's copy, or only those of one order.
+    pub(crate) fn unseal(&mut self, group: GroupId, id: Option<MoveId>) {
+        self.seals.retain(|_, seal| seal.is_installed || seal.group != group || id.is_some_and(|id| seal.id != id));
+    }
+
+    /// Saves a point and returns its id.
+    pub(crate) fn save_point(&mut self, group: GroupId, content: Content, now: Nanos) -> String {
+        let id = format!("{now}-{}", self.points.len());
+        self.points.insert(id.clone(), (group, content));
+        id
+    }
+
+    /// Saves a mirror's last cut as a point, if it has one.
+    pub(crate) fn save_cut(&mut self, group: GroupId, now: Nanos) {
+        if let Some(cut) = self.mirrors.get(&group) {
+            self.save_point(group, cut.content(), now);
+        }
+    }
+}
+
+/// The command that a task carries out.
+#[derive(Clone, Debug)]
+pub(crate) enum Work {
+    Move(MoveCommand),
+    Copy(CopyCommand),
+}
+
+/// The work of an agent on one command of its core. It ends with the agent.
+#[derive(Clone, Debug)]
+pub(crate) struct Task {
+    pub(crate) host: HostNo,
+    pub(crate) boot: u32,
+    pub(crate) work: Work,
+    /// The boot of the agent that has accepted its stream.
+    pub(crate) accepted_by: Option<u32>,
+    /// The number of the last cut that it has sent.
+    pub(crate) number: Option<u64>,
+    /// When the core last heard of its progress.
+    pub(crate) reported: Option<Nanos>,
+    pub(crate) may_finish: bool,
+    /// Its last report, once the work is done.
+    pub(crate) result: Option<Input>,
+}
+
+/// The part of a run that is about data. Only a scenario with an action about data has it filled in.
+#[derive(Debug)]
+pub(crate) struct DataWorld {
+    pub(crate) rng: Rng,
+    /// The volumes of each service.
+    pub(crate) mounts: BTreeMap<ServiceKey, Vec<VolumeName>>,
+    pub(crate) tasks: BTreeMap<u64, Task>,
+    pub(crate) started_tasks: u64,
+    /// The task whose stream a host's mirror takes.
+    pub(crate) turns: BTreeMap<(HostNo, GroupId), u64>,
+    /// The version that each write follows.
+    parents: Vec<Version>,
+    /// Each state that the places of some host were in.
+    pub(crate) states: BTreeSet<Content>,
+    /// When a node last got a cut of a group.
+    pub(crate) cuts: BTreeMap<(GroupId, NodeId), Nanos>,
+    /// When a fault last took data from a host.
+    pub(crate) losses: BTreeMap<HostNo, Nanos>,
+    /// When a host's agent was last unable to write records.
+    pub(crate) stalls: BTreeMap<HostNo, Nanos>,
+    /// When a host last knew of data whose home is another node.
+    pub(crate) homes_elsewhere: BTreeMap<HostNo, Nanos>,
+    /// The versions that only a standby had, while their home could not reach it.
+    pub(crate) unheard: BTreeSet<Version>,
+}
+
+impl DataWorld {
+    pub(crate) fn new(scenario: &Scenario, seed: Seed) -> Self {
+        let lines = scenario.services.iter().filter(|_| scenario.has_data());
+        let mounts = lines
+            .filter_map(|line| Some((service_key(&line.name)?, line.model.as_ref()?.spec.data(&stack()).collect())));
+        Self {
+            rng: seed.split("data").rng(),
+            mounts: mounts.collect(),
+            tasks: BTreeMap::new(),
+            started_tasks: 0,
+            turns: BTreeMap::new(),
+            parents: vec![0],
+            states: BTreeSet::new(),
+            cuts: BTreeMap::new(),
+            losses: BTreeMap::new(),
+            stalls: BTreeMap::new(),
+            homes_elsewhere: BTreeMap::new(),
+            unheard: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn volumes_of(&self, service: &ServiceKey) -> Vec<VolumeName> {
+        self.mounts.get(service).cloned().unwrap_or_default()
+    }
+
+    /// Adds a write to some data.
+    pub(crate) fn write(&mut self, files: &mut Files) {
+        self.parents.push(files.version);
+        files.version = self.parents.len() - 1;
+    }
+
+    /// True if `version` has all writes of `other`.
+    pub(crate) fn includes(&self, mut version: Version, other: Version) -> bool {
+        while version > other {
+            version = self.parents[version];
+        }
+        version == other
+    }
+}
