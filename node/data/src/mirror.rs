@@ -238,14 +238,18 @@ impl Mirror {
     }
 
     /// Forgets the last cut, and these staging folders without deleting them, because they are about to be installed.
+    /// A cut with further roots becomes a point first.
     ///
     /// # Errors
     /// The state cannot be written.
     pub fn release(&self, installed: &[PathBuf]) -> Result<(), CopyError> {
         let _stream = lock(&self.stream);
-        let _files = self.take_files();
         let mut others = lock(&self.ledger).stagings.clone();
         others.retain(|staging| !installed.contains(staging));
+        if !others.is_empty() {
+            self.save_last_point(PointKind::Last)?;
+        }
+        let _files = self.take_files();
         self.forget_cut(others)
     }
 
@@ -265,12 +269,14 @@ impl Mirror {
         self.forget_cut(Vec::new())
     }
 
-    /// Renames old data into a staging folder, so that the next stream need not send all of it again.
+    /// Renames old data into a staging folder, so that the next stream need not send all of it again. The last cut
+    /// becomes a point first.
     ///
     /// # Errors
     /// A stream is using the mirror, or the data cannot be renamed.
     pub fn absorb(&self, data: &Path, staging: &Path) -> Result<(), CopyError> {
         let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
+        self.save_last_point(PointKind::Last)?;
         let _files = self.take_files();
         let mut stagings = lock(&self.ledger).stagings.clone();
         stagings.retain(|other| other != staging);

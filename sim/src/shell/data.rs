@@ -374,7 +374,11 @@ impl World {
         }
         p12_data::check_installation(self, no, &due);
         self.faults.count_effect("install-data");
+        let now = self.now;
         self.change_store(no, |store| {
+            if store.mirrors.get(&group).is_some_and(|cut| cut.content().len() > due.len()) {
+                store.save_cut(group, now);
+            }
             store.mirrors.remove(&group);
             for (name, seal) in due {
                 let other = store.places.insert(name.clone(), seal.files).filter(|_| seal.origin != Origin::Restore);
@@ -405,6 +409,7 @@ impl World {
                 for name in names {
                     // The data becomes the base of the next copy, and takes the place of the last cut.
                     if store.places.remove(&name).is_some() {
+                        store.save_cut(group, now);
                         store.mirrors.remove(&group);
                     }
                 }
