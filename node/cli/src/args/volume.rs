@@ -183,13 +183,14 @@ pub(crate) struct VolumeHistory {
 
 /// `dunlin volume restore`
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("state").args(["at", "point"]).required(true))]
 pub(crate) struct VolumeRestore {
     /// A volume name, or a directory path that starts with `/` or `.`
     pub(crate) name: String,
     /// Take the newest point from this time or before: an age such as 2h, a time of day, or a date with a time
     ///
     /// A time without an offset is in UTC.
-    #[arg(long, value_name = "TIME", required_unless_present = "point", conflicts_with = "point")]
+    #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
     /// Take this point of `dunlin volume history`
     #[arg(long)]

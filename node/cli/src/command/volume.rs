@@ -1,6 +1,6 @@
 //! `dunlin volume`: lists volumes, sets their home nodes, and removes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -108,7 +108,8 @@ pub(super) fn describe_copy(row: &VolumeRow) -> [String; 6] {
 fn print_notes(rows: &[VolumeRow]) {
     let mut notes: BTreeMap<&String, Vec<String>> = BTreeMap::new();
     for row in rows {
-        row.notes.iter().for_each(|note| notes.entry(note).or_default().push(row.volume.clone()));
+        let distinct: BTreeSet<&String> = row.notes.iter().collect();
+        distinct.into_iter().for_each(|note| notes.entry(note).or_default().push(row.volume.clone()));
     }
     for (note, volumes) in notes {
         eprintln!("{}", cell(&format!("note: {}: {note}", listed(volumes))));

@@ -53,6 +53,10 @@ pub(super) fn promote(client: &Client, args: &VolumePromote) -> CommandResult {
     } else {
         render::print_line(&cell(&format!("{} is now the home of {}", promoted.to, volumes.join(", "))))?;
         render::print_line(&cell(&describe_loss(&promoted)))?;
+        render::print_line(&cell(&format!(
+            "if {} returns with them, it keeps them as a point of history",
+            promoted.from
+        )))?;
     }
     Ok(write::code(&promoted.written))
 }
@@ -68,7 +72,7 @@ fn describe_loss(Promoted { from, behind_ms, down_for_ms, .. }: &Promoted) -> St
         }
         None => "all later writes".to_owned(),
     };
-    format!("its copy was {age} old, so it lacks {lost}; {from} will keep them as a point of history")
+    format!("its copy was {age} old, so it lacks {lost}")
 }
 
 pub(super) fn check(client: &Client, name: &str, json: bool) -> CommandResult {

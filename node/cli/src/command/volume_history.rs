@@ -83,6 +83,13 @@ pub(super) fn history(client: &Client, args: &VolumeHistory) -> CommandResult {
         } else {
             format!("deleted {}", listed(ids))
         })?;
+    } else if history.points.is_empty() && volume_move::find_home(client, &name.0)?.is_none() {
+        let remedy = "`dunlin volume ls` has the names; the last state of a removed volume appears within two minutes";
+        return Err(Failure::new(
+            Kind::Failed,
+            cell(&format!("there is no {}, and no history of it", name.describe())),
+            remedy,
+        ));
     } else {
         print_points(&name, &history.points)?;
     }

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{MoveId, MoveKind, MoveOrder, MoveState};
+use dunlin_gossip::model::{DataOwner, ImplicitData, MoveId, MoveKind, MoveOrder, MoveState, VolumeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -94,11 +94,19 @@ pub fn moves(node: &Node) -> Vec<(MoveRow, Option<(NodeId, MoveId)>)> {
     rows.collect()
 }
 
+/// The path by which services mount data. For a shipped file, that is its source.
+fn mounted_path<'a>(view: &'a View, name: &'a VolumeName) -> &'a str {
+    match view.volumes().get(name).and_then(|home| home.implicit.as_ref()) {
+        Some(ImplicitData { owner: DataOwner::File { source, .. }, .. }) => source,
+        _ => &name.0,
+    }
+}
+
 fn list_not_copied(view: &View, order: &MoveOrder) -> Vec<String> {
     let set = view.data_set(order.from, order.members.keys());
     let is_left = |path: &str| {
-        let mut others = set.members.keys().chain(order.members.keys()).map(|name| name.0.as_str()).chain(NO_DATA);
-        !others.any(|other| is_within(path, other))
+        let members = set.members.keys().chain(order.members.keys());
+        !members.map(|name| mounted_path(view, name)).chain(NO_DATA).any(|other| is_within(path, other))
     };
     let writable = view.host_mounts(&set).filter(|(path, is_writable)| *is_writable && is_left(path));
     writable.map(|(path, _)| path.clone()).collect::<BTreeSet<_>>().into_iter().collect()

@@ -41,7 +41,10 @@ pub(crate) fn protect(
 ) -> Result<(Batch, Vec<String>), Rejection> {
     let mut warnings = Vec::new();
     if let Some(volume) = volume {
-        home_of(view, volume)?;
+        let home = home_of(view, volume)?.node;
+        if standby == Some(home) && view.nodes().len() > 1 {
+            warnings.push(format!("{} is the home, so dunlin chooses another standby", home_name(view, home)));
+        }
         if let Some(stack) = view.copies.protections.get(&Some(volume.clone())).and_then(|it| it.stack.as_ref()) {
             warnings.push(format!("the next deploy of {stack} sets the level of its file again"));
         }
@@ -107,7 +110,10 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
         return Err(VolumeRejection::NotMissing { volume: other.clone() }.into());
     }
     let obstacle = (*to != from).then(|| find_obstacle(view, &set, *to)).flatten();
-    let warning = obstacle.map(|why| format!("{} may not be able to run the services: {why}", node_name(view, *to)));
+    let target = node_name(view, *to);
+    let mut warnings =
+        Vec::from_iter(obstacle.map(|why| format!("{target} may not be able to run the services: {why}")));
+    warnings.extend(without.iter().map(|name| format!("{name} starts empty, unless {target} has data of that name")));
     let kind = MoveKind::Promotion { since: home_stamp(cluster, wall), without: missing };
     let order = MoveOrder { from, to: *to, group: *group, members, may_replace: true, kind, state: MoveState::Wanted };
     // An earlier promotion that has failed gives way. A move becomes void with the new homes.
@@ -116,7 +122,7 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
     let id = earlier.map_or_else(|| new_id(cluster, wall), |(id, _)| id);
     let is_repeated = earlier.is_some_and(|(_, other)| other.state == MoveState::Wanted);
     let order = earlier.map(|(_, other)| other).filter(|_| is_repeated).unwrap_or(&order);
-    Ok(([write_order(id, Some(order))].into(), Vec::from_iter(warning)))
+    Ok(([write_order(id, Some(order))].into(), warnings))
 }
 
 /// The batch that orders a home to replace its data by a point, which has these roots.
@@ -128,7 +134,8 @@ pub(crate) fn restore(
     wall: Wall,
 ) -> Result<Batch, Rejection> {
     let view = cluster.view;
-    let home = home_of(view, volume)?.node;
+    let home =
+        view.volumes().get(volume).ok_or_else(|| VolumeRejection::RestoresRemoved { volume: volume.clone() })?.node;
     let refuse = |why: String| VolumeRejection::CannotRestore { volume: volume.clone(), why };
     if !view.is_up(home) {
         return Err(refuse(format!("{} is down; promote the standby first", home_name(view, home))).into());

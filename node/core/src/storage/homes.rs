@@ -167,9 +167,9 @@ impl VolumeHomes {
     }
 
     /// Makes this node a volume's home again, if the home was forgotten while a live allocation on this node mounts the
-    /// volume.
+    /// volume. Data that a promotion has given up stays given up.
     pub(crate) fn plan_reclaim(cluster: Snapshot<'_>, volume: &VolumeName, wall: Wall) -> Option<HomeUpdate> {
-        if cluster.view.volumes().contains_key(volume) {
+        if cluster.view.volumes().contains_key(volume) || cluster.view.old_data_at(cluster.me, volume).is_some() {
             return None;
         }
         let user = cluster.owned.map.values().find(|own| own.record.phase.is_live() && mounts(own, volume))?;

@@ -56,7 +56,7 @@ rejections! {
                 remedy("run `dunlin volume move {volume} {standby}`, which loses nothing"),
             NotCopied { volume: VolumeName, missing: VolumeName, standby: String } =>
                 error("the services of {volume} also need {}, and {standby} has no copy of it", missing.describe())
-                remedy("add `--without {missing}` to start them with an empty one"),
+                remedy("add `--without {missing}` to start them without its data"),
             CopyIsOld { volume: VolumeName, node: String, seconds: u64 } =>
                 error("the newest copy of {volume} that answers is on {node}, and {seconds} s old")
                 remedy("wait for a host with later data (see `dunlin volume ls`), or accept the loss with --force"),
@@ -74,6 +74,9 @@ rejections! {
             CannotRestore { volume: VolumeName, why: String } =>
                 error("{} cannot be restored: {why}", volume.describe())
                 remedy("`dunlin volume history {volume}` lists its points"),
+            RestoresRemoved { volume: VolumeName } =>
+                error("{} has been removed", volume.describe())
+                remedy("deploy its stack and restore it then, or write it to a folder with --to"),
         }
         /// The request needs a standby with a whole copy, and there is none.
         "volume-copy-unavailable" (Unavailable) {
@@ -84,7 +87,7 @@ rejections! {
         "volume-has-other-copy" (BadRequest) {
             HasStandby { volume: VolumeName, standby: String } =>
                 error("{standby} has a copy of {}", volume.describe())
-                remedy("use it with `dunlin volume promote {volume}`, or first run `dunlin volume protect off {volume}`"),
+                remedy("run `dunlin volume promote {volume}`, or first `dunlin volume protect off {volume}`"),
             IsOld { volume: VolumeName, node: String } =>
                 error("{node} has only an old copy of {}, from before a move", volume.describe())
                 remedy("delete it there, or use it with `dunlin volume home {volume} {node}`"),

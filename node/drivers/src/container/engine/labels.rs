@@ -24,6 +24,11 @@ impl Engine {
         self.own_labels().into_iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
+    /// The filter that selects the containers of any node of this cluster.
+    pub(crate) fn cluster_filter(&self) -> String {
+        format!("{LABEL}cluster={}", self.cluster)
+    }
+
     /// All containers of this node, including those that belong to no allocation.
     pub(crate) async fn list_own(&self, docker: &Docker) -> Result<Vec<ContainerSummary>, Error> {
         self.list_labelled(docker, self.own_filter()).await

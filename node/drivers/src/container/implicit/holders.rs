@@ -44,6 +44,13 @@ impl Holders {
     }
 }
 
+async fn remove_holder(docker: &Docker, container: &str) -> Result<(), Error> {
+    match call(docker.remove_container(container, None::<RemoveContainerOptions>)).await {
+        Err(error) if status(&error) != Some(404) => Err(error),
+        _ => Ok(()),
+    }
+}
+
 impl Engine {
     fn holder_name(&self, volume: &str) -> String {
         format!("dunlin-keeps-{volume}-{:?}", self.node())
@@ -63,7 +70,7 @@ impl Engine {
         let held: BTreeSet<VolumeName> = held.cloned().map(VolumeName).collect();
         holders.are_absent.store(wanted.is_empty() && held.is_empty(), Ordering::Relaxed);
         for volume in held.difference(&wanted) {
-            if let Err(error) = self.remove_holder(docker, &volume.0).await {
+            if let Err(error) = remove_holder(docker, &self.holder_name(&volume.0)).await {
                 tracing::warn!(%volume, %error, "cannot remove the container that protects a volume");
             }
         }
@@ -114,18 +121,15 @@ impl Engine {
         call(self.create_named(docker, &name, body)).await.map(drop)
     }
 
-    async fn remove_holder(&self, docker: &Docker, volume: &str) -> Result<(), Error> {
-        match call(docker.remove_container(&self.holder_name(volume), None::<RemoveContainerOptions>)).await {
-            Err(error) if status(&error) != Some(404) => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// Removes a volume with its data and its holder. Succeeds if the volume does not exist.
+    /// Removes a volume with its data and its holders. Succeeds if the volume does not exist.
     pub(crate) async fn remove_volume(&self, name: &str) -> Result<(), String> {
         let docker = self.client().map_err(|_| "no container engine answers there".to_owned())?;
         let _changing = self.implicit.holders.changing.lock().await;
-        self.remove_holder(&docker, name).await.map_err(|error| describe_error(&error))?;
+        // A host that has joined again still has the holders of its earlier node id.
+        let holders = call(self.list_labelled(&docker, vec![self.cluster_filter(), format!("{HOLDS}={name}")])).await;
+        for id in holders.map_err(|error| describe_error(&error))?.into_iter().filter_map(|holder| holder.id) {
+            remove_holder(&docker, &id).await.map_err(|error| describe_error(&error))?;
+        }
         match call(docker.remove_volume(name, None::<RemoveVolumeOptions>)).await {
             Err(error) if status(&error) != Some(404) => {
                 // The volume stays, so it gets its holder back.

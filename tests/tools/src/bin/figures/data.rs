@@ -42,7 +42,7 @@ const POSTGRES: &str = r#"services:
     deploy: {placement: {constraints: [node.hostname == h2]}}
 "#;
 
-/// Inserts numbers until some seconds after an outage. Prints the longest pause, and the acknowledged rows that are gone.
+/// Inserts numbers until some seconds after an outage. Prints the longest pause, and the lost rows.
 const INSERTER: &str = "
 import psycopg2, time
 db, acked, last, gap, end = None, set(), time.time(), 0, None
