@@ -242,6 +242,7 @@ impl Host {
             for pid in left {
                 let _ = kill(pid, Signal::SIGKILL);
             }
+            thaw(&self.namespace);
             std::thread::park_timeout(Duration::from_millis(10));
         }
     }
@@ -266,6 +267,13 @@ pub(crate) fn list_cgroups(name: &str) -> Vec<PathBuf> {
     let hierarchies = folders(Path::new(CGROUPS)).into_iter().chain([CGROUPS.into()]);
     let parents = hierarchies.map(|hierarchy| hierarchy.join(name)).filter(|parent| parent.is_dir());
     parents.flat_map(|parent| folders(&parent).into_iter().chain([parent])).collect()
+}
+
+/// Thaws a control group and its children. With cgroup v1, a process that is frozen for a cut does not die before that.
+pub(crate) fn thaw(name: &str) {
+    for state in list_cgroups(name).iter().map(|group| group.join("freezer.state")).filter(|state| state.exists()) {
+        let _may_be_gone = fs::write(state, "THAWED");
+    }
 }
 
 /// Parses process ids, one per line. A control group lists a process of another PID namespace as 0.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 pub use container::Container;
 pub(crate) use container::output_of;
 pub use host::Host;
-pub(crate) use host::list_cgroups;
+pub(crate) use host::{list_cgroups, thaw};
 pub use images::write_random;
 use serde_json::Value;
 use tempfile::TempDir;

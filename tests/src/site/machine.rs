@@ -6,11 +6,12 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::cluster::{TIMEOUT, text};
-use crate::hosts::{Container, GATEWAY, list_cgroups, output_of};
+use crate::hosts::{Container, GATEWAY, list_cgroups, output_of, thaw};
 use crate::netns::{run_checked, tun};
 use crate::wait::until;
 
@@ -95,8 +96,12 @@ impl Machine {
 
     fn kill_everything(&mut self) {
         if let Some((mut init, _)) = self.init.take() {
-            // `wait` closes the input of process 1, which then exits.
-            let _ended = init.wait();
+            // Process 1 exits at the end of its input.
+            drop(init.stdin.take());
+            while matches!(init.try_wait(), Ok(None)) {
+                thaw(&self.cgroup);
+                std::thread::park_timeout(Duration::from_millis(10));
+            }
         }
     }
 

@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn loss_of_a_home_is_told_in_bytes_and_whole_seconds_with_its_command() {
         let change = json!({"volumes": ["db", "logs"], "action": "promote", "home": "oslo", "other": "bergen",
-            "without": ["/films"], "copy": {"behind_ms": 1_001, "bytes": 3 << 30}});
+            "without": ["/films"], "copy": {"behind_ms": 1_001, "bytes": 3_u64 << 30}});
         let expected = format!(
             "db, logs: bergen has a copy of {} that lacks up to 2 s of writes; \
              `dunlin volume promote db --without /films` uses it",
