@@ -79,10 +79,10 @@ impl Decided {
         // The deploy removes the levels that the stack's file no longer states.
         let own_level = |name: &VolumeName| {
             let kept = recorded(name).filter(|protection| protection.stack.as_ref() != Some(stack));
-            levels.get(name).copied().or(kept.map(|protection| protection.level))
+            levels.get(name).copied().or_else(|| kept.map(|protection| protection.level))
         };
-        let is_protected =
-            |own: Option<ProtectionLevel>| own.map_or(default.is_some(), |it| it != ProtectionLevel::Off);
+        let is_default = default.is_some();
+        let is_protected = |own: Option<ProtectionLevel>| own.map_or(is_default, |it| it != ProtectionLevel::Off);
 
         let mut notes = Vec::new();
         let new = after.homed.difference(&before.homed).filter(|name| !view.volumes().contains_key(*name));
