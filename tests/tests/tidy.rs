@@ -383,7 +383,11 @@ const LIMITS: [(&str, &str, &str); 40] = [
     ("node/core/src/requests/contradictions.rs", "MAX_CONSTRAINTS: usize = 64;", "| constraints of a service | 64 |"),
     ("node/core/src/requests/one_service.rs", "KEPT_RUNS: usize = 100;", "that a stack keeps | 100 |"),
     ("node/core/src/view/cron.rs", "MOST_RUNS: usize = 64;", "| concurrent runs of a cron service | 64 |"),
-    ("node/core/src/storage/moves.rs", "MAX_MEMBERS: usize = 64;", "| volumes and folders that move together | 64 |"),
+    (
+        "node/core/src/storage/moves.rs",
+        "MAX_MEMBERS: usize = 64;",
+        "| volumes and folders that move or are copied together | 64 |",
+    ),
     ("node/agent/src/api/context.rs", "MAX_READERS: usize = 512;", "or follow logs or events | 512 |"),
     ("node/agent/src/api/exec.rs", "MAX_COMMAND: usize = 48 * 1024;", "with its arguments and variables | 48 KiB |"),
     ("node/drivers/src/session.rs", "MAX_SESSIONS: usize = 64;", "`dunlin exec` on a node | 64 |"),

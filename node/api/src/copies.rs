@@ -1,6 +1,6 @@
 //! The second copies of volumes and folders, and their history.
 
-pub use dunlin_core::query::CopyFigures;
+pub use dunlin_core::query::ask::CopyFigures;
 use dunlin_gossip::model::ProtectionLevel;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

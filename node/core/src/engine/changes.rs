@@ -75,7 +75,7 @@ impl Node {
             Change::Finish(replica) => self.on_finish(&replica, now),
             Change::Wave(stack, by) => self.on_wave(&stack, by),
             Change::Orders(node) => self.on_orders(node, now, out),
-            Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now, wall),
+            Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now),
             Change::Move => self.protector.mark_changed(),
             Change::Group { id, before } => self.on_group(id, before.as_deref()),
             Change::Protection => self.protector.on_protection(),

@@ -22,10 +22,16 @@ impl Node {
         volumes::home_of_unused(&self.view, volume)
     }
 
-    /// Records the first use of this node's homes that had no data yet, and releases the unneeded ones among them.
+    /// Claims the forgotten homes that are in use here. Records the first use of this node's homes that had no data yet,
+    /// and releases the unneeded ones among them.
     pub(super) fn update_homes(&mut self, now: Instant, wall: Wall) {
         if self.failed {
             return;
+        }
+        for volume in self.homes.take_forgotten() {
+            if let Some(update) = VolumeHomes::plan_reclaim(self.snapshot(), &volume, wall) {
+                self.write_homes(update, now, wall);
+            }
         }
         if let Some(update) = self.homes.plan_first_use(self.snapshot(), wall) {
             self.write_homes(update, now, wall);
@@ -90,7 +96,7 @@ impl Node {
     }
 
     /// Handles a changed home. `had_data` is true if the previous home had data.
-    pub(super) fn on_volume(&mut self, volume: &VolumeName, had_data: bool, now: Instant, wall: Wall) {
+    pub(super) fn on_volume(&mut self, volume: &VolumeName, had_data: bool, now: Instant) {
         self.log_home(volume);
         if self.view.volumes().get(volume).is_some_and(|home| homes::may_have_orphaned(&self.view, home.node)) {
             self.schedule_order_cleanup(now);
@@ -102,8 +108,8 @@ impl Node {
             self.lift_failed_starts(now, |replica, _| users.is_empty() || users.contains(&replica.service));
         }
         self.follow_homes(now);
-        if let Some(update) = VolumeHomes::plan_reclaim(self.snapshot(), volume, wall) {
-            self.write_homes(update, now, wall);
+        if !self.view.volumes().contains_key(volume) {
+            self.homes.mark_forgotten(volume);
         }
     }
 

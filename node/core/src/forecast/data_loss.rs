@@ -10,11 +10,23 @@ use dunlin_gossip::model::{Concern, CopyState, DataGroup, Home};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::query::CopyFigures;
 use crate::requests::moves::choose_target;
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::implicit::is_superseded;
+
+/// The figures of the copy of a volume's group.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct CopyFigures {
+    /// The copy has all writes that are older than this many milliseconds.
+    pub behind_ms: u64,
+    /// The time since both copies were last compared whole, in milliseconds.
+    pub checked_ago_ms: u64,
+    /// The age of the standby's oldest point of history, in milliseconds.
+    pub history_ms: Option<u64>,
+    /// The size of the group.
+    pub bytes: u64,
+}
 
 /// The predicted effect on some data.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

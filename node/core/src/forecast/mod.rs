@@ -19,7 +19,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-pub use data_loss::DataChange;
+pub use data_loss::{CopyFigures, DataChange};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Prefer, ReplicaKey, ServiceKey, Slot, VoterList};

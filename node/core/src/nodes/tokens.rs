@@ -13,7 +13,7 @@ use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Removal, Requester, RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{Kind, Record, RecordId};
+use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 
 use crate::contract::{Reply, TokenRejection, TrustEvent};
 use crate::engine::Node;
@@ -52,12 +52,12 @@ impl Tokens {
     }
 }
 
-/// Checks that this version can enforce a token's limit on uses.
-pub(crate) fn check_limit(token: &Token) -> Result<(), Reply> {
+/// The batch that creates a token, if this version can enforce its limit on uses.
+pub(crate) fn create(token: &Token) -> Result<Batch, Reply> {
     match token.uses {
         Some(0) => Err(TokenRejection::NoUses.into()),
         Some(_) if token.created.plus(MAX_LIMITED) < token.expires => Err(TokenRejection::LimitedForTooLong.into()),
-        Some(_) | None => Ok(()),
+        Some(_) | None => Ok([(RecordId::token(token.id), Some(codec::encode(token)))].into()),
     }
 }
 

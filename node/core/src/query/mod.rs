@@ -59,7 +59,7 @@ pub use rows::{
     AllocationRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow, WaveNodeRow,
     WaveRow,
 };
-pub use volumes::{CopyFigures, VolumeRow, volumes};
+pub use volumes::{VolumeRow, volumes};
 use waves::{wave_row, wave_text};
 
 pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};

@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::Node;
+use crate::forecast::CopyFigures;
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
 use crate::storage::moves::is_older;
@@ -60,19 +61,6 @@ pub struct VolumeRow {
     /// The standby's own figures. None unless they were asked for, and the standby has a whole copy and answers.
     #[serde(default)]
     pub copy: Option<CopyFigures>,
-}
-
-/// The figures of the copy of a volume's group.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct CopyFigures {
-    /// The copy has all writes that are older than this many milliseconds.
-    pub behind_ms: u64,
-    /// The time since both copies were last compared whole, in milliseconds.
-    pub checked_ago_ms: u64,
-    /// The age of the standby's oldest point of history, in milliseconds.
-    pub history_ms: Option<u64>,
-    /// The size of the group.
-    pub bytes: u64,
 }
 
 /// Why a node does not start an allocation with its data, if the reason is its standby.

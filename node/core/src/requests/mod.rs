@@ -120,11 +120,7 @@ impl Node {
             Request::Resolve { register, keep, ack, timeout } => {
                 self.edit(quiet, self.plan_resolve(&register, keep, wall)?, policy(ack, timeout), now, wall)
             }
-            Request::CreateToken(token) => {
-                tokens::check_limit(&token)?;
-                let record = (RecordId::token(token.id), Some(codec::encode(&token)));
-                self.write(quiet, [record].into(), DEFAULT_ACK, now, wall)
-            }
+            Request::CreateToken(token) => self.write(quiet, tokens::create(&token)?, DEFAULT_ACK, now, wall),
             Request::RemoveTokens(tokens) => self.write(quiet, self.revoke_tokens(&tokens)?, DEFAULT_ACK, now, wall),
             Request::NewVoters { lost_are_off } => {
                 self.write(quiet, self.new_voters(lost_are_off, wall)?, DEFAULT_ACK, now, wall)
@@ -162,13 +158,10 @@ impl Node {
                 let (batch, warnings) = copies::promote(self.snapshot(), &promotion, wall)?;
                 self.write(asked(warnings), batch, DEFAULT_ACK, now, wall)
             }
-            Request::RestoreData { volume, point, roots } => self.write(
-                quiet,
-                copies::restore(self.snapshot(), &volume, &point, &roots, wall)?,
-                DEFAULT_ACK,
-                now,
-                wall,
-            ),
+            Request::RestoreData { volume, point, roots } => {
+                let batch = copies::restore(self.snapshot(), &volume, &point, &roots, wall)?;
+                self.write(quiet, batch, DEFAULT_ACK, now, wall)
+            }
             Request::DetachData { volume } => {
                 self.write(quiet, volumes::detach(&self.view, &volume)?, DEFAULT_ACK, now, wall)
             }

@@ -34,6 +34,8 @@ pub(crate) struct VolumeHomes {
     vacant: BTreeSet<VolumeName>,
     /// The volumes that a replica has used, but whose home record is still marked vacant.
     occupied: BTreeSet<VolumeName>,
+    /// The volumes that have just lost their home. They wait until the rest of that write has been applied.
+    forgotten: BTreeSet<VolumeName>,
     /// The volumes that the driver was last told to protect.
     protected: Option<BTreeSet<VolumeName>>,
     /// True if a home or a service has changed since `protected` was computed.
@@ -90,18 +92,28 @@ impl VolumeHomes {
         };
         let homes = cluster.view.volumes().keys().filter(|volume| vacant_home(cluster, volume).is_some());
         let (occupied, vacant) = homes.cloned().partition(is_occupied);
-        Self { vacant, occupied, protected: None, is_protection_stale: true }
+        Self { vacant, occupied, is_protection_stale: true, ..Self::default() }
     }
 
     /// True if no home record can need a write, and the driver knows which volumes to protect.
     pub(crate) fn is_settled(&self) -> bool {
-        self.vacant.is_empty() && self.occupied.is_empty() && !self.is_protection_stale
+        self.vacant.is_empty() && self.occupied.is_empty() && self.forgotten.is_empty() && !self.is_protection_stale
     }
 
     /// Records that a volume's home has changed.
     pub(crate) fn mark_home(&mut self, cluster: Snapshot<'_>, volume: &VolumeName) {
         let was_protected = self.protected.as_ref().is_some_and(|protected| protected.contains(volume));
         self.is_protection_stale |= was_protected || has_data_here(cluster, volume);
+    }
+
+    /// Records that a volume has lost its home.
+    pub(crate) fn mark_forgotten(&mut self, volume: &VolumeName) {
+        self.forgotten.insert(volume.clone());
+    }
+
+    /// The volumes for [`Self::plan_reclaim`].
+    pub(crate) fn take_forgotten(&mut self) -> BTreeSet<VolumeName> {
+        core::mem::take(&mut self.forgotten)
     }
 
     /// Records that a service has changed.
