@@ -138,7 +138,7 @@ pub struct OldData {
     pub group: GroupId,
     /// The data.
     pub members: MovedData,
-    /// What that node does with it.
+    /// The fate of the data on that node.
     pub fate: Fate,
     /// The point of history that has it, once that is saved.
     pub point: Option<String>,
@@ -148,7 +148,7 @@ pub struct OldData {
     pub error: Option<String>,
 }
 
-/// What becomes of [`OldData`].
+/// The way in which a node puts its [`OldData`] away.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fate {
     /// It stays in its place until an operator deletes it.

@@ -109,7 +109,9 @@ fn print_notes(rows: &[VolumeRow]) {
     let mut notes: BTreeMap<&String, Vec<String>> = BTreeMap::new();
     for row in rows {
         let distinct: BTreeSet<&String> = row.notes.iter().collect();
-        distinct.into_iter().for_each(|note| notes.entry(note).or_default().push(row.volume.clone()));
+        for note in distinct {
+            notes.entry(note).or_default().push(row.volume.clone());
+        }
     }
     for (note, volumes) in notes {
         eprintln!("{}", cell(&format!("note: {}: {note}", listed(volumes))));

@@ -5,7 +5,7 @@ use std::ops::Range;
 /// The most ranges that are reported at once. Beyond that, the gaps between close ranges are reported too.
 pub(super) const MAX_RANGES: usize = 8192;
 
-/// What one event says about a file.
+/// The change to a file that one event reports.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Write(Range<u64>),

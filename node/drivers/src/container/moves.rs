@@ -24,7 +24,7 @@ use crate::Drivers;
 use crate::files::{AllocDirs, make_private};
 use crate::keeper::record;
 
-/// What becomes of other data that is in the way of a copy.
+/// The treatment of other data that is in the way of a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum InTheWay {
     /// The installation fails.
@@ -44,7 +44,7 @@ pub struct Seal {
     pub group: GroupId,
     /// The stamp of the new homes, unless they keep theirs.
     pub renewed: Option<Hlc>,
-    /// What becomes of other data.
+    /// The treatment of other data.
     pub in_the_way: InTheWay,
 }
 

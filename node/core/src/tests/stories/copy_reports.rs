@@ -1,4 +1,4 @@
-//! What deploys, forecasts and the feed of changes say about second copies of data.
+//! Describes second copies of data for deploys, forecasts and the feed of changes.
 
 use dunlin_gossip::model::{
     Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Mount, MountSource, Protection, ProtectionLevel,
