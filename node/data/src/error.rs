@@ -69,8 +69,16 @@ pub enum CopyError {
     #[error(transparent)]
     History(#[from] crate::history::HistoryError),
     /// The copy would take the last tenth of a disk.
-    #[error("the disk of {0:?} would have less than 10 % free")]
+    #[error("the disk of {0:?} would have less than 10 % of its space or inodes free")]
     NoRoom(PathBuf),
+    /// The receiver's file system refuses the name, the size or the attributes of an entry.
+    #[error("its file system cannot hold {path:?}, or the attributes of that file: {source}")]
+    CannotHold {
+        /// The entry's place in the copy.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
     /// Another transfer writes to this copy.
     #[error("an earlier transfer has not ended yet")]
     Busy,

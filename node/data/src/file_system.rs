@@ -31,6 +31,15 @@ impl FileSystem {
         matches!(self.0, EXT4 | XFS | BTRFS)
     }
 
+    /// The most names that one file can have.
+    pub(crate) const fn max_names(self) -> u64 {
+        match self.0 {
+            EXT4 => 65_000,
+            BTRFS => 65_535,
+            _ => u64::MAX,
+        }
+    }
+
     /// False if it may report a hole where data has just been written, as OpenZFS before 2.2.2 does.
     pub(crate) const fn has_reliable_holes(self) -> bool {
         self.0 != ZFS

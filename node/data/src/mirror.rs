@@ -7,6 +7,7 @@ mod apply;
 mod journal;
 mod points;
 mod receive;
+mod rehearsal;
 #[cfg(test)]
 mod tests;
 

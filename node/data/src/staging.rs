@@ -17,8 +17,10 @@ use crate::tree::Entry;
 pub(crate) const DATA: &str = "data";
 /// A copy leaves this share of its disk free.
 const RESERVE_PERCENT: u64 = 10;
-/// The name of the empty folder with which a rename is tried.
-const PROBE: &str = ".dunlin-move-probe";
+/// The most bytes that a small file takes beyond its size. ZFS reports far larger blocks, and does not fill them.
+const MAX_WASTE: u64 = 4_096;
+/// The name of the folder with which a rename or a change is tried.
+pub(crate) const PROBE: &str = ".dunlin-move-probe";
 
 /// Tells a copy from anything else at its paths. The inode's number would not, because ext4 reuses it at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -62,7 +64,8 @@ impl Staging {
     fn try_rename(&self, destination: &Path) -> Result<(), CopyError> {
         let folder = parent(destination).ancestors().find(|path| path.is_dir()).unwrap_or(destination);
         let probe = self.path.join(PROBE);
-        let _is_left_over = fs::create_dir(&probe);
+        let _is_left_over = fs::remove_dir_all(&probe);
+        fs::create_dir(&probe).at(&self.path)?;
         // Linux compares the mounts before it looks at the name, which is too long to exist.
         let into_destination = fs::rename(&probe, destination.join("x".repeat(256)));
         if into_destination.is_err_and(|error| error.kind() == ErrorKind::CrossesDevices) {
@@ -87,7 +90,19 @@ impl Staging {
     }
 
     pub(crate) fn check_room(&self, bytes: u64) -> Result<(), CopyError> {
-        check_room(&self.folder, parent(&self.path), bytes)
+        self.check_room_for_entries(0, bytes)
+    }
+
+    /// Fails unless the disk can take this many more entries and bytes, and keep its reserve. An entry takes an inode,
+    /// and may leave most of a block unused.
+    pub(crate) fn check_room_for_entries(&self, entries: u64, bytes: u64) -> Result<(), CopyError> {
+        let label = parent(&self.path);
+        let disk = rustix::fs::fstatvfs(&self.folder).at(label)?;
+        // Btrfs reports no inodes, because it has no limit.
+        if disk.f_files > 0 && disk.f_favail <= disk.f_files / 100 * RESERVE_PERCENT + entries {
+            return Err(CopyError::NoRoom(label.to_owned()));
+        }
+        check_room(&self.folder, label, bytes + entries * disk.f_frsize.min(MAX_WASTE))
     }
 }
 
@@ -159,6 +174,7 @@ pub fn install(staging: &Path, id: CopyId, destination: &Path, aside: Option<&Pa
         return Err(CopyError::Lost(staging.to_owned()));
     }
     File::open(parent(destination)).and_then(|folder| folder.sync_all()).at(destination)?;
+    let _is_left_by_crash = fs::remove_dir_all(staging.join(PROBE));
     let _is_gone_already = fs::remove_dir(staging);
     Ok(aside.is_some_and(|aside| find(aside).is_ok_and(|found| found.is_some())))
 }

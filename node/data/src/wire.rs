@@ -33,6 +33,12 @@ impl From<&Path> for WirePath {
     }
 }
 
+impl AsRef<Path> for WirePath {
+    fn as_ref(&self) -> &Path {
+        OsStr::from_bytes(&self.0).as_ref()
+    }
+}
+
 impl From<WirePath> for PathBuf {
     fn from(path: WirePath) -> Self {
         OsString::from_vec(path.0).into()
@@ -84,8 +90,8 @@ pub(crate) enum Command {
     Punch { offset: u64, length: u32 },
     /// Sets the attributes of the open entry, and closes it.
     Close(Attributes),
-    /// Gives an entry another name. No file is written or removed after it in the same cut.
-    HardLink { path: WirePath, original: WirePath },
+    /// Gives an entry another name, of at least `names` in all. No file is written or removed after it in the same cut.
+    HardLink { path: WirePath, original: WirePath, names: u64 },
     /// Declares that the changes so far make a cut.
     Commit(Commit),
     /// Asks for an entry of the last cut, with the hashes of some of its blocks.

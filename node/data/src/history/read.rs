@@ -40,7 +40,11 @@ pub(super) fn read_volume(
         } else if node.links < 2 {
             reader.emit_entry(&path, tree, &node)?;
         } else if let Some(original) = first_names.get(&(node.device_id, node.inode)) {
-            links.push(Command::HardLink { path: path.as_path().into(), original: original.as_path().into() });
+            links.push(Command::HardLink {
+                path: path.as_path().into(),
+                original: original.as_path().into(),
+                names: 2,
+            });
         } else {
             reader.emit_entry(&path, tree, &node)?;
             first_names.insert((node.device_id, node.inode), path);

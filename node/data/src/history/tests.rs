@@ -70,7 +70,7 @@ impl Fixture {
                     let parent = Entry::open_root(target.path()).unwrap();
                     attributes.apply(&parent.open(open.strip_prefix(target.path()).unwrap()).unwrap()).unwrap();
                 }
-                Command::HardLink { path, original } => fs::hard_link(locate(original), locate(path)).unwrap(),
+                Command::HardLink { path, original, .. } => fs::hard_link(locate(original), locate(path)).unwrap(),
                 other => panic!("{other:?}"),
             }
             Ok(())

@@ -48,7 +48,7 @@ impl Applier {
     pub(super) fn apply(&mut self, staging: &Staging, command: Command, payload: &[u8]) -> Result<(), CopyError> {
         match (command, &self.open) {
             (Command::Remove(path), _) => self.change(staging, &PathBuf::from(path), remove).map(drop),
-            (Command::HardLink { path, original }, _) => {
+            (Command::HardLink { path, original, .. }, _) => {
                 let path = PathBuf::from(path);
                 let link = |original: &Path| {
                     // In a replay, a folder of a later cut may have taken the original's name.
@@ -122,7 +122,8 @@ fn replace<T>(at: &Path, create: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-fn open(at: &Path, kind: &Kind) -> io::Result<(Entry, Option<File>)> {
+/// Opens an entry, and creates it if it is missing or of another kind. A regular file is also opened for writing.
+pub(super) fn open(at: &Path, kind: &Kind) -> io::Result<(Entry, Option<File>)> {
     let existing = || fs::symlink_metadata(at);
     let open = |flags| rustix::fs::open(at, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
     match kind {

@@ -12,6 +12,7 @@ use dunlin_gossip::time::Wall;
 
 use super::apply::{Applier, label};
 use super::journal::{JournalWriter, Record};
+use super::rehearsal::Rehearsal;
 use super::{Cut, Member, Mirror, Mirrored, lock};
 use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
@@ -35,6 +36,9 @@ pub(super) struct Receiver<'a> {
     stagings: Vec<Staging>,
     /// For each root, true if it is part of the last cut.
     is_whole: Vec<bool>,
+    rehearsals: Vec<Rehearsal>,
+    /// The entries that the unapplied part of the journal opens. Each of them may be new.
+    unapplied_entries: u64,
     selected: usize,
     direct: Applier,
     journal: JournalWriter,
@@ -58,6 +62,8 @@ impl<'a> Receiver<'a> {
             roots,
             stagings: roots.iter().map(|root| Staging::open(&root.staging)).collect::<Result<_, _>>()?,
             is_whole: roots.iter().map(|root| members().any(|it| it.root.staging == root.staging)).collect(),
+            rehearsals: roots.iter().map(|_| Rehearsal::default()).collect(),
+            unapplied_entries: 0,
             selected: 0,
             direct: Applier::new(false),
             journal,
@@ -123,6 +129,8 @@ impl<'a> Receiver<'a> {
     }
 
     fn write_to_journal(&mut self, change: Command, payload: &[u8]) -> Result<(), CopyError> {
+        self.rehearsals[self.selected].check(&self.stagings[self.selected], &change)?;
+        self.unapplied_entries += u64::from(matches!(change, Command::Open(..)));
         if matches!(change, Command::HardLink { .. }) && !std::mem::replace(&mut self.has_barrier, true) {
             self.journal.append(&Record::Barrier, &[])?;
             self.journal_root = None;
@@ -146,7 +154,7 @@ impl<'a> Receiver<'a> {
             let unapplied = self.journal.length() - lock(&self.mirror.ledger).unapplied.start;
             for (staging, is_whole) in self.stagings.iter().zip(&mut self.is_whole) {
                 match std::mem::replace(is_whole, true) {
-                    true => staging.check_room(unapplied)?,
+                    true => staging.check_room_for_entries(self.unapplied_entries, unapplied)?,
                     false => staging.sync()?,
                 }
             }
@@ -168,6 +176,7 @@ impl<'a> Receiver<'a> {
         // While a point is being saved, the cuts wait in the journal.
         if let Ok(mut files) = self.mirror.files.try_lock() {
             self.mirror.catch_up(&mut files)?;
+            self.unapplied_entries = 0;
             let length = self.journal.length();
             if length > MAX_JOURNAL || (length > 0 && self.emptied_at.elapsed() > MAX_JOURNAL_AGE) {
                 self.journal = self.mirror.empty_journal(&mut files)?;

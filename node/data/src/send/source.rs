@@ -348,8 +348,10 @@ impl Source {
     /// Sends the further names of files. They come after all writes of a cut, in all roots.
     pub(super) fn send_links(&mut self, round: &mut Round<'_>) -> Result<(), CopyError> {
         for (path, identity) in std::mem::take(&mut self.unsent_links) {
-            let original = self.names.get(&identity).ok_or(CopyError::Protocol)?.first.as_path().into();
-            round.send(self.number, &Command::HardLink { path: path.as_path().into(), original }, &[])?;
+            let Names { first, further } = self.names.get(&identity).ok_or(CopyError::Protocol)?;
+            let names = 1 + further.len() as u64;
+            let link = Command::HardLink { path: path.as_path().into(), original: first.as_path().into(), names };
+            round.send(self.number, &link, &[])?;
         }
         Ok(())
     }

@@ -174,7 +174,7 @@ fn receiver_writes_nothing_outside_its_staging_folder() {
     fs::write(hosts.path("outside/file"), "outside").unwrap();
     let outside = describe(&hosts.path("outside"));
     for path in [Path::new("link/file"), Path::new("../../../outside/file"), &hosts.path("outside/file")] {
-        let link = Command::HardLink { path: Path::new("name").into(), original: path.into() };
+        let link = Command::HardLink { path: Path::new("name").into(), original: path.into(), names: 2 };
         for command in [Command::Open(path.into(), Kind::File { size: 1 }), Command::Remove(path.into()), link] {
             let mut channel = open_channel(hosts.listen());
             channel.read_reply().unwrap();

@@ -1,6 +1,4 @@
-//! Tests what a stream of cuts costs, marks, saves and refuses.
-
-use rustix::mount::{MountFlags, MountPropagationFlags};
+//! Tests what a stream of cuts costs, marks and saves.
 
 use super::*;
 
@@ -214,73 +212,4 @@ fn point_replaces_the_rest_of_a_broken_stream() {
     third.connect().send_changes().unwrap();
     hosts.mirror.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
     assert_eq!(third.describe_copy(), hosts.describe_copy());
-}
-
-/// Runs a test whose standby has a disk of 4 MiB.
-fn with_small_disk(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
-    if lacks_root(name) {
-        return;
-    }
-    let mut hosts = Hosts::new();
-    let disk = hosts.path("standby");
-    fs::create_dir(&disk).unwrap();
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            // SAFETY: the table of descriptors stays shared.
-            unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }.unwrap();
-            rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
-            rustix::mount::mount("tmpfs", &disk, "tmpfs", MountFlags::empty(), c"size=4m").unwrap();
-            test(&mut hosts);
-        });
-    });
-}
-
-#[test]
-fn first_copy_that_does_not_fit_is_refused() {
-    with_small_disk("first_copy_that_does_not_fit_is_refused", |hosts| {
-        write_blocks(&hosts.path("original/table"), 240);
-        let error = hosts.connect_for(u64::MAX, Idle(Vec::new())).unwrap_err();
-        assert!(error.to_string().ends_with("would have less than 10 % free"), "{error}");
-    });
-}
-
-#[test]
-fn cut_that_does_not_fit_is_refused_and_the_last_one_stays() {
-    // The first size fits into the journal, but not into the copy as well.
-    for blocks in [150, 400] {
-        with_small_disk("cut_that_does_not_fit_is_refused_and_the_last_one_stays", |hosts| {
-            fs::write(hosts.path("original/a"), "old").unwrap();
-            let mut sender = hosts.connect();
-            make_cut(&mut sender);
-            let last = describe(&hosts.path("original"));
-            fs::write(hosts.path("original/a"), "new").unwrap();
-            write_blocks(&hosts.path("original/table"), blocks);
-            let refused = try_cut(&mut sender);
-            assert!(matches!(refused, Err(CopyError::PeerFull(_))), "{refused:?}");
-            hosts.restart();
-            assert!(fs::metadata(hosts.path("standby/mirror/journal")).unwrap().len() < BLOCK);
-            assert_eq!(hosts.mirror.seal().unwrap().number, 1);
-            assert_eq!(hosts.describe_copy(), last);
-        });
-    }
-}
-
-#[test]
-fn cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk() {
-    with_small_disk("cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk", |hosts| {
-        let mut sender = hosts.connect();
-        make_cut(&mut sender);
-        let held = hosts.mirror.hold();
-        let mut last = Tree::new();
-        for name in 0.. {
-            write_blocks(&hosts.path(&format!("original/{name}")), 20);
-            if try_cut(&mut sender).is_err() {
-                break;
-            }
-            last = describe(&hosts.path("original"));
-        }
-        drop(held);
-        hosts.mirror.seal().unwrap();
-        assert_eq!(hosts.describe_copy(), last);
-    });
 }

@@ -3,6 +3,7 @@
 mod checks;
 mod copies;
 mod cuts;
+mod disks;
 mod exact;
 pub(crate) mod model;
 

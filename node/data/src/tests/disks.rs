@@ -1,0 +1,152 @@
+//! Tests that a standby refuses a cut that its disk cannot hold, and keeps the last one.
+
+use std::ffi::CStr;
+use std::process::Command;
+
+use rustix::fs::XattrFlags;
+use rustix::mount::{MountFlags, MountPropagationFlags};
+
+use super::*;
+
+/// Runs a test on a thread whose mounts end with it.
+fn with_own_mounts(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
+    if lacks_root(name) {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    fs::create_dir(hosts.path("standby")).unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            // SAFETY: the table of descriptors stays shared.
+            unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }.unwrap();
+            rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
+            test(&mut hosts);
+        });
+    });
+}
+
+fn mount_tmpfs(path: &Path, options: &CStr) {
+    rustix::mount::mount("tmpfs", path, "tmpfs", MountFlags::empty(), options).unwrap();
+}
+
+/// Runs a test whose standby has a disk of 4 MiB.
+fn with_small_disk(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
+    with_own_mounts(name, |hosts| {
+        mount_tmpfs(&hosts.path("standby"), c"size=4m");
+        test(hosts);
+    });
+}
+
+/// Makes a change on a tmpfs that the standby's ext4, which has 256 inodes, must refuse with this reason.
+fn assert_refused_by_ext4(name: &str, reason: &str, change: impl FnOnce(&Path) + Send) {
+    with_own_mounts(name, |hosts| {
+        let image = hosts.path("image");
+        File::create(&image).unwrap().set_len(64 << 20).unwrap();
+        assert!(Command::new("mke2fs").args(["-qt", "ext4", "-N", "256"]).arg(&image).status().unwrap().success());
+        assert!(Command::new("mount").arg("-oloop").arg(&image).arg(hosts.path("standby")).status().unwrap().success());
+        let original = hosts.path("original");
+        mount_tmpfs(&original, c"nr_inodes=0");
+        fs::write(original.join("a"), "old").unwrap();
+        let mut sender = hosts.connect();
+        make_cut(&mut sender);
+        let last = describe(&original);
+
+        fs::write(original.join("a"), "new").unwrap();
+        fs::create_dir(original.join("b")).unwrap();
+        change(&original.join("b/unfit"));
+        let refusal = try_cut(&mut sender).unwrap_err().to_string();
+        assert!(refusal.contains(reason), "{refusal}");
+        drop(sender);
+        hosts.restart();
+        assert_eq!(hosts.describe_copy(), last);
+
+        fs::remove_dir_all(original.join("b")).unwrap();
+        make_cut(&mut hosts.connect());
+        hosts.assert_same();
+        assert_eq!(fs::read_dir(hosts.path("standby/staging")).unwrap().count(), 1, "a scratch entry is left");
+    });
+}
+
+#[test]
+fn cut_with_too_large_attributes_is_refused() {
+    assert_refused_by_ext4("cut_with_too_large_attributes_is_refused", "cannot hold", |path| {
+        fs::write(path, "").unwrap();
+        rustix::fs::setxattr(path, "trusted.large", &[1; 10_000], XattrFlags::empty()).unwrap();
+    });
+}
+
+#[test]
+fn cut_with_a_too_large_file_is_refused() {
+    assert_refused_by_ext4("cut_with_a_too_large_file_is_refused", "File too large", |path| {
+        File::create(path).unwrap().set_len(20 << 40).unwrap();
+    });
+}
+
+#[test]
+fn cut_with_too_many_names_of_a_file_is_refused() {
+    assert_refused_by_ext4("cut_with_too_many_names_of_a_file_is_refused", "Too many links", |path| {
+        fs::write(path, "").unwrap();
+        for number in 0..65_000 {
+            fs::hard_link(path, path.with_extension(number.to_string())).unwrap();
+        }
+    });
+}
+
+#[test]
+fn cut_with_more_files_than_inodes_is_refused() {
+    assert_refused_by_ext4("cut_with_more_files_than_inodes_is_refused", "inodes", |path| {
+        for number in 0..300 {
+            fs::write(path.with_extension(number.to_string()), "").unwrap();
+        }
+    });
+}
+
+#[test]
+fn first_copy_that_does_not_fit_is_refused() {
+    with_small_disk("first_copy_that_does_not_fit_is_refused", |hosts| {
+        write_blocks(&hosts.path("original/table"), 240);
+        let error = hosts.connect_for(u64::MAX, Idle(Vec::new())).unwrap_err();
+        assert!(error.to_string().contains("would have less than 10 %"), "{error}");
+    });
+}
+
+#[test]
+fn cut_that_does_not_fit_is_refused_and_the_last_one_stays() {
+    // The first size fits into the journal, but not into the copy as well.
+    for blocks in [150, 400] {
+        with_small_disk("cut_that_does_not_fit_is_refused_and_the_last_one_stays", |hosts| {
+            fs::write(hosts.path("original/a"), "old").unwrap();
+            let mut sender = hosts.connect();
+            make_cut(&mut sender);
+            let last = describe(&hosts.path("original"));
+            fs::write(hosts.path("original/a"), "new").unwrap();
+            write_blocks(&hosts.path("original/table"), blocks);
+            let refused = try_cut(&mut sender);
+            assert!(matches!(refused, Err(CopyError::PeerFull(_))), "{refused:?}");
+            hosts.restart();
+            assert!(fs::metadata(hosts.path("standby/mirror/journal")).unwrap().len() < BLOCK);
+            assert_eq!(hosts.mirror.seal().unwrap().number, 1);
+            assert_eq!(hosts.describe_copy(), last);
+        });
+    }
+}
+
+#[test]
+fn cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk() {
+    with_small_disk("cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk", |hosts| {
+        let mut sender = hosts.connect();
+        make_cut(&mut sender);
+        let held = hosts.mirror.hold();
+        let mut last = Tree::new();
+        for name in 0.. {
+            write_blocks(&hosts.path(&format!("original/{name}")), 20);
+            if try_cut(&mut sender).is_err() {
+                break;
+            }
+            last = describe(&hosts.path("original"));
+        }
+        drop(held);
+        hosts.mirror.seal().unwrap();
+        assert_eq!(hosts.describe_copy(), last);
+    });
+}
