@@ -6,6 +6,7 @@ mod power;
 mod remedies;
 mod standby;
 mod support;
+mod versions;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

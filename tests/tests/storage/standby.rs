@@ -10,8 +10,7 @@ use serde_json::Value;
 use super::support::{IDLE, host_of, inside, remedy, run, until_shown, wait_for_copy, wait_for_writes};
 
 /// Deploys `db` with a volume and a folder on the first host, and writes `one` to both.
-fn start_shop(hosts: u8) -> Site {
-    let site = Site::start(hosts);
+pub(super) fn deploy_shop(site: &Site) {
     let compose = format!(
         "name: shop
 services:
@@ -19,17 +18,23 @@ services:
 volumes: {{data: {{labels: {{kind: table}}}}}}"
     );
     site.hosts[0].deploy("shop", &compose);
-    assert_eq!(host_of(&site, "shop/db"), 0, "its folder is beside the Compose file");
+    assert_eq!(host_of(site, "shop/db"), 0, "its folder is beside the Compose file");
     write(&site.hosts[0], "one");
+}
+
+/// Starts hosts with [`deploy_shop`], and waits for its copy.
+fn start_shop(hosts: u8) -> Site {
+    let site = Site::start(hosts);
+    deploy_shop(&site);
     wait_for_writes(&site.hosts[0], "shop_data");
     site
 }
 
-fn write(host: &Machine, word: &str) {
+pub(super) fn write(host: &Machine, word: &str) {
     inside(host, "shop/db", &format!("echo {word} >>/data/rows; echo {word} >>/uploads/rows; sync"));
 }
 
-fn read(host: &Machine) -> String {
+pub(super) fn read(host: &Machine) -> String {
     inside(host, "shop/db", "echo $(cat /data/rows) / $(cat /uploads/rows)")
 }
 
@@ -40,7 +45,7 @@ fn promote(host: &Machine) -> String {
     said
 }
 
-fn find_point(host: &Machine, kind: &str) -> Value {
+pub(super) fn find_point(host: &Machine, kind: &str) -> Value {
     until(&format!("a point of the kind {kind}"), 3 * TIMEOUT, || {
         let history = host.json(&["volume", "history", "shop_data"])?;
         let points = history["points"].as_array().into_iter().flatten();
@@ -48,7 +53,7 @@ fn find_point(host: &Machine, kind: &str) -> Value {
     })
 }
 
-fn wait_for_problem(host: &Machine, reason: &str, is_wanted: bool) {
+pub(super) fn wait_for_problem(host: &Machine, reason: &str, is_wanted: bool) {
     until(&format!("the problem {reason} to be {is_wanted}"), 2 * TIMEOUT, || {
         let rows = host.query("problems")?;
         let is_there = rows.as_array().into_iter().flatten().any(|row| row["reason"] == reason);

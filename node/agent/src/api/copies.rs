@@ -173,7 +173,9 @@ async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejectio
         let newest = held.into_iter().filter(is_copy).max_by_key(|it| it.copy.number);
         let newest = newest.ok_or_else(|| VolumeRejection::NoCopy { volume: named.clone() })?;
         let is_recent = node.view().group_of(&named).is_some_and(|(_, group)| {
-            group.standby == Some(newest.node) && matches!(group.state, CopyState::Current | CopyState::Diverged(_))
+            group.standby == Some(newest.node)
+                && matches!(group.state, CopyState::Current | CopyState::Diverged(_))
+                && !node.view().is_home_downgraded(group)
         });
         if !is_recent && !body.force {
             let seconds = newest.age_ms(newest.copy.at) / 1_000;

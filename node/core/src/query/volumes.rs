@@ -119,7 +119,7 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
     };
     let standby = group.standby.map(|node| home_name(view, node)).unwrap_or_default();
     let (state, note) = match &group.state {
-        _ if header_of(view, group.home).is_some_and(is_older) => ("behind", Some(format!("behind: {OLDER}"))),
+        _ if view.is_home_downgraded(group) => ("behind", Some(format!("behind: {OLDER}"))),
         CopyState::Missing(why) => ("none", Some(format!("no standby: {why}"))),
         CopyState::Copying => ("copying", None),
         CopyState::Current => ("current", None),

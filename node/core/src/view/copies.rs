@@ -17,6 +17,8 @@ use dunlin_gossip::wire::{Record, RecordId};
 use super::View;
 use super::apply::Change;
 use super::moves::are_nested;
+use crate::network::open_ports::header_of;
+use crate::storage::moves::is_older;
 
 /// The records about second copies.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +63,12 @@ impl View {
         let protections = &self.copies.protections;
         let protection = protections.get(&Some(volume.clone())).or_else(|| protections.get(&None));
         protection.filter(|protection| protection.level != ProtectionLevel::Off)
+    }
+
+    /// True if a group's home has stopped to keep its record true, because it runs an older version now.
+    #[must_use]
+    pub fn is_home_downgraded(&self, group: &DataGroup) -> bool {
+        header_of(self, group.home).is_some_and(is_older)
     }
 
     /// True if a group's home still has some of its data. The record of a group that has moved says nothing.

@@ -9,9 +9,7 @@ use dunlin_gossip::model::{Concern, CopyState, DataGroup, Fate, OldData};
 use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::forecast::misses::home_name;
-use crate::network::open_ports::header_of;
 use crate::query::volumes::OLDER;
-use crate::storage::moves::is_older;
 use crate::text::{listed, node_name};
 use crate::view::View;
 
@@ -51,7 +49,7 @@ fn of_group(view: &View, group: &DataGroup) -> Vec<ProblemRow> {
             let text = format!("is on {home}, which is down; {standby} is its standby");
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
         }
-        _ if header_of(view, group.home).is_some_and(is_older) => {
+        _ if view.is_home_downgraded(group) => {
             Some(of_all(ProblemReason::StandbyBehind, format!("has no current copy on {standby}: {OLDER}"), list))
         }
         CopyState::Copying | CopyState::Current => None,

@@ -1,0 +1,93 @@
+//! Standbys, moves and promotions in a cluster that also has nodes of version 0.2.0.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use dunlin_tests::cluster::TIMEOUT;
+use dunlin_tests::env::dunlin;
+use dunlin_tests::site::{Machine, Site, can_run};
+use dunlin_tests::wait::until;
+use nix::sys::signal::Signal;
+
+use super::standby::{deploy_shop, find_point, read, wait_for_problem, write};
+use super::support::{host_of, run, wait_for_writes};
+
+fn restart_with(site: &Site, n: usize, binary: &Path) {
+    site.hosts[n].stop("agent", Signal::SIGTERM);
+    site.hosts[n].install(binary);
+    site.hosts[n].start_agent();
+    site.wait_for_engines();
+}
+
+fn wait_for_one_state(site: &Site) {
+    until("one state on all nodes", TIMEOUT, || {
+        let read_hash = |host: &Machine| host.json(&["status"]).map(|status| status["state_hash"].to_string());
+        let hashes = site.hosts.iter().map(read_hash).collect::<Result<BTreeSet<_>, _>>()?;
+        if hashes.len() == 1 && !hashes.contains("null") { Ok(()) } else { Err(format!("{hashes:?}")) }
+    });
+}
+
+/// Checks that each node has these homes, and that only the home runs a container.
+fn assert_home(site: &Site, home: usize) {
+    assert_eq!(host_of(site, "shop/db"), home);
+    wait_for_one_state(site);
+    for (n, host) in site.hosts.iter().enumerate() {
+        let rows = host.json(&["volume", "ls"]).unwrap();
+        let homes: Vec<_> = rows.as_array().unwrap().iter().map(|row| row["node"].as_str().unwrap()).collect();
+        assert_eq!(homes, [&site.hosts[home].name; 2], "as {} sees them", host.name);
+        assert_eq!(host.list_containers().is_empty(), n != home, "on {}", host.name);
+    }
+}
+
+#[test]
+#[ignore = "takes four minutes, and needs the binary of `.ci/previous 898bf389`"]
+fn data_stays_whole_beside_nodes_of_the_second_release_and_through_downgrades() {
+    if !can_run("data_stays_whole_beside_nodes_of_the_second_release_and_through_downgrades") {
+        return;
+    }
+    let older = PathBuf::from(std::env::var_os("DUNLIN_SECOND_RELEASE").expect("DUNLIN_SECOND_RELEASE names 0.2.0"));
+    let mut site = Site::new(3);
+    for host in &site.hosts {
+        host.install(&older);
+    }
+    site.form_cluster();
+    // That version may give a new folder any home.
+    site.hosts[0].sh("dunlin node cordon h2; dunlin node cordon h3");
+    deploy_shop(&site);
+    site.hosts[0].sh("dunlin node uncordon h2; dunlin node uncordon h3");
+    restart_with(&site, 0, dunlin());
+    restart_with(&site, 1, dunlin());
+    assert_eq!(site.hosts[0].json(&["volume", "ls"]).unwrap()[0]["protect"], "off");
+    run(&site.hosts[0], "/root", &["volume", "protect", "standby"]).unwrap();
+    assert_eq!(wait_for_writes(&site.hosts[0], "shop_data"), "h2");
+    let refusal = run(&site.hosts[0], "/root", &["volume", "move", "shop_data", "h3"]).unwrap_err();
+    assert!(refusal.contains("older dunlin"), "{refusal}");
+
+    run(&site.hosts[0], "/root", &["volume", "move", "shop_data", "h2"]).unwrap();
+    assert_home(&site, 1);
+    // The older node reads the new records from its own disk.
+    restart_with(&site, 2, &older);
+    assert_home(&site, 1);
+    write(&site.hosts[1], "two");
+    assert_eq!(wait_for_writes(&site.hosts[1], "shop_data"), "h1");
+
+    restart_with(&site, 1, &older);
+    wait_for_problem(&site.hosts[0], "standby-behind", true);
+    write(&site.hosts[1], "unsent");
+    site.cut_power(1);
+    wait_for_problem(&site.hosts[0], "home-down", true);
+    let refusal = run(&site.hosts[0], "/root", &["volume", "promote", "shop_data"]).unwrap_err();
+    assert!(refusal.contains("--force"), "{refusal}");
+    run(&site.hosts[0], "/root", &["volume", "promote", "shop_data", "--force"]).unwrap();
+    assert_eq!(read(&site.hosts[0]), "one two / one two");
+
+    // The former home returns with the older version, which knows no promotion.
+    site.boot(1);
+    site.wait_for_engines();
+    assert_home(&site, 0);
+    restart_with(&site, 1, dunlin());
+    let point = find_point(&site.hosts[0], "set-aside");
+    let id = point["id"].as_str().unwrap();
+    run(&site.hosts[0], "/root", &["volume", "restore", "shop_data", "--point", id, "--to", "lost"]).unwrap();
+    assert_eq!(site.hosts[0].sh("cat lost/rows"), "one\ntwo\nunsent");
+}
