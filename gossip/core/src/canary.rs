@@ -56,6 +56,8 @@ bugs! {
     OldDataDroppedUnsaved = "old-data-dropped-unsaved",
     /// A copy that gets no cuts still counts as current (P12).
     LagUnnoticed = "lag-unnoticed",
+    /// A home's agent that starts counts the lag of a copy from zero (P12).
+    LagRestarts = "lag-restarts",
     /// A move sends its last cut while the services still run, and so loses writes (P12).
     MoveSkipsStop = "move-skips-stop",
     // Membership.

@@ -170,8 +170,10 @@ pub(crate) fn check_lag(world: &mut World, no: HostNo) {
     let current = groups.filter(|(_, group)| group.home == host.id && group.state == CopyState::Current);
     let cuts = current.map(|(id, group)| group.standby.and_then(|node| world.data.cuts.get(&(id, node))));
     let Some(oldest) = cuts.min() else { return };
-    let lag = now - oldest.max(world.data.stalls.get(&no)).copied().unwrap_or(0);
-    if lag > MAX_LAG.as_secs() * SECOND + LAG_SLACK {
+    let lag = now - oldest.copied().unwrap_or(0);
+    // An agent that has started needs the standby's answer.
+    let has_had_time = now - world.data.stalls.get(&no).copied().unwrap_or(0) > 2 * LAG_SLACK;
+    if lag > MAX_LAG.as_secs() * SECOND + LAG_SLACK && has_had_time {
         world.data.stalls.insert(no, now);
         report(world, no, "lag", &format!("calls a copy current that is {} s behind", lag / SECOND));
     }

@@ -10,6 +10,7 @@ use dunlin_core::contract::{
 use dunlin_core::storage::groups::standby::{HeldCut, OfferedData, Verdict, is_copy_needed, judge_offer};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, ServiceKey};
+use dunlin_gossip::time::Duration;
 
 use crate::check::p12_data;
 use crate::world::World;
@@ -245,7 +246,7 @@ impl World {
         if is_due {
             task.reported = Some(self.now);
         }
-        Ok(Progress::Continues(is_due.then(|| FeedOutcome::Cut(Default::default()))))
+        Ok(Progress::Continues(is_due.then(|| FeedOutcome::Cut(Duration::ZERO))))
     }
 
     fn offer(
@@ -284,7 +285,9 @@ impl World {
         });
         self.data.turns.insert((to, group), id);
         task.accepted_by = Some(self.hosts[to as usize].boot);
-        Ok(Progress::Continues(Some(FeedOutcome::Accepted)))
+        let last_cut = self.data.cuts.get(&(group, self.hosts[to as usize].id));
+        let age = last_cut.filter(|_| held.is_some() && !keeps_last).map(|at| Duration::from_nanos(now - at));
+        Ok(Progress::Continues(Some(FeedOutcome::Accepted(age))))
     }
 
     fn step_move(

@@ -78,8 +78,8 @@ pub enum CopyReport {
 /// News of a feed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FeedOutcome {
-    /// The standby has no later state of the data than this node.
-    Accepted,
+    /// The standby has no later state of the data than this node. Its copy is this old, if the stream continues one.
+    Accepted(Option<Duration>),
     /// The standby has the state that the data had this long ago on its disk.
     Cut(Duration),
     /// Several cuts in a row have failed, for this reason. The feed keeps trying.

@@ -134,12 +134,12 @@ impl Feed {
             OfferError::Unfit(name, why) => FeedOutcome::Excluded(name, why),
             OfferError::Failed(failure) => FeedOutcome::Failed(failure),
         })?;
-        let link = self.copier.offer(&self.standby, &offer).await.map_err(|refusal| match refusal {
+        let (link, copy_age) = self.copier.offer(&self.standby, &offer).await.map_err(|refusal| match refusal {
             Refusal::Diverged(name) => FeedOutcome::Diverged(name),
             Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
             Refusal::Failed(failure) => FeedOutcome::Failed(failure),
         })?;
-        self.report(FeedOutcome::Accepted).await;
+        self.report(FeedOutcome::Accepted(copy_age)).await;
         let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
         let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
         let trusts_write_events = transfer.trusts_write_events;

@@ -193,7 +193,7 @@ impl Attempt {
             }
             tokio::time::sleep(IMAGE_POLL).await;
         }
-        let link = self.copier.offer(target, &offer).await.map_err(|refusal| match refusal {
+        let (link, _) = self.copier.offer(target, &offer).await.map_err(|refusal| match refusal {
             Refusal::Diverged(name) => MoveFailure::Lasting(format!("{} has later data of {name}", target.name)),
             Refusal::Failed(failure) => failure,
         })?;

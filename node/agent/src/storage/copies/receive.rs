@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use dunlin_core::contract::MoveFailure;
 use dunlin_core::storage::groups::standby::{HeldCut, Verdict, has_later_writes, judge_offer};
-use dunlin_data::{Cut, Mirrored, PointKind};
+use dunlin_data::{Cut, Mirror, Mirrored, PointKind};
 use dunlin_drivers::{InTheWay, Offer, Seal};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::VolumeName;
+use dunlin_host::clock;
 use dunlin_peer::Incoming;
 use serde::{Deserialize, Serialize};
 use tokio::sync::futures::OwnedNotified;
@@ -44,8 +45,17 @@ struct Reception {
     roots: Vec<Mirrored>,
     /// The kind of point that the last cut becomes first, if any.
     last_point: Option<PointKind>,
+    /// The age of the last cut, if the stream continues it.
+    copy_age: Option<Duration>,
     /// Set for the stream of a move.
     seal: Option<Seal>,
+}
+
+/// The age of a mirror's last cut. None unless that is a whole copy of all these roots. Blocks.
+fn measure_copy(mirror: &Mirror, roots: &[Mirrored]) -> Option<Duration> {
+    let cut = mirror.cut().filter(|cut| cut.check_present().is_ok())?;
+    let has_all = roots.iter().all(|root| cut.members.iter().any(|member| member.root.name == root.name));
+    clock::wall().0.checked_sub(cut.at.0).filter(|_| has_all).map(Duration::from_millis)
 }
 
 fn describe_cut(cut: Cut) -> HeldCut {
@@ -54,18 +64,19 @@ fn describe_cut(cut: Cut) -> HeldCut {
 }
 
 impl Copier {
-    /// Returns the stream once the peer has accepted the offer. The peer may be this node.
-    pub(super) async fn offer(&self, peer: &Peer, offer: &Offer) -> Result<Link, Refusal> {
+    /// Returns the stream once the peer has accepted the offer, with the age of its copy. The peer may be this node.
+    pub(super) async fn offer(&self, peer: &Peer, offer: &Offer) -> Result<(Link, Option<Duration>), Refusal> {
         if peer.id == self.me {
             let reception = self.accept(self.me, offer).await?;
             let (near, far) = Link::pair().map_err(|error| peer.judge(error))?;
+            let age = reception.copy_age;
             tokio::spawn(self.clone().receive(reception, far));
-            return Ok(near);
+            return Ok((near, age));
         }
         let mut stream = RECEIVE.open(&self.net, peer.id, &()).await.map_err(|error| peer.judge(error))?;
         stream.write_line(offer).await.map_err(|error| peer.judge(error))?;
         match stream.read_line(MAX_MESSAGE).await.map_err(|error| peer.judge(error))? {
-            Ok(()) => Ok(Link::Remote(stream)),
+            Ok(age) => Ok((Link::Remote(stream), age)),
             Err(Refusal::Failed(failure)) => Err(peer.blame(failure).into()),
             Err(diverged) => Err(diverged),
         }
@@ -77,7 +88,7 @@ impl Copier {
         let mut stream = incoming.accept().await?;
         let offer: Offer = stream.read_line(MAX_MESSAGE).await?;
         let accepted = self.accept(from, &offer).await;
-        stream.write_line(&accepted.as_ref().map(drop)).await?;
+        stream.write_line(&accepted.as_ref().map(|reception| reception.copy_age)).await?;
         if let Ok(reception) = accepted {
             self.receive(reception, Link::Remote(stream)).await;
         }
@@ -117,12 +128,15 @@ impl Copier {
         let roots = self.drivers.accept_data(offer).await?;
         let in_the_way = if offer.may_replace { InTheWay::IsRenamed } else { InTheWay::Stays };
         let seal = offer.moving.map(|id| Seal { id, group: offer.group, renewed: None, in_the_way });
-        Ok(Reception { slot, turn, interrupted, roots, last_point, seal })
+        let measured = roots.clone();
+        let copy_age = slot.run(move |mirror| Ok(measure_copy(mirror, &measured))).await?;
+        let copy_age = copy_age.filter(|_| last_point.is_none());
+        Ok(Reception { slot, turn, interrupted, roots, last_point, copy_age, seal })
     }
 
     /// Takes a stream until it ends. Its sender learns of any error.
     async fn receive(self, reception: Reception, link: Link) {
-        let Reception { slot, turn, interrupted, roots, last_point, seal } = reception;
+        let Reception { slot, turn, interrupted, roots, last_point, seal, .. } = reception;
         let received = link.run(move |channel| {
             let _turn = turn;
             let record = |cut: &Cut| seal.map_or(Ok(()), |seal| self.drivers.seal_data(seal, &cut.members));

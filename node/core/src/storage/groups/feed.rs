@@ -29,7 +29,7 @@ pub const MAX_LAG: Duration = Duration::from_secs(60);
 pub const STANDBY_PATIENCE: Duration = Duration::from_secs(600);
 /// How long a home that has booted waits for its standby or a majority, before it starts the services.
 pub const BOOT_WAIT: Duration = Duration::from_secs(300);
-/// How long it waits for the standby, although it has heard from a majority.
+/// How long an agent that has started waits for the standby's answer, before it takes the standby to be silent.
 const STANDBY_WAIT: Duration = Duration::from_secs(10);
 /// The pause after the first failure. It doubles with each further one, unless services wait for the standby.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -102,6 +102,9 @@ pub(super) struct Feed {
     error: Option<String>,
     /// The moment of the standby's last cut that has all members.
     last_cut: Option<Instant>,
+    /// Until then the record may go on calling the copy current without a cut, if the stream has no trouble. An agent
+    /// that has started does not know the lag.
+    trusted_until: Instant,
     /// Since when this node has tried to give this standby these members.
     began: Instant,
     /// Since when the services wait for the standby's answer.
@@ -133,6 +136,7 @@ impl Feed {
             failures: 0,
             error: None,
             last_cut: None,
+            trusted_until: now + STANDBY_WAIT,
             began: now,
             waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
             diverged,
@@ -165,7 +169,8 @@ impl Feed {
     pub(super) fn on_outcome(&mut self, outcome: FeedOutcome, now: Instant) -> bool {
         let Some(Stream { to, transfer, .. }) = &self.stream else { return false };
         match outcome {
-            FeedOutcome::Accepted => {
+            FeedOutcome::Accepted(age) => {
+                self.trusted_until = now + MAX_LAG.saturating_sub(age.unwrap_or(MAX_LAG));
                 self.waits_since = None;
                 self.diverged = None;
             }
@@ -379,7 +384,8 @@ impl Feed {
         let since = match before {
             _ if is_recent && self.last_cut.is_some() => return CopyState::Current,
             CopyState::Behind { since, .. } => *since,
-            CopyState::Current if is_recent => return CopyState::Current,
+            CopyState::Current if is_recent && planted(Bug::LagRestarts) => return CopyState::Current,
+            CopyState::Current if tick.now < self.trusted_until && trouble.is_none() => return CopyState::Current,
             CopyState::Current => Wall(tick.wall.0.saturating_sub(millis(lag))),
             _ if is_recent || trouble.is_none() => return CopyState::Copying,
             _ => Wall(tick.wall.0.saturating_sub(millis(lag))),
