@@ -75,8 +75,9 @@ impl Attributes {
         if (entry.metadata.uid(), entry.metadata.gid()) != (self.user, self.group) {
             chown(&path, Some(self.user), Some(self.group))?;
         }
-        for name in list_extended(&path)?.iter().filter(|name| !self.extended.contains_key(*name)) {
-            rustix::fs::removexattr(&path, OsStr::from_bytes(name))?;
+        // Old and new values may not fit side by side.
+        for name in list_extended(&path)? {
+            rustix::fs::removexattr(&path, OsStr::from_bytes(&name))?;
         }
         for (name, value) in &self.extended {
             rustix::fs::setxattr(&path, OsStr::from_bytes(name), value, XattrFlags::empty())?;

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::file_system::FileSystem;
 use crate::tree::Entry;
 
-/// The smallest size of a block. A changed byte costs a block on the wire.
-pub(crate) const MIN_BLOCK: u64 = 16 * 1024;
+/// The smallest size of a block. A changed byte costs a block, and a page of PostgreSQL has this size.
+pub(crate) const MIN_BLOCK: u64 = 8 * 1024;
 /// The largest size of a block.
 pub(crate) const MAX_BLOCK: u64 = 1024 * 1024;
 /// Large data gets larger blocks, so that it has about this many at most. Each takes 16 bytes of the sender's memory.

@@ -72,7 +72,7 @@ pub enum CopyError {
     #[error("the disk of {0:?} would have less than 10 % of its space or inodes free")]
     NoRoom(PathBuf),
     /// The receiver's file system refuses the name, the size or the attributes of an entry.
-    #[error("its file system cannot hold {path:?}, or the attributes of that file: {source}")]
+    #[error("its file system cannot hold {path:?} or its attributes ({source}); name another standby")]
     CannotHold {
         /// The entry's place in the copy.
         path: PathBuf,

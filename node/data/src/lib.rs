@@ -13,6 +13,7 @@ mod error;
 mod file_system;
 mod history;
 mod mirror;
+mod packing;
 mod root;
 mod send;
 mod staging;

@@ -27,6 +27,7 @@ use watcher::{Events, Hint, Watcher};
 use crate::blocks::choose_block_size;
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
+use crate::packing::Packer;
 use crate::root::{measure, read_mark, write_mark};
 use crate::tree::{Entry, Summary, changed_at};
 use crate::wire::{Channel, Command, Commit, Reply};
@@ -134,6 +135,7 @@ struct Round<'a> {
     /// The time before `open_files` was read. A mapping that it lacks has changed its file's stamp since.
     began: SystemTime,
     selected: Option<usize>,
+    packer: Packer,
 }
 
 impl Round<'_> {
@@ -142,11 +144,17 @@ impl Round<'_> {
             self.channel.queue(&Command::Select(root as u32), &[]);
         }
         *self.backlog += payload.len() as u64 + 1;
-        if self.deadline.is_none() {
-            return self.channel.send(command, payload);
+        // A freeze waits neither for the network nor for compression.
+        if self.deadline.is_some() {
+            self.channel.queue(command, payload);
+            return Ok(());
         }
-        self.channel.queue(command, payload);
-        Ok(())
+        if let Command::Write { offset, length: size } = *command
+            && let Some(packed) = self.packer.pack(payload)
+        {
+            return self.channel.send(&Command::WritePacked { offset, length: packed.len() as u32, size }, packed);
+        }
+        self.channel.send(command, payload)
     }
 
     /// True if the freeze has to end.
@@ -325,6 +333,21 @@ impl Sender {
         self.run_round(None).and_then(|_| self.channel.flush()).map_err(|error| self.give_up(error))
     }
 
+    /// Returns once the receiver has written the files of its copy to the disk.
+    ///
+    /// # Errors
+    /// The receiver fails.
+    pub fn sync(&mut self) -> Result<(), CopyError> {
+        self.channel.send_now(&Command::Sync).and_then(|()| self.read_done()).map_err(|error| self.give_up(error))
+    }
+
+    /// The bytes that were last read by write events. [`Self::finish`] reads them all again.
+    #[must_use]
+    pub fn count_unproven_bytes(&self) -> u64 {
+        let blocks: u64 = self.sources.iter().map(|it| it.index.count_blocks(|copied| copied.rests_on_events)).sum();
+        blocks * self.block_size
+    }
+
     /// Tries to make a cut, and returns once the receiver has it on its disk.
     ///
     /// # Errors
@@ -376,19 +399,29 @@ impl Sender {
     }
 
     fn make_last_cut(&mut self) -> Result<(), CopyError> {
+        // Write events name the last changes at once. The receiver stores those while this side reads the files.
+        let has_head_start = self.is_committed && self.sources.iter().any(|source| !source.followed.is_empty());
+        if has_head_start {
+            self.try_cut()?;
+            self.channel.send_now(&Command::Sync)?;
+        }
         let summarize = |source: &Source| Summary::of(&source.open()?, &source.path);
         let before: Vec<Summary> = self.sources.iter().map(summarize).collect::<Result<_, _>>()?;
-        // Nothing rests on events here: all entries are walked, and each followed or suspect file is read whole.
+        // Nothing rests on events from here on: all entries are walked, and read whole unless their stamp vouches.
         self.follows_from = None;
         for source in &mut self.sources {
             source.add_hint(PathBuf::new(), Hint::Tree);
-            let suspects = std::mem::take(&mut source.suspects).into_keys();
-            for path in std::mem::take(&mut source.followed).into_keys().chain(suspects) {
+            source.followed.clear();
+            source.index.distrust_events();
+            for path in std::mem::take(&mut source.suspects).into_keys() {
                 source.add_hint(path, Hint::Written);
             }
         }
         let moment = Instant::now();
         self.run_round(None)?;
+        if has_head_start {
+            self.read_done()?;
+        }
         let mut outlines = Vec::new();
         for (source, before) in self.sources.iter().zip(before) {
             let after = summarize(source)?;
@@ -422,6 +455,7 @@ impl Sender {
             open_files: BTreeMap::new(),
             began: SystemTime::now(),
             selected: None,
+            packer: Packer::default(),
         };
         (round, &mut self.sources)
     }
@@ -467,7 +501,7 @@ impl Sender {
 
     /// The size of the data: as it was measured at the start, plus the blocks that have come or gone since.
     fn count_bytes(&mut self) -> u64 {
-        let blocks: u64 = self.sources.iter().map(|source| source.index.count_blocks()).sum();
+        let blocks: u64 = self.sources.iter().map(|source| source.index.count_blocks(|_| true)).sum();
         let first = *self.measured.1.get_or_insert(blocks);
         (self.measured.0 + blocks * self.block_size).saturating_sub(first * self.block_size)
     }
@@ -516,6 +550,10 @@ impl Sender {
         let reply = self.channel.read_reply();
         self.replied_at = Instant::now();
         reply
+    }
+
+    fn read_done(&mut self) -> Result<(), CopyError> {
+        if matches!(self.read_reply()?, Reply::Done) { Ok(()) } else { Err(CopyError::Protocol) }
     }
 
     /// Returns the error to report. If the copy was wrong, first tells the receiver, whose history may be wrong too.

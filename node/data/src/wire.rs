@@ -104,6 +104,20 @@ pub(crate) enum Command {
     Seal,
     /// Says why the sender gives up.
     Fail(String),
+    /// Writes the `length` bytes that follow this message to the open file. They expand to `size` bytes first.
+    WritePacked { offset: u64, length: u32, size: u32 },
+    /// Asks the receiver to write its files to the disk now, so that the seal need not wait for that.
+    Sync,
+}
+
+impl Command {
+    /// The bytes that it writes to a file.
+    pub(crate) const fn count_written(&self) -> u64 {
+        match self {
+            Self::Write { length: size, .. } | Self::WritePacked { size, .. } => *size as u64,
+            _ => 0,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -157,7 +171,7 @@ pub(crate) enum Reply {
     Has(WirePath, Shape, u64),
     /// Some blocks of the next entry.
     Blocks(Vec<Block>),
-    /// Ends the answer to `List`, `Suspect` or `Seal`.
+    /// Ends the answer to `List`, `Suspect`, `Sync` or `Seal`.
     Done,
     /// The cut is on the receiver's disk. Says why the last point of history could not be saved, if so.
     Committed {
@@ -196,8 +210,11 @@ pub(crate) fn read_frame<T: DeserializeOwned>(input: &mut impl Read) -> Result<T
 
 /// Reads the bytes that follow a command.
 pub(crate) fn read_payload(command: &Command, input: &mut impl Read, payload: &mut Vec<u8>) -> Result<(), CopyError> {
-    let length = if let Command::Write { length, .. } = command { *length } else { 0 };
-    if u64::from(length) > MAX_BLOCK {
+    let length = match command {
+        Command::Write { length, .. } | Command::WritePacked { length, .. } => *length,
+        _ => 0,
+    };
+    if command.count_written().max(length.into()) > MAX_BLOCK {
         return Err(CopyError::Protocol);
     }
     payload.resize(length as usize, 0);

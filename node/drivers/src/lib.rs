@@ -55,6 +55,7 @@ use dunlin_host::gpus::Gpu;
 use files::AllocDirs;
 use futures_util::StreamExt;
 pub use images::{Archive, ImageSource, PullAnswer, RegistryEndpoint};
+pub use keeper::memory::release_free_heap;
 use keeper::mounts;
 pub use ports::PublishOn;
 pub use ports::{Publisher, listen_address};

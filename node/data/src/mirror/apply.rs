@@ -14,6 +14,7 @@ use rustix::fs::{CWD, FallocateFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::error::{AtPath as _, CopyError};
+use crate::packing::Unpacker;
 use crate::staging::{DATA, Staging};
 use crate::tree::{Entry, has_vanished};
 use crate::wire::{Command, Kind};
@@ -34,15 +35,15 @@ enum Open {
     },
 }
 
-#[derive(Debug)]
 pub(super) struct Applier {
     open: Open,
+    unpacker: Unpacker,
     is_replay: bool,
 }
 
 impl Applier {
-    pub(super) const fn new(is_replay: bool) -> Self {
-        Self { open: Open::Nothing, is_replay }
+    pub(super) fn new(is_replay: bool) -> Self {
+        Self { open: Open::Nothing, unpacker: Unpacker::default(), is_replay }
     }
 
     pub(super) fn apply(&mut self, staging: &Staging, command: Command, payload: &[u8]) -> Result<(), CopyError> {
@@ -67,9 +68,15 @@ impl Applier {
                 };
                 Ok(())
             }
-            (Command::Write { .. } | Command::Punch { .. } | Command::Close(_), Open::Skipped) => Ok(()),
+            (
+                Command::Write { .. } | Command::WritePacked { .. } | Command::Punch { .. } | Command::Close(_),
+                Open::Skipped,
+            ) => Ok(()),
             (Command::Write { offset, .. }, Open::Entry { label, file: Some(file), .. }) => {
                 file.write_all_at(payload, offset).at(label)
+            }
+            (Command::WritePacked { offset, size, .. }, Open::Entry { label, file: Some(file), .. }) => {
+                self.unpacker.unpack(payload, size).and_then(|block| file.write_all_at(block, offset)).at(label)
             }
             (Command::Punch { offset, length }, Open::Entry { label, file: Some(file), .. }) => {
                 punch(file, offset, length.into()).at(label)

@@ -19,7 +19,7 @@ const BUFFER: usize = 256 * 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Record {
-    /// The bytes of a `Write` follow it.
+    /// The bytes of a write follow it.
     Change(Command),
     /// Hard links follow. No earlier record may be replayed once one exists: it could write through the wrong name.
     Barrier,

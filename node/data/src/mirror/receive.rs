@@ -29,6 +29,13 @@ const COMMANDS_PER_CHECK: u64 = 256;
 const MAX_JOURNAL: u64 = 256 << 20;
 const MAX_JOURNAL_AGE: Duration = Duration::from_secs(60);
 
+/// The most room that the changes in the journal take once they are applied.
+#[derive(Default)]
+struct Unapplied {
+    entries: u64,
+    bytes: u64,
+}
+
 pub(super) struct Receiver<'a> {
     mirror: &'a Mirror,
     channel: &'a mut Channel,
@@ -37,8 +44,7 @@ pub(super) struct Receiver<'a> {
     /// For each root, true if it is part of the last cut.
     is_whole: Vec<bool>,
     rehearsals: Vec<Rehearsal>,
-    /// The entries that the unapplied part of the journal opens. Each of them may be new.
-    unapplied_entries: u64,
+    unapplied: Unapplied,
     selected: usize,
     direct: Applier,
     journal: JournalWriter,
@@ -63,7 +69,7 @@ impl<'a> Receiver<'a> {
             stagings: roots.iter().map(|root| Staging::open(&root.staging)).collect::<Result<_, _>>()?,
             is_whole: roots.iter().map(|root| members().any(|it| it.root.staging == root.staging)).collect(),
             rehearsals: roots.iter().map(|_| Rehearsal::default()).collect(),
-            unapplied_entries: 0,
+            unapplied: Unapplied::default(),
             selected: 0,
             direct: Applier::new(false),
             journal,
@@ -91,6 +97,10 @@ impl<'a> Receiver<'a> {
                 Command::Commit(commit) => self.commit(commit)?,
                 Command::Suspect => {
                     self.mirror.mark_suspect()?;
+                    self.reply(&Reply::Done)?;
+                }
+                Command::Sync => {
+                    self.stagings.iter().try_for_each(Staging::sync)?;
                     self.reply(&Reply::Done)?;
                 }
                 Command::Summarize => {
@@ -130,7 +140,8 @@ impl<'a> Receiver<'a> {
 
     fn write_to_journal(&mut self, change: Command, payload: &[u8]) -> Result<(), CopyError> {
         self.rehearsals[self.selected].check(&self.stagings[self.selected], &change)?;
-        self.unapplied_entries += u64::from(matches!(change, Command::Open(..)));
+        self.unapplied.entries += u64::from(matches!(change, Command::Open(..)));
+        self.unapplied.bytes += change.count_written();
         if matches!(change, Command::HardLink { .. }) && !std::mem::replace(&mut self.has_barrier, true) {
             self.journal.append(&Record::Barrier, &[])?;
             self.journal_root = None;
@@ -151,10 +162,9 @@ impl<'a> Receiver<'a> {
         // Somebody may have deleted a staging folder.
         last.iter().try_for_each(Cut::check_present)?;
         if self.number != Some(number) {
-            let unapplied = self.journal.length() - lock(&self.mirror.ledger).unapplied.start;
             for (staging, is_whole) in self.stagings.iter().zip(&mut self.is_whole) {
                 match std::mem::replace(is_whole, true) {
-                    true => staging.check_room_for_entries(self.unapplied_entries, unapplied)?,
+                    true => staging.check_room_for_entries(self.unapplied.entries, self.unapplied.bytes)?,
                     false => staging.sync()?,
                 }
             }
@@ -176,7 +186,7 @@ impl<'a> Receiver<'a> {
         // While a point is being saved, the cuts wait in the journal.
         if let Ok(mut files) = self.mirror.files.try_lock() {
             self.mirror.catch_up(&mut files)?;
-            self.unapplied_entries = 0;
+            self.unapplied = Unapplied::default();
             let length = self.journal.length();
             if length > MAX_JOURNAL || (length > 0 && self.emptied_at.elapsed() > MAX_JOURNAL_AGE) {
                 self.journal = self.mirror.empty_journal(&mut files)?;

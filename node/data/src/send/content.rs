@@ -230,6 +230,8 @@ impl Source {
         if let Some(last) = blocks.last_mut().filter(|last| !is_complete && last.index + 1 == count) {
             last.hash = Block::UNKNOWN;
         }
+        let is_proven = copied.is_settled && copied.stamp == stamp_of(file) && !copied.rests_on_events;
+        copied.rests_on_events = ranges != [ALL] && !is_proven;
         copied.content = Content::of(blocks);
         copied.attributes = digest;
         copied.inode = inode_of(file.identity());

@@ -79,13 +79,24 @@ pub(super) struct Copied {
     pub(super) stamp: u64,
     /// True if any later write to the original would change its stamp.
     pub(super) is_settled: bool,
+    /// True if only write events vouch for parts that were not read at this stamp.
+    pub(super) rests_on_events: bool,
     /// True if it has been written since its last check.
     pub(super) is_unchecked: bool,
 }
 
 impl Copied {
     pub(super) const fn new(shape: Shape, attributes: u64) -> Self {
-        Self { shape, attributes, content: Content::Empty, inode: 0, stamp: 0, is_settled: false, is_unchecked: false }
+        Self {
+            shape,
+            attributes,
+            content: Content::Empty,
+            inode: 0,
+            stamp: 0,
+            is_settled: false,
+            rests_on_events: false,
+            is_unchecked: false,
+        }
     }
 }
 
@@ -183,9 +194,17 @@ impl Index {
         })
     }
 
-    /// The number of blocks that are no holes.
-    pub(super) fn count_blocks(&self) -> u64 {
-        self.folders.values().flat_map(Entries::values).chain(&self.root).map(|copied| copied.content.count()).sum()
+    /// The number of blocks that are no holes, in the files that `is_wanted`.
+    pub(super) fn count_blocks(&self, is_wanted: impl Fn(&Copied) -> bool) -> u64 {
+        let all = self.folders.values().flat_map(Entries::values).chain(&self.root);
+        all.filter(|copied| is_wanted(copied)).map(|copied| copied.content.count()).sum()
+    }
+
+    /// Has the next walk read each file that rests on write events.
+    pub(super) fn distrust_events(&mut self) {
+        for copied in self.folders.values_mut().flat_map(Entries::values_mut).chain(&mut self.root) {
+            copied.is_settled &= !copied.rests_on_events;
+        }
     }
 }
 

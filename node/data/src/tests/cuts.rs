@@ -19,6 +19,56 @@ fn changed_page_of_a_large_file_costs_one_block() {
 }
 
 #[test]
+fn last_cut_rereads_the_followed_files_that_were_written_and_no_others() {
+    if lacks_root("last_cut_rereads_the_followed_files_that_were_written_and_no_others") {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    let busy = write_blocks(&hosts.path("original/busy"), 100);
+    let _idle = write_blocks(&hosts.path("original/idle"), 300);
+    let_stamps_settle();
+    let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+    sender.follows_from = Some(BLOCK);
+    make_cut(&mut sender);
+    // Other tests make the kernel lose events, and the sender then reads the file whole.
+    let mut unproven = (0..100).map(|row| {
+        busy.write_all_at(&[row], 7 * BLOCK).unwrap();
+        make_cut(&mut sender);
+        sender.count_unproven_bytes()
+    });
+    assert_eq!(unproven.find(|bytes| *bytes > 0), Some(100 * BLOCK));
+    sender.sync().unwrap();
+    busy.write_all_at(b"last row", 9 * BLOCK).unwrap();
+    sender.finish().unwrap();
+    hosts.assert_same();
+}
+
+#[test]
+fn cut_after_a_sync_is_not_dated_into_the_future() {
+    let mut hosts = Hosts::new();
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    let_stamps_settle();
+    sender.sync().unwrap();
+    make_cut(&mut sender);
+    assert!(hosts.mirror.cut().unwrap().at <= now());
+}
+
+#[test]
+fn text_travels_compressed_in_a_first_copy_and_through_the_journal() {
+    let mut hosts = Hosts::new();
+    let mut sender = hosts.connect();
+    for word in ["first", "second"] {
+        let text: String = (0..50_000).map(|row| format!("{word} row number {row:8}\n")).collect();
+        fs::write(hosts.path("original/table"), &text).unwrap();
+        let before = hosts.sent();
+        make_cut(&mut sender);
+        assert!(hosts.sent() - before < text.len() as u64 / 4, "{word}: {}", hosts.sent() - before);
+        hosts.assert_same();
+    }
+}
+
+#[test]
 fn idle_cut_is_empty_and_writes_nothing() {
     let mut hosts = Hosts::new();
     let _open = write_blocks(&hosts.path("original/table"), 3);

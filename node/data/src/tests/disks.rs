@@ -29,23 +29,37 @@ fn mount_tmpfs(path: &Path, options: &CStr) {
     rustix::mount::mount("tmpfs", path, "tmpfs", MountFlags::empty(), options).unwrap();
 }
 
-/// Runs a test whose standby has a disk of 4 MiB.
+/// Runs a test whose standby has a disk of 2 MiB.
 fn with_small_disk(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
     with_own_mounts(name, |hosts| {
-        mount_tmpfs(&hosts.path("standby"), c"size=4m");
+        mount_tmpfs(&hosts.path("standby"), c"size=2m");
         test(hosts);
     });
 }
 
-/// Makes a change on a tmpfs that the standby's ext4, which has 256 inodes, must refuse with this reason.
-fn assert_refused_by_ext4(name: &str, reason: &str, change: impl FnOnce(&Path) + Send) {
+/// Runs a test whose original is on a tmpfs, and whose standby has an ext4 with 256 inodes and blocks of 1 KiB.
+fn with_ext4(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
     with_own_mounts(name, |hosts| {
         let image = hosts.path("image");
         File::create(&image).unwrap().set_len(64 << 20).unwrap();
-        assert!(Command::new("mke2fs").args(["-qt", "ext4", "-N", "256"]).arg(&image).status().unwrap().success());
+        assert!(
+            Command::new("mke2fs")
+                .args(["-qt", "ext4", "-N", "256", "-b", "1024"])
+                .arg(&image)
+                .status()
+                .unwrap()
+                .success()
+        );
         assert!(Command::new("mount").arg("-oloop").arg(&image).arg(hosts.path("standby")).status().unwrap().success());
+        mount_tmpfs(&hosts.path("original"), c"nr_inodes=0");
+        test(hosts);
+    });
+}
+
+/// Makes a change that the standby's ext4 must refuse with this reason.
+fn assert_refused_by_ext4(name: &str, reason: &str, change: impl FnOnce(&Path) + Send) {
+    with_ext4(name, |hosts| {
         let original = hosts.path("original");
-        mount_tmpfs(&original, c"nr_inodes=0");
         fs::write(original.join("a"), "old").unwrap();
         let mut sender = hosts.connect();
         make_cut(&mut sender);
@@ -72,6 +86,23 @@ fn cut_with_too_large_attributes_is_refused() {
     assert_refused_by_ext4("cut_with_too_large_attributes_is_refused", "cannot hold", |path| {
         fs::write(path, "").unwrap();
         rustix::fs::setxattr(path, "trusted.large", &[1; 10_000], XattrFlags::empty()).unwrap();
+    });
+}
+
+#[test]
+fn attributes_that_fit_replace_others_that_fit() {
+    with_ext4("attributes_that_fit_replace_others_that_fit", |hosts| {
+        let path = hosts.path("original/file");
+        fs::write(&path, "").unwrap();
+        let mut sender = hosts.connect();
+        for sizes in [[1, 700], [700, 1]] {
+            for (name, size) in ["trusted.a", "trusted.b"].into_iter().zip(sizes) {
+                rustix::fs::setxattr(&path, name, &vec![1; size], XattrFlags::empty()).unwrap();
+            }
+            make_cut(&mut sender);
+        }
+        hosts.assert_same();
+        assert_eq!(rustix::fs::getxattr(hosts.copy().join("file"), "trusted.a", &mut [0; 1_000]), Ok(700));
     });
 }
 
@@ -129,6 +160,17 @@ fn cut_that_does_not_fit_is_refused_and_the_last_one_stays() {
             assert_eq!(hosts.describe_copy(), last);
         });
     }
+}
+
+#[test]
+fn cut_that_fits_only_while_it_is_compressed_is_refused() {
+    with_small_disk("cut_that_fits_only_while_it_is_compressed_is_refused", |hosts| {
+        let mut sender = hosts.connect();
+        make_cut(&mut sender);
+        fs::write(hosts.path("original/table"), vec![7; 3 << 20]).unwrap();
+        let refused = try_cut(&mut sender);
+        assert!(matches!(refused, Err(CopyError::PeerFull(_))), "{refused:?}");
+    });
 }
 
 #[test]

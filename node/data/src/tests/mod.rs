@@ -232,7 +232,10 @@ pub(crate) fn describe(root: &Path) -> Tree {
     described.collect()
 }
 
+/// Writes blocks that are equal, and do not compress.
 fn write_blocks(path: &Path, count: u64) -> File {
-    fs::write(path, vec![7; (count * BLOCK) as usize]).unwrap();
+    let mut block = [0; BLOCK as usize];
+    blake3::Hasher::new().finalize_xof().fill(&mut block);
+    fs::write(path, block.repeat(count as usize)).unwrap();
     File::options().read(true).write(true).open(path).unwrap()
 }

@@ -31,7 +31,7 @@ pub(crate) mod guard;
 mod launch;
 mod lease;
 mod log;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod mounts;
 pub(crate) mod proto;
 pub(crate) mod reap;
