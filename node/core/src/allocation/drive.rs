@@ -298,10 +298,15 @@ impl Node {
                 && self.owned.has_free_ports_and_devices(id)
                 && offered(&self.config.header).holds(&sum)
         };
+        let is_held = |spec| {
+            let service = &own.record.replica.service;
+            self.protector.holds(&self.view, service, spec, now)
+                || self.mover.awaits_dependency(&self.view, service, spec, now)
+        };
         let may_start = (!own.is_leased() || self.lease_to_start(id, now).is_some())
             && has_room()
             && !implicit::has_other_writer(self.snapshot(), id)
-            && !own.spec().is_some_and(|spec| self.protector.holds(&self.view, &own.record.replica.service, spec, now));
+            && !own.spec().is_some_and(is_held);
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {
             self.scheduler.mark(own.record.replica.clone());

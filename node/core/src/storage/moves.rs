@@ -16,7 +16,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{
-    AllocId, MoveId, MoveOrder, MoveState, MovedData, NodeHeader, ReplicaKey, ServiceKey, ServiceSpec, VolumeName,
+    AllocId, Dependency, MoveId, MoveOrder, MoveState, MovedData, NodeHeader, ReplicaKey, ServiceKey, ServiceSpec,
+    StartCondition, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -26,6 +27,7 @@ use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveOutcome, MoveR
 use crate::network::open_ports::live_headers;
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage::groups::Protector;
+use crate::view::View;
 use crate::view::moves::DataSet;
 
 /// The most volumes and folders of one move. Their names must fit into one record.
@@ -35,6 +37,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// A move fails for good once it has stopped its services this often in vain.
 const MAX_STOPS: u32 = 3;
+/// For this long after their data has arrived, services wait for the dependencies that came with them.
+const START_ORDER_TIME: Duration = Duration::from_secs(60);
 /// The pause before a write or a claim that was refused is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -187,6 +191,8 @@ pub(crate) struct MoveEffects {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mover {
     runs: BTreeMap<MoveId, Run>,
+    /// The services whose data has just arrived, each with the end of its wait for dependencies.
+    arrivals: BTreeMap<ServiceKey, Instant>,
     /// The number of attempts since the boot.
     attempts: u64,
     next_deadline: Option<Instant>,
@@ -233,6 +239,25 @@ impl Mover {
         self.runs.values().any(is_leaving) || view.moves().iter().any(is_arriving)
     }
 
+    /// True if a service has just arrived with its data, and a dependency that came with it is not far enough yet.
+    pub(crate) fn awaits_dependency(
+        &self,
+        view: &View,
+        service: &ServiceKey,
+        spec: &ServiceSpec,
+        now: Instant,
+    ) -> bool {
+        let has_arrived = |service: &ServiceKey| self.arrivals.get(service).is_some_and(|until| now < *until);
+        let is_awaited = |dependency: &Dependency| {
+            let first = ServiceKey { stack: service.stack.clone(), service: dependency.service.clone() };
+            // A job that has finished does not run again.
+            dependency.until != StartCondition::Finished
+                && has_arrived(&first)
+                && !view.is_dependency_met(&service.stack, dependency)
+        };
+        has_arrived(service) && spec.depends_on.iter().any(is_awaited)
+    }
+
     /// Records a report of the shell. [`Self::update`] acts on it.
     pub(crate) fn on_report(&mut self, report: MoveReport, now: Instant) -> Vec<DesiredEvent> {
         let Some(run) = self.runs.get_mut(&report.id).filter(|run| run.attempt == report.attempt) else {
@@ -277,6 +302,7 @@ impl Mover {
     ) -> MoveEffects {
         let mut effects = MoveEffects::default();
         let orders = cluster.view.moves();
+        self.arrivals.retain(|_, until| now < *until);
         self.runs.retain(|id, run| match run.phase {
             Phase::Writing { seq, .. } => seq.is_none() || seq > durable,
             _ if orders.contains_key(id) => true,

@@ -86,7 +86,7 @@ impl View {
 
     /// True if a dependency's condition is met or its service is not wanted. It is unmet while the service is updating,
     /// except in a rollback, because the dependent's new revision may need the new version.
-    fn is_dependency_met(&self, stack: &StackName, dependency: &Dependency) -> bool {
+    pub(crate) fn is_dependency_met(&self, stack: &StackName, dependency: &Dependency) -> bool {
         let first = ServiceKey { stack: stack.clone(), service: dependency.service.clone() };
         let force = self.services.get(&first).filter(|force| force.service.mode.count() != Some(0));
         let Some(force) = force else { return true };

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_core::contract::{CopyCommand, CopyReport, FeedOutcome, Input, MoveFailure, OldDataOutcome, Transfer};
 use dunlin_data::{CopyError, CutOutcome, Progress, Sender};
-use dunlin_drivers::OfferError;
+use dunlin_drivers::{OfferError, release_free_heap};
 use dunlin_gossip::model::{Concern, GroupId};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -281,6 +281,10 @@ impl Cutter {
             .as_ref()
             .is_some_and(|(at, error)| at.elapsed() < REPORT_INTERVAL && *error == cut.history_error)
         {
+            if self.reported.is_none() {
+                // The first cut has sent and indexed all data.
+                release_free_heap();
+            }
             self.tell(FeedOutcome::Cut(moment.elapsed()));
             self.tell(FeedOutcome::Concern(Concern::NoHistory, cut.history_error.clone()));
             self.reported = Some((moment, cut.history_error));

@@ -12,8 +12,9 @@ use dunlin_peer::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-/// The most bytes that are read from the stream at once.
-const CHUNK: usize = 256 * 1024;
+/// The least and the most bytes that are read from the stream at once. An idle stream holds the least.
+const MIN_CHUNK: usize = 4 * 1024;
+const MAX_CHUNK: usize = 256 * 1024;
 /// The chunks that may wait in each direction.
 const QUEUE: usize = 4;
 
@@ -94,9 +95,11 @@ async fn run_remote<T: Send + 'static>(
     let (writer, mut written) = mpsc::channel::<Vec<u8>>(QUEUE);
     let channel = Channel::new(Reader { chunks, current: Bytes::new() }, Writer(writer));
     let read = async move {
+        let mut capacity = MIN_CHUNK;
         loop {
-            let mut chunk = BytesMut::with_capacity(CHUNK);
+            let mut chunk = BytesMut::with_capacity(capacity);
             let read = recv.read_buf(&mut chunk).await;
+            capacity = (4 * chunk.len()).clamp(MIN_CHUNK, MAX_CHUNK);
             let is_last = !matches!(read, Ok(1..));
             if to_reader.send(read.map(|_| chunk.freeze())).await.is_err() || is_last {
                 break;

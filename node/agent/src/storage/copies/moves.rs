@@ -199,13 +199,21 @@ impl Attempt {
         })?;
         let names = || transfer.roots.keys().cloned().collect();
         let writers = drivers.writers_of(names());
+        let group = transfer.group;
+        let to = Some(target.id);
+        let is_standby =
+            move |agent: &mut Agent| agent.node.view().data_groups().get(&group).is_some_and(|it| it.standby == to);
+        let makes_cuts = self.copier.ask(is_standby).await?;
+        let trusts_write_events = transfer.trusts_write_events;
         let (caught_up, has_caught_up) = oneshot::channel();
         let (finish, may_finish) = mpsc::channel();
         let copy = link.run(move |channel| {
-            let mut sender = Sender::start(&originals, channel, writers, progress)?;
+            let mut sender = Sender::start(&originals, channel, writers, Arc::clone(&progress))?;
             // Write events prove themselves only in a freeze.
-            sender.distrust_write_events();
-            make_passes(sender, caught_up, &may_finish)
+            if !(makes_cuts && trusts_write_events) {
+                sender.distrust_write_events();
+            }
+            Passes { sender, progress, makes_cuts }.run(caught_up, &may_finish)
         });
         let steer = async {
             if has_caught_up.await.is_ok() {
@@ -222,32 +230,63 @@ impl Attempt {
     }
 }
 
-/// Makes passes until they stop getting shorter, and the last one when `may_finish` says so. Blocks.
-fn make_passes(
-    mut sender: Sender,
-    caught_up: oneshot::Sender<()>,
-    may_finish: &mpsc::Receiver<()>,
-) -> Result<(), CopyError> {
-    let mut previous = Duration::MAX;
-    loop {
-        let began = Instant::now();
-        sender.send_changes()?;
-        let took = began.elapsed();
-        let is_steady = took > previous / 4 * 3;
-        if is_steady && took > LONG_PASS {
-            return Err(CopyError::TooSlow(took.as_secs()));
+/// The stream of a move.
+struct Passes {
+    sender: Sender,
+    progress: Arc<Progress>,
+    /// True if the target is the standby. Changes wait in its journal until a cut, so it would otherwise apply them all
+    /// while the services are stopped.
+    makes_cuts: bool,
+}
+
+impl Passes {
+    /// Makes passes until they stop getting shorter, and the last one when `may_finish` says so. Blocks.
+    fn run(mut self, caught_up: oneshot::Sender<()>, may_finish: &mpsc::Receiver<()>) -> Result<(), CopyError> {
+        let mut previous = Duration::MAX;
+        let mut first = None;
+        loop {
+            let began = Instant::now();
+            self.make_pass()?;
+            let took = began.elapsed();
+            let rereading = self.estimate_rereading(*first.get_or_insert(took));
+            if rereading > LONG_PASS {
+                return Err(CopyError::TooSlow(rereading.as_secs()));
+            }
+            let is_steady = took > previous / 4 * 3;
+            if is_steady && took > LONG_PASS {
+                return Err(CopyError::TooSlow(took.as_secs()));
+            }
+            if is_steady || took < SHORT_PASS {
+                break;
+            }
+            previous = took;
         }
-        if is_steady || took < SHORT_PASS {
-            break;
+        let _is_aborted = caught_up.send(());
+        loop {
+            match may_finish.recv_timeout(REFRESH) {
+                Ok(()) => return self.sender.finish(),
+                Err(RecvTimeoutError::Timeout) => self.make_pass()?,
+                Err(RecvTimeoutError::Disconnected) => return Err(CopyError::Cancelled),
+            }
         }
-        previous = took;
     }
-    let _is_aborted = caught_up.send(());
-    loop {
-        match may_finish.recv_timeout(REFRESH) {
-            Ok(()) => return sender.finish(),
-            Err(RecvTimeoutError::Timeout) => sender.send_changes()?,
-            Err(RecvTimeoutError::Disconnected) => return Err(CopyError::Cancelled),
+
+    /// The time that the last cut needs for the files that the passes read only by write events. The first pass has
+    /// read such files twice.
+    fn estimate_rereading(&self, first_pass: Duration) -> Duration {
+        let unproven = self.sender.count_unproven_bytes();
+        let (_, total) = self.progress.bytes();
+        first_pass.mul_f64(unproven as f64 / (total + unproven).max(1) as f64)
+    }
+
+    /// Brings the changes so far to the target's disk. A cut that fails has sent them too.
+    fn make_pass(&mut self) -> Result<(), CopyError> {
+        if !self.makes_cuts {
+            self.sender.send_changes()?;
+        } else if self.sender.cut()?.moment.is_none() {
+            // The first freeze with a large busy file only proves its write events.
+            self.sender.cut()?;
         }
+        self.sender.sync()
     }
 }

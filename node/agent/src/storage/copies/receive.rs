@@ -52,7 +52,7 @@ struct Reception {
 }
 
 /// The age of a mirror's last cut. None unless that is a whole copy of all these roots. Blocks.
-fn measure_copy(mirror: &Mirror, roots: &[Mirrored]) -> Option<Duration> {
+fn measure_copy_age(mirror: &Mirror, roots: &[Mirrored]) -> Option<Duration> {
     let cut = mirror.cut().filter(|cut| cut.check_present().is_ok())?;
     let has_all = roots.iter().all(|root| cut.members.iter().any(|member| member.root.name == root.name));
     clock::wall().0.checked_sub(cut.at.0).filter(|_| has_all).map(Duration::from_millis)
@@ -129,7 +129,7 @@ impl Copier {
         let in_the_way = if offer.may_replace { InTheWay::IsRenamed } else { InTheWay::Stays };
         let seal = offer.moving.map(|id| Seal { id, group: offer.group, renewed: None, in_the_way });
         let measured = roots.clone();
-        let copy_age = slot.run(move |mirror| Ok(measure_copy(mirror, &measured))).await?;
+        let copy_age = slot.run(move |mirror| Ok(measure_copy_age(mirror, &measured))).await?;
         let copy_age = copy_age.filter(|_| last_point.is_none());
         Ok(Reception { slot, turn, interrupted, roots, last_point, copy_age, seal })
     }

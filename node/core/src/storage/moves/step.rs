@@ -14,7 +14,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_placement::orders_misfit;
 
 use super::handover::hand_over;
-use super::{MoveEffects, Mover, Phase, Run, check_members, check_undisputed, write_order};
+use super::{MoveEffects, Mover, Phase, Run, START_ORDER_TIME, check_members, check_undisputed, write_order};
 use crate::allocation::OwnAllocation;
 use crate::claims::judge::cannot_stay;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
@@ -178,7 +178,12 @@ impl Step<'_> {
                 roots.retain(|name, _| roots_of(&self.order.members).contains_key(name));
                 self.begin_attempt(MoveStep::Install(self.order.group, roots), Phase::Working);
             }
-            Phase::Done => self.run.write([write_order(self.id, None)].into()),
+            Phase::Done if is_withdrawn => self.run.write([write_order(self.id, None)].into()),
+            Phase::Done => {
+                let services = self.cluster.view.data_set(self.cluster.me, self.order.members.keys()).services;
+                self.mover.arrivals.extend(services.into_iter().map(|service| (service, self.now + START_ORDER_TIME)));
+                self.run.write([write_order(self.id, None)].into());
+            }
             Phase::Failed(why) if is_withdrawn => self.run.fail(MoveFailure::Passing(why), self.now),
             Phase::Failed(why) => self.record_failure(&why),
             _ => {}

@@ -25,7 +25,7 @@ fn with_deps(mut service: Service, version: &str, after: &[(&str, StartCondition
 }
 
 /// Returns a database whose health check has a long start period.
-fn db() -> Service {
+pub(super) fn db() -> Service {
     let mut db = service(1);
     db.spec.health = Some(HealthCheck {
         probe: Probe::Tcp { port: "http".to_string() },

@@ -196,6 +196,30 @@ fn dependents_stop_first() {
 }
 
 #[test]
+fn dependents_start_after_a_move_once_their_dependency_is_ready_or_a_minute_has_passed() {
+    for (gets_ready, wait) in [(true, 5), (false, 45)] {
+        let mut db = mounting(&["data"]);
+        db.spec.health = super::dependencies::db().spec.health;
+        let mut app = mounting(&["data"]);
+        app.spec.depends_on.push(Dependency {
+            service: key("db").service,
+            until: StartCondition::Healthy,
+            revision: None,
+        });
+        let (mut world, home) = World::new(&[("db", db), ("app", app)]);
+        let to = (home + 1) % 3;
+        world.cluster.hosts[to].unhealthy = true;
+        written(&world.order(to));
+        world.run(20);
+        assert_eq!(world.writers(), [to]);
+        assert_eq!(world.cluster.hosts[to].running.len(), 1);
+        world.cluster.hosts[to].unhealthy = !gets_ready;
+        world.run(wait);
+        assert_eq!(world.cluster.hosts[to].running.len(), 2, "gets ready: {gets_ready}");
+    }
+}
+
+#[test]
 fn move_to_a_node_that_cannot_run_the_service_is_refused() {
     let (mut world, home) = World::with_database();
     let to = (home + 1) % 3;
