@@ -1,5 +1,6 @@
 //! Figures of standby copies and moves, on two hosts with their own disks.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::time::{Duration, Instant};
 
@@ -58,16 +59,6 @@ while not end or time.time() < end:
 rows = db.cursor(); rows.execute('select * from acked'); print(gap, len(acked - {row for row, in rows}))
 ";
 
-pub(crate) fn figures(runs: usize) -> Vec<Figure> {
-    let mut figures = measure_first_copies(runs);
-    match std::env::var_os("DUNLIN_APPS_IMAGE") {
-        Some(image) => figures.extend(measure_postgres(&image, runs)),
-        None => eprintln!("skipped: PostgreSQL, which needs DUNLIN_APPS_IMAGE from .ci/debian-apps"),
-    }
-    figures.extend(measure_idle_groups());
-    figures
-}
-
 fn start_site() -> Site {
     let site = Site::start(2);
     site.hosts[0].sh("dunlin volume protect off");
@@ -97,10 +88,10 @@ fn wait_for_rows(host: &Machine, route: &str, is_done: impl Fn(&Value) -> bool) 
     });
 }
 
-/// Sets a level, and returns the seconds until all copies are current.
-fn protect(host: &Machine, volume: &str) -> f64 {
+/// Protects all data, and returns the seconds until all copies are current.
+fn protect(host: &Machine) -> f64 {
     let began = Instant::now();
-    host.sh(&format!("dunlin volume protect standby {volume}"));
+    host.sh("dunlin volume protect standby");
     wait_for_rows(host, "volumes", |row| row["copy_state"] == "current");
     began.elapsed().as_secs_f64()
 }
@@ -113,7 +104,7 @@ fn wait_for_history(host: &Machine) {
     });
 }
 
-fn measure_first_copies(runs: usize) -> Vec<Figure> {
+pub(crate) fn measure_first_copies(runs: usize) -> Vec<Figure> {
     let large = "head -c 1G /dev/urandom >shop/data/file".to_owned();
     let mut figures = Vec::new();
     for (what, fill) in [("1 GB", large), ("100,000 small files", create_files("shop/data", 100_000))] {
@@ -124,17 +115,19 @@ fn measure_first_copies(runs: usize) -> Vec<Figure> {
             let home = &site.hosts[0];
             let peer = site.allow_ssh(1).replace("ssh://", "");
             for file in ["id_ed25519", "config"] {
-                home.write(&format!("/root/.ssh/{file}"), site.laptop.sh(&format!("cat .ssh/{file}")));
+                home.write(&format!("/root/.ssh/{file}"), site.laptop.sh(&format!("cat .ssh/{file}")) + "\n");
             }
             deploy_idle(home, "shop");
             home.sh(&format!("chmod 600 .ssh/*; {fill}; sync -f /"));
             let began = Instant::now();
             home.sh(&format!("rsync -aHAX shop/data {peer}:/root/ && ssh {peer} sync -f /"));
             let by_rsync = began.elapsed().as_secs_f64();
-            let by_dunlin = protect(home, "");
+            let by_dunlin = protect(home);
             eprintln!("{what}: rsync and sync {by_rsync:.1} s, dunlin {by_dunlin:.1} s");
             ratios.push(by_dunlin / by_rsync);
-            sent.extend((what == "1 GB").then(|| measure_changed_page(home)));
+            if what == "1 GB" {
+                sent.push(measure_changed_page(home));
+            }
         }
         let label = format!("first copy of {what}, to `rsync -aHAX` over SSH and `sync`");
         figures.push(Figure::new(&label, "ratio", [Some(1.2), None], ratios));
@@ -153,32 +146,53 @@ fn measure_changed_page(home: &Machine) -> f64 {
     (count() - before) / 1_000.0
 }
 
-fn measure_postgres(image: &std::ffi::OsStr, runs: usize) -> Vec<Figure> {
+/// Runs a script of PostgreSQL's programs in the container of `db` or of `client`.
+fn run_in(site: &Site, service: &str, script: &str) -> Result<String, String> {
+    let script = format!("PATH=$(echo /usr/lib/postgresql/*/bin):$PATH; {script}");
+    site.hosts[1].run("dunlin", &["exec", &format!("shop/{service}"), "--", "bash", "-ec", &script])
+}
+
+/// Starts a database of 1 GB on the first host, and its client on the second.
+fn start_postgres(image: &OsStr) -> Site {
     let site = start_site();
-    let [home, other] = &site.hosts[..] else { unreachable!("a site of two") };
     for host in &site.hosts {
         let mut import = host.command("/", "docker");
         import.args(["import", "-", "debian-apps"]).stdin(File::open(image).expect("the image"));
         assert!(import.output().expect("docker").status.success());
     }
-    home.sh("mkdir -p shop/data; chmod 777 shop/data");
-    home.deploy("shop", POSTGRES);
-    let client = |script: &str| other.run("dunlin", &["exec", "shop/client", "--", "bash", "-c", script]);
-    let pgbench = |options: &str| client(&format!("/usr/lib/postgresql/*/bin/pgbench {options}"));
-    pgbench(&format!("-qi -s {SCALE}")).expect("pgbench");
-    client("/usr/lib/postgresql/*/bin/psql -c 'create table acked (id bigint)' -c checkpoint").expect("psql");
-    let count_transactions = || {
-        let said = pgbench(&format!("-n -c 4 -T {WINDOW}")).expect("pgbench");
-        let rate = said.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse::<f64>().ok());
-        rate.expect("a rate")
-    };
-    protect(home, "");
-    wait_for_history(home);
+    site.hosts[0].sh("mkdir -p shop/data; chmod 777 shop/data");
+    site.hosts[0].deploy("shop", POSTGRES);
+    let fill = format!("pgbench -qi -s {SCALE}; psql -c 'create table acked (id bigint)' -c checkpoint");
+    run_in(&site, "db", &fill).expect("the tables");
+    site
+}
+
+/// Makes the database busy. A page costs most at its first change after a checkpoint, so each measurement follows one.
+fn warm_up(site: &Site) {
+    run_in(site, "db", "pgbench -n -c 4 -T 10; psql -c checkpoint").expect("pgbench");
+}
+
+/// The client runs beside the database, because a tunnel in user space would take more of the cores than the copy.
+fn count_transactions(site: &Site) -> f64 {
+    let said = run_in(site, "db", &format!("pgbench -n -c 4 -T {WINDOW}")).expect("pgbench");
+    let rate = said.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok());
+    rate.expect("a rate")
+}
+
+pub(crate) fn measure_postgres(image: &OsStr, runs: usize) -> Vec<Figure> {
+    let site = start_postgres(image);
+    let home = &site.hosts[0];
+    // The disks of a site are files on one device, and the standby is to have another.
+    site.hosts[1]
+        .sh("for folder in shop /var/lib/dunlin/copies; do mkdir -p $folder; mount -t tmpfs none $folder; done");
     let mut ratios = Vec::new();
     let mut lags = Vec::new();
     for _ in 0..runs {
+        protect(home);
+        wait_for_history(home);
+        warm_up(&site);
         let protected = std::thread::scope(|scope| {
-            let load = scope.spawn(count_transactions);
+            let load = scope.spawn(|| count_transactions(&site));
             while !load.is_finished() {
                 sleep(Duration::from_millis(370));
                 let rows = home.query("copies").unwrap_or_default();
@@ -186,26 +200,47 @@ fn measure_postgres(image: &std::ffi::OsStr, runs: usize) -> Vec<Figure> {
             }
             load.join().expect("pgbench")
         });
-        // The standby keeps its copy for a minute.
         home.sh("dunlin volume protect off");
-        let plain = count_transactions();
-        protect(home, "");
+        warm_up(&site);
+        let plain = count_transactions(&site);
         eprintln!("transactions a second: {plain:.0} plain, {protected:.0} with a standby");
         ratios.push(plain / protected);
     }
-    let outcome = std::thread::scope(|scope| {
-        let inserter = scope.spawn(|| other.run("dunlin", &["exec", "shop/client", "--", "python3", "-c", INSERTER]));
-        scope.spawn(|| pgbench("-n -c 4 -T 900"));
-        sleep(Duration::from_secs(5));
-        home.sh("dunlin node drain h1 --wait");
-        inserter.join().expect("the client").expect("the client")
-    });
-    let numbers: Vec<f64> = outcome.split_whitespace().map(|word| word.parse().expect("a number")).collect();
     vec![
         Figure::new("lag of a busy 1 GB PostgreSQL", "s", [Some(2.0), None], lags),
         Figure::new("its time for a transaction, to the plain folder", "ratio", [Some(1.0 / 0.9), None], ratios),
-        Figure::new("its drain: time without service", "s", [None, Some(5.0)], vec![numbers[0]]),
-        Figure::new("its drain: rows lost", "rows", [None, Some(0.0)], vec![numbers[1]]),
+    ]
+}
+
+pub(crate) fn measure_drains(image: &OsStr, runs: usize) -> Vec<Figure> {
+    let mut pauses = Vec::new();
+    let mut lost = Vec::new();
+    for _ in 0..runs {
+        let site = start_postgres(image);
+        let home = &site.hosts[0];
+        protect(home);
+        wait_for_history(home);
+        let outcome = std::thread::scope(|scope| {
+            let insert = || site.hosts[1].run("dunlin", &["exec", "shop/client", "--", "python3", "-c", INSERTER]);
+            let inserter = scope.spawn(insert);
+            // It ends when the database stops.
+            scope.spawn(|| run_in(&site, "client", "pgbench -n -c 4 -T 900"));
+            sleep(Duration::from_secs(5));
+            home.sh("dunlin node drain h1 --wait");
+            inserter.join().expect("the client").expect("the client")
+        });
+        for h in &site.hosts {
+            let l = h.log("agent");
+            let l: Vec<_> = l.lines().collect();
+            eprintln!("{}", l[l.len().saturating_sub(11)..].join("\n"));
+        } // TEMP
+        let (pause, rows) = outcome.split_once(' ').expect("two numbers");
+        pauses.push(pause.parse().expect("seconds"));
+        lost.push(rows.parse().expect("a number"));
+    }
+    vec![
+        Figure::new("drain of a busy 1 GB PostgreSQL: time without service", "s", [Some(5.0), None], pauses),
+        Figure::new("drain of a busy 1 GB PostgreSQL: rows lost", "rows", [None, Some(0.0)], lost),
     ]
 }
 
@@ -223,7 +258,7 @@ fn measure_agent(host: &Machine) -> (f64, f64) {
     ((ticks() - before) / (2 * WINDOW) as f64, kilobytes.map_or(f64::INFINITY, |it: f64| it / 1_000.0))
 }
 
-fn measure_idle_groups() -> Vec<Figure> {
+pub(crate) fn measure_idle_groups() -> Vec<Figure> {
     let site = start_site();
     let home = &site.hosts[0];
     for group in 0..IDLE_GROUPS {
@@ -231,7 +266,7 @@ fn measure_idle_groups() -> Vec<Figure> {
     }
     home.sh(&create_files("app0/data", 500_000));
     let (plain_cpu, plain_memory) = measure_agent(home);
-    protect(home, "");
+    protect(home);
     sleep(Duration::from_secs(10));
     let (cpu, memory) = measure_agent(home);
     let what = format!("{IDLE_GROUPS} idle groups, one with 500,000 files: the home's added");

@@ -28,8 +28,10 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 12] =
-    ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "ingress", "data", "images", "viewers"];
+const NAMES: [&str; 15] = [
+    "deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "ingress", "copy", "postgres", "drain",
+    "groups", "images", "viewers",
+];
 
 struct Options {
     runs: usize,
@@ -96,8 +98,19 @@ fn measure(options: &Options) -> Vec<Figure> {
     if is_wanted("ingress") && site::can_run("figures of ingress") {
         figures.extend(ingress::figures(few));
     }
-    if is_wanted("data") && site::can_run("figures of data") {
-        figures.extend(data::figures(few));
+    if is_wanted("copy") && site::can_run("figures of first copies") {
+        figures.extend(data::measure_first_copies(few));
+    }
+    for (name, measure) in [("postgres", data::measure_postgres as fn(&_, _) -> _), ("drain", data::measure_drains)] {
+        if is_wanted(name) && site::can_run("figures of PostgreSQL") {
+            match std::env::var_os("DUNLIN_APPS_IMAGE") {
+                Some(image) => figures.extend(measure(image.as_os_str(), few)),
+                None => eprintln!("skipped: {name}, which needs DUNLIN_APPS_IMAGE from .ci/debian-apps"),
+            }
+        }
+    }
+    if is_wanted("groups") && site::can_run("figures of idle groups") {
+        figures.extend(data::measure_idle_groups());
     }
     if is_wanted("images") && hosts::can_run("figures of images") {
         if has_program("skopeo") {
