@@ -58,6 +58,8 @@ bugs! {
     LagUnnoticed = "lag-unnoticed",
     /// A home's agent that starts counts the lag of a copy from zero (P12).
     LagRestarts = "lag-restarts",
+    /// A former standby lets its copy expire, although the home has returned without its last writes (P12).
+    ForkUnnoticed = "fork-unnoticed",
     /// A move sends its last cut while the services still run, and so loses writes (P12).
     MoveSkipsStop = "move-skips-stop",
     // Membership.

@@ -254,15 +254,13 @@ impl Mirror {
         self.forget_cut(others)
     }
 
-    /// Deletes the copy. With `keeps_last`, it first saves the last cut as a point.
+    /// Deletes the copy. It first saves the last cut as `last_point`, if that is set.
     ///
     /// # Errors
     /// A stream is using it, or a file cannot be written.
-    pub fn clear(&self, keeps_last: bool) -> Result<(), CopyError> {
+    pub fn clear(&self, last_point: Option<PointKind>) -> Result<(), CopyError> {
         let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
-        if keeps_last {
-            self.save_last_point(PointKind::Last)?;
-        }
+        last_point.map_or(Ok(()), |kind| self.save_last_point(kind))?;
         let _files = self.take_files();
         let stagings = lock(&self.ledger).stagings.clone();
         self.forget_cut(stagings.clone())?;

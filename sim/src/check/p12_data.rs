@@ -4,6 +4,8 @@
 use dunlin_core::Node;
 use dunlin_core::query;
 use dunlin_core::storage::groups::MAX_LAG;
+use dunlin_core::storage::groups::standby::has_forked;
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MovedData, OldData, VolumeName};
 use dunlin_gossip::wire::{Kind, RecordId};
 
@@ -11,7 +13,7 @@ use super::Broken;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::world::World;
-use crate::world::data::{Content, Origin, Sealed, Version};
+use crate::world::data::{Content, Files, Origin, Sealed, Version};
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 use crate::world::workload::Behaviour;
@@ -79,11 +81,22 @@ pub(crate) fn check_offer(world: &mut World, from: HostNo, to: HostNo, roots: &M
     }
 }
 
-/// Checks that a former standby gives its copy up only after the next one has got a cut.
+/// Checks that a former standby gives its copy up only after the next one has got a cut, and that it sets aside the
+/// writes that the home could not ask it for.
 pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId) {
-    let Some(group) = world.ready_node(no).and_then(|node| node.view().data_groups().get(&id)) else { return };
+    let Some(view) = world.ready_node(no).map(Node::view) else { return };
+    let (Some(group), Some(cut)) = (view.data_groups().get(&id), world.store(no).mirrors.get(&id)) else { return };
+    let is_unheard = |(name, (since, files)): (&VolumeName, &(Hlc, Files))| {
+        let own = world.by_id.get(&group.home).and_then(|home| world.store(*home).places.get(name));
+        group.members.get(name) == Some(since)
+            && world.data.unheard.contains(&files.version)
+            && own.is_some_and(|own| !world.data.includes(own.version, files.version))
+    };
     if !group.members.is_empty() && group.standby.is_none_or(|next| !world.data.cuts.contains_key(&(id, next))) {
         report(world, no, "retired", "gives its copy up before the next standby has one");
+    } else if cut.members.iter().any(is_unheard) && !has_forked(view, id, cut.number) {
+        let what = format!("lets writes expire that the home has returned without: {cut:?} of {group:?}");
+        report(world, no, "fork", &what);
     }
 }
 

@@ -79,6 +79,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("data-stale-home", include_str!("../../scenarios/data-stale-home.yaml")),
     ("data-former-home", include_str!("../../scenarios/data-former-home.yaml")),
     ("data-restarts", include_str!("../../scenarios/data-restarts.yaml")),
+    ("data-fork", include_str!("../../scenarios/data-fork.yaml")),
     ("data-random", include_str!("../../scenarios/data-random.yaml")),
     ("conflicting-writes", include_str!("../../scenarios/conflicting-writes.yaml")),
     ("tight", include_str!("../../scenarios/tight.yaml")),

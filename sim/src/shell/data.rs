@@ -286,8 +286,9 @@ impl World {
         self.data.turns.insert((to, group), id);
         task.accepted_by = Some(self.hosts[to as usize].boot);
         let last_cut = self.data.cuts.get(&(group, self.hosts[to as usize].id));
-        let age = last_cut.filter(|_| held.is_some() && !keeps_last).map(|at| Duration::from_nanos(now - at));
-        Ok(Progress::Continues(Some(FeedOutcome::Accepted(age))))
+        let mark = offered.iter().filter_map(|root| root.mark).min().unwrap_or(0);
+        let copy_age = last_cut.filter(|_| held.is_some() && !keeps_last).map(|at| Duration::from_nanos(now - at));
+        Ok(Progress::Continues(Some(FeedOutcome::Accepted { copy_age, mark })))
     }
 
     fn step_move(

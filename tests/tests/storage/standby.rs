@@ -285,3 +285,32 @@ fn data_without_a_copy_must_be_given_up_by_name_in_a_promotion() {
     let refusal = run(&site.hosts[1], "/root", &["volume", "history", "shop_dat"]).unwrap_err();
     assert!(refusal.contains("there is no volume shop_dat"), "{refusal}");
 }
+
+#[test]
+#[ignore = "takes three minutes"]
+fn standby_that_was_replaced_while_its_home_ran_on_a_snapshot_sets_its_writes_aside() {
+    if !can_run("standby_that_was_replaced_while_its_home_ran_on_a_snapshot_sets_its_writes_aside") {
+        return;
+    }
+    let mut site = start_shop(3);
+    let (first, next) = if wait_for_writes(&site.hosts[0], "shop_data") == "h2" { (1, "h3") } else { (2, "h2") };
+    site.hosts[0].sh("cp -a shop/uploads snapshot");
+    write(&site.hosts[0], "two");
+    wait_for_writes(&site.hosts[0], "shop_data");
+    site.cut_power(first);
+    site.hosts[0].sh("rm -r shop/uploads; mv snapshot shop/uploads; sync -f /");
+    site.cut_power(0);
+    site.boot(0);
+    write(&site.hosts[0], "three");
+    run(&site.hosts[0], "/root", &["volume", "protect", "standby", "shop_data", "--on", next]).unwrap();
+    assert_eq!(wait_for_writes(&site.hosts[0], "shop_data"), next);
+
+    site.boot(first);
+    let home = &site.hosts[0];
+    let id = find_point(home, "set-aside")["id"].as_str().unwrap().to_owned();
+    wait_for_problem(home, "writes-set-aside", true);
+    run(home, "/root", &["volume", "restore", "./shop/uploads", "--point", &id, "--to", "lost"]).unwrap();
+    assert_eq!(home.sh("cat lost/rows"), "one\ntwo");
+    run(home, "/root", &["volume", "history", "shop_data", "--delete", &id]).unwrap();
+    wait_for_problem(home, "writes-set-aside", false);
+}

@@ -84,6 +84,9 @@ pub struct DataGroup {
     pub state: CopyState,
     /// Other things that are wrong, each with its details.
     pub concerns: BTreeMap<Concern, String>,
+    /// The nodes that were the standby, each with the number of the data's last cut when the next standby took over.
+    /// None until then. A copy with a higher number has writes that the data lacks, because it came from a snapshot.
+    pub former_standbys: BTreeMap<NodeId, Option<u64>>,
 }
 
 /// The state of a group's copy, as its home knows it.

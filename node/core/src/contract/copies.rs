@@ -73,13 +73,27 @@ pub enum CopyReport {
     },
     /// The result of an [`OldDataStep`].
     OldData(OldDataId, OldDataOutcome),
+    /// This node has a point that stays until an operator deletes it. The shell repeats this.
+    SetAside {
+        /// The group whose history has it.
+        group: GroupId,
+        /// Its id.
+        point: String,
+        /// Its volumes and folders.
+        volumes: Vec<VolumeName>,
+    },
 }
 
 /// News of a feed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FeedOutcome {
-    /// The standby has no later state of the data than this node. Its copy is this old, if the stream continues one.
-    Accepted(Option<Duration>),
+    /// The standby has no later state of the data than this node.
+    Accepted {
+        /// The age of its copy, if the stream continues one.
+        copy_age: Option<Duration>,
+        /// The lowest mark of the roots that were offered, or 0 if none has one.
+        mark: u64,
+    },
     /// The standby has the state that the data had this long ago on its disk.
     Cut(Duration),
     /// Several cuts in a row have failed, for this reason. The feed keeps trying.

@@ -77,7 +77,7 @@ coded_enum! {
         "standby-behind" => StandbyBehind,
         /// A node cannot save a point of history.
         "history-failed" => HistoryFailed,
-        /// A former home keeps a point with writes that a promotion may have dropped.
+        /// A former home or standby keeps a point with writes that the data in use may lack.
         "writes-set-aside" => WritesSetAside,
         /// A move of data has failed, and needs an operator.
         "move-failed" => MoveFailed,

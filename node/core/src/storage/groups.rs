@@ -128,6 +128,10 @@ impl Protector {
                 self.old_data.on_report(id, outcome);
                 true
             }
+            CopyReport::SetAside { group, point, volumes } => {
+                self.old_data.on_point(group, point, volumes);
+                true
+            }
             CopyReport::Feed { group, attempt, outcome } => {
                 let Some(feed) = self.feeds.get_mut(&group).filter(|feed| feed.is_running(attempt)) else { return };
                 if let FeedOutcome::Excluded(volume, why) = &outcome {

@@ -139,7 +139,7 @@ impl Feed {
             Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
             Refusal::Failed(failure) => FeedOutcome::Failed(failure),
         })?;
-        self.report(FeedOutcome::Accepted(copy_age)).await;
+        self.report(FeedOutcome::Accepted { copy_age, mark: offer.lowest_mark() }).await;
         let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
         let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
         let trusts_write_events = transfer.trusts_write_events;

@@ -161,7 +161,7 @@ impl Copier {
             Link::Remote(stream)
         };
         let received = link.run(move |channel| {
-            slot.mirror.clear(false)?;
+            slot.mirror.clear(None)?;
             slot.mirror.receive(&roots, None, channel, |_| Ok(()))?;
             Ok((slot.mirror.cut().ok_or(CopyError::Incomplete)?, turn))
         });
@@ -195,7 +195,7 @@ impl Copier {
             for member in &cut.members {
                 dunlin_data::install(&member.root.staging, member.id, &destination, None)?;
             }
-            slot.mirror.clear(false)
+            slot.mirror.clear(None)
         };
         dunlin_drivers::on_thread(install).await?.map_err(judge_copy_error)
     }

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dunlin_core::contract::MoveFailure;
-use dunlin_core::storage::groups::standby::{is_copy_needed, lacks_other_copy};
-use dunlin_data::{CopyError, Mirror};
+use dunlin_core::contract::{CopyReport, Input, MoveFailure};
+use dunlin_core::storage::groups::standby::{has_forked, is_copy_needed, lacks_other_copy};
+use dunlin_data::{CopyError, Mirror, PointKind};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::model::{GroupId, MovedData};
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -93,17 +93,30 @@ impl Copier {
         let Some(turn) = Arc::clone(&slot.turn).try_lock_owned().ok().filter(|_| slot.mirror.has_copy()) else {
             return Ok(());
         };
-        let members = slot.mirror.cut().into_iter().flat_map(|cut| cut.members);
+        let cut = slot.mirror.cut();
+        let number = cut.as_ref().map_or(0, |cut| cut.number);
+        let members = cut.into_iter().flat_map(|cut| cut.members);
         let roots: MovedData = members.map(|member| (member.root.name, member.root.since)).collect();
-        let is_spare = move |agent: &mut Agent| {
+        let choose_point = move |agent: &mut Agent| {
             let view = agent.node.view();
-            agent.node.has_come_up() && !is_copy_needed(view, group) && !lacks_other_copy(view, &roots)
+            let is_spare = agent.node.has_come_up() && !is_copy_needed(view, group) && !lacks_other_copy(view, &roots);
+            is_spare.then(|| if has_forked(view, group, number) { PointKind::SetAside } else { PointKind::Last })
         };
-        if self.ask(is_spare).await? {
+        if let Some(kind) = self.ask(choose_point).await? {
             self.drivers.unseal_data(group, None).await?;
-            slot.run(move |mirror| mirror.clear(keeps_last).map(|()| drop(turn))).await?;
+            slot.run(move |mirror| mirror.clear(keeps_last.then_some(kind)).map(|()| drop(turn))).await?;
         }
         Ok(())
+    }
+
+    /// Saves and expires the points of a group, and tells the core of those that wait for an operator.
+    async fn keep_history(&self, group: GroupId) -> Result<(), MoveFailure> {
+        let slot = self.slot(group).await?;
+        for point in slot.run(Mirror::points).await?.into_iter().filter(|point| point.kind == PointKind::SetAside) {
+            let report = CopyReport::SetAside { group, point: point.id, volumes: point.volumes };
+            self.report(Input::Copy(Box::new(report))).await;
+        }
+        slot.run(|mirror| mirror.maintain_history().and_then(|()| mirror.delete_if_empty())).await.map(drop)
     }
 
     /// Looks after the mirrors, for as long as the agent runs.
@@ -123,9 +136,7 @@ impl Copier {
             sleep(UPKEEP_PAUSE).await;
             for group in self.list_groups().await {
                 let retired = self.retire(group, true).await;
-                let keep_up = |mirror: &Mirror| mirror.maintain_history().and_then(|()| mirror.delete_if_empty());
-                let kept = async { self.slot(group).await?.run(keep_up).await };
-                if let Err(error) = kept.await.and(retired) {
+                if let Err(error) = self.keep_history(group).await.and(retired) {
                     tracing::warn!(%group, %error, "cannot look after a copy of data");
                 }
             }

@@ -112,7 +112,7 @@ impl Attempt {
         self.copier.drivers.unseal_data(group, Some(self.id)).await?;
         // The copy of a group may be that of its standby. The upkeep deletes it once no node needs it.
         if group.0 == self.id.0 {
-            slot.run(move |mirror| mirror.clear(false).map(|()| drop(turn))).await?;
+            slot.run(move |mirror| mirror.clear(None).map(|()| drop(turn))).await?;
         }
         Ok(MoveOutcome::Done(Vec::new()))
     }

@@ -102,13 +102,17 @@ impl Copier {
             let group = offer.group;
             let data = offer.data();
             let held = slot.mirror.cut().map(describe_cut);
-            let has_later = held.as_ref().is_some_and(|held| has_later_writes(held, &data));
-            let kind = if has_later { PointKind::SetAside } else { PointKind::Last };
-            let verdict = self.ask(move |agent| match agent.node.has_come_up() {
-                true => judge_offer(agent.node.view(), from, group, &data, held.as_ref()),
-                false => Verdict::NotNow("its agent is starting".to_owned()),
+            let judged = self.ask(move |agent| {
+                let view = agent.node.view();
+                let verdict = match agent.node.has_come_up() {
+                    true => judge_offer(view, from, group, &data, held.as_ref()),
+                    false => Verdict::NotNow("its agent is starting".to_owned()),
+                };
+                (verdict, held.is_some_and(|held| has_later_writes(view, group, &held, &data)))
             });
-            match verdict.await? {
+            let (verdict, has_later) = judged.await?;
+            let kind = if has_later { PointKind::SetAside } else { PointKind::Last };
+            match verdict {
                 Verdict::Accept { keeps_last } => return Ok(keeps_last.then_some(kind)),
                 Verdict::Diverged(name) => return Err(Refusal::Diverged(name)),
                 Verdict::NotNow(why) => reason = why,

@@ -96,7 +96,7 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         }
         (None, Some(point)) if old.fate == Fate::SetAside => {
             let point = point.get(..8).unwrap_or(point);
-            let text = format!("may have lost writes in a promotion; {node} keeps them in the point {point}");
+            let text = format!("may have lost writes; {node} keeps them in the point {point}");
             (ProblemReason::WritesSetAside, text, format!("dunlin volume history {first}"))
         }
         (None, _) => return None,

@@ -39,6 +39,8 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const SURVEY_PAUSE: Duration = Duration::from_secs(60);
 /// The most nodes that one search asks whether they could run the services.
 const MAX_TRIED: usize = 8;
+/// The most former standbys in a record.
+const MAX_FORMER: usize = 8;
 
 /// The input and the commands of one update of a feed.
 pub(super) struct Tick<'a> {
@@ -105,6 +107,8 @@ pub(super) struct Feed {
     /// Until then the record may go on calling the copy current without a cut, if the stream has no trouble. An agent
     /// that has started does not know the lag.
     trusted_until: Instant,
+    /// The data's mark when this standby first accepted a stream.
+    first_mark: Option<u64>,
     /// Since when this node has tried to give this standby these members.
     began: Instant,
     /// Since when the services wait for the standby's answer.
@@ -136,7 +140,8 @@ impl Feed {
             failures: 0,
             error: None,
             last_cut: None,
-            trusted_until: now + STANDBY_WAIT,
+            trusted_until: booted + STANDBY_WAIT,
+            first_mark: None,
             began: now,
             waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
             diverged,
@@ -169,8 +174,9 @@ impl Feed {
     pub(super) fn on_outcome(&mut self, outcome: FeedOutcome, now: Instant) -> bool {
         let Some(Stream { to, transfer, .. }) = &self.stream else { return false };
         match outcome {
-            FeedOutcome::Accepted(age) => {
-                self.trusted_until = now + MAX_LAG.saturating_sub(age.unwrap_or(MAX_LAG));
+            FeedOutcome::Accepted { copy_age, mark } => {
+                self.trusted_until = now + MAX_LAG.saturating_sub(copy_age.unwrap_or(MAX_LAG));
+                self.first_mark.get_or_insert(mark);
                 self.waits_since = None;
                 self.diverged = None;
             }
@@ -235,6 +241,7 @@ impl Feed {
             self.error = None;
         }
         if own.is_none() {
+            self.first_mark = None;
             self.unfit_since = None;
             self.concerns.retain(|concern, _| matches!(concern, Concern::MissedWrite | Concern::Damaged));
         }
@@ -247,6 +254,7 @@ impl Feed {
         let generation = tick.record.map_or(0, |record| record.generation + u64::from(record.home != me));
         let state = self.judge(tick, standby, continued.map_or(&CopyState::Copying, |record| &record.state));
         let concerns = self.concerns.clone();
+        let former_standbys = self.list_former(tick, standby, &state);
         DataGroup {
             generation,
             home: me,
@@ -255,7 +263,35 @@ impl Feed {
             standby,
             state,
             concerns,
+            former_standbys,
         }
+    }
+
+    /// The former standbys of the record. One that is chosen again stays among them until its copy is current.
+    fn list_former(
+        &self,
+        tick: &Tick<'_>,
+        standby: Option<NodeId>,
+        state: &CopyState,
+    ) -> BTreeMap<NodeId, Option<u64>> {
+        let Some(record) = tick.record else { return BTreeMap::new() };
+        let mut former = record.former_standbys.clone();
+        former.retain(|node, _| Some(*node) != standby || *state != CopyState::Current);
+        for mark in former.values_mut() {
+            *mark = mark.or(self.first_mark);
+        }
+        if let Some(last) = record.standby.filter(|node| Some(*node) != standby) {
+            if former.len() == MAX_FORMER && !former.contains_key(&last) {
+                let oldest = former.iter().min_by_key(|(_, mark)| mark.unwrap_or(u64::MAX)).map(|(node, _)| *node);
+                former.retain(|node, _| Some(*node) != oldest);
+            }
+            former.entry(last).or_default();
+        }
+        // The copy of a new home has become the data.
+        if record.home != tick.cluster.me {
+            former.remove(&tick.cluster.me);
+        }
+        former
     }
 
     fn choose_standby(&mut self, tick: &Tick<'_>) -> Option<NodeId> {

@@ -4,11 +4,15 @@
 //! record before the next begins, so the data leaves its place only once its point is known.
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Fate, Mode, MovedData, OldData, OldDataId, VolumeName};
+use dunlin_gossip::model::{Fate, GroupId, Mode, MovedData, OldData, OldDataId, VolumeName};
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::{RecordId, codec};
 
@@ -71,6 +75,8 @@ struct Task {
 #[derive(Clone, Debug, Default)]
 pub(super) struct OldDataKeeper {
     tasks: BTreeMap<OldDataId, Task>,
+    /// The set-aside points that the shell has reported since the last update, by their ids.
+    points: BTreeMap<String, (GroupId, Vec<VolumeName>)>,
 }
 
 impl OldDataKeeper {
@@ -81,9 +87,36 @@ impl OldDataKeeper {
         }
     }
 
+    pub(super) fn on_point(&mut self, group: GroupId, point: String, volumes: Vec<VolumeName>) {
+        self.points.insert(point, (group, volumes));
+    }
+
+    /// Gives each set-aside point of a copy a record, which makes it a problem. A point of old data has one already.
+    fn record_points(&mut self, view: &View, batch: &mut Batch) {
+        for (point, (group, volumes)) in core::mem::take(&mut self.points) {
+            let mut own = view.copies.old_data.values().filter(|old| old.node == view.me() && old.group == group);
+            // A record without a point may be about to get this one.
+            if own.any(|old| old.fate == Fate::SetAside && old.point.as_ref().is_none_or(|known| *known == point)) {
+                continue;
+            }
+            let id = OldDataId(hash64(point.as_bytes()));
+            let old = OldData {
+                node: view.me(),
+                group,
+                members: volumes.into_iter().map(|name| (name, Hlc::default())).collect_map(),
+                fate: Fate::SetAside,
+                point: Some(point),
+                is_released: true,
+                error: None,
+            };
+            batch.push(write_old_data(id, Some(&old)));
+        }
+    }
+
     /// Returns true if this node has old data.
     pub(super) fn update(&mut self, cluster: Snapshot<'_>, now: Instant, effects: &mut CopyEffects) -> bool {
         let view = cluster.view;
+        self.record_points(view, &mut effects.batch);
         self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
         for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.node == cluster.me) {
             let task = self.tasks.entry(*id).or_default();

@@ -82,7 +82,7 @@ pub fn judge_offer(
         );
     }
     let is_new_standby = view.data_groups().get(&group).is_some_and(|it| it.state == CopyState::Copying);
-    let mut keeps_last = false;
+    let mut keeps_last = held.is_some_and(|cut| has_forked(view, group, cut.number));
     for (number, (name, since, is_marked)) in held.iter().flat_map(|cut| cut.roots.iter().map(|it| (cut.number, it))) {
         match roots.iter().find(|root| root.name == *name && root.since == *since) {
             Some(root) if *is_marked && root.mark.map_or(!root.is_file, |mark| mark < number) => {
@@ -98,11 +98,21 @@ pub fn judge_offer(
     Verdict::Accept { keeps_last: keeps_last && !planted(Bug::LastCutUnsaved) }
 }
 
-/// True if an offer would replace writes that its data does not have. An operator has chosen that, but they stay.
+/// True if this node's last cut of a group, which has this number, is later than the state with which the home went on
+/// to another standby. The home has then returned from a snapshot while this node was away.
 #[must_use]
-pub fn has_later_writes(held: &HeldCut, roots: &[OfferedData]) -> bool {
+pub fn has_forked(view: &View, group: GroupId, number: u64) -> bool {
+    let mark = view.data_groups().get(&group).and_then(|record| *record.former_standbys.get(&view.me())?);
+    mark.is_some_and(|mark| mark < number) && !planted(Bug::ForkUnnoticed)
+}
+
+/// True if an offer would replace writes that its data does not have. They stay as a point until an operator decides.
+#[must_use]
+pub fn has_later_writes(view: &View, group: GroupId, held: &HeldCut, roots: &[OfferedData]) -> bool {
     let is_older = |root: &OfferedData| root.mark.is_none_or(|mark| mark < held.number);
-    held.roots.iter().any(|(name, _, is_marked)| *is_marked && roots.iter().any(|it| it.name == *name && is_older(it)))
+    let is_replaced = |name: &VolumeName| roots.iter().any(|root| root.name == *name && is_older(root));
+    has_forked(view, group, held.number)
+        || held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_replaced(name))
 }
 
 /// True if one of these roots is in a group whose standby has no current copy yet, as after two groups have merged.

@@ -57,6 +57,7 @@ fn with_standby(volumes: &[&str]) -> (View, String, String) {
         excluded: BTreeMap::new(),
         standby: Some(id(standby)),
         state: CopyState::Current,
+        former_standbys: [].into(),
         concerns: BTreeMap::new(),
     };
     view.copies.groups.insert(GROUP, group);

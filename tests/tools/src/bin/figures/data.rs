@@ -229,11 +229,6 @@ pub(crate) fn measure_drains(image: &OsStr, runs: usize) -> Vec<Figure> {
             home.sh("dunlin node drain h1 --wait");
             inserter.join().expect("the client").expect("the client")
         });
-        for h in &site.hosts {
-            let l = h.log("agent");
-            let l: Vec<_> = l.lines().collect();
-            eprintln!("{}", l[l.len().saturating_sub(11)..].join("\n"));
-        } // TEMP
         let (pause, rows) = outcome.split_once(' ').expect("two numbers");
         pauses.push(pause.parse().expect("seconds"));
         lost.push(rows.parse().expect("a number"));
