@@ -260,7 +260,9 @@ impl Mirror {
     /// A stream is using it, or a file cannot be written.
     pub fn clear(&self, last_point: Option<PointKind>) -> Result<(), CopyError> {
         let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
-        last_point.map_or(Ok(()), |kind| self.save_last_point(kind))?;
+        if let Some(kind) = last_point {
+            self.save_last_point(kind)?;
+        }
         let _files = self.take_files();
         let stagings = lock(&self.ledger).stagings.clone();
         self.forget_cut(stagings.clone())?;

@@ -407,7 +407,7 @@ impl Sender {
         }
         let summarize = |source: &Source| Summary::of(&source.open()?, &source.path);
         let before: Vec<Summary> = self.sources.iter().map(summarize).collect::<Result<_, _>>()?;
-        // Nothing rests on events from here on: all entries are walked, and read whole unless their stamp vouches.
+        // The last cut trusts no event. It walks all entries, and reads each file that may have changed.
         self.follows_from = None;
         for source in &mut self.sources {
             source.add_hint(PathBuf::new(), Hint::Tree);

@@ -92,11 +92,14 @@ pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId) {
             && world.data.unheard.contains(&files.version)
             && own.is_some_and(|own| !world.data.includes(own.version, files.version))
     };
+    let is_forked = has_forked(view, id, &cut.describe());
     if !group.members.is_empty() && group.standby.is_none_or(|next| !world.data.cuts.contains_key(&(id, next))) {
         report(world, no, "retired", "gives its copy up before the next standby has one");
-    } else if cut.members.iter().any(is_unheard) && !has_forked(view, id, cut.number) {
+    } else if cut.members.iter().any(is_unheard) && !is_forked {
         let what = format!("lets writes expire that the home has returned without: {cut:?} of {group:?}");
         report(world, no, "fork", &what);
+    } else if is_forked && world.data.losses.is_empty() {
+        report(world, no, "false-fork", "sets writes aside, although no disk has lost any");
     }
 }
 

@@ -7,7 +7,7 @@ use dunlin_core::contract::{
     CopyCommand, CopyReport, DriverCommand, DriverEvent, FeedOutcome, Input, MoveCommand, MoveFailure, MoveOutcome,
     MoveReport, MoveStep, OldDataOutcome, OldDataStep, StartFailure, Transfer,
 };
-use dunlin_core::storage::groups::standby::{HeldCut, OfferedData, Verdict, is_copy_needed, judge_offer};
+use dunlin_core::storage::groups::standby::{OfferedData, Verdict, is_copy_needed, judge_offer, list_marks};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, ServiceKey};
 use dunlin_gossip::time::Duration;
@@ -151,8 +151,17 @@ impl World {
 
     fn start_task(&mut self, host: HostNo, work: Work) {
         let boot = self.hosts[host as usize].boot;
-        let task =
-            Task { host, boot, work, accepted_by: None, number: None, reported: None, may_finish: false, result: None };
+        let task = Task {
+            host,
+            boot,
+            work,
+            accepted_by: None,
+            marks: None,
+            number: None,
+            reported: None,
+            may_finish: false,
+            result: None,
+        };
         self.data.started_tasks += 1;
         self.schedule_task(self.data.started_tasks, task);
     }
@@ -227,6 +236,9 @@ impl World {
         if content.len() < transfer.roots.len() || content.keys().any(|name| source.is_sealed(name)) {
             return Err(lasting("the data is not in its place"));
         }
+        if let Some(marks) = task.marks.take() {
+            return Ok(Progress::Continues(Some(FeedOutcome::Found(marks))));
+        }
         let last = self.store(to).mirrors.get(&group);
         let marks = content.keys().filter_map(|name| source.places[name].mark);
         let before = task.number.or_else(|| marks.chain(last.map(|cut| cut.number)).max()).unwrap_or(0);
@@ -262,10 +274,7 @@ impl World {
             OfferedData { name: name.clone(), since: *since, mark: files.and_then(|files| files.mark), is_file: false }
         });
         let offered: Vec<OfferedData> = offered.collect();
-        let held = self.store(to).mirrors.get(&group).map(|cut| {
-            let protected = cut.members.iter().filter(|(_, (_, files))| files.mark.is_some());
-            HeldCut { number: cut.number, roots: protected.map(|(name, it)| (name.clone(), it.0, true)).collect() }
-        });
+        let held = self.store(to).mirrors.get(&group).map(Cut::describe);
         let view = self.ready_node(to).ok_or_else(|| passing("its agent is starting"))?.view();
         let keeps_last = match judge_offer(view, self.hosts[task.host as usize].id, group, &offered, held.as_ref()) {
             Verdict::Accept { keeps_last } => keeps_last,
@@ -286,9 +295,9 @@ impl World {
         self.data.turns.insert((to, group), id);
         task.accepted_by = Some(self.hosts[to as usize].boot);
         let last_cut = self.data.cuts.get(&(group, self.hosts[to as usize].id));
-        let mark = offered.iter().filter_map(|root| root.mark).min().unwrap_or(0);
+        task.marks = Some(list_marks(&offered));
         let copy_age = last_cut.filter(|_| held.is_some() && !keeps_last).map(|at| Duration::from_nanos(now - at));
-        Ok(Progress::Continues(Some(FeedOutcome::Accepted { copy_age, mark })))
+        Ok(Progress::Continues(Some(FeedOutcome::Accepted { copy_age })))
     }
 
     fn step_move(

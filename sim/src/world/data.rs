@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::contract::{CopyCommand, Input, MoveCommand};
+use dunlin_core::storage::groups::standby::HeldCut;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, MoveId, ServiceKey, VolumeName};
+use dunlin_gossip::model::{GroupId, Marks, MoveId, ServiceKey, VolumeName};
 use dunlin_gossip::rng::{Rng, Seed};
 
 use crate::operators::{service_key, stack};
@@ -38,6 +39,15 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
+    /// The cut as a standby describes it to its core.
+    pub(crate) fn describe(&self) -> HeldCut {
+        let protected = self.members.iter().filter(|(_, (_, files))| files.mark.is_some());
+        HeldCut {
+            number: self.number,
+            roots: protected.map(|(name, (since, _))| (name.clone(), *since, true)).collect(),
+        }
+    }
+
     pub(crate) fn content(&self) -> Content {
         self.members.iter().map(|(name, (_, files))| (name.clone(), files.version)).collect()
     }
@@ -127,6 +137,8 @@ pub(crate) struct Task {
     pub(crate) work: Work,
     /// The boot of the agent that has accepted its stream.
     pub(crate) accepted_by: Option<u32>,
+    /// The marks that it has offered, until it has reported them.
+    pub(crate) marks: Option<Marks>,
     /// The number of the last cut that it has sent.
     pub(crate) number: Option<u64>,
     /// When the core last heard of its progress.

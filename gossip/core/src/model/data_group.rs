@@ -84,10 +84,13 @@ pub struct DataGroup {
     pub state: CopyState,
     /// Other things that are wrong, each with its details.
     pub concerns: BTreeMap<Concern, String>,
-    /// The nodes that were the standby, each with the number of the data's last cut when the next standby took over.
+    /// The nodes that were the standby, each with the marks that the data had when the next standby first accepted it.
     /// None until then. A copy with a higher number has writes that the data lacks, because it came from a snapshot.
-    pub former_standbys: BTreeMap<NodeId, Option<u64>>,
+    pub former_standbys: BTreeMap<NodeId, Option<Marks>>,
 }
+
+/// Volumes and folders, each with the number of its last cut, or 0 if it has had none.
+pub type Marks = BTreeMap<VolumeName, u64>;
 
 /// The state of a group's copy, as its home knows it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -38,7 +38,9 @@ mod wave;
 pub use allocation::{AllocId, Allocation, Endpoint, Epoch, Phase, PublishedPort, Reach, Refusal, RefusalReason};
 pub use container::{ContainerFile, ContainerOption, Content, HostDevice, Logging, Ulimit};
 pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
-pub use data_group::{Concern, CopyState, DataGroup, Fate, GroupId, OldData, OldDataId, Protection, ProtectionLevel};
+pub use data_group::{
+    Concern, CopyState, DataGroup, Fate, GroupId, Marks, OldData, OldDataId, Protection, ProtectionLevel,
+};
 pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData, PointId};
 pub use dependency::{Dependency, StartCondition};
 pub use device::{

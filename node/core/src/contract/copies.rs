@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Concern, Fate, GroupId, OldDataId, VolumeName};
+use dunlin_gossip::model::{Concern, Fate, GroupId, Marks, OldDataId, VolumeName};
 use dunlin_gossip::time::Duration;
 
 use super::{MoveFailure, Transfer};
@@ -91,9 +91,9 @@ pub enum FeedOutcome {
     Accepted {
         /// The age of its copy, if the stream continues one.
         copy_age: Option<Duration>,
-        /// The lowest mark of the roots that were offered, or 0 if none has one.
-        mark: u64,
     },
+    /// The data is in its place, and had these marks before the stream's first cut.
+    Found(Marks),
     /// The standby has the state that the data had this long ago on its disk.
     Cut(Duration),
     /// Several cuts in a row have failed, for this reason. The feed keeps trying.

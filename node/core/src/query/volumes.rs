@@ -98,7 +98,7 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
         let node = home_name(view, old.node);
         notes.extend(old.error.iter().map(|error| format!("{node} cannot put its old data away: {error}")));
         if old.is_released {
-            notes.push(format!("{node} keeps writes that a promotion may have lost; see `dunlin volume history NAME`"));
+            notes.push(format!("{node} keeps writes that the data may lack; see `dunlin volume history NAME`"));
         }
     }
     let Some((_, group)) = view.group_of(volume) else {

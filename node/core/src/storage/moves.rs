@@ -208,6 +208,11 @@ impl Mover {
         self.runs.get(&id).is_some_and(Run::is_sending)
     }
 
+    /// True once the target of an order has a copy that is close behind.
+    pub(crate) fn has_caught_up(&self, id: MoveId) -> bool {
+        self.runs.get(&id).is_some_and(|run| run.is_sending() && run.phase != Phase::Copying)
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.runs.is_empty() && self.next_deadline.is_none()
     }

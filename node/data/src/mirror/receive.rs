@@ -17,6 +17,7 @@ use super::{Cut, Member, Mirror, Mirrored, lock};
 use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
 use crate::error::{AtPath as _, CopyError};
+use crate::packing::Unpacker;
 use crate::staging::{DATA, Staging, identify};
 use crate::tree::{Entry, Summary, walk};
 use crate::wire::{Channel, Command, Commit, Description, Reply, Shape, read_frame, read_payload};
@@ -47,6 +48,7 @@ pub(super) struct Receiver<'a> {
     unapplied: Unapplied,
     selected: usize,
     direct: Applier,
+    unpacker: Unpacker,
     journal: JournalWriter,
     emptied_at: Instant,
     /// The root that the journal has selected in the current cut, and whether that cut has its barrier.
@@ -71,6 +73,7 @@ impl<'a> Receiver<'a> {
             rehearsals: roots.iter().map(|_| Rehearsal::default()).collect(),
             unapplied: Unapplied::default(),
             selected: 0,
+            unpacker: Unpacker::default(),
             direct: Applier::new(false),
             journal,
             emptied_at: Instant::now(),
@@ -140,6 +143,10 @@ impl<'a> Receiver<'a> {
 
     fn write_to_journal(&mut self, change: Command, payload: &[u8]) -> Result<(), CopyError> {
         self.rehearsals[self.selected].check(&self.stagings[self.selected], &change)?;
+        // A block that cannot be unpacked would make each replay of the journal fail.
+        if let Command::WritePacked { size, .. } = change {
+            self.unpacker.unpack(payload, size).map_err(|_| CopyError::Protocol)?;
+        }
         self.unapplied.entries += u64::from(matches!(change, Command::Open(..)));
         self.unapplied.bytes += change.count_written();
         if matches!(change, Command::HardLink { .. }) && !std::mem::replace(&mut self.has_barrier, true) {

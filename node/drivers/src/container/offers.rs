@@ -61,12 +61,6 @@ impl Offer {
         self.roots.iter().map(|root| root.data.clone()).collect()
     }
 
-    /// The lowest mark of its roots, or 0 if none has one.
-    #[must_use]
-    pub fn lowest_mark(&self) -> u64 {
-        self.roots.iter().filter(|root| root.is_marked).filter_map(|root| root.data.mark).min().unwrap_or(0)
-    }
-
     pub(super) fn marked_folders(&self) -> impl Iterator<Item = &VolumeName> {
         self.roots.iter().filter(|root| root.is_marked && !root.data.is_file).map(|root| &root.data.name)
     }

@@ -7,6 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use dunlin_core::contract::{CopyCommand, CopyReport, FeedOutcome, Input, MoveFailure, OldDataOutcome, Transfer};
+use dunlin_core::storage::groups::standby::list_marks;
 use dunlin_data::{CopyError, CutOutcome, Progress, Sender};
 use dunlin_drivers::{OfferError, release_free_heap};
 use dunlin_gossip::model::{Concern, GroupId};
@@ -139,8 +140,9 @@ impl Feed {
             Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
             Refusal::Failed(failure) => FeedOutcome::Failed(failure),
         })?;
-        self.report(FeedOutcome::Accepted { copy_age, mark: offer.lowest_mark() }).await;
+        self.report(FeedOutcome::Accepted { copy_age }).await;
         let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
+        self.report(FeedOutcome::Found(list_marks(&offer.data()))).await;
         let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
         let trusts_write_events = transfer.trusts_write_events;
         let (news, mut arriving) = unbounded_channel();

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Copier;
+use super::receive::describe_cut;
 use crate::run::Agent;
 
 /// The pause between two rounds in which points are saved and expire, and copies are given up.
@@ -87,36 +88,45 @@ impl Copier {
         groups
     }
 
-    /// Deletes a group's copy if no node needs it. With `keeps_last`, its last cut becomes a point first.
+    /// Deletes a group's copy if no node needs it. With `keeps_last`, its last cut becomes a point first. A cut
+    /// with writes that the home lacks always does.
     pub(super) async fn retire(&self, group: GroupId, keeps_last: bool) -> Result<(), MoveFailure> {
         let slot = self.slot(group).await?;
         let Some(turn) = Arc::clone(&slot.turn).try_lock_owned().ok().filter(|_| slot.mirror.has_copy()) else {
             return Ok(());
         };
         let cut = slot.mirror.cut();
-        let number = cut.as_ref().map_or(0, |cut| cut.number);
+        let held = cut.clone().map(describe_cut);
         let members = cut.into_iter().flat_map(|cut| cut.members);
         let roots: MovedData = members.map(|member| (member.root.name, member.root.since)).collect();
-        let choose_point = move |agent: &mut Agent| {
+        let judge = move |agent: &mut Agent| {
             let view = agent.node.view();
             let is_spare = agent.node.has_come_up() && !is_copy_needed(view, group) && !lacks_other_copy(view, &roots);
-            is_spare.then(|| if has_forked(view, group, number) { PointKind::SetAside } else { PointKind::Last })
+            (is_spare, held.is_some_and(|held| has_forked(view, group, &held)))
         };
-        if let Some(kind) = self.ask(choose_point).await? {
+        let (is_spare, is_forked) = self.ask(judge).await?;
+        if is_spare {
+            let point = if is_forked { Some(PointKind::SetAside) } else { keeps_last.then_some(PointKind::Last) };
             self.drivers.unseal_data(group, None).await?;
-            slot.run(move |mirror| mirror.clear(keeps_last.then_some(kind)).map(|()| drop(turn))).await?;
+            slot.run(move |mirror| mirror.clear(point).map(|()| drop(turn))).await?;
         }
         Ok(())
     }
 
-    /// Saves and expires the points of a group, and tells the core of those that wait for an operator.
+    /// Saves and expires the points of a group.
     async fn keep_history(&self, group: GroupId) -> Result<(), MoveFailure> {
         let slot = self.slot(group).await?;
-        for point in slot.run(Mirror::points).await?.into_iter().filter(|point| point.kind == PointKind::SetAside) {
+        slot.run(|mirror| mirror.maintain_history().and_then(|()| mirror.delete_if_empty())).await.map(drop)
+    }
+
+    /// Tells the core of the points of a group that wait for an operator.
+    async fn report_set_aside(&self, group: GroupId) -> Result<(), MoveFailure> {
+        let points = self.slot(group).await?.run(Mirror::points).await?;
+        for point in points.into_iter().filter(|point| point.kind == PointKind::SetAside) {
             let report = CopyReport::SetAside { group, point: point.id, volumes: point.volumes };
             self.report(Input::Copy(Box::new(report))).await;
         }
-        slot.run(|mirror| mirror.maintain_history().and_then(|()| mirror.delete_if_empty())).await.map(drop)
+        Ok(())
     }
 
     /// Looks after the mirrors, for as long as the agent runs.
@@ -136,7 +146,8 @@ impl Copier {
             sleep(UPKEEP_PAUSE).await;
             for group in self.list_groups().await {
                 let retired = self.retire(group, true).await;
-                if let Err(error) = self.keep_history(group).await.and(retired) {
+                let reported = self.report_set_aside(group).await;
+                if let Err(error) = self.keep_history(group).await.and(retired).and(reported) {
                     tracing::warn!(%group, %error, "cannot look after a copy of data");
                 }
             }

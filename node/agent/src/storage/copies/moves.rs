@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_core::contract::{Input, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
 use dunlin_core::query::{self, MoveProgress};
+use dunlin_core::storage::groups::MAX_LAG;
 use dunlin_data::{CopyError, Member, PointKind, Progress, Sender};
 use dunlin_drivers::{InTheWay, Seal};
 use dunlin_gossip::hlc::Hlc;
@@ -193,7 +194,7 @@ impl Attempt {
             }
             tokio::time::sleep(IMAGE_POLL).await;
         }
-        let (link, _) = self.copier.offer(target, &offer).await.map_err(|refusal| match refusal {
+        let (link, copy_age) = self.copier.offer(target, &offer).await.map_err(|refusal| match refusal {
             Refusal::Diverged(name) => MoveFailure::Lasting(format!("{} has later data of {name}", target.name)),
             Refusal::Failed(failure) => failure,
         })?;
@@ -204,6 +205,7 @@ impl Attempt {
         let is_standby =
             move |agent: &mut Agent| agent.node.view().data_groups().get(&group).is_some_and(|it| it.standby == to);
         let makes_cuts = self.copier.ask(is_standby).await?;
+        let has_recent_copy = copy_age.is_some_and(|age| age < MAX_LAG);
         let trusts_write_events = transfer.trusts_write_events;
         let (caught_up, has_caught_up) = oneshot::channel();
         let (finish, may_finish) = mpsc::channel();
@@ -213,7 +215,7 @@ impl Attempt {
             if !(makes_cuts && trusts_write_events) {
                 sender.distrust_write_events();
             }
-            Passes { sender, progress, makes_cuts }.run(caught_up, &may_finish)
+            Passes { sender, progress, makes_cuts, has_recent_copy }.run(caught_up, &may_finish)
         });
         let steer = async {
             if has_caught_up.await.is_ok() {
@@ -237,6 +239,8 @@ struct Passes {
     /// True if the target is the standby. Changes wait in its journal until a cut, so it would otherwise apply them all
     /// while the services are stopped.
     makes_cuts: bool,
+    /// True if the target lacks little. The first pass then shows the speed of the disk, and not that of the network.
+    has_recent_copy: bool,
 }
 
 impl Passes {
@@ -249,7 +253,7 @@ impl Passes {
             self.make_pass()?;
             let took = began.elapsed();
             let rereading = self.estimate_rereading(*first.get_or_insert(took));
-            if rereading > LONG_PASS {
+            if self.has_recent_copy && rereading > LONG_PASS {
                 return Err(CopyError::TooSlow(rereading.as_secs()));
             }
             let is_steady = took > previous / 4 * 3;

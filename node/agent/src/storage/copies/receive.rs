@@ -58,7 +58,7 @@ fn measure_copy_age(mirror: &Mirror, roots: &[Mirrored]) -> Option<Duration> {
     clock::wall().0.checked_sub(cut.at.0).filter(|_| has_all).map(Duration::from_millis)
 }
 
-fn describe_cut(cut: Cut) -> HeldCut {
+pub(super) fn describe_cut(cut: Cut) -> HeldCut {
     let protected = cut.members.into_iter().map(|member| member.root).filter(|root| root.is_protected);
     HeldCut { number: cut.number, roots: protected.map(|root| (root.name, root.since, root.is_marked)).collect() }
 }

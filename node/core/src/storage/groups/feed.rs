@@ -10,7 +10,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Concern, CopyState, DataGroup, DriverKind, MoveState, NodeHeader, VolumeName};
+use dunlin_gossip::model::{Concern, CopyState, DataGroup, DriverKind, Marks, MoveState, NodeHeader, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
 use super::plan::Plan;
@@ -40,7 +40,7 @@ const SURVEY_PAUSE: Duration = Duration::from_secs(60);
 /// The most nodes that one search asks whether they could run the services.
 const MAX_TRIED: usize = 8;
 /// The most former standbys in a record.
-const MAX_FORMER: usize = 8;
+const MAX_FORMER: usize = 4;
 
 /// The input and the commands of one update of a feed.
 pub(super) struct Tick<'a> {
@@ -70,6 +70,12 @@ impl Tick<'_> {
                 && view.stage_of(order) == Stage::AtSource
                 && order.members.keys().any(|name| self.plan.members.contains_key(name))
         })
+    }
+
+    /// True if a move has copied the group to a node, and is about to end.
+    fn is_move_target(&self, node: NodeId) -> bool {
+        let mut orders = self.cluster.view.moves().iter();
+        orders.any(|(id, order)| order.group == self.plan.id && order.to == node && self.mover.has_caught_up(*id))
     }
 
     fn has_heard_majority(&self) -> bool {
@@ -107,8 +113,8 @@ pub(super) struct Feed {
     /// Until then the record may go on calling the copy current without a cut, if the stream has no trouble. An agent
     /// that has started does not know the lag.
     trusted_until: Instant,
-    /// The data's mark when this standby first accepted a stream.
-    first_mark: Option<u64>,
+    /// The data's marks when this standby first accepted a stream.
+    first_marks: Option<Marks>,
     /// Since when this node has tried to give this standby these members.
     began: Instant,
     /// Since when the services wait for the standby's answer.
@@ -141,7 +147,7 @@ impl Feed {
             error: None,
             last_cut: None,
             trusted_until: booted + STANDBY_WAIT,
-            first_mark: None,
+            first_marks: None,
             began: now,
             waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
             diverged,
@@ -174,11 +180,13 @@ impl Feed {
     pub(super) fn on_outcome(&mut self, outcome: FeedOutcome, now: Instant) -> bool {
         let Some(Stream { to, transfer, .. }) = &self.stream else { return false };
         match outcome {
-            FeedOutcome::Accepted { copy_age, mark } => {
+            FeedOutcome::Accepted { copy_age } => {
                 self.trusted_until = now + MAX_LAG.saturating_sub(copy_age.unwrap_or(MAX_LAG));
-                self.first_mark.get_or_insert(mark);
                 self.waits_since = None;
                 self.diverged = None;
+            }
+            FeedOutcome::Found(marks) => {
+                self.first_marks.get_or_insert(marks);
             }
             FeedOutcome::Cut(age) => {
                 let was_current = self.last_cut.is_some_and(|at| now.since(at) < MAX_LAG);
@@ -241,7 +249,7 @@ impl Feed {
             self.error = None;
         }
         if own.is_none() {
-            self.first_mark = None;
+            self.first_marks = None;
             self.unfit_since = None;
             self.concerns.retain(|concern, _| matches!(concern, Concern::MissedWrite | Concern::Damaged));
         }
@@ -254,7 +262,7 @@ impl Feed {
         let generation = tick.record.map_or(0, |record| record.generation + u64::from(record.home != me));
         let state = self.judge(tick, standby, continued.map_or(&CopyState::Copying, |record| &record.state));
         let concerns = self.concerns.clone();
-        let former_standbys = self.list_former(tick, standby, &state);
+        let former_standbys = self.list_former(tick, standby);
         DataGroup {
             generation,
             home: me,
@@ -267,25 +275,23 @@ impl Feed {
         }
     }
 
-    /// The former standbys of the record. One that is chosen again stays among them until its copy is current.
-    fn list_former(
-        &self,
-        tick: &Tick<'_>,
-        standby: Option<NodeId>,
-        state: &CopyState,
-    ) -> BTreeMap<NodeId, Option<u64>> {
+    /// The former standbys of the record. One that takes cuts again has saved its point before, and leaves the list.
+    fn list_former(&self, tick: &Tick<'_>, standby: Option<NodeId>) -> BTreeMap<NodeId, Option<Marks>> {
         let Some(record) = tick.record else { return BTreeMap::new() };
         let mut former = record.former_standbys.clone();
-        former.retain(|node, _| Some(*node) != standby || *state != CopyState::Current);
-        for mark in former.values_mut() {
-            *mark = mark.or(self.first_mark);
+        let fed = standby.filter(|_| self.last_cut.is_some());
+        former.retain(|node, _| Some(*node) != fed && !tick.is_move_target(*node));
+        for marks in former.values_mut().filter(|marks| marks.is_none()) {
+            marks.clone_from(&self.first_marks);
         }
         if let Some(last) = record.standby.filter(|node| Some(*node) != standby) {
-            if former.len() == MAX_FORMER && !former.contains_key(&last) {
-                let oldest = former.iter().min_by_key(|(_, mark)| mark.unwrap_or(u64::MAX)).map(|(node, _)| *node);
-                former.retain(|node, _| Some(*node) != oldest);
-            }
             former.entry(last).or_default();
+            if former.len() > MAX_FORMER {
+                // A node that is up has judged its copy by now.
+                let others = former.keys().copied().filter(|node| *node != last);
+                let dropped = others.max_by_key(|node| tick.cluster.view.is_up(*node));
+                former.retain(|node, _| Some(*node) != dropped);
+            }
         }
         // The copy of a new home has become the data.
         if record.home != tick.cluster.me {

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CopyState, GroupId, MoveKind, MoveOrder, MoveState, MovedData, VolumeName};
+use dunlin_gossip::model::{CopyState, GroupId, Marks, MoveKind, MoveOrder, MoveState, MovedData, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::view::View;
@@ -82,7 +82,7 @@ pub fn judge_offer(
         );
     }
     let is_new_standby = view.data_groups().get(&group).is_some_and(|it| it.state == CopyState::Copying);
-    let mut keeps_last = held.is_some_and(|cut| has_forked(view, group, cut.number));
+    let mut keeps_last = held.is_some_and(|cut| has_forked(view, group, cut));
     for (number, (name, since, is_marked)) in held.iter().flat_map(|cut| cut.roots.iter().map(|it| (cut.number, it))) {
         match roots.iter().find(|root| root.name == *name && root.since == *since) {
             Some(root) if *is_marked && root.mark.map_or(!root.is_file, |mark| mark < number) => {
@@ -98,12 +98,21 @@ pub fn judge_offer(
     Verdict::Accept { keeps_last: keeps_last && !planted(Bug::LastCutUnsaved) }
 }
 
-/// True if this node's last cut of a group, which has this number, is later than the state with which the home went on
-/// to another standby. The home has then returned from a snapshot while this node was away.
+/// The marks of offered roots. A file without one is left out, because an editor may have saved it.
 #[must_use]
-pub fn has_forked(view: &View, group: GroupId, number: u64) -> bool {
-    let mark = view.data_groups().get(&group).and_then(|record| *record.former_standbys.get(&view.me())?);
-    mark.is_some_and(|mark| mark < number) && !planted(Bug::ForkUnnoticed)
+pub fn list_marks(roots: &[OfferedData]) -> Marks {
+    let known = roots.iter().filter(|root| root.mark.is_some() || !root.is_file);
+    known.map(|root| (root.name.clone(), root.mark.unwrap_or(0))).collect()
+}
+
+/// True if this node's last cut of a group is later than the state with which the home went on to another standby. The
+/// home has then returned from a snapshot, or with an empty disk, while this node was away.
+#[must_use]
+pub fn has_forked(view: &View, group: GroupId, held: &HeldCut) -> bool {
+    let former = view.data_groups().get(&group).and_then(|record| record.former_standbys.get(&view.me()));
+    let Some(Some(marks)) = former else { return false };
+    let is_older = |name: &VolumeName| marks.get(name).is_some_and(|mark| *mark < held.number);
+    held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_older(name)) && !planted(Bug::ForkUnnoticed)
 }
 
 /// True if an offer would replace writes that its data does not have. They stay as a point until an operator decides.
@@ -111,8 +120,7 @@ pub fn has_forked(view: &View, group: GroupId, number: u64) -> bool {
 pub fn has_later_writes(view: &View, group: GroupId, held: &HeldCut, roots: &[OfferedData]) -> bool {
     let is_older = |root: &OfferedData| root.mark.is_none_or(|mark| mark < held.number);
     let is_replaced = |name: &VolumeName| roots.iter().any(|root| root.name == *name && is_older(root));
-    has_forked(view, group, held.number)
-        || held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_replaced(name))
+    has_forked(view, group, held) || held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_replaced(name))
 }
 
 /// True if one of these roots is in a group whose standby has no current copy yet, as after two groups have merged.

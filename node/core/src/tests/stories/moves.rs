@@ -199,7 +199,7 @@ fn dependents_stop_first() {
 fn dependents_start_after_a_move_once_their_dependency_is_ready_or_a_minute_has_passed() {
     for (gets_ready, wait) in [(true, 5), (false, 45)] {
         let mut db = mounting(&["data"]);
-        db.spec.health = super::dependencies::db().spec.health;
+        db.spec.health = dependencies::db().spec.health;
         let mut app = mounting(&["data"]);
         app.spec.depends_on.push(Dependency {
             service: key("db").service,
