@@ -135,11 +135,12 @@ impl Feed {
             OfferError::Unfit(name, why) => FeedOutcome::Excluded(name, why),
             OfferError::Failed(failure) => FeedOutcome::Failed(failure),
         })?;
-        let (link, copy_age) = self.copier.offer(&self.standby, &offer).await.map_err(|refusal| match refusal {
-            Refusal::Diverged(name) => FeedOutcome::Diverged(name),
-            Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
-            Refusal::Failed(failure) => FeedOutcome::Failed(failure),
-        })?;
+        let (link, copy_age) =
+            self.copier.offer(&self.standby, &offer, transfer).await.map_err(|refusal| match refusal {
+                Refusal::Diverged(name) => FeedOutcome::Diverged(name),
+                Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
+                Refusal::Failed(failure) => FeedOutcome::Failed(failure),
+            })?;
         self.report(FeedOutcome::Accepted { copy_age }).await;
         let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
         self.report(FeedOutcome::Found(list_marks(&offer.data()))).await;

@@ -194,7 +194,7 @@ impl Attempt {
             }
             tokio::time::sleep(IMAGE_POLL).await;
         }
-        let (link, copy_age) = self.copier.offer(target, &offer).await.map_err(|refusal| match refusal {
+        let (link, copy_age) = self.copier.offer(target, &offer, transfer).await.map_err(|refusal| match refusal {
             Refusal::Diverged(name) => MoveFailure::Lasting(format!("{} has later data of {name}", target.name)),
             Refusal::Failed(failure) => failure,
         })?;

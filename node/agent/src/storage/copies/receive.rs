@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use dunlin_core::contract::MoveFailure;
-use dunlin_core::storage::groups::standby::{HeldCut, Verdict, has_later_writes, judge_offer};
+use dunlin_core::contract::{MoveFailure, Transfer};
+use dunlin_core::storage::groups::standby::{HeldCut, Verdict, has_later_writes, judge_offer, list_marks};
 use dunlin_data::{Cut, Mirror, Mirrored, PointKind};
 use dunlin_drivers::{InTheWay, Offer, Seal};
 use dunlin_gossip::id::NodeId;
@@ -65,7 +65,24 @@ pub(super) fn describe_cut(cut: Cut) -> HeldCut {
 
 impl Copier {
     /// Returns the stream once the peer has accepted the offer, with the age of its copy. The peer may be this node.
-    pub(super) async fn offer(&self, peer: &Peer, offer: &Offer) -> Result<(Link, Option<Duration>), Refusal> {
+    pub(super) async fn offer(
+        &self,
+        peer: &Peer,
+        offer: &Offer,
+        transfer: &Transfer,
+    ) -> Result<(Link, Option<Duration>), Refusal> {
+        let answer = self.send_offer(peer, offer).await;
+        if matches!(answer, Err(Refusal::Diverged(_))) {
+            // The stream before this one may have made a last cut since the marks were read.
+            let present = self.drivers.offer_data(transfer, offer.moving).await.map_err(MoveFailure::from)?;
+            if list_marks(&present.data()) != list_marks(&offer.data()) {
+                return Err(MoveFailure::Passing("the last stream had not ended yet".to_owned()).into());
+            }
+        }
+        answer
+    }
+
+    async fn send_offer(&self, peer: &Peer, offer: &Offer) -> Result<(Link, Option<Duration>), Refusal> {
         if peer.id == self.me {
             let reception = self.accept(self.me, offer).await?;
             let (near, far) = Link::pair().map_err(|error| peer.judge(error))?;
