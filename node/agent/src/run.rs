@@ -5,6 +5,7 @@
 
 pub(crate) mod call;
 pub(crate) mod changes;
+mod departure;
 pub(crate) mod exec_events;
 mod peers;
 mod queue;
@@ -112,6 +113,9 @@ pub(crate) struct Agent {
     persisted: PersistSeq,
     out: Outputs,
     end: Option<End>,
+    /// True once the core knows that the agent is about to stop.
+    is_departing: bool,
+    pub(crate) is_signalled: bool,
 }
 
 /// The components from which an [`Agent`] is built.
@@ -163,6 +167,8 @@ impl Agent {
             persisted: PersistSeq(0),
             out: first,
             end: None,
+            is_departing: false,
+            is_signalled: false,
         };
         agent.node.keep_journal();
         agent.refresh_logins();
@@ -187,6 +193,9 @@ impl Agent {
         loop {
             if let Some(end) = self.end.take() {
                 return end;
+            }
+            if self.is_departing && self.node.is_ready_to_stop() {
+                return End::Stopped;
             }
             let deadlines = [self.node.next_deadline(), self.names.next(), self.network.next_deadline(&self.node)];
             let deadline =
@@ -253,6 +262,7 @@ impl Agent {
             Wake::HandoverReply(handed) => self.on_handed(&handed),
             Wake::Signal(name) => {
                 tracing::info!("{name}: the agent stops; its workloads keep running");
+                self.is_signalled = true;
                 self.end = Some(End::Stopped);
             }
         }

@@ -219,6 +219,11 @@ async fn agent(
         address = moves => (End::Stopped, Some(Ended::Moved(address))),
         trial = upgrader.next_trial() => (End::Stopped, Some(Ended::Upgrade(trial))),
     };
+    let end = match (end, &next) {
+        (End::Stopped, None | Some(Ended::Upgrade(_))) => agent.depart(&mut sources, &mut signals).await,
+        (end, _) => end,
+    };
+    let next = next.filter(|_| !agent.is_signalled);
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }

@@ -254,6 +254,7 @@ impl Node {
     pub(crate) fn on_synced(&mut self, now: Instant) {
         self.startup.synced(now);
         self.majority.schedule_check(now);
+        self.failover.mark_changed(&self.view, now);
         for change in &self.view.recheck_failures() {
             self.on_service(change, now);
         }

@@ -107,7 +107,7 @@ impl Subject {
             // The later write wins.
             DesiredKind::FloatingAddress | DesiredKind::Protection | DesiredKind::OldData => None,
             // The view merges them.
-            DesiredKind::DataMove | DesiredKind::DataGroup => None,
+            DesiredKind::DataMove | DesiredKind::DataGroup | DesiredKind::Succession => None,
             // These are equivalent whichever node writes or removes them.
             DesiredKind::Revision | DesiredKind::Failure | DesiredKind::Finish | DesiredKind::Origin => None,
             // The newest list wins, and must not be replaced by an older one.

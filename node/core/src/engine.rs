@@ -8,6 +8,7 @@ mod changes;
 mod claims;
 mod copies;
 mod due;
+mod failover;
 mod moves;
 mod notices;
 mod rollouts;
@@ -32,7 +33,7 @@ use crate::allocation::{OwnAllocations, earliest};
 use crate::boot::{Base, Startup, gossip_config};
 use crate::claims::rebalance::Rebalancer;
 use crate::claims::{Scheduler, holddown};
-use crate::contract::{DriverEvent, Input, NodeConfig, NodeEvent, Output, Outputs};
+use crate::contract::{CopyReport, DriverEvent, Input, NodeConfig, NodeEvent, Output, Outputs};
 use crate::counts::Counts;
 use crate::dns_names::Names;
 use crate::event_log::Log;
@@ -49,6 +50,7 @@ use crate::requests::merge::Merges;
 use crate::rollout::RolloutEditor;
 use crate::rollout::wave::{Waves, own_waves};
 use crate::snapshot::{Snapshot, snapshot};
+use crate::storage::failover::Failover;
 use crate::storage::groups::Protector;
 use crate::storage::homes::VolumeHomes;
 use crate::storage::moves::Mover;
@@ -92,6 +94,7 @@ pub struct Node {
     pub(crate) homes: VolumeHomes,
     pub(crate) mover: Mover,
     pub(crate) protector: Protector,
+    pub(crate) failover: Failover,
     pub(crate) jobs: Jobs,
     pub(crate) crons: Crons,
     pub(crate) tokens: Tokens,
@@ -174,6 +177,7 @@ impl Node {
         let merges = Merges::load(gossip.state(), me);
         let health = HostHealth::new(&gossip, me);
         let protector = Protector::new(&view, now);
+        let failover = Failover::new(&view, now);
         Self {
             config,
             me,
@@ -200,6 +204,7 @@ impl Node {
             homes: VolumeHomes::default(),
             mover: Mover::default(),
             protector,
+            failover,
             jobs: Jobs::new(now),
             crons: Crons::default(),
             tokens: Tokens::new(now),
@@ -283,7 +288,11 @@ impl Node {
             Input::Paths(report) => self.on_paths(*report),
             Input::Floating(report) => self.on_floating(*report),
             Input::Move(report) => self.on_move_report(*report, now),
-            Input::Copy(report) => self.protector.on_report(*report, now),
+            Input::Copy(report) => match *report {
+                CopyReport::Inspected(group, copy) => self.failover.on_copy(group, copy, now),
+                report => self.protector.on_report(report, now),
+            },
+            Input::Stopping { is_shutdown } => self.failover.depart(&self.view, is_shutdown, now),
         }
         busy |= self.process_gossip(now, wall, out) || self.gossip.flaps() > self.flaps;
         busy |= self.wake.is_some_and(|at| at <= now);

@@ -81,7 +81,8 @@ impl Touched {
                 self.stacks.extend(core::str::from_utf8(&id.key).ok().and_then(|key| StackName::new(key).ok()));
             }
             Some(Token | Staged | Rollout | Revision | Volume | DataMove | Origin | RegistryLogin) => {}
-            Some(NetworkPools | VirtualAddress | RestingSubnet | DataGroup | Protection | OldData) | None => {}
+            Some(DataGroup | Protection | OldData | Succession) => {}
+            Some(NetworkPools | VirtualAddress | RestingSubnet) | None => {}
         }
         self.registers = true;
     }
@@ -183,6 +184,7 @@ impl Journal {
             | Change::Group { .. }
             | Change::Protection
             | Change::OldData
+            | Change::Succession { .. }
             | Change::Volume { .. }
             | Change::VirtualAddress { .. }
             | Change::Unreadable

@@ -57,6 +57,7 @@ pub fn register_text(id: &RecordId) -> String {
         Some(FloatingAddress) => format!("floating address {key}"),
         Some(DataMove) => format!("move {}", hex(&id.key)),
         Some(DataGroup) => format!("group of data {}", hex(&id.key)),
+        Some(Succession) => format!("failover of group {}", hex(&id.key)),
         Some(OldData) => format!("old data {}", hex(&id.key)),
         Some(Protection) if key.is_empty() => "the cluster's protection".to_string(),
         Some(Protection) => format!("protection of {key}"),

@@ -120,6 +120,7 @@ enum TaskCommand {
     Start(Box<StartSpec>),
     Stop(StopPolicy),
     Extend(dunlin_gossip::time::Instant),
+    Guard { attempt: u32, until: Option<dunlin_gossip::time::Instant> },
     Forget,
 }
 
@@ -221,6 +222,9 @@ impl Drivers {
                 });
             }
             DriverCommand::Extend { alloc, until } => self.shared.dispatch(alloc, TaskCommand::Extend(until)),
+            DriverCommand::Guard { alloc, attempt, until } => {
+                self.shared.dispatch(alloc, TaskCommand::Guard { attempt, until });
+            }
             DriverCommand::Clear { alloc } => {
                 let ended = self.shared.table().clear(alloc);
                 if let Some(ended) = ended {

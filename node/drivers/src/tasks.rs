@@ -76,8 +76,8 @@ impl TaskTable {
             TaskCommand::Start(spec) if matches!(spec.workload, Workload::Docker(_)) => DriverKind::Docker,
             // Both drivers handle a stop or forget of an unknown allocation in the same way.
             TaskCommand::Start(_) | TaskCommand::Stop(_) | TaskCommand::Forget => DriverKind::Exec,
-            // An unknown allocation has no lease to extend.
-            TaskCommand::Extend(_) => return None,
+            // An unknown allocation has no lease to change.
+            TaskCommand::Extend(_) | TaskCommand::Guard { .. } => return None,
         };
         self.tasks.remove(&alloc);
         let (commands, inbox) = mpsc::unbounded_channel();

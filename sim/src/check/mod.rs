@@ -14,6 +14,7 @@ mod limits;
 pub(crate) mod node_view;
 mod p11_removed;
 pub(crate) mod p12_data;
+pub(crate) mod p13_failover;
 pub(crate) mod p1_convergence;
 pub(crate) mod p2_disk_first;
 pub(crate) mod p2_durability;
@@ -218,6 +219,7 @@ impl World {
         cluster_ports::check_settled(self)?;
         floating::check_settled(self)?;
         p12_data::check_settled(self)?;
+        p13_failover::check_settled(self)?;
         p11_removed::check(self)
     }
 

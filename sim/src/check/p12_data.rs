@@ -10,8 +10,8 @@ use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MovedData, OldData
 use dunlin_gossip::wire::{Kind, RecordId};
 
 use super::Broken;
-use crate::check::node_view;
 use crate::check::subjects::Subjects;
+use crate::check::{node_view, p13_failover};
 use crate::world::World;
 use crate::world::data::{Content, Files, Origin, Sealed, Version};
 use crate::world::net::HostNo;
@@ -64,7 +64,10 @@ pub(crate) fn check_installation(world: &mut World, no: HostNo, seals: &[(Volume
     for (name, seal) in seals {
         let Origin::Move(source, at) = seal.origin else { continue };
         let is_intact = world.data.losses.get(&source).is_none_or(|lost| *lost < at);
-        let left = world.store(source).places.get(name).filter(|_| is_intact);
+        // An operator may have made the source the home again since.
+        let view = world.hosts[source as usize].node.as_deref().map(Node::view);
+        let is_back = view.is_some_and(|view| view.volumes().get(name).is_some_and(|home| home.since != seal.since));
+        let left = world.store(source).places.get(name).filter(|_| is_intact && !is_back);
         if left.is_some_and(|files| !world.data.includes(seal.files.version, files.version)) {
             report(world, no, "move", &format!("installs {name} without the last writes of host {source}"));
         }
@@ -98,8 +101,8 @@ pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId) {
     } else if cut.members.iter().any(is_unheard) && !is_forked {
         let what = format!("lets writes expire that the home has returned without: {cut:?} of {group:?}");
         report(world, no, "fork", &what);
-    } else if is_forked && world.data.losses.is_empty() {
-        report(world, no, "false-fork", "sets writes aside, although no disk has lost any");
+    } else if is_forked && world.data.losses.is_empty() && !world.data.failover.is_overridden {
+        report(world, no, "false-fork", "sets writes aside, although no disk and no operator has dropped any");
     }
 }
 
@@ -148,7 +151,11 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
         is_wanted && names.iter().all(is_home) && query::moves(node).is_empty()
     };
     let was_elsewhere = world.data.homes_elsewhere.get(&no).is_some_and(|at| at + STOP_DELAY > world.now);
-    let is_exempt = names.is_empty() || was_elsewhere || host.is_removed || world.operator.ordered.contains(&no);
+    let is_exempt = names.is_empty()
+        || was_elsewhere
+        || p13_failover::may_have_lost_lease(world, no)
+        || host.is_removed
+        || world.operator.ordered.contains(&no);
     if !is_exempt && world.hosts.iter().filter_map(|it| it.node.as_deref()).all(is_undisturbed) {
         let view = host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
         report(world, no, "stop", &format!("stops {replica}, although its data stays there; it sees: {view}"));

@@ -1,5 +1,6 @@
 //! Random faults and orders for the hosts that have data.
 
+use dunlin_core::contract::Input;
 use dunlin_gossip::rng::Rng;
 
 use crate::scenario::{Action, Crash, Cut, DataOrder, DiskState, HostFault, Order, Target};
@@ -12,7 +13,78 @@ const ORDERS: [DataOrder; 10] = {
     [Protect, NameStandby, Move, Move, Cancel, Promote, Promote, Restore, SetHome, Repair]
 };
 
+/// A fault, and the action that ends it.
+type Episode = (Action, Option<Action>);
+
+/// A fault or an order under which failover keeps its promises.
+fn choose_for_failover(hosts: &[HostNo], no: HostNo, time: Nanos, rng: &mut Rng) -> Episode {
+    let other = rng.pick(hosts).copied().filter(|other| *other != no);
+    let some = match rng.below(8) {
+        0 => hosts.to_vec(),
+        1 | 2 => [no].into_iter().chain(other).collect(),
+        _ => vec![no],
+    };
+    let target = || Target::Hosts(some.clone());
+    let host = || Target::Hosts(vec![no]);
+    let fault = |how| Action::HostFault { how, hosts: host() };
+    let crash = |what| {
+        let restart = Action::Restart { hosts: Some(target()), disk: DiskState::Kept, version: None };
+        (Action::Crash { what, hosts: target() }, Some(restart))
+    };
+    let cut = |how| (Action::Cut { how, hosts: target() }, Some(Action::Heal(Some(target()))));
+    let order = |how| (Action::Order { how: Order::Data(how), hosts: host() }, None);
+    match rng.below(24) {
+        0 | 1 => crash(Crash::Agents),
+        2..=5 => crash(Crash::Hosts),
+        6 | 7 => cut(Cut::Clog),
+        8 => cut(Cut::Partition),
+        9 => cut(Cut::Mute),
+        10 => cut(Cut::Deaf),
+        11 if some.len() == 2 => cut(Cut::Pairs),
+        11 | 12 => (fault(HostFault::Pause(time)), None),
+        13 => (fault(HostFault::FillDisk), Some(fault(HostFault::FreeDisk))),
+        14 => (fault(HostFault::SlowDisk(SECOND)), Some(fault(HostFault::SlowDisk(0)))),
+        15 => (fault(HostFault::JumpClock(20_000)), Some(fault(HostFault::JumpClock(-20_000)))),
+        16 => (Action::Crash { what: Crash::Processes, hosts: host() }, None),
+        17 => order(DataOrder::RestartAgent),
+        18 => order(DataOrder::Reboot),
+        19 => order(DataOrder::Move),
+        20 => order(DataOrder::NameStandby),
+        21 => (order(DataOrder::Protect).0, Some(order(DataOrder::FailOver).0)),
+        _ => order(DataOrder::FailOver),
+    }
+}
+
 impl World {
+    /// Tells an agent that it is about to stop.
+    pub(crate) fn begin_departure(&mut self, word: &'static str, no: HostNo, is_shutdown: bool) {
+        let host = &self.hosts[no as usize];
+        if host.answers(self.now) {
+            self.data.failover.departing.insert(no, (host.boot, is_shutdown));
+            self.faults.count_effect(word);
+            self.feed(no, Input::Stopping { is_shutdown });
+        }
+    }
+
+    /// Restarts an agent or its host once the core is ready for that.
+    pub(crate) fn finish_departure(&mut self, no: HostNo) {
+        let Some((boot, is_shutdown)) = self.data.failover.departing.get(&no).copied() else { return };
+        let host = &self.hosts[no as usize];
+        let node = host.node.as_deref().filter(|_| host.boot == boot);
+        if node.is_some_and(|node| !node.is_ready_to_stop()) {
+            return;
+        }
+        self.data.failover.departing.remove(&no);
+        if node.is_some() {
+            if is_shutdown {
+                self.crash_host(no)
+            } else {
+                self.stop_agent(no)
+            }
+            self.restart(vec![no], DiskState::Kept, None);
+        }
+    }
+
     /// Adds random steps to the timeline. All their faults end within `within`.
     pub(super) fn shake_data(&mut self, hosts: &[HostNo], within: Nanos, rng: &mut Rng) {
         // Short pauses put faults into the steps of a move, and long ones let timers expire.
@@ -28,6 +100,7 @@ impl World {
             let crash = |what| Action::Crash { what, hosts: host() };
             let time = pause(rng, 90 * SECOND).min(within - at);
             let (begin, end) = match rng.below(25) {
+                _ if self.data.failover.is_asked => choose_for_failover(hosts, *no, time, rng),
                 0 | 1 => (crash(Crash::Agents), Some(restart(DiskState::Kept))),
                 2 | 3 => (crash(Crash::Hosts), Some(restart(DiskState::Kept))),
                 4 | 5 => (crash(Crash::Hosts), Some(restart(DiskState::Old))),

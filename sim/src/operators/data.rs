@@ -19,10 +19,16 @@ impl World {
         let volumes: Vec<VolumeName> = self.data.mounts.values().flatten().cloned().collect();
         let Some(volume) = self.data.rng.pick(&volumes).cloned() else { return };
         let node = self.hosts[no as usize].id;
-        let protect = |standby| Request::Protect { volume: None, level: ProtectionLevel::Standby, standby };
+        let protect = |level, standby| Request::Protect { volume: None, level, standby };
+        self.data.failover.is_asked |= how == DataOrder::FailOver;
+        let level = if self.data.failover.is_asked { ProtectionLevel::Failover } else { ProtectionLevel::Standby };
         let requests = match how {
-            DataOrder::Protect => vec![protect(None)],
-            DataOrder::NameStandby => vec![protect(Some(node))],
+            DataOrder::Protect => vec![protect(ProtectionLevel::Standby, None)],
+            DataOrder::FailOver => vec![protect(level, None)],
+            DataOrder::NameStandby => vec![protect(level, Some(node))],
+            DataOrder::RestartAgent | DataOrder::Reboot => {
+                return self.begin_departure(word, no, how == DataOrder::Reboot);
+            }
             DataOrder::Move => vec![Request::MoveData { volume, to: Some(node), may_replace: true }],
             DataOrder::Cancel => vec![Request::CancelMove { volume }],
             DataOrder::Promote => Vec::from_iter(self.promotion(at, &volume)),
@@ -35,6 +41,8 @@ impl World {
                 Request::SetVolumeHome { volume, node: Some(node), .. } => Some((volume.clone(), *node)),
                 _ => None,
             };
+            self.data.failover.is_overridden |=
+                matches!(request, Request::SetVolumeHome { .. } | Request::Promote(_) | Request::RestoreData { .. });
             self.state_changed();
             let id = self.operator.ask(Pending::Data { host: at, word, new_home });
             self.feed(at, Input::Request(id, Requester::new("operator"), Box::new(request)));
@@ -111,7 +119,14 @@ impl World {
         let is_diverged = group.is_some_and(|(_, group)| matches!(group.state, CopyState::Diverged(_)));
         let is_missing = store.is_none_or(|store| store.is_sealed(volume) || !store.places.contains_key(volume));
         let fallback = || set_home(volume.clone(), if store.is_some() { home } else { node.view().me() });
-        (is_diverged || is_missing).then(|| self.promotion(at, volume).unwrap_or_else(fallback))
+        // A promotion is refused if the copy lacks another member.
+        let is_whole = |request: &Request| {
+            let Request::Promote(promotion) = request else { return false };
+            group.is_none_or(|(_, group)| {
+                group.members.iter().all(|(name, since)| promotion.held.get(name) == Some(since))
+            })
+        };
+        (is_diverged || is_missing).then(|| self.promotion(at, volume).filter(is_whole).unwrap_or_else(fallback))
     }
 }
 

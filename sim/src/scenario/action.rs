@@ -172,6 +172,12 @@ pub enum Order {
 pub enum DataOrder {
     /// Gives all data a standby, which its home chooses.
     Protect,
+    /// Gives all data a standby that takes over by itself.
+    FailOver,
+    /// Stops the node's agent with a signal, and starts it again.
+    RestartAgent,
+    /// Shuts the node's host down, and boots it again.
+    Reboot,
     /// Makes the node the standby of all data.
     NameStandby,
     /// Moves a volume to the node.

@@ -86,6 +86,9 @@ actions! { |network|
     "label": Order { how: Order::Label(set), hosts } => {hosts: TARGET, set: LABEL};
 
     "protect": Order { how: Order::Data(DataOrder::Protect), hosts } => (hosts: TARGET);
+    "fail-over": Order { how: Order::Data(DataOrder::FailOver), hosts } => (hosts: TARGET);
+    "restart-cleanly": Order { how: Order::Data(DataOrder::RestartAgent), hosts } => (hosts: TARGET);
+    "reboot": Order { how: Order::Data(DataOrder::Reboot), hosts } => (hosts: TARGET);
     "name-standby": Order { how: Order::Data(DataOrder::NameStandby), hosts } => (hosts: TARGET);
     "move-data": Order { how: Order::Data(DataOrder::Move), hosts } => (hosts: TARGET);
     "cancel-move": Order { how: Order::Data(DataOrder::Cancel), hosts } => (hosts: TARGET);

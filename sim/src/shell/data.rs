@@ -4,15 +4,15 @@
 
 use dunlin_core::Node;
 use dunlin_core::contract::{
-    CopyCommand, CopyReport, DriverCommand, DriverEvent, FeedOutcome, Input, MoveCommand, MoveFailure, MoveOutcome,
-    MoveReport, MoveStep, OldDataOutcome, OldDataStep, StartFailure, Transfer,
+    CopyAtRest, CopyCommand, CopyReport, DriverCommand, DriverEvent, FeedOutcome, Input, MoveCommand, MoveFailure,
+    MoveOutcome, MoveReport, MoveStep, OldDataOutcome, OldDataStep, StartFailure, Transfer,
 };
 use dunlin_core::storage::groups::standby::{OfferedData, Verdict, is_copy_needed, judge_offer, list_marks};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, ServiceKey};
 use dunlin_gossip::time::Duration;
 
-use crate::check::p12_data;
+use crate::check::{p12_data, p13_failover};
 use crate::world::World;
 use crate::world::data::{Cut, Files, Origin, Sealed, Store, Task, Work};
 use crate::world::event::Event;
@@ -66,8 +66,9 @@ impl World {
     /// Lets a process write to each of its volumes.
     pub(crate) fn write_data(&mut self, no: HostNo, service: &ServiceKey) {
         for name in self.data.volumes_of(service) {
+            p13_failover::check_write(self, no, &name);
             let store = &mut self.hosts[no as usize].disk.data;
-            self.data.write(store.places.entry(name).or_default());
+            self.data.write(name.clone(), store.places.entry(name).or_default(), self.now);
             p12_data::record_state(self, no);
         }
     }
@@ -98,6 +99,8 @@ impl World {
             }
             p12_data::record_unheard(self, no);
             p12_data::check_lag(self, no);
+            p13_failover::record_faults(self, no);
+            self.finish_departure(no);
         }
     }
 
@@ -144,7 +147,7 @@ impl World {
             self.data.tasks.retain(|_, task| task.host != no || !is_feed(&task.work));
         }
         // Every host has every image.
-        if matches!(command, CopyCommand::Feed { .. } | CopyCommand::OldData { .. }) {
+        if matches!(command, CopyCommand::Feed { .. } | CopyCommand::OldData { .. } | CopyCommand::Inspect(_)) {
             self.start_task(no, Work::Copy(command));
         }
     }
@@ -203,6 +206,13 @@ impl World {
                 let outcome = self.work_on_old_data(no, group, step);
                 task.result = Some(Input::Copy(Box::new(CopyReport::OldData(id, outcome))));
             }
+            Work::Copy(CopyCommand::Inspect(group)) => {
+                let copy = self.store(no).mirrors.get(&group).map(|cut| CopyAtRest {
+                    roots: cut.members.iter().map(|(name, (since, _))| (name.clone(), *since)).collect(),
+                    age: Duration::from_nanos(self.now - cut.at),
+                });
+                return self.feed(no, Input::Copy(Box::new(CopyReport::Inspected(group, copy))));
+            }
             Work::Copy(CopyCommand::Stop(_) | CopyCommand::FetchImages { .. }) => return,
         }
         self.schedule_task(id, task);
@@ -244,7 +254,7 @@ impl World {
         let before = task.number.or_else(|| marks.chain(last.map(|cut| cut.number)).max()).unwrap_or(0);
         let number = before + u64::from(task.number.is_none() || last.is_none_or(|cut| cut.content() != content));
         task.number = Some(number);
-        let mut cut = Cut { number, ..Cut::default() };
+        let mut cut = Cut { number, at: self.now, ..Cut::default() };
         for (name, version) in content {
             let files = Files { version, mark: transfer.protected.contains_key(&name).then_some(number) };
             if files.mark.is_some() {
@@ -258,7 +268,7 @@ impl World {
         if is_due {
             task.reported = Some(self.now);
         }
-        Ok(Progress::Continues(is_due.then(|| FeedOutcome::Cut(Duration::ZERO))))
+        Ok(Progress::Continues(is_due.then_some(FeedOutcome::Cut(Duration::ZERO))))
     }
 
     fn offer(
@@ -337,6 +347,10 @@ impl World {
             }
             MoveStep::Promote { since, transfer } => {
                 self.data.turns.remove(&(no, transfer.group));
+                let group = self.ready_node(no).and_then(|node| node.view().data_groups().get(&transfer.group));
+                if let Some(home) = group.and_then(|group| self.by_id.get(&group.home)).copied() {
+                    p13_failover::check_takeover(self, no, home);
+                }
                 let mut cut = self.store(no).mirrors.get(&transfer.group).cloned().unwrap_or_default();
                 cut.members.retain(|name, (since, _)| transfer.roots.get(name) == Some(since));
                 (no, transfer, Some(*since), Origin::Promotion, cut)
@@ -345,7 +359,7 @@ impl World {
                 let holder = self.reach(no, point.node).ok_or_else(|| passing("timed out"))?;
                 let content = self.store(holder).points.get(&point.id).into_iter().flat_map(|(_, content)| content);
                 let members = content.map(|(name, it)| (name.clone(), (*since, Files { version: *it, mark: None })));
-                let cut = Cut { number: 0, members: members.collect() };
+                let cut = Cut { members: members.collect(), ..Cut::default() };
                 p12_data::check_unused(self, no, transfer.roots.keys());
                 self.change_store(no, |store| store.save_point(point.group, store.content(transfer.roots.keys()), now));
                 (no, transfer, Some(*since), Origin::Restore, cut)
@@ -387,6 +401,7 @@ impl World {
         }
         p12_data::check_installation(self, no, &due);
         self.faults.count_effect("install-data");
+        self.data.failover.installed.extend(due.iter().map(|(name, _)| (no, name.clone())));
         let now = self.now;
         self.change_store(no, |store| {
             if store.mirrors.get(&group).is_some_and(|cut| cut.content().len() > due.len()) {

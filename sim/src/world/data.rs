@@ -34,6 +34,7 @@ pub(crate) struct Files {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cut {
     pub(crate) number: u64,
+    pub(crate) at: Nanos,
     /// Each root with the stamp of its home. Only protected roots have a mark.
     pub(crate) members: BTreeMap<VolumeName, (Hlc, Files)>,
 }
@@ -148,6 +149,30 @@ pub(crate) struct Task {
     pub(crate) result: Option<Input>,
 }
 
+/// The ground truth about failover.
+#[derive(Debug, Default)]
+pub(crate) struct FailoverTruth {
+    /// True once an operator has asked for failover.
+    pub(crate) is_asked: bool,
+    /// True once an operator has promoted, restored or declared data, which may leave writes behind.
+    pub(crate) is_overridden: bool,
+    /// The last write to each volume, on any host.
+    pub(crate) latest: BTreeMap<VolumeName, Version>,
+    /// The copies that have been put in their place, and not written to yet.
+    pub(crate) installed: BTreeSet<(HostNo, VolumeName)>,
+    /// Each host's boot, and since when its agent has been well.
+    pub(crate) steady: BTreeMap<HostNo, (u32, Nanos)>,
+    /// When some two hosts last reached each other, and when none had for long.
+    pub(crate) linked_at: Nanos,
+    pub(crate) outage_at: Option<Nanos>,
+    /// When a host last had a fault of its own.
+    pub(crate) failed_at: BTreeMap<HostNo, Nanos>,
+    /// When a host was last unable to get a lease.
+    pub(crate) outvoted_at: BTreeMap<HostNo, Nanos>,
+    /// The agents that prepare to stop, each with its boot and whether its host shuts down.
+    pub(crate) departing: BTreeMap<HostNo, (u32, bool)>,
+}
+
 /// The part of a run that is about data. Only a scenario with an action about data has it filled in.
 #[derive(Debug)]
 pub(crate) struct DataWorld {
@@ -158,8 +183,8 @@ pub(crate) struct DataWorld {
     pub(crate) started_tasks: u64,
     /// The task whose stream a host's mirror takes.
     pub(crate) turns: BTreeMap<(HostNo, GroupId), u64>,
-    /// The version that each write follows.
-    parents: Vec<Version>,
+    /// The version that each write follows, and its time.
+    parents: Vec<(Version, Nanos)>,
     /// Each state that the places of some host were in.
     pub(crate) states: BTreeSet<Content>,
     /// When a node last got a cut of a group.
@@ -172,6 +197,7 @@ pub(crate) struct DataWorld {
     pub(crate) homes_elsewhere: BTreeMap<HostNo, Nanos>,
     /// The versions that only a standby had, while their home could not reach it.
     pub(crate) unheard: BTreeSet<Version>,
+    pub(crate) failover: FailoverTruth,
 }
 
 impl DataWorld {
@@ -185,13 +211,14 @@ impl DataWorld {
             tasks: BTreeMap::new(),
             started_tasks: 0,
             turns: BTreeMap::new(),
-            parents: vec![0],
+            parents: vec![(0, 0)],
             states: BTreeSet::new(),
             cuts: BTreeMap::new(),
             losses: BTreeMap::new(),
             stalls: BTreeMap::new(),
             homes_elsewhere: BTreeMap::new(),
             unheard: BTreeSet::new(),
+            failover: FailoverTruth::default(),
         }
     }
 
@@ -200,15 +227,26 @@ impl DataWorld {
     }
 
     /// Adds a write to some data.
-    pub(crate) fn write(&mut self, files: &mut Files) {
-        self.parents.push(files.version);
+    pub(crate) fn write(&mut self, name: VolumeName, files: &mut Files, now: Nanos) {
+        self.parents.push((files.version, now));
         files.version = self.parents.len() - 1;
+        self.failover.latest.insert(name, files.version);
+    }
+
+    pub(crate) fn written_at(&self, version: Version) -> Nanos {
+        self.parents[version].1
+    }
+
+    /// The time of the first write of `later` that `version` lacks.
+    pub(crate) fn first_write_after(&self, version: Version, later: Version) -> Option<Nanos> {
+        let ancestors = std::iter::successors(Some(later), |write| Some(self.parents[*write].0));
+        ancestors.take_while(|write| !self.includes(version, *write)).last().map(|write| self.written_at(write))
     }
 
     /// True if `version` has all writes of `other`.
     pub(crate) fn includes(&self, mut version: Version, other: Version) -> bool {
         while version > other {
-            version = self.parents[version];
+            version = self.parents[version].0;
         }
         version == other
     }

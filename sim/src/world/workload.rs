@@ -216,6 +216,7 @@ impl Processes {
                 }
                 Vec::new()
             }
+            DriverCommand::Guard { alloc, attempt, until } => self.guard(alloc, attempt, until, now, clock, rng),
             DriverCommand::Stop { alloc, stop } => {
                 let Some(process) = self.all.get_mut(&alloc) else {
                     let event = DriverEvent::Exited { alloc, attempt: 0, exit: Exit::Lost };
@@ -259,6 +260,26 @@ impl Processes {
                 Vec::new()
             }
         }
+    }
+
+    /// Gives a running process a lease, or takes that away.
+    fn guard(
+        &mut self,
+        alloc: AllocId,
+        attempt: u32,
+        until: Option<Instant>,
+        now: Nanos,
+        clock: Clock,
+        rng: &mut Rng,
+    ) -> Vec<Effect> {
+        let process = self.all.get_mut(&alloc).filter(|process| process.attempt == attempt && process.runs());
+        let Some(process) = process else { return Vec::new() };
+        let check = until.filter(|_| process.lease.is_none());
+        process.lease = until.and_then(|_| until.max(process.lease));
+        let event = DriverEvent::Guarded { alloc, attempt, outcome: Ok(until.is_some()) };
+        let mut effects = vec![Effect::Report { after: rng.range(ATTACH), event }];
+        effects.extend(check.map(|lease| schedule_lease_check(alloc, attempt, lease, now, clock)));
+        effects
     }
 
     /// Probes a process and returns the delay and the result. In an idle cluster nearly all commands are probes.

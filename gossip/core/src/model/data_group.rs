@@ -18,6 +18,8 @@ pub enum ProtectionLevel {
     Off,
     /// Another node has a second copy and its history. An operator can make that node the home.
     Standby,
+    /// The standby takes over by itself.
+    Failover,
 }
 
 impl ProtectionLevel {
@@ -27,6 +29,7 @@ impl ProtectionLevel {
         match self {
             Self::Off => "off",
             Self::Standby => "standby",
+            Self::Failover => "failover",
         }
     }
 }
@@ -129,6 +132,8 @@ pub enum Concern {
     Damaged,
     /// A check has found a write that the home had not noticed. The home no longer trusts write events.
     MissedWrite,
+    /// The home cannot guard a container, so the group is not armed.
+    Unguarded,
 }
 
 /// Identifies an [`OldData`].

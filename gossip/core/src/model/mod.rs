@@ -31,6 +31,7 @@ mod rollout;
 mod roster;
 mod service;
 mod shipment;
+mod succession;
 mod volume;
 mod voters;
 mod wave;
@@ -78,6 +79,7 @@ pub use service::{
     RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,
 };
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
+pub use succession::{Arming, Succession, Term};
 pub use volume::{DataOwner, Home, HostPath, ImplicitData, Mount, MountSource, Volume, VolumeName};
 pub use voters::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};
 pub use wave::{Outcome, Verdict, Wave, WaveSize, Waves};

@@ -23,7 +23,7 @@ use crate::model::{
     Accepted, AddressClaim, AllocId, Allocation, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, MoveId,
     MoveOrder, NodeHeader, NodeOrders, OldData, OldDataId, Origin, PoolChoice, Promised, Protection, Refusal,
     RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service, ServiceKey, SlotResult,
-    StackManifest, StackName, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
+    StackManifest, StackName, Succession, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -34,7 +34,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31; free is 31.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -82,6 +82,8 @@ declare_kinds! {
         FLOATING_ADDRESS = 29, FloatingAddress(FloatingAddress), floating_address(ip: IpAddr) => ip.to_string();
         /// Data that a former home still has.
         OLD_DATA = 30, OldData(OldData), old_data(id: OldDataId) => id.0.to_be_bytes();
+        /// Whether the standby of a group may take over by itself.
+        SUCCESSION = 31, Succession(Succession), succession(id: GroupId) => id.0.to_be_bytes();
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -157,6 +159,7 @@ impl DesiredKind {
             | Self::DataGroup
             | Self::Protection
             | Self::OldData
+            | Self::Succession
             | Self::RegistryLogin => false,
         }
     }
@@ -173,7 +176,7 @@ mod tests {
     use super::*;
     use crate::hlc::Hlc;
     use crate::id::hex;
-    use crate::model::{Concern, CopyState, Fate, MoveKind, MoveState, MovedData};
+    use crate::model::{Arming, Concern, CopyState, Fate, MoveKind, MoveState, MovedData, Term};
 
     #[test]
     fn each_number_lies_in_the_range_of_its_class() {
@@ -269,5 +272,15 @@ mod tests {
             error: None,
         };
         assert_eq!(codec::encode(&old), [&[1; 16][..], &[3, 1, 1, b'a', 7, 2, 1, 1, b'b', 1, 0]].concat());
+        let succession = Succession {
+            term: Term { epoch: Epoch(5), revision: 6 },
+            home: node,
+            state: Arming::Taken(NodeId([2; 16])),
+            members: members(),
+            replaced: MovedData::new(),
+            takeovers: [Wall(9)].into(),
+        };
+        let rest = [1, 1, b'a', 7, 0, 1, 9];
+        assert_eq!(codec::encode(&succession), [&[5, 6][..], &[1; 16], &[3], &[2; 16], &rest].concat());
     }
 }

@@ -19,6 +19,12 @@ pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for a request that reads all data of a group.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
+const COSTS_OF_FAILOVER: [&str; 3] = [
+    "- a takeover lacks the last seconds of writes; the old host keeps them for you once it is back",
+    "- the services stop whenever their host cannot reach a majority of the nodes for 7 s",
+    "- they are killed if their host's agent crashes, and is not back within 7 s",
+];
+
 pub(super) fn protect(client: &Client, args: &VolumeProtect) -> CommandResult {
     let name = args.name.as_deref().map(parse_name);
     let subject = name.as_ref().map_or_else(|| "the cluster's data".to_owned(), |name| name.describe());
@@ -30,9 +36,16 @@ pub(super) fn protect(client: &Client, args: &VolumeProtect) -> CommandResult {
             (ProtectionLevel::Off, format!("{subject} has one copy; its history expires within 7 days"))
         }
         (Level::Standby, _) => (ProtectionLevel::Standby, format!("{subject} gets a standby; see `dunlin volume ls`")),
+        (Level::Failover, _) => {
+            (ProtectionLevel::Failover, format!("{subject} gets a standby that takes over; see `dunlin volume ls`"))
+        }
     };
     let body = ProtectionBody { level, volume: name.map(|name| name.0), standby: args.on.clone() };
-    write::report(&client.send(SetProtection, &body, SURVEY_TIMEOUT)?, &done, args.json)
+    let code = write::report(&client.send(SetProtection, &body, SURVEY_TIMEOUT)?, &done, args.json)?;
+    if level == ProtectionLevel::Failover && !args.json {
+        COSTS_OF_FAILOVER.into_iter().try_for_each(render::print_line)?;
+    }
+    Ok(code)
 }
 
 pub(super) fn promote(client: &Client, args: &VolumePromote) -> CommandResult {

@@ -9,7 +9,7 @@ use dunlin_api::{
     CancelMove, ListMoves, ListVolumes, MoveBody, MoveProgress, MoveRow, StartMove, VolumeRow, WrittenBody,
 };
 use dunlin_core::text::bytes;
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{ProtectionLevel, VolumeName};
 
 use super::volume::parse_name;
 use super::{CommandResult, write};
@@ -48,7 +48,8 @@ pub(super) fn run(client: &Client, args: &VolumeMove) -> CommandResult {
         render::print_line(&cell(&format!("moved {} to {}", volumes.join(", "), after.node)))?;
     }
     let rows = client.get(ListVolumes)?;
-    let is_left = |volume: &String| rows.iter().any(|row| row.volume == *volume && row.protect != "standby");
+    let off = ProtectionLevel::Off.as_str();
+    let is_left = |volume: &String| rows.iter().any(|row| row.volume == *volume && row.protect == off);
     let left: Vec<String> = volumes.into_iter().filter(|volume| before.group.is_none() || is_left(volume)).collect();
     if !left.is_empty() {
         eprintln!("{}", describe_old_copy(&left, &before.node));

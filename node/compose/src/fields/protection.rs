@@ -12,7 +12,7 @@ use crate::diagnostic::Log;
 use crate::tree::{Kind, Node};
 use crate::value::{Value, quoted};
 
-const LEVELS: &str = "write off or standby";
+const LEVELS: &str = "write off, standby or failover";
 
 /// Reads the value of `protect`. A tool that rewrites the file may have turned `off` into `false`.
 pub(super) fn level(value: &Value<'_>, is_shared: bool, log: &mut Log<'_>) -> Option<ProtectionLevel> {
@@ -20,14 +20,15 @@ pub(super) fn level(value: &Value<'_>, is_shared: bool, log: &mut Log<'_>) -> Op
         value.error(log, "shared data has no home, so dunlin does not copy it", "remove 'protect'");
         return None;
     }
-    let what = match value.scalar(log, "a level", LEVELS)? {
-        "off" | "false" | "False" | "FALSE" => return Some(ProtectionLevel::Off),
-        "standby" => return Some(ProtectionLevel::Standby),
-        "failover" => "the level \"failover\" does not exist yet; an operator promotes a standby".into(),
-        other => format!("{} is not a level of protection", quoted(other)),
-    };
-    value.error(log, what, LEVELS);
-    None
+    match value.scalar(log, "a level", LEVELS)? {
+        "off" | "false" | "False" | "FALSE" => Some(ProtectionLevel::Off),
+        "standby" => Some(ProtectionLevel::Standby),
+        "failover" => Some(ProtectionLevel::Failover),
+        other => {
+            value.error(log, format!("{} is not a level of protection", quoted(other)), LEVELS);
+            None
+        }
+    }
 }
 
 /// The levels that a file states, by the volume's name in a specification or by the normalized host path.

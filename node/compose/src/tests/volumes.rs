@@ -238,10 +238,9 @@ fn protect_is_read_from_volumes_and_binds_and_changes_no_service() {
 }
 
 #[test]
-fn protect_is_refused_for_failover_shared_data_and_contradictions() {
+fn protect_is_refused_for_unknown_levels_shared_data_and_contradictions() {
     let both = format!("[{}, {}]", bind_with("protect: off"), bind_with("protect: standby"));
     for (mounts, volumes, problem) in [
-        ("[]", "{a: {x-dunlin: {protect: failover}}}", "\"failover\" does not exist yet"),
         ("[]", "{a: {x-dunlin: {protect: true}}}", "\"true\" is not a level"),
         ("[]", "{a: {x-dunlin: {protect: standby, shared: true}}}", "shared data has no home"),
         (&format!("[{}]", bind_with("protect: off, shared: true")), "{}", "shared data has no home"),

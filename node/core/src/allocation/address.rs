@@ -172,7 +172,7 @@ impl Node {
         }
     }
 
-    /// Starts the next run of a replica that was stopped because of its addresses.
+    /// Starts the next run of a replica that was stopped because of its addresses, or of the lease of its data.
     pub(super) fn start_rebound(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let detail = core::mem::take(&mut own.record.detail);

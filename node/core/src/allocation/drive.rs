@@ -25,6 +25,7 @@ use crate::engine::Node;
 use crate::network::Attachment;
 use crate::nodes::health::MOVE_AFTER;
 use crate::snapshot::snapshot;
+use crate::storage::failover::lacks_lease;
 use crate::storage::{homes, implicit};
 use crate::view::{held, offered};
 
@@ -47,6 +48,7 @@ impl Node {
             DriverEvent::Attached { alloc, attempt, address, outcome } => {
                 self.on_attached(Attachment { alloc, attempt, address }, outcome, now, wall, out);
             }
+            DriverEvent::Guarded { alloc, attempt, outcome } => self.failover.on_guarded(alloc, attempt, outcome, now),
             DriverEvent::Exited { alloc, attempt, exit } => self.on_exited(alloc, attempt, exit, now, wall, out),
             DriverEvent::Probed { alloc, token, outcome } => self.on_probe_result(alloc, token, &outcome, now, wall),
             DriverEvent::Used { alloc, used } => self.on_used(alloc, used, now),
@@ -70,6 +72,7 @@ impl Node {
         out: &mut Outputs,
     ) {
         self.homes.on_started(snapshot!(self), id);
+        self.failover.on_run_changed(now);
         let Some(own) = self.owned.map.get_mut(&id) else { return self.stop_stray(id, now, out) };
         if attempt != own.attempt || own.record.phase != Phase::Starting || !own.step(Trigger::Started) {
             return;
@@ -133,6 +136,9 @@ impl Node {
         wall: Wall,
         out: &mut Outputs,
     ) {
+        self.failover.on_run_changed(now);
+        let is_guard_kill =
+            exit.is_kill() && self.owned.map.get(&id).is_some_and(|own| lacks_lease(self.situation(now), own));
         let must_keep_claim = self.owned.map.get(&id).is_some_and(|own| self.has_unpublished_home(own));
         let Some(own) = self.owned.map.get_mut(&id) else {
             self.on_stray_exited(id);
@@ -145,7 +151,7 @@ impl Node {
         if attempt != own.attempt || !own.may_run() || planted(Bug::ExitIgnored) {
             return;
         }
-        if own.address == AddressState::Restarting {
+        if own.address == AddressState::Restarting || own.is_fenced || is_guard_kill {
             return self.start_rebound(id, now, out);
         }
         // A run that this node stopped has not finished its work. Even a clean exit counts as SIGTERM.
@@ -306,7 +312,8 @@ impl Node {
         let may_start = (!own.is_leased() || self.lease_to_start(id, now).is_some())
             && has_room()
             && !implicit::has_other_writer(self.snapshot(), id)
-            && !own.spec().is_some_and(is_held);
+            && !own.spec().is_some_and(is_held)
+            && self.failover.allows_start(self.situation(now), own);
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {
             self.scheduler.mark(own.record.replica.clone());
@@ -329,6 +336,7 @@ impl Node {
         own.step(Trigger::Start);
         own.attempt = own.attempt.saturating_add(1);
         own.resends = 0;
+        self.failover.on_start(&self.view, id, own, now);
         self.on_own_changed(id, now, false);
         self.send_start(id, now, out);
     }
@@ -338,7 +346,7 @@ impl Node {
         let Some(service) = own.service.clone() else { return };
         own.resend = Some(now + RESEND);
         let Some(own) = self.owned.map.get(&id) else { return };
-        let lease = self.lease_end(own);
+        let lease = self.lease_end(id, now);
         let spec = &service.spec;
         out.push(Output::Driver(DriverCommand::Start(Box::new(StartSpec {
             alloc: id,
@@ -366,6 +374,7 @@ impl Node {
             stop: spec.stop.clone(),
             may_be_done: service.mode.job().is_some() || spec.restart.condition != RestartCondition::Any,
             lease,
+            keeps_lease: own.is_leased(),
         }))));
     }
 
@@ -480,6 +489,8 @@ impl OwnAllocation {
         self.unhealthy_since = None;
         self.resend = None;
         self.killing = false;
+        self.is_fenced = false;
+        self.overtaken = false;
         self.well = false;
         self.address = AddressState::Usable;
         self.is_adopted = false;

@@ -40,7 +40,7 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Allocation, DeviceHold, Phase, Refusal, ReplicaKey, RevisionId, Service, ServiceSpec, Slot, StopPolicy,
-    WHOLE_DEVICE,
+    VolumeName, WHOLE_DEVICE,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
@@ -52,7 +52,7 @@ pub(crate) use probe::Health;
 pub(crate) use restart::{Restarts, Verdict};
 use uptime::Uptime;
 
-use crate::view::held;
+use crate::view::{View, held};
 
 /// Changes that are not urgent are published together after this delay.
 pub(crate) const LAZY_DELAY: Duration = Duration::from_secs(1);
@@ -120,6 +120,8 @@ pub(crate) struct OwnAllocation {
     pub(crate) fetch: Option<Box<Fetch>>,
     /// True if it is given up but keeps running for clients that still have its address cached.
     pub(crate) lingers: bool,
+    /// True while it is being stopped for the sake of its data. It starts again whatever its restart policy says.
+    pub(crate) is_fenced: bool,
     /// True if another node holds its lease. It is then killed without a grace period.
     pub(crate) overtaken: bool,
     /// True if it lost its claim right after its start. Its grace period is then at most [`SHORT_GRACE`].
@@ -166,6 +168,7 @@ impl OwnAllocation {
             resends: 0,
             fetch: None,
             lingers: false,
+            is_fenced: false,
             overtaken: false,
             has_short_grace: false,
             publish: None,
@@ -193,6 +196,13 @@ impl OwnAllocation {
 
     pub(crate) fn spec(&self) -> Option<&ServiceSpec> {
         self.service.as_ref().map(|s| &s.spec)
+    }
+
+    /// The data that it can write to. Without its own revision, that in force is the best guess.
+    pub(crate) fn reach(&self, view: &View) -> Vec<VolumeName> {
+        let service = &self.record.replica.service;
+        let spec = self.spec().or_else(|| view.services().get(service).map(|force| &force.service.spec));
+        spec.map(|spec| view.reach_of(service, spec)).unwrap_or_default()
     }
 
     pub(crate) fn stop_policy(&self) -> StopPolicy {

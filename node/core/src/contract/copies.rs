@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Concern, Fate, GroupId, Marks, OldDataId, VolumeName};
+use dunlin_gossip::model::{Concern, Fate, GroupId, Marks, MovedData, OldDataId, VolumeName};
 use dunlin_gossip::time::Duration;
 
 use super::{MoveFailure, Transfer};
@@ -24,6 +24,8 @@ pub enum CopyCommand {
     },
     /// Ends the feed of a group.
     Stop(GroupId),
+    /// Looks at this node's copy of a group. The shell reports [`CopyReport::Inspected`].
+    Inspect(GroupId),
     /// Has a standby fetch images. The shell reports [`Concern::NoImage`] or its end.
     FetchImages {
         /// The group.
@@ -73,6 +75,8 @@ pub enum CopyReport {
     },
     /// The result of an [`OldDataStep`].
     OldData(OldDataId, OldDataOutcome),
+    /// This node's copy of a group. None if it has no whole cut, or does not know the age of that.
+    Inspected(GroupId, Option<CopyAtRest>),
     /// This node has a point that stays until an operator deletes it. The shell repeats this.
     SetAside {
         /// The group whose history has it.
@@ -82,6 +86,15 @@ pub enum CopyReport {
         /// Its volumes and folders.
         volumes: Vec<VolumeName>,
     },
+}
+
+/// The last cut of a copy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CopyAtRest {
+    /// Its roots.
+    pub roots: MovedData,
+    /// The copy has all writes that are older.
+    pub age: Duration,
 }
 
 /// News of a feed.

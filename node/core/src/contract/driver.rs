@@ -59,6 +59,16 @@ pub enum DriverCommand {
         /// The new expiry, on the host's clock.
         until: Instant,
     },
+    /// Gives a running container a lease, or takes that away. The driver replies `Guarded`, unless the run has ended.
+    /// Repeating it is harmless.
+    Guard {
+        /// The allocation.
+        alloc: AllocId,
+        /// The run of the allocation.
+        attempt: u32,
+        /// When the lease expires, on the host's clock. None lets the container run on without one.
+        until: Option<Instant>,
+    },
     /// Runs one health check or port check. The driver replies `Probed` within the timeout. A command in a container
     /// may take [`EXEC_START_PATIENCE`] longer.
     Probe {
@@ -167,6 +177,8 @@ pub struct StartSpec {
     pub may_be_done: bool,
     /// When the keeper kills it unless the lease is extended, on the host's clock. None if it needs no lease.
     pub lease: Option<Instant>,
+    /// True if it must never run without that lease. Otherwise [`DriverCommand::Guard`] may take the lease away.
+    pub keeps_lease: bool,
 }
 
 /// The names from `container_name` that a start concerns.
@@ -334,6 +346,15 @@ pub enum DriverEvent {
         address: Ipv4Addr,
         /// Whether the container has the address now. The error is one line for people.
         outcome: Result<(), String>,
+    },
+    /// The reply to `Guard`.
+    Guarded {
+        /// As in the command.
+        alloc: AllocId,
+        /// As in the command.
+        attempt: u32,
+        /// Whether the container has a lease now. The error is one line for people.
+        outcome: Result<bool, String>,
     },
     /// An allocation has exited, and none of its processes is left.
     Exited {

@@ -66,6 +66,11 @@ pub enum Input {
     Move(Box<MoveReport>),
     /// The result of an [`Output::Copy`](super::Output::Copy).
     Copy(Box<CopyReport>),
+    /// The agent is about to stop. It should go on until [`Node::is_ready_to_stop`](crate::Node::is_ready_to_stop).
+    Stopping {
+        /// True if the host shuts down, and its containers with it.
+        is_shutdown: bool,
+    },
 }
 
 /// The results of this node's elections for floating addresses.

@@ -75,6 +75,8 @@ coded_enum! {
         "no-standby" => NoStandby,
         /// The copy on a standby is more than a minute behind.
         "standby-behind" => StandbyBehind,
+        /// Data should fail over by itself, and would not.
+        "no-failover" => NoFailover,
         /// A node cannot save a point of history.
         "history-failed" => HistoryFailed,
         /// A former home or standby keeps a point with writes that the data in use may lack.

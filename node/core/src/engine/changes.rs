@@ -39,6 +39,12 @@ impl Node {
         let held = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| floating::held_by(&self.view, node));
         let change = self.view.apply(self.gossip.state(), id, now, wall);
         self.journal.record_change(id, &change, wall);
+        if matches!(
+            change,
+            Change::Volume { .. } | Change::Move | Change::Group { .. } | Change::Protection | Change::Orders(_)
+        ) {
+            self.failover.mark_changed(&self.view, now);
+        }
         match change {
             Change::Nothing => {}
             Change::Services(changes) => {
@@ -83,6 +89,7 @@ impl Node {
                 self.protector.mark_changed();
                 self.scheduler.sweep(now);
             }
+            Change::Succession { id, before } => self.on_succession(id, before.as_deref(), now),
             Change::VirtualAddress { service, from, to } => {
                 self.log.service(&service, NetworkEvent::VirtualAddressChanged { from, to });
             }
@@ -188,6 +195,7 @@ impl Node {
         }
         self.rebalancer.on_member(self.view.nodes().len(), now);
         self.on_member_for_leases(node, state, now);
+        self.failover.mark_changed(&self.view, now);
         if dns_names::changes_node_entry(before, state) {
             self.names.mark_node(node);
         }

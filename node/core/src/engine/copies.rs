@@ -43,7 +43,7 @@ impl Node {
             let error = text.clone();
             let event = match concern {
                 _ if before.is_some_and(|before| before.concerns.contains_key(concern)) => continue,
-                Concern::Waiting | Concern::CannotRun | Concern::NoImage => continue,
+                Concern::Waiting | Concern::CannotRun | Concern::NoImage | Concern::Unguarded => continue,
                 Concern::NoRoom => DesiredEvent::StandbyFull { volumes, error },
                 Concern::NoHistory => DesiredEvent::HistoryFailed { volumes, error },
                 Concern::Damaged | Concern::MissedWrite => DesiredEvent::CheckFailed { volumes, error },

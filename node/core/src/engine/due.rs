@@ -43,6 +43,7 @@ impl Node {
         self.merge_contested(now, wall);
         self.update_homes(now, wall);
         self.update_copies(now, wall, out);
+        self.update_failover(now, wall, out);
         self.update_moves(now, wall, out);
         self.scheduler.advance_rollouts(snapshot!(self), now);
         self.update_crons(wall);
@@ -98,6 +99,7 @@ impl Node {
             self.waves.next_deadline(),
             self.mover.next_deadline().filter(|_| self.may_move_data()),
             self.protector.next_deadline(&self.view).filter(|_| self.may_move_data()),
+            self.failover.next_deadline().filter(|_| self.may_move_data()),
             self.majority.next_deadline().filter(|_| self.startup.is_adopted() && !self.left),
             self.cleanup_at.filter(|_| !self.failed && self.leaving.is_none()),
             self.rebalancer

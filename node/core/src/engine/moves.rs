@@ -5,8 +5,10 @@ use alloc::boxed::Box;
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
+use super::failover::situation;
 use crate::contract::{MoveOutcome, MoveReport, Output, Outputs};
 use crate::snapshot::snapshot;
+use crate::storage::moves::Holds;
 
 impl Node {
     /// True if this node knows its own allocations, and can write.
@@ -29,7 +31,8 @@ impl Node {
             return;
         }
         let is_overdue = self.scheduler.draining().is_overdue();
-        let effects = self.mover.update(snapshot!(self), &self.protector, self.durable, is_overdue, now, wall);
+        let holds = Holds { protector: &self.protector, failover: &self.failover };
+        let effects = self.mover.update(situation!(self, now), holds, self.durable, is_overdue, wall);
         for command in effects.commands {
             // A group's feed gives way to its move.
             self.protector.mark_changed();

@@ -7,12 +7,15 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_WORD;
-use dunlin_gossip::model::{Accepted, Ballot, VoterList};
+use dunlin_gossip::model::{Accepted, Ballot, GroupId, Term, VoterList};
 use dunlin_gossip::wire::codec;
 use serde::{Deserialize, Serialize};
 
-/// The packet version of this release.
+/// The version of packets about leases and the list of voters.
 const VERSION: u8 = 1;
+/// The version of packets about the records of groups. Version 0.2.0 drops all that follows a message that it does not
+/// know, so these have packets of their own.
+const GROUP_VERSION: u8 = 2;
 
 /// Identifies a lease: the hash of a replica's name. Two replicas with the same hash exclude each other, which is safe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -60,17 +63,28 @@ pub(crate) enum Message {
     ListAccept { ballot: Ballot, version: u64 },
     /// A refusal. `known` is the version of the sender's list.
     ListRefuse { ballot: Ballot, known: u64, why: RefuseReason },
+    /// To a voter: asks for its value of a group's record.
+    Inquire { list: u64, group: GroupId, ballot: Ballot },
+    /// The voter has the value with this term on disk, and has granted the lease to no other node for this long.
+    Standing { group: GroupId, ballot: Ballot, term: Term, idle_ms: u64 },
 }
 
-/// Encodes messages into packets, in order.
+impl Message {
+    const fn version(&self) -> u8 {
+        if matches!(self, Self::Inquire { .. } | Self::Standing { .. }) { GROUP_VERSION } else { VERSION }
+    }
+}
+
+/// Encodes messages into packets. Those of one version stay in order.
 pub(crate) fn encode_packets(messages: &[Message]) -> Vec<Vec<u8>> {
     let mut packets: Vec<Vec<u8>> = Vec::new();
     for message in messages {
         let bytes = codec::encode(message);
-        match packets.last_mut().filter(|packet| packet.len() + bytes.len() <= MAX_WORD) {
+        let last = packets.iter_mut().rfind(|packet| packet.first() == Some(&message.version()));
+        match last.filter(|packet| packet.len() + bytes.len() <= MAX_WORD) {
             Some(packet) => packet.extend_from_slice(&bytes),
             None => {
-                let mut packet = Vec::from([VERSION]);
+                let mut packet = Vec::from([message.version()]);
                 packet.extend_from_slice(&bytes);
                 packets.push(packet);
             }
@@ -81,7 +95,7 @@ pub(crate) fn encode_packets(messages: &[Message]) -> Vec<Vec<u8>> {
 
 /// Decodes the messages of a packet, up to the first invalid one.
 pub(crate) fn decode_packet(packet: &[u8]) -> Vec<Message> {
-    let Some((&VERSION, mut rest)) = packet.split_first() else { return Vec::new() };
+    let Some((&(VERSION | GROUP_VERSION), mut rest)) = packet.split_first() else { return Vec::new() };
     let mut messages = Vec::new();
     while !rest.is_empty() {
         let Ok((message, after)) = codec::decode_known::<Message>(rest) else { break };
@@ -137,6 +151,19 @@ mod tests {
             Message::ListRefuse { ballot: BALLOT, known: 1, why: RefuseReason::Full },
             &alloc::format!("010b{B}0104"),
         );
+        let group = GroupId(6);
+        golden(Message::Inquire { list: 3, group, ballot: BALLOT }, &alloc::format!("020c0306{B}"));
+        let term = Term { epoch: dunlin_gossip::model::Epoch(5), revision: 1 };
+        golden(Message::Standing { group, ballot: BALLOT, term, idle_ms: 8 }, &alloc::format!("020d06{B}050108"));
+    }
+
+    #[test]
+    fn messages_about_groups_share_no_packet_with_those_that_an_older_voter_knows() {
+        let inquiry = Message::Inquire { list: 3, group: GroupId(6), ballot: BALLOT };
+        let release = Message::Release { key: KEY, ballot: BALLOT };
+        let packets = encode_packets(&[release.clone(), inquiry.clone(), release.clone()]);
+        let decoded: Vec<_> = packets.iter().map(|packet| decode_packet(packet)).collect();
+        assert_eq!(decoded, [Vec::from([release.clone(), release]), Vec::from([inquiry])]);
     }
 
     #[test]
@@ -148,6 +175,6 @@ mod tests {
         for cut in 0..packets[0].len() {
             let _some = decode_packet(&packets[0][..cut]);
         }
-        assert_eq!(decode_packet(&[2, 6, 1]), [], "another version");
+        assert_eq!(decode_packet(&[3, 6, 1]), [], "another version");
     }
 }

@@ -12,6 +12,7 @@
 //! | [`terms`] | Defines the durations. |
 //! | `message` | Encodes the messages. |
 //! | `owner`, `voters` | Connect leases and the list of voters to the node. |
+//! | `tenure`, `groups` | Hold the leases of groups of data, and read their records from the voters. |
 //! | `admit`, `reset` | Check a deploy; name new voters at an operator's request. |
 //!
 //! A voter never grants a replica to two nodes at a time, or under a list that it knows to be replaced. An owner always
@@ -19,11 +20,13 @@
 
 pub(crate) mod admit;
 mod epochs;
+mod groups;
 mod list;
 mod message;
 mod owner;
 mod protocol;
 mod reset;
+pub(crate) mod tenure;
 pub mod terms;
 mod voter;
 mod voters;
@@ -33,7 +36,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Ballot, Epoch, Promised, ReplicaKey, VoterList};
+use dunlin_gossip::model::{Ballot, Epoch, GroupId, Promised, ReplicaKey, Term, VoterList};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
@@ -41,6 +44,7 @@ use epochs::EpochLimit;
 use list::{Acceptor, Proposer, Step};
 use message::{Key, Message, RefuseReason};
 use protocol::{Lease, VoteRequest};
+use tenure::{Answer, Tenure, Tenures};
 use voter::Voter;
 
 use crate::allocation::earliest;
@@ -95,6 +99,9 @@ pub(crate) struct LeaseState {
     check_at: Option<Instant>,
     down_since: BTreeMap<NodeId, Instant>,
     leases: BTreeMap<ReplicaKey, Lease>,
+    tenures: Tenures,
+    /// For each group that a node has asked about, a term and the persist request after which its value is on disk.
+    saved_terms: BTreeMap<GroupId, (Term, PersistSeq)>,
     ballots: u64,
     outbox: BTreeMap<NodeId, Vec<Message>>,
 }
@@ -134,6 +141,8 @@ impl LeaseState {
             check_at: Some(now),
             down_since: BTreeMap::new(),
             leases: BTreeMap::new(),
+            tenures: Tenures::new(),
+            saved_terms: BTreeMap::new(),
             ballots: 0,
             outbox: BTreeMap::new(),
             list,
@@ -148,7 +157,8 @@ impl LeaseState {
     /// When the next timer expires.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let leases = self.leases.values().map(Lease::next).min();
-        earliest(leases, self.check_at)
+        let tenures = self.tenures.values().filter_map(Tenure::next_deadline).min();
+        earliest(earliest(leases, tenures), self.check_at)
     }
 
     /// Schedules a check of the list of voters, because membership has changed.
@@ -241,6 +251,7 @@ impl Node {
             | Message::Release { ballot, .. }
             | Message::ListPrepare { ballot, .. }
             | Message::ListPropose { ballot, .. }
+            | Message::Inquire { ballot, .. }
                 if ballot.node != from =>
             {
                 return;
@@ -251,11 +262,17 @@ impl Node {
             | Message::ListPromise { ballot, .. }
             | Message::ListAccept { ballot, .. }
             | Message::ListRefuse { ballot, .. }
+            | Message::Standing { ballot, .. }
                 if ballot.node != self.me || ballot.generation != self.gossip.generation() =>
             {
                 return;
             }
             _ => {}
+        }
+        if let Message::Promise { key, .. } | Message::Accept { key, .. } | Message::Refuse { key, .. } = message
+            && let Some(group) = self.majority.find_tenure(key)
+        {
+            return self.on_tenure_reply(group, from, &message, now, wall);
         }
         match message {
             Message::Prepare { list, key, ballot } => {
@@ -292,6 +309,11 @@ impl Node {
                 RefuseReason::Booted => self.on_list_promise(from, ballot, 0, None, now, wall),
                 RefuseReason::Held(_) | RefuseReason::List(_) | RefuseReason::Full => {}
             },
+            Message::Inquire { list, group, ballot } => self.on_inquiry(list, group, ballot, now, wall),
+            Message::Standing { group, ballot, term, idle_ms } => {
+                let idle = Duration::from_millis(idle_ms);
+                self.on_standing(from, group, Answer { ballot: ballot.number, received: now, term, idle });
+            }
         }
     }
 
@@ -314,6 +336,7 @@ impl Node {
         self.maintain_voters(now, wall);
         self.update_epochs(now, wall);
         self.maintain_leases(now, wall, out);
+        self.maintain_tenures(now, wall);
         if self.majority.outbox.is_empty() {
             return;
         }

@@ -15,7 +15,7 @@ use super::epochs;
 use super::message::{Key, Message, RefuseReason};
 use super::protocol::Lease;
 use super::terms::{BATCH_WINDOW, LEASE, MIN_TO_START, REQUEST_TIMEOUT, RESET_QUIET, STOP_AHEAD};
-use crate::allocation::OwnAllocation;
+use crate::allocation::{OwnAllocation, earliest};
 use crate::claims::judge::leaving_cause;
 use crate::claims::rules;
 use crate::contract::{ClaimEvent, DriverCommand, Output, Outputs, WaitReason};
@@ -69,10 +69,19 @@ impl Node {
         (until >= now + MIN_TO_START && is_alone).then_some(until)
     }
 
-    /// The lease deadline that the driver gets for an own allocation.
-    pub(crate) fn lease_end(&self, own: &OwnAllocation) -> Option<Instant> {
-        let lease = self.majority.leases.get(&own.record.replica).filter(|_| own.is_leased())?;
-        if planted(Bug::KeeperUntold) { None } else { Some(lease.until().unwrap_or(Instant::ZERO)) }
+    /// The lease deadline that the driver gets for an own allocation: that of its replica or of its data.
+    pub(crate) fn lease_end(&self, id: AllocId, now: Instant) -> Option<Instant> {
+        let own = self.owned.map.get(&id).filter(|_| !planted(Bug::KeeperUntold))?;
+        let lease = self.majority.leases.get(&own.record.replica).filter(|_| own.is_leased());
+        let of_replica = lease.map(|lease| lease.until().unwrap_or(Instant::ZERO));
+        earliest(of_replica, self.failover.deadline_of(self.situation(now), id, own))
+    }
+
+    /// Tells the driver the present deadline of an allocation's leases.
+    pub(crate) fn extend_lease(&self, id: AllocId, now: Instant, out: &mut Outputs) {
+        if let Some(until) = self.lease_end(id, now) {
+            out.push(Output::Driver(DriverCommand::Extend { alloc: id, until }));
+        }
     }
 
     /// Releases the lease of a replica once this node has no allocation of it left.
@@ -85,7 +94,7 @@ impl Node {
         }
     }
 
-    fn release(&mut self, key: Key) {
+    pub(super) fn release(&mut self, key: Key) {
         let ballot = self.next_ballot();
         for node in self.majority.list.voters.clone() {
             self.majority.send(node, Message::Release { key, ballot });
@@ -124,16 +133,14 @@ impl Node {
         if !lease.on_accept(&list, from, ballot, now) {
             return;
         }
-        let until = lease.until().unwrap_or(now);
         if !was_held {
             self.log.replica(self.me, &replica, ClaimEvent::LeaseGranted);
             self.scheduler.retry(&replica, now);
             self.update_epochs(now, wall);
         }
         for id in self.snapshot().own_of(&replica) {
-            let Some(own) = self.owned.map.get(&id).filter(|own| own.is_leased() && own.may_run()) else { continue };
-            if !planted(Bug::KeeperUntold) && own.attempt > 0 {
-                out.push(Output::Driver(DriverCommand::Extend { alloc: id, until }));
+            if self.owned.map.get(&id).is_some_and(|own| own.is_leased() && own.may_run() && own.attempt > 0) {
+                self.extend_lease(id, now, out);
             }
         }
         for id in self.snapshot().own_of(&replica) {

@@ -125,14 +125,14 @@ impl Lease {
         self.next
     }
 
-    /// Postpones the next request, because there are no voters.
+    /// Sets the time of the next request.
     pub(crate) const fn postpone(&mut self, at: Instant) {
         self.next = at;
     }
 
-    /// Makes the next request due at once.
-    pub(crate) fn make_due(&mut self, now: Instant) {
-        self.next = self.next.min(now);
+    /// Makes the next request due by this time.
+    pub(crate) fn make_due(&mut self, at: Instant) {
+        self.next = self.next.min(at);
     }
 
     /// The voters whose grants still count.

@@ -9,7 +9,7 @@ use alloc::collections::BTreeMap;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Ballot;
-use dunlin_gossip::time::Instant;
+use dunlin_gossip::time::{Duration, Instant};
 
 use super::message::{Key, RefuseReason};
 use super::terms::LEASE;
@@ -26,6 +26,14 @@ struct Grant {
     holder: Option<(NodeId, Instant)>,
     /// The highest epoch that was granted.
     bound: u64,
+    /// The last two nodes that had a grant, each with the time of its last one. The later comes first.
+    renewals: [Option<(NodeId, Instant)>; 2],
+}
+
+impl Grant {
+    const fn new(ballot: Ballot) -> Self {
+        Self { ballot, holder: None, bound: 0, renewals: [None; 2] }
+    }
 }
 
 /// One voter.
@@ -34,6 +42,8 @@ pub(crate) struct Voter {
     free_from: Instant,
     /// The highest epoch that may have been granted without an entry in `grants`: before the boot, or by other voters.
     floor: u64,
+    /// It knows of each renewal since then.
+    remembers_from: Instant,
     grants: BTreeMap<Key, Grant>,
 }
 
@@ -41,12 +51,24 @@ impl Voter {
     /// Creates the voter of a node that boots now.
     pub(crate) fn new(now: Instant) -> Self {
         let free_from = if planted(Bug::BootedVoterGrants) { now } else { now + LEASE };
-        Self { free_from, floor: 0, grants: BTreeMap::new() }
+        Self { free_from, floor: 0, remembers_from: now, grants: BTreeMap::new() }
     }
 
     /// Records that any replica may have had an epoch up to this one.
     pub(crate) fn raise_floor(&mut self, epoch: u64) {
         self.floor = self.floor.max(epoch);
+    }
+
+    /// Records that leases may have been renewed until now without this voter.
+    pub(crate) const fn forget_renewals(&mut self, now: Instant) {
+        self.remembers_from = now;
+    }
+
+    /// The least time since it has granted a lease to a node other than `asker`.
+    pub(crate) fn idle_for(&self, key: Key, asker: NodeId, now: Instant) -> Duration {
+        let mut renewals = self.grants.get(&key).into_iter().flat_map(|grant| grant.renewals).flatten();
+        let last = renewals.find(|(node, _)| *node != asker).map_or(Instant::ZERO, |(_, at)| at);
+        now.since(last.max(self.remembers_from))
     }
 
     /// The earliest time at which it grants a lease.
@@ -75,6 +97,7 @@ impl Voter {
             if self.grants.len() >= MAX_GRANTS {
                 // Drop expired grants. Only their epochs matter.
                 self.raise_floor(self.grants.values().map(|grant| grant.bound).max().unwrap_or(0));
+                self.forget_renewals(now);
                 self.grants.retain(|_, grant| grant.holder.is_some_and(|(_, until)| until > now));
             }
             return (self.grants.len() >= MAX_GRANTS).then_some(RefuseReason::Full);
@@ -94,7 +117,7 @@ impl Voter {
         if let Some(why) = self.refuse_reason(key, ballot, now) {
             return Err(why);
         }
-        let grant = self.grants.entry(key).or_insert(Grant { ballot, holder: None, bound: 0 });
+        let grant = self.grants.entry(key).or_insert_with(|| Grant::new(ballot));
         grant.ballot = ballot;
         Ok(grant.bound.max(self.floor))
     }
@@ -104,8 +127,10 @@ impl Voter {
         if let Some(why) = self.refuse_reason(key, ballot, now) {
             return Err(why);
         }
-        let grant = self.grants.entry(key).or_insert(Grant { ballot, holder: None, bound: 0 });
-        *grant = Grant { ballot, holder: Some((ballot.node, now + LEASE)), bound: bound.max(grant.bound) };
+        let grant = self.grants.entry(key).or_insert_with(|| Grant::new(ballot));
+        let other = grant.renewals.into_iter().flatten().find(|(node, _)| *node != ballot.node);
+        let renewals = [Some((ballot.node, now)), other];
+        *grant = Grant { ballot, holder: Some((ballot.node, now + LEASE)), bound: bound.max(grant.bound), renewals };
         Ok(())
     }
 

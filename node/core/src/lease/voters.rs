@@ -57,6 +57,8 @@ impl Node {
         // A majority of this list need not include any voter that granted a replica's last epoch.
         self.majority.voter.raise_floor(highest_limit(self.gossip.state()));
         self.majority.list = list;
+        self.majority.follow_list(now);
+        self.failover.mark_changed(&self.view, now);
         self.majority.change_due = None;
         self.majority.backoffs = 0;
         self.majority.begun = None;

@@ -121,7 +121,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
 
 /// The failed moves, and the problems of second copies.
 pub(super) fn of_data(node: &Node) -> impl Iterator<Item = ProblemRow> {
-    of_moves(node).chain(copies::problems(node.view()))
+    of_moves(node).chain(copies::problems(node.view(), &node.voters().voters, node.gossip().state().clock().wall()))
 }
 
 fn of_moves(node: &Node) -> impl Iterator<Item = ProblemRow> {

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, Concern, CopyState, DataOwner, Fate, Home, Phase, ProtectionLevel, ServiceKey, VolumeName,
+    Allocation, Concern, CopyState, DataOwner, Fate, GroupId, Home, Phase, ProtectionLevel, ServiceKey, VolumeName,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use crate::engine::Node;
 use crate::forecast::CopyFigures;
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
+use crate::storage::failover::conditions::{find_heir, find_successor, is_armed};
 use crate::storage::moves::is_older;
 use crate::text::replica_text;
 use crate::view::View;
@@ -43,7 +44,7 @@ pub struct VolumeRow {
     /// For an unnamed volume: its replica and its path there, as `shop/db.1:/data`. For a shipped file that a container
     /// has changed: the path from which it was shipped.
     pub created_for: Option<String>,
-    /// Its level of protection: `off` or `standby`.
+    /// Its level of protection: `off`, `standby` or `failover`.
     #[serde(default)]
     pub protect: String,
     /// The id of the group with which it is copied.
@@ -55,6 +56,9 @@ pub struct VolumeRow {
     /// The state of that copy: `none`, `copying`, `current`, `behind` or `diverged`.
     #[serde(default)]
     pub copy_state: String,
+    /// True if that node would take over by itself.
+    #[serde(default)]
+    pub armed: bool,
     /// Why it has no current copy, what else is wrong with that, and where old copies lie, as sentences for people.
     #[serde(default)]
     pub notes: Vec<String>,
@@ -66,9 +70,11 @@ pub struct VolumeRow {
 /// Why a node does not start an allocation with its data, if the reason is its standby.
 pub(super) fn describe_hold(view: &View, node: NodeId, alloc: &Allocation) -> Option<String> {
     let service = &alloc.replica.service;
-    let group = view
-        .holding_group(node, service, &view.services().get(service)?.service.spec)
-        .filter(|_| alloc.phase == Phase::Pending)?;
+    let spec = &view.services().get(service).filter(|_| alloc.phase == Phase::Pending)?.service.spec;
+    if let Some(successor) = find_successor(view, node, &view.reach_of(service, spec)) {
+        return Some(format!("{} is taking its data over", home_name(view, successor)));
+    }
+    let group = view.holding_group(node, service, spec)?;
     let standby = home_name(view, group.standby?);
     Some(
         group
@@ -136,14 +142,31 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
         let first = group.members.keys().next().unwrap_or(volume);
         notes.push(format!("its home is down; `dunlin volume promote {first}` continues on {standby}"));
     }
-    notes.extend(group.concerns.iter().map(|(concern, text)| match concern {
-        Concern::Waiting => format!("{} {text}", home_name(view, group.home)),
-        Concern::CannotRun | Concern::NoImage => format!("{standby} could not take over: {text}"),
-        Concern::NoRoom => format!("cannot be copied: {text}"),
-        Concern::NoHistory => format!("no new history: {text}"),
-        Concern::Damaged | Concern::MissedWrite => format!("a check has failed: {text}"),
+    notes.extend(group.concerns.iter().filter_map(|(concern, text)| match concern {
+        Concern::Waiting => Some(format!("{} {text}", home_name(view, group.home))),
+        Concern::CannotRun | Concern::NoImage => Some(format!("{standby} could not take over: {text}")),
+        Concern::NoRoom => Some(format!("cannot be copied: {text}")),
+        Concern::NoHistory => Some(format!("no new history: {text}")),
+        Concern::Damaged | Concern::MissedWrite => Some(format!("a check has failed: {text}")),
+        // The note on failover has it.
+        Concern::Unguarded => None,
     }));
     (state, notes)
+}
+
+/// Why each group that asks for failover is not armed, while its home is up.
+fn describe_unarmed(node: &Node) -> BTreeMap<GroupId, String> {
+    let view = node.view();
+    let wall = node.gossip().state().clock().wall();
+    let groups = view.data_groups().iter().filter(|(_, group)| view.wants_failover(group) && view.is_up(group.home));
+    let notes = groups.filter(|(id, group)| !is_armed(view, **id, group)).map(|(id, group)| {
+        let note = match find_heir(view, &node.voters().voters, *id, group, wall) {
+            Ok(_) => "no failover yet: its home is arming it".to_string(),
+            Err(why) => format!("no failover: {why}"),
+        };
+        (*id, note)
+    });
+    notes.collect()
 }
 
 /// All volumes that have a home, in the order of their names.
@@ -156,11 +179,16 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
             users.entry(volume).or_default().push(key);
         }
     }
+    let unarmed = describe_unarmed(node);
     let row = |(volume, home): (&VolumeName, &Home)| {
         let group = view.group_of(volume);
-        let (copy_state, notes) = describe_copy(view, volume, home);
+        let (copy_state, mut notes) = describe_copy(view, volume, home);
+        notes.extend(group.and_then(|(id, _)| unarmed.get(&id)).cloned());
         let level = view.protection_of(volume).map_or(ProtectionLevel::Off, |protection| protection.level);
+        let fails_over = group.is_some_and(|(_, group)| view.wants_failover(group));
+        let level = if fails_over { ProtectionLevel::Failover } else { level };
         VolumeRow {
+            armed: group.is_some_and(|(id, group)| is_armed(view, id, group)),
             protect: level.as_str().to_string(),
             group: group.map(|(id, _)| id.to_string()),
             standby: group.and_then(|(_, group)| group.standby).map(|node| home_name(view, node)),

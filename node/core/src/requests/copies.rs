@@ -81,7 +81,7 @@ pub(crate) fn record_levels(view: &View, stack: &StackName, levels: &BTreeMap<Vo
 
 /// The batch that orders a node to make its copy the data, and the warnings about it.
 pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> Result<(Batch, Vec<String>), Rejection> {
-    let Promotion { volume, to, group, held, without } = asked;
+    let Promotion { volume, to, .. } = asked;
     let view = cluster.view;
     let from = home_of(view, volume)?.node;
     let is_current = view.group_of(volume).is_some_and(|(_, group)| group.state == CopyState::Current);
@@ -89,6 +89,18 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
         let home = home_name(view, from);
         return Err(VolumeRejection::HomeIsUp { volume: volume.clone(), home, standby: node_name(view, *to) }.into());
     }
+    order_promotion(cluster, asked, wall)
+}
+
+/// The batch that orders a promotion, whatever the state of the home, and the warnings about it.
+pub(crate) fn order_promotion(
+    cluster: Snapshot<'_>,
+    asked: &Promotion,
+    wall: Wall,
+) -> Result<(Batch, Vec<String>), Rejection> {
+    let Promotion { volume, to, group, held, without } = asked;
+    let view = cluster.view;
+    let from = home_of(view, volume)?.node;
     let set = view.data_set(from, [volume].into_iter());
     let is_held = |name: &VolumeName| {
         held.iter().any(|(root, since)| view.is_home_of(from, root, *since) && is_within(&name.0, &root.0))
@@ -119,7 +131,7 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
     // An earlier promotion that has failed gives way. A move becomes void with the new homes.
     let is_earlier = |other: &&MoveOrder| other.to == *to && other.group == *group && other.kind != MoveKind::Move;
     let earlier = find_order(view, volume).filter(|(_, other)| is_earlier(other) && other.from == from);
-    let id = earlier.map_or_else(|| new_id(cluster, wall), |(id, _)| id);
+    let id = earlier.map_or_else(|| new_id(cluster, volume, wall), |(id, _)| id);
     let is_repeated = earlier.is_some_and(|(_, other)| other.state == MoveState::Wanted);
     let order = earlier.map(|(_, other)| other).filter(|_| is_repeated).unwrap_or(&order);
     Ok(([write_order(id, Some(order))].into(), warnings))
@@ -150,7 +162,7 @@ pub(crate) fn restore(
     let here = view.volumes().iter().filter(|(name, it)| it.node == home && is_restored(name));
     let members: MovedData = here.map(|(name, home)| (name.clone(), home.since)).collect_map();
     check_members(cluster, &DataSet { members: members.clone(), services: BTreeSet::new() }).map_err(refuse)?;
-    let id = new_id(cluster, wall);
+    let id = new_id(cluster, volume, wall);
     let kind = MoveKind::Restore { since: home_stamp(cluster, wall), point: point.clone() };
     let order = MoveOrder {
         from: home,

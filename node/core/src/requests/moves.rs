@@ -73,15 +73,16 @@ pub(crate) fn order(
         let why = format!("{} has not saved its old data yet; try again in a minute", node_name(view, to));
         return Err(refuse(&why).into());
     }
-    let id = new_id(cluster, wall);
+    let id = new_id(cluster, volume, wall);
     let group = group.map_or(GroupId(id.0), |(id, _)| id);
     let state = MoveState::Wanted;
     let order = MoveOrder { from, to, group, members: set.members, may_replace, kind: MoveKind::Move, state };
     Ok([write_order(id, Some(&order))].into())
 }
 
-pub(super) fn new_id(cluster: Snapshot<'_>, wall: Wall) -> MoveId {
-    MoveId(mix(cluster.stamp(wall).0, hash64(&cluster.me.0)))
+/// One write may have orders about several volumes.
+pub(super) fn new_id(cluster: Snapshot<'_>, volume: &VolumeName, wall: Wall) -> MoveId {
+    MoveId(mix(mix(cluster.stamp(wall).0, hash64(&cluster.me.0)), hash64(volume.0.as_bytes())))
 }
 
 /// The batch that cancels the move of a volume. Only the worker knows whether it has given the data away, so it is the
@@ -98,7 +99,7 @@ pub(crate) fn cancel(cluster: Snapshot<'_>, volume: &VolumeName) -> Result<Batch
 }
 
 /// The order that is about a volume. A promotion comes before the move that it will void.
-pub(super) fn find_order<'a>(view: &'a View, volume: &VolumeName) -> Option<(MoveId, &'a MoveOrder)> {
+pub(crate) fn find_order<'a>(view: &'a View, volume: &VolumeName) -> Option<(MoveId, &'a MoveOrder)> {
     let orders = view.moves().iter().map(|(id, order)| (*id, order));
     let open = orders.filter(|(_, order)| order.members.contains_key(volume) && view.stage_of(order) != Stage::Void);
     open.min_by_key(|(_, order)| order.kind == MoveKind::Move)

@@ -12,6 +12,7 @@ use dunlin_gossip::time::Wall;
 
 use crate::contract::{Rejection, Reply, VolumeRejection};
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::failover::conditions::{find_successor, is_in_force, overlaps};
 use crate::storage::groups::old_data::reinstate;
 use crate::storage::homes::{batch_of, home_stamp};
 use crate::storage::implicit::set_superseded;
@@ -65,12 +66,17 @@ fn slot_owning(home: &Home) -> Option<&ReplicaKey> {
 
 /// Refuses while a replica runs with a volume. Waiting replicas do not count.
 fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Rejection> {
+    let names = [volume.clone()];
+    let mut armed = view.successions().values().filter(|record| is_in_force(view, record));
+    let needs_lease =
+        armed.any(|record| overlaps(&record.members, &names)) || find_successor(view, home.node, &names).is_some();
     let runs = |service: &&ServiceKey| {
         let force = view.services().get(*service);
-        let is_held = force.is_some_and(|force| view.holding_group(home.node, service, &force.service.spec).is_some());
+        let is_held = needs_lease
+            || force.is_some_and(|force| view.holding_group(home.node, service, &force.service.spec).is_some());
         view.of_service(service).any(|(node, _, alloc)| {
             let has_started = node == home.node && alloc.holds_resources() && alloc.endpoint.is_some();
-            // A replica keeps its endpoint while it waits for the standby after a boot.
+            // A replica keeps its endpoint while it waits for the standby or for the lease.
             let is_waiting = is_held && alloc.phase == Phase::Pending;
             has_started
                 && !is_waiting

@@ -128,6 +128,7 @@ impl Protector {
                 self.old_data.on_report(id, outcome);
                 true
             }
+            CopyReport::Inspected(..) => false,
             CopyReport::SetAside { group, point, volumes } => {
                 self.old_data.on_point(group, point, volumes);
                 true
@@ -142,6 +143,14 @@ impl Protector {
             }
         };
         if is_news {
+            self.due = Some(now);
+        }
+    }
+
+    /// Records that a container of a group cannot get a guard. That keeps the group from being armed for a minute.
+    pub(crate) fn on_unguarded(&mut self, group: GroupId, why: &str, now: Instant) {
+        if let Some(feed) = self.feeds.get_mut(&group) {
+            feed.on_unguarded(why, now);
             self.due = Some(now);
         }
     }

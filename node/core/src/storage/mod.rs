@@ -14,6 +14,7 @@
 pub(crate) mod apply;
 mod continuity;
 mod facts;
+pub mod failover;
 pub mod groups;
 mod holders;
 pub(crate) mod homes;

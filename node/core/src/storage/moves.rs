@@ -26,6 +26,7 @@ use step::Step;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep};
 use crate::network::open_ports::live_headers;
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::failover::{Failover, Situation};
 use crate::storage::groups::Protector;
 use crate::view::View;
 use crate::view::moves::DataSet;
@@ -187,6 +188,13 @@ pub(crate) struct MoveEffects {
     pub(crate) events: Vec<DesiredEvent>,
 }
 
+/// The subsystems for which a move may have to wait.
+#[derive(Clone, Copy)]
+pub(crate) struct Holds<'a> {
+    pub(crate) protector: &'a Protector,
+    pub(crate) failover: &'a Failover,
+}
+
 /// The moves from and to this node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mover {
@@ -298,13 +306,13 @@ impl Mover {
     /// that the deadline of this node's drain has passed.
     pub(crate) fn update(
         &mut self,
-        cluster: Snapshot<'_>,
-        protector: &Protector,
+        situation: Situation<'_>,
+        holds: Holds<'_>,
         durable: Option<PersistSeq>,
         is_overdue: bool,
-        now: Instant,
         wall: Wall,
     ) -> MoveEffects {
+        let Situation { cluster, now, .. } = situation;
         let mut effects = MoveEffects::default();
         let orders = cluster.view.moves();
         self.arrivals.retain(|_, until| now < *until);
@@ -324,7 +332,8 @@ impl Mover {
                 order,
                 run: &mut run,
                 mover: self,
-                protector,
+                protector: holds.protector,
+                is_contested: holds.failover.is_contested(situation, &order.members),
                 effects: &mut effects,
                 is_overdue,
                 now,

@@ -73,7 +73,7 @@ impl Decided {
         let before = MountedData::of(stack, view.services_of(stack).map(|(_, force)| &*force.service));
         let after = MountedData::of(stack, self.services.values());
         let protections = &view.copies.protections;
-        let is_standby = |protection: &&Protection| protection.level == ProtectionLevel::Standby;
+        let is_standby = |protection: &&Protection| protection.level != ProtectionLevel::Off;
         let default = protections.get(&None).filter(is_standby).filter(|_| has_other_host(view));
         let recorded = |name: &VolumeName| protections.get(&Some(name.clone()));
         // The deploy removes the levels that the stack's file no longer states.
@@ -96,7 +96,7 @@ impl Decided {
             ));
         }
         let was_protected = before.homed.iter().any(|name| is_protected(recorded(name).map(|it| it.level)));
-        let is_asked = |path: &String| levels.get(&VolumeName(path.clone())) == Some(&ProtectionLevel::Standby);
+        let is_asked = |path: &String| levels.get(&VolumeName(path.clone())) >= Some(&ProtectionLevel::Standby);
         let has_protected = after.homed.iter().any(|name| is_protected(own_level(name)));
         for path in after.homeless.iter().filter(|path| has_protected || is_asked(path)) {
             let name = VolumeName(path.clone());

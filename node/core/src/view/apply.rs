@@ -10,7 +10,7 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Affinity, Allocation, DataGroup, GroupId, PlacementRules, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName,
-    StackManifest, StackName, Token, TokenId, VolumeName,
+    StackManifest, StackName, Succession, Token, TokenId, VolumeName,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
@@ -88,6 +88,13 @@ pub(crate) enum Change {
     Protection,
     /// A record of old data was added, changed or removed.
     OldData,
+    /// The record of a group's failover was added, changed or removed.
+    Succession {
+        /// The group.
+        id: GroupId,
+        /// The previous value.
+        before: Option<Box<Succession>>,
+    },
     /// A service has another virtual address.
     VirtualAddress {
         /// The service.
@@ -107,7 +114,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 25] = [
+const LOADED: [Kind; 26] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -126,6 +133,7 @@ const LOADED: [Kind; 25] = [
     Kind::DATA_GROUP,
     Kind::PROTECTION,
     Kind::OLD_DATA,
+    Kind::SUCCESSION,
     Kind::NETWORK_POOLS,
     Kind::VIRTUAL_ADDRESS,
     Kind::RESTING_SUBNET,
@@ -241,6 +249,7 @@ impl View {
             DesiredKind::DataGroup => self.apply_group(state, id),
             DesiredKind::Protection => self.apply_protection(id, record),
             DesiredKind::OldData => self.apply_old_data(id, record),
+            DesiredKind::Succession => self.apply_succession(state, id),
             DesiredKind::NetworkPools
             | DesiredKind::VirtualAddress
             | DesiredKind::RestingSubnet

@@ -9,7 +9,7 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Concern, CopyState, DataGroup, Fate, GroupId, MovedData, OldData, OldDataId, Protection, ProtectionLevel,
-    ServiceKey, ServiceSpec, VolumeName,
+    ServiceKey, ServiceSpec, Succession, VolumeName,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
@@ -27,6 +27,7 @@ pub(crate) struct Copies {
     pub(crate) protections: BTreeMap<Option<VolumeName>, Protection>,
     pub(crate) groups: BTreeMap<GroupId, DataGroup>,
     pub(crate) old_data: BTreeMap<OldDataId, OldData>,
+    pub(crate) successions: BTreeMap<GroupId, Succession>,
 }
 
 impl Copies {
@@ -48,6 +49,40 @@ impl View {
     #[must_use]
     pub const fn data_groups(&self) -> &BTreeMap<GroupId, DataGroup> {
         &self.copies.groups
+    }
+
+    /// The records of the groups that are armed, or have been.
+    #[must_use]
+    pub const fn successions(&self) -> &BTreeMap<GroupId, Succession> {
+        &self.copies.successions
+    }
+
+    /// True if any data asks for failover, or has had it.
+    pub(crate) fn has_failover(&self) -> bool {
+        !self.copies.successions.is_empty()
+            || self.copies.protections.values().any(|protection| protection.level == ProtectionLevel::Failover)
+    }
+
+    /// True if a member of a group asks for failover. The group fails over as one.
+    pub(crate) fn wants_failover(&self, group: &DataGroup) -> bool {
+        let mut protections = group.members.keys().filter_map(|name| self.protection_of(name));
+        protections.any(|protection| protection.level == ProtectionLevel::Failover)
+    }
+
+    /// The data that the services of a group also need, and that is not copied.
+    pub(crate) fn find_uncopied(&self, group: &DataGroup) -> Vec<VolumeName> {
+        let tied = self.data_set(group.home, group.members.keys()).members.into_keys();
+        let has_data = |name: &VolumeName| self.volumes.get(name).is_some_and(|home| !home.vacant);
+        tied.filter(|name| !group.members.contains_key(name) && has_data(name)).collect()
+    }
+
+    /// The data that the containers of a service can write to: its own, and that of its peers.
+    pub(crate) fn reach_of(&self, service: &ServiceKey, spec: &ServiceSpec) -> Vec<VolumeName> {
+        let mut names = self.ties(service, spec);
+        for peer in self.single_peers(service) {
+            names.extend(self.services.get(&peer).into_iter().flat_map(|force| self.ties(&peer, &force.service.spec)));
+        }
+        names
     }
 
     /// The group that copies a volume at its current home.
@@ -123,6 +158,17 @@ impl View {
         let id = GroupId(u64::from_be_bytes(key));
         let before = replace(&mut self.copies.groups, id, values.into_iter().max());
         Change::Group { id, before: before.map(Box::new) }
+    }
+
+    pub(super) fn apply_succession(&mut self, state: &State, id: &RecordId) -> Change {
+        let Ok(key) = <[u8; 8]>::try_from(&*id.key) else { return Change::Unreadable };
+        let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
+        let Some(values) = live.map(Record::read_as).collect::<Option<Vec<Succession>>>() else {
+            return Change::Unreadable;
+        };
+        let id = GroupId(u64::from_be_bytes(key));
+        let before = replace(&mut self.copies.successions, id, values.into_iter().max());
+        Change::Succession { id, before: before.map(Box::new) }
     }
 
     pub(super) fn apply_old_data(&mut self, id: &RecordId, record: Option<&Record>) -> Change {

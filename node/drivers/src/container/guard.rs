@@ -51,8 +51,8 @@ pub(crate) struct Lease {
 
 /// The failure for a leased container that this agent would be unable to kill.
 pub(crate) fn cannot_guard() -> StartFailure {
-    let text = "partition: majority needs an agent that can kill what its container engine runs: let it run as root, on the \
-                engine's own host";
+    let text = "partition: majority and failover need an agent that can kill what its container engine runs: let it \
+                run as root, on the engine's own host";
     StartFailure::Other(text.to_owned())
 }
 
@@ -74,7 +74,7 @@ impl Guards {
         &self.keeper
     }
 
-    /// Starts a guard for a container that has not started yet. The guard is active when this returns.
+    /// Starts a guard for a container, which need not have started. The guard is active when this returns.
     pub(crate) async fn start(&self, container: &str, lease: &mut Lease) -> Result<(), StartFailure> {
         if !self.can_signal_engine().await {
             return Err(cannot_guard());
@@ -158,9 +158,18 @@ impl Lease {
 
     /// Stops the guard after its container has exited for good.
     pub(crate) async fn release(&mut self) {
+        self.end_guard(Request::Kill).await;
+    }
+
+    /// Stops the guard, and lets its container run on.
+    pub(crate) async fn dismiss(mut self) {
+        self.end_guard(Request::Dismiss).await;
+    }
+
+    async fn end_guard(&mut self, request: Request) {
         let Some(mut guard) = self.guard.take() else { return };
         let ended = async {
-            if guard.send(Request::Kill).await.is_ok() {
+            if guard.send(request).await.is_ok() {
                 while guard.next().await.is_some() {}
             }
         };

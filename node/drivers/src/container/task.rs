@@ -5,6 +5,7 @@
 //!
 //! A leased container has a guard ([`guard`]) from before its start until its exit. Without one it is killed.
 
+mod guarding;
 mod live;
 mod output;
 mod restarted;
@@ -101,7 +102,7 @@ impl ContainerTask {
 
     /// Starts tracking a running container.
     async fn track(&self, found: ContainerInfo) -> Live {
-        let lease = if found.is_leased { self.guards.find(&found.id).await } else { None };
+        let lease = self.guards.find(&found.id).await;
         let is_unguarded = found.is_leased && lease.is_none();
         let ContainerInfo { attempt, id, stack, may_be_done, interfaces, .. } = found;
         if interfaces.needs_routes() {
@@ -161,6 +162,7 @@ impl ContainerTask {
                         lease.extend(until).await;
                     }
                 }
+                Wake::Command(TaskCommand::Guard { attempt, until }) => self.set_guard(attempt, until).await,
                 Wake::Command(TaskCommand::Forget) => self.forget(),
                 Wake::Overdue => self.on_overdue(),
                 Wake::Unguarded => {
@@ -361,6 +363,8 @@ impl ContainerTask {
             };
             match command {
                 Some(TaskCommand::Start(again)) if again.attempt == attempt => {}
+                // The core repeats it.
+                Some(TaskCommand::Guard { .. }) => {}
                 Some(TaskCommand::Extend(until)) => {
                     if let Some(lease) = lease {
                         lease.extend(until).await;

@@ -7,7 +7,7 @@
 //!
 //! Agents use the keeper protocol ([`proto`](super::proto)) with it. Its status reports a process of the container as
 //! the main process. `Stop` ends the lease at once. `Kill` also means that the engine is done with the container and
-//! will start nothing more.
+//! will start nothing more. `Dismiss` makes the guard exit while the container runs on, unless the lease has ended.
 //!
 //! Its directory has a `guard` file ([`GuardSpec`]) instead of a keeper's records, and is removed when it exits.
 //!
@@ -70,6 +70,7 @@ struct Guard {
     is_engine_done: bool,
     /// True once an agent has requested a stop.
     is_stopping: bool,
+    is_dismissed: bool,
 }
 
 /// Guards the container of the spec in this directory, until it has exited and can no longer start.
@@ -97,7 +98,15 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
         }
     })?;
     let container = spec.container;
-    let mut guard = Guard { container, control, watchdog, main: None, is_engine_done: false, is_stopping: false };
+    let mut guard = Guard {
+        container,
+        control,
+        watchdog,
+        main: None,
+        is_engine_done: false,
+        is_stopping: false,
+        is_dismissed: false,
+    };
     let status = guard.status();
     if let Some(first) = first {
         guard.control.add(first, Some(&status));
@@ -135,7 +144,7 @@ impl Guard {
     /// Kills the container after a stop or lease expiry. True once nothing is left to kill and nothing can start.
     fn is_done(&mut self) -> bool {
         if !self.is_stopping && !self.watchdog.is_expired() {
-            return false;
+            return self.is_dismissed;
         }
         if kill_container(&self.container) {
             self.is_engine_done = true;
@@ -167,6 +176,7 @@ impl Guard {
             Request::Stop { .. } => self.is_stopping = true,
             Request::Kill => (self.is_stopping, self.is_engine_done) = (true, true),
             Request::Extend { until } => self.watchdog.extend(until),
+            Request::Dismiss => self.is_dismissed = true,
         }
     }
 
@@ -205,7 +215,15 @@ mod tests {
         let control = Control { listener: UnixListener::bind(dir.path().join("ctl")).unwrap(), clients: Vec::new() };
         let watchdog = LeaseWatchdog::start_with(lease::now() + 3_600_000_000_000, || {}).unwrap();
         let container = "0f".repeat(32);
-        let mut guard = Guard { container, control, watchdog, main: None, is_engine_done: false, is_stopping: false };
+        let mut guard = Guard {
+            container,
+            control,
+            watchdog,
+            main: None,
+            is_engine_done: false,
+            is_stopping: false,
+            is_dismissed: false,
+        };
         assert!(!guard.is_done());
         guard.handle_request(Request::Stop { signal: 9, grace_ms: 0 });
         assert!(guard.is_stopping && !guard.is_done(), "the container may start late");

@@ -39,6 +39,8 @@ pub(crate) enum Request {
         /// Nanoseconds of `CLOCK_BOOTTIME`.
         until: u64,
     },
+    /// To a guard: exit, and let the container run on.
+    Dismiss,
 }
 
 /// A message from a keeper to an agent. Once the workload runs, each new connection first gets a `Status`.
@@ -128,6 +130,7 @@ impl Message for Request {
             }
             Self::Kill => frame(out, 3, &[]),
             Self::Extend { until } => frame(out, 4, &until.to_be_bytes()),
+            Self::Dismiss => frame(out, 5, &[]),
         }
     }
 
@@ -140,6 +143,7 @@ impl Message for Request {
             }
             3 => Self::Kill,
             4 => Self::Extend { until: u64::from_be_bytes(reader.take()?) },
+            5 => Self::Dismiss,
             _ => return Ok(None),
         }))
     }
@@ -254,7 +258,7 @@ mod tests {
 
     #[test]
     fn requests_match_golden_bytes() {
-        let golden: [(Request, &[u8]); 4] = [
+        let golden: [(Request, &[u8]); 5] = [
             (Request::Status, &[1, 0, 0, 0, 1, 1]),
             (
                 Request::Stop { signal: 15, grace_ms: 10_000 },
@@ -262,6 +266,7 @@ mod tests {
             ),
             (Request::Kill, &[1, 0, 0, 0, 1, 3]),
             (Request::Extend { until: 0x0102_0304_0506_0708 }, &[1, 0, 0, 0, 9, 4, 1, 2, 3, 4, 5, 6, 7, 8]),
+            (Request::Dismiss, &[1, 0, 0, 0, 1, 5]),
         ];
         for (message, bytes) in golden {
             assert_eq!(message.to_frame(), bytes);

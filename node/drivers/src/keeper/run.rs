@@ -344,7 +344,7 @@ impl Keeper {
     fn on_requests(&mut self) {
         for (client, request) in self.control.read_requests() {
             match request {
-                Request::Status => {}
+                Request::Status | Request::Dismiss => {}
                 Request::Stop { signal, grace_ms } => self.stop(signal, grace_ms),
                 Request::Kill => self.stop(Signal::SIGKILL as i32, 0),
                 Request::Extend { until } => {

@@ -236,6 +236,8 @@ impl Runner {
                     let _reached = live.send(Request::Extend { until: until.as_nanos() }).await;
                 }
             }
+            // A process mounts no data.
+            TaskCommand::Guard { .. } => {}
             TaskCommand::Forget => {
                 self.forget = true;
                 if self.live.is_some() {

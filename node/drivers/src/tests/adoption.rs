@@ -269,6 +269,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
         has_cluster_socket: false,
         may_be_done: false,
         lease: None,
+        keeps_lease: false,
     }
 }
 

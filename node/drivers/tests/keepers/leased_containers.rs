@@ -26,6 +26,7 @@ const IGNORES_SIGTERM: &str = "trap '' TERM; (while :; do sleep 0.05; done) & wh
 pub(crate) const TESTS: &[(&str, fn())] = &[
     ("expired_lease_kills_container_without_agent", || block_on(expired_lease_kills_container_without_agent())),
     ("container_is_killed_when_guard_dies", || block_on(container_is_killed_when_guard_dies())),
+    ("running_container_gets_and_loses_a_guard", || block_on(running_container_gets_and_loses_a_guard())),
     ("guard_exits_with_its_container", || block_on(guard_exits_with_its_container())),
     ("unguardable_container_does_not_run", || block_on(unguardable_container_does_not_run())),
     ("leased_container_is_killed_if_adoption_finds_no_engine", || {
@@ -46,7 +47,7 @@ async fn host(engine: &str) -> Host {
 }
 
 fn leased(host: &Host, attempt: u32, image: &str, script: &str, lease: Duration) -> StartSpec {
-    StartSpec { lease: Some(clock::now() + lease), ..host.spec(attempt, image, script) }
+    StartSpec { lease: Some(clock::now() + lease), keeps_lease: true, ..host.spec(attempt, image, script) }
 }
 
 /// The process ids of the guards of a data directory.
@@ -88,6 +89,25 @@ async fn expired_lease_kills_container_without_agent() {
     assert!(clock::now() >= until, "the later expiry wins");
     assert_eq!(host.adopted().await[0].exit, Some(Exit::Code(137)));
     no_guards(host.dir.path()).await;
+}
+
+async fn running_container_gets_and_loses_a_guard() {
+    let Some(image) = image("running_container_gets_and_loses_a_guard", &[]) else { return };
+    let mut host = host(ENGINE).await;
+    host.run(StartSpec { keeps_lease: false, ..leased(&host, 1, &image.name, IGNORES_SIGTERM, HOUR) }).await;
+    let alloc = host.alloc();
+    host.drivers.command(DriverCommand::Guard { alloc, attempt: 1, until: None });
+    no_guards(host.dir.path()).await;
+    host = host.restart(async || {}).await;
+    assert_eq!(host.adopted().await[0].exit, None, "the next agent leaves it running without a guard");
+
+    host.drivers.command(DriverCommand::Guard {
+        alloc,
+        attempt: 1,
+        until: Some(clock::now() + Duration::from_secs(10)),
+    });
+    assert_eq!(host.event().await, DriverEvent::Guarded { alloc, attempt: 1, outcome: Ok(true) });
+    assert_eq!(host.exit(1).await, Exit::Code(137));
 }
 
 async fn container_is_killed_when_guard_dies() {

@@ -246,6 +246,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         has_cluster_socket: false,
         may_be_done: false,
         lease: None,
+        keeps_lease: false,
     }
 }
 

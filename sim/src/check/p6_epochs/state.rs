@@ -29,7 +29,7 @@ impl Epochs {
     /// Records the epoch in the environment of a leased process.
     pub(crate) fn record_command(&mut self, spec: &StartSpec) {
         let epoch = spec.environment.get("DUNLIN_EPOCH").and_then(|epoch| epoch.parse().ok());
-        if let Some(epoch) = epoch.filter(|_| spec.lease.is_some()) {
+        if let Some(epoch) = epoch.filter(|_| spec.keeps_lease) {
             self.starting.insert((spec.alloc, spec.attempt), epoch);
         }
     }

@@ -67,6 +67,12 @@ impl Agent {
             CopyCommand::Stop(group) => {
                 self.transfers.feeds.remove(&group);
             }
+            CopyCommand::Inspect(group) => {
+                tokio::spawn(async move {
+                    let report = CopyReport::Inspected(group, copier.inspect(group).await);
+                    copier.report(Input::Copy(Box::new(report))).await;
+                });
+            }
             CopyCommand::FetchImages { group, attempt, to, images } => {
                 tokio::spawn(Feed { copier, standby: self.peer(to), group, attempt }.fetch_images(images));
             }

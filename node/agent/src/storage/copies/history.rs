@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dunlin_core::contract::MoveFailure;
+use dunlin_core::contract::{CopyAtRest, MoveFailure};
 use dunlin_core::storage::is_within;
 use dunlin_data::{CopyError, Cut, Mirror, Mirrored, Point, PointKind};
 use dunlin_drivers::judge_copy_error;
@@ -90,6 +90,15 @@ impl Copier {
             }
         }
         copies
+    }
+
+    /// The last cut of this node's copy of a group. A node whose clock has gone back does not know its age.
+    pub(super) async fn inspect(&self, group: GroupId) -> Option<CopyAtRest> {
+        let slot = self.slot(group).await.ok()?;
+        let cut = slot.run(|mirror| Ok(mirror.cut().filter(|cut| cut.check_present().is_ok()))).await.ok()??;
+        let age = Duration::from_millis(clock::wall().0.checked_sub(cut.at.0)?);
+        let roots = cut.members.into_iter().map(|member| (member.root.name, member.root.since)).collect();
+        Some(CopyAtRest { roots, age })
     }
 
     /// Returns the points that were saved or deleted.

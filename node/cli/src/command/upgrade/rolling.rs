@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use dunlin_agent::upgrade::health::{Adoption, Baseline, POLL};
 use dunlin_api::{
-    BinaryStatus, Endpoint, ListAllocations, ListBinaries, NoBody, NodeBinary, RunUpgradeStep, Step, StepBody,
-    UploadBinary,
+    BinaryStatus, Endpoint, ListAllocations, ListBinaries, ListVolumes, NoBody, NodeBinary, RunUpgradeStep, Step,
+    StepBody, UploadBinary,
 };
+use dunlin_core::lease::terms::{LEASE, RENEW};
+use dunlin_gossip::model::ProtectionLevel;
 
 use super::Job;
 use super::report::{Outcome, Report, describe, short};
@@ -63,6 +65,9 @@ pub(super) fn run(job: &Job<'_>, id: &str, nodes: Vec<NodeBinary>, report: &mut 
         match run.switch(target, Step::Switch, run.digest) {
             Ok(adoption) => {
                 report.record(&target.id, Outcome::Upgraded, describe(run.digest, adoption));
+                if position + 1 < targets.len() {
+                    run.wait_for_voter(target, report);
+                }
                 continue;
             }
             Err(Setback::Unchanged(why)) => report.record(&target.id, Outcome::Failed, why),
@@ -75,6 +80,7 @@ pub(super) fn run(job: &Job<'_>, id: &str, nodes: Vec<NodeBinary>, report: &mut 
         }
         run.discard(&targets[position..]);
         for done in targets[..position].iter().rev() {
+            run.wait_for_voter(done, report);
             run.revert(done, report);
         }
         break;
@@ -104,6 +110,15 @@ impl Run<'_> {
         };
         report.record(&node.id, outcome, detail);
         None
+    }
+
+    /// An agent grants no lease for a while after its start. Armed data would stop if the next one were silent too.
+    fn wait_for_voter(&self, target: &Target, report: &Report) {
+        let volumes = self.job.client.get(ListVolumes);
+        if !volumes.is_ok_and(|rows| rows.iter().all(|row| row.protect != ProtectionLevel::Failover.as_str())) {
+            report.progress(&target.name, "waiting until all agents grant leases again");
+            thread::sleep(LEASE + RENEW);
+        }
     }
 
     fn upload(&self) -> Result<(), Failure> {

@@ -31,6 +31,8 @@ coded_enum! {
         "wildcard-closed" => WildcardClosed,
         /// The replica restarts because neither the firewall nor the engine serves one of its ports.
         "port-unserved" => PortUnserved,
+        /// The replica stops until its node holds the lease of its data again.
+        "data-lease-lost" => Fenced,
         /// The replica is not ready because its host lacks the node's address.
         "address-lost" => AddressLost { address: IpAddr },
         /// The replica waits for the container engine to come back.
@@ -53,6 +55,7 @@ impl AllocationEvent {
             | Self::AddressChanged { .. }
             | Self::WildcardClosed
             | Self::PortUnserved
+            | Self::Fenced
             | Self::AddressLost { .. }
             | Self::EngineLost { .. } => NoticeLevel::Warn,
         }
@@ -70,6 +73,7 @@ impl fmt::Display for AllocationEvent {
             Self::AddressChanged { address } => write!(f, "restarts to listen at {address}"),
             Self::WildcardClosed => f.write_str("restarts to stop listening on all addresses"),
             Self::PortUnserved => f.write_str("restarts to publish its ports again"),
+            Self::Fenced => f.write_str("stopped: its host lacks the lease of its data, so the standby may take over"),
             Self::AddressLost { address } => write!(f, "its host has lost the address {address}"),
             Self::EngineLost { patience } => {
                 write!(f, "waits up to {} s for the container engine to come back", patience.as_secs())

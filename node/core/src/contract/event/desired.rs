@@ -69,6 +69,14 @@ coded_enum! {
         "copy-diverged" => DataDiverged { volume: VolumeName, standby: String },
         /// A standby cannot save a point of history.
         "history-error" => HistoryFailed { volumes: Vec<VolumeName>, error: String },
+        /// A standby will take over by itself if the home fails.
+        "failover-armed" => FailoverArmed { volumes: Vec<VolumeName>, standby: String },
+        /// A standby will no longer take over by itself.
+        "failover-disarmed" => FailoverDisarmed { volumes: Vec<VolumeName> },
+        /// A standby has taken over by itself.
+        "taken-over" => TakenOver { volumes: Vec<VolumeName>, from: String },
+        /// A standby does not take over, although the home has failed.
+        "takeover-refused" => TakeoverRefused { volumes: Vec<VolumeName>, home: String, why: String },
     }
 }
 
@@ -97,6 +105,8 @@ impl DesiredEvent {
             | Self::VolumeBound { .. }
             | Self::VolumeUnbound { .. }
             | Self::StandbyChosen { .. }
+            | Self::FailoverArmed { .. }
+            | Self::FailoverDisarmed { .. }
             | Self::StandbyCurrent { .. } => NoticeLevel::Info,
             Self::Conflict { .. }
             | Self::WaveFailed { .. }
@@ -107,6 +117,8 @@ impl DesiredEvent {
             | Self::StandbyFull { .. }
             | Self::CheckFailed { .. }
             | Self::DataDiverged { .. }
+            | Self::TakenOver { .. }
+            | Self::TakeoverRefused { .. }
             | Self::HistoryFailed { .. } => NoticeLevel::Warn,
         }
     }
@@ -156,6 +168,12 @@ impl fmt::Display for DesiredEvent {
                 write!(f, "{} is older here than on {standby}, or is other data", volume.describe())
             }
             Self::HistoryFailed { volumes, error } => write!(f, "no new history of {}: {error}", list(volumes)),
+            Self::FailoverArmed { volumes, standby } => write!(f, "{} will fail over to {standby}", list(volumes)),
+            Self::FailoverDisarmed { volumes } => write!(f, "{} will not fail over for now", list(volumes)),
+            Self::TakenOver { volumes, from } => write!(f, "takes {} over from {from}", list(volumes)),
+            Self::TakeoverRefused { volumes, home, why } => {
+                write!(f, "does not take {} over from {home}: {why}", list(volumes))
+            }
         }
     }
 }

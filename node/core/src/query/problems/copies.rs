@@ -3,20 +3,27 @@
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::slice;
 
-use dunlin_gossip::model::{Concern, CopyState, DataGroup, Fate, OldData};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Concern, CopyState, DataGroup, Fate, GroupId, OldData};
+use dunlin_gossip::time::Wall;
 
 use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::OLDER;
+use crate::storage::failover::conditions::{Unarmed, find_heir, find_successor};
 use crate::text::{listed, node_name};
 use crate::view::View;
 
 /// The problems of all groups and all old data.
-pub(super) fn problems(view: &View) -> Vec<ProblemRow> {
-    let groups = view.data_groups().values().filter(|group| view.is_at_home(group));
-    let mut rows: Vec<ProblemRow> = groups.flat_map(|group| of_group(view, group)).collect();
+pub(super) fn problems(view: &View, voters: &[NodeId], wall: Wall) -> Vec<ProblemRow> {
+    let mut rows = Vec::new();
+    for (id, group) in view.data_groups().iter().filter(|(_, group)| view.is_at_home(group)) {
+        rows.extend(of_group(view, group));
+        rows.extend(of_failover(view, voters, *id, group, wall));
+    }
     for (id, old) in &view.copies.old_data {
         rows.extend(of_old_data(view, old).map(|row| ProblemRow { key: format!("{}:{:x}", row.key, id.0), ..row }));
     }
@@ -69,7 +76,7 @@ fn of_group(view: &View, group: &DataGroup) -> Vec<ProblemRow> {
     let check = format!("dunlin volume check {first}");
     for (concern, text) in group.concerns.iter().filter(|_| view.is_up(group.home)) {
         let problem = match concern {
-            Concern::CannotRun | Concern::NoImage => continue,
+            Concern::CannotRun | Concern::NoImage | Concern::Unguarded => continue,
             Concern::Waiting => of_all(ProblemReason::StandbyAwaited, format!("is not in use: {home} {text}"), list),
             Concern::NoRoom => of_all(ProblemReason::StandbyFull, format!("cannot be copied: {text}"), list),
             Concern::NoHistory => {
@@ -84,6 +91,26 @@ fn of_group(view: &View, group: &DataGroup) -> Vec<ProblemRow> {
         }
     }
     rows
+}
+
+/// A copy that is not current and a home that is down are problems of their own.
+fn of_failover(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup, wall: Wall) -> Option<ProblemRow> {
+    let home = home_name(view, group.home);
+    let first = group.members.keys().next().filter(|_| view.is_up(group.home))?;
+    let mut names = group.members.keys();
+    let barred = names.find_map(|name| Some((name, find_successor(view, group.home, slice::from_ref(name))?)));
+    let (reason, text, remedy) = if let Some((name, successor)) = barred {
+        let text =
+            format!("is not in use: {} has begun to take it over, and has not finished", home_name(view, successor));
+        (ProblemReason::StandbyAwaited, text, format!("dunlin volume home {name} {home}"))
+    } else {
+        let why = view.wants_failover(group).then(|| find_heir(view, voters, id, group, wall).err())??;
+        if matches!(why, Unarmed::NoCurrentCopy | Unarmed::Moving) {
+            return None;
+        }
+        (ProblemReason::NoFailover, format!("would not fail over: {why}"), "dunlin volume ls".to_string())
+    };
+    Some(ProblemRow { node: Some(home), remedy, ..ProblemRow::new(&reason, "volume", first.to_string(), text) })
 }
 
 fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {

@@ -171,6 +171,11 @@ impl Feed {
         self.is_waiting() || self.diverged.is_some()
     }
 
+    pub(super) fn on_unguarded(&mut self, why: &str, now: Instant) {
+        self.set_concern(Concern::Unguarded, Some(format!("a container cannot be guarded: {why}")));
+        self.survey_at = now + SURVEY_PAUSE;
+    }
+
     pub(super) fn forget_refusals(&mut self) {
         self.refused.clear();
         self.retry_at = Instant::ZERO;
@@ -404,6 +409,7 @@ impl Feed {
                 to: standby,
                 images,
             });
+            self.set_concern(Concern::Unguarded, None);
             self.set_concern(Concern::CannotRun, find_obstacle(view, &tick.plan.set, standby));
         }
         let is_unfit = !view.is_up(standby) || self.concerns.contains_key(&Concern::CannotRun);

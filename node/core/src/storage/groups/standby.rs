@@ -10,6 +10,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{CopyState, GroupId, Marks, MoveKind, MoveOrder, MoveState, MovedData, VolumeName};
 use serde::{Deserialize, Serialize};
 
+use crate::storage::failover::conditions::find_successor;
 use crate::view::View;
 use crate::view::moves::Stage;
 
@@ -62,6 +63,10 @@ pub fn judge_offer(
         |root: &&OfferedData| view.volumes().contains_key(&root.name) && !view.is_home_of(from, &root.name, root.since);
     if let Some(root) = roots.iter().find(is_replaced).filter(|_| !planted(Bug::OldHomeFeeds)) {
         return Verdict::NotNow(format!("it knows another home of {}", root.name.describe()));
+    }
+    let names: Vec<VolumeName> = roots.iter().map(|root| root.name.clone()).collect();
+    if find_successor(view, from, &names).is_some() {
+        return Verdict::NotNow("another node has taken that data over".to_string());
     }
     let orders = || view.moves().values().filter(|order| order.group == group && order.to == view.me());
     let is_open = |order: &&MoveOrder| match view.stage_of(order) {

@@ -47,6 +47,8 @@ pub(super) struct Step<'a> {
     /// The other moves.
     pub(super) mover: &'a mut Mover,
     pub(super) protector: &'a Protector,
+    /// True while the standby may take the data over by itself.
+    pub(super) is_contested: bool,
     pub(super) effects: &'a mut MoveEffects,
     /// True once the deadline of this node's drain has passed.
     pub(super) is_overdue: bool,
@@ -208,6 +210,7 @@ impl Step<'_> {
             Phase::Waiting(at) if at <= self.now && is_target_up && self.cluster.gossip.is_synced() => self.start(),
             Phase::Waiting(_) | Phase::Failed(_) => Ok(()),
             _ if !is_target_up => Err(MoveFailure::Passing(format!("{} is down", node_name(view, self.order.to)))),
+            Phase::CaughtUp if self.is_contested && self.order.worker() == self.order.from => Ok(()),
             Phase::CaughtUp if !self.users().any(|(_, own)| own.job().is_some()) => {
                 self.run.set = self.checked_set()?;
                 self.check_target()?;

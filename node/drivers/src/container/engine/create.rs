@@ -81,7 +81,7 @@ impl Engine {
             ("replica", spec.replica.to_string()),
             ("attempt", spec.attempt.to_string()),
             // Always set, to override a label of the image. An image committed from a container has one.
-            ("lease", spec.lease.map_or_else(String::new, |_| "majority".to_owned())),
+            ("lease", if spec.keeps_lease { "majority".to_owned() } else { String::new() }),
         ];
         let labels = labels.into_iter().map(|(key, value)| (format!("{LABEL}{key}"), value));
         let mut body = ContainerCreateBody {

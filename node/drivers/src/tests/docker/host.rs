@@ -192,6 +192,7 @@ impl Host {
             has_cluster_socket: false,
             may_be_done: true,
             lease: None,
+            keeps_lease: false,
         }
     }
 

@@ -1,0 +1,38 @@
+//! Lets the core prepare its armed data for the end of the agent.
+
+use std::time::Duration;
+
+use dunlin_core::contract::Input;
+use tokio::process::Command;
+
+use super::{Agent, End, Sources, StopSignals};
+
+/// The time that systemd gets to answer. The loop renews no lease meanwhile.
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// True if systemd is shutting the host down.
+async fn is_host_stopping() -> bool {
+    let output = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
+    let output = tokio::time::timeout(SYSTEMD_TIMEOUT, output).await;
+    matches!(output, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
+}
+
+impl Agent {
+    /// Runs the loop until no container depends on this agent's leases. A further signal ends that at once.
+    pub(crate) async fn depart(&mut self, sources: &mut Sources, signals: &mut StopSignals) -> End {
+        if !self.node.has_armed_data() {
+            return End::Stopped;
+        }
+        let is_shutdown = self.is_signalled && is_host_stopping().await;
+        if is_shutdown {
+            tracing::info!("the host shuts down: its data with failover moves to the standby first");
+        }
+        self.is_departing = true;
+        self.handle(Input::Stopping { is_shutdown });
+        let end = self.run(sources, signals).await;
+        if self.node.has_armed_data() {
+            tracing::warn!("failover is still armed: its containers are killed unless an agent returns within 9 s");
+        }
+        end
+    }
+}

@@ -1,0 +1,174 @@
+//! Gives each container that uses an armed group a guard, which kills it when the group's lease expires.
+//!
+//! A running container gets and loses its guard without a restart. One with `partition: majority` has a guard anyway,
+//! which then gets the earlier of both deadlines.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
+use dunlin_gossip::model::{AllocId, GroupId, MovedData, Phase, VolumeName};
+use dunlin_gossip::time::{Duration, Instant};
+
+use super::conditions::{find_successor, overlaps};
+use super::home::Duty;
+use super::{FailoverEffects, Fence, Situation};
+use crate::allocation::OwnAllocation;
+use crate::contract::DriverCommand;
+use crate::lease::tenure::{Tenure, Tenures};
+use crate::snapshot::Snapshot;
+
+/// An unanswered command is repeated after this time.
+const RESEND: Duration = Duration::from_secs(2);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum State {
+    /// An earlier agent may have given it a guard.
+    Unknown,
+    /// The driver has been asked for a guard, or to dismiss it. The command is repeated at this time.
+    Changing {
+        wants_guard: bool,
+        resend_at: Instant,
+    },
+    Active,
+    Failed(String),
+}
+
+#[derive(Clone, Debug)]
+struct Guard {
+    attempt: u32,
+    state: State,
+    /// The last deadline that it was given.
+    until: Instant,
+}
+
+/// The runs that have a guard, or may have one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Guards(BTreeMap<AllocId, Guard>);
+
+/// The deadline for the guard of a container that uses this data. A guard that is about to be dismissed is still
+/// extended.
+pub(super) fn find_deadline(
+    duties: &BTreeMap<GroupId, Duty>,
+    tenures: &Tenures,
+    names: &[VolumeName],
+) -> Option<Instant> {
+    let covering = || duties.iter().filter(|(_, duty)| overlaps(&duty.members, names));
+    let until = |(id, _): (&GroupId, &Duty)| tenures.get(id).map_or(Instant::ZERO, Tenure::until);
+    covering().filter(|(_, duty)| duty.is_guarding()).map(until).min().or_else(|| covering().map(until).max())
+}
+
+/// The allocations that may be running with some of this data.
+fn list_users<'a>(cluster: Snapshot<'a>, data: &'a MovedData) -> impl Iterator<Item = (AllocId, &'a OwnAllocation)> {
+    let running = cluster.owned.map.iter().filter(|(_, own)| own.may_run());
+    running.filter(move |(_, own)| overlaps(data, &own.reach(cluster.view))).map(|(id, own)| (*id, own))
+}
+
+impl Guards {
+    /// Notes the containers that an earlier agent may have guarded.
+    pub(super) fn adopt(&mut self, cluster: Snapshot<'_>) {
+        for record in cluster.view.successions().values().filter(|record| record.home == cluster.me) {
+            for (id, own) in list_users(cluster, &record.members) {
+                self.0.insert(id, Guard { attempt: own.attempt, state: State::Unknown, until: Instant::ZERO });
+            }
+        }
+    }
+
+    pub(super) fn has(&self, id: AllocId, attempt: u32) -> bool {
+        self.0.get(&id).is_some_and(|guard| guard.attempt == attempt)
+    }
+
+    /// Records a run that starts with its guard.
+    pub(super) fn on_start(&mut self, id: AllocId, attempt: u32) {
+        self.0.insert(id, Guard { attempt, state: State::Active, until: Instant::ZERO });
+    }
+
+    pub(super) fn on_report(&mut self, id: AllocId, attempt: u32, outcome: Result<bool, String>) {
+        let Some(guard) = self.0.get_mut(&id).filter(|guard| guard.attempt == attempt) else { return };
+        let State::Changing { wants_guard, .. } = guard.state else { return };
+        match (outcome, wants_guard) {
+            (Ok(true), true) => guard.state = State::Active,
+            (Err(why), true) => guard.state = State::Failed(why),
+            (Ok(false), false) => {
+                self.0.remove(&id);
+            }
+            // The reply is to an earlier command.
+            _ => {}
+        }
+    }
+
+    /// True if each container that uses this data has its guard.
+    pub(super) fn cover_all(&self, cluster: Snapshot<'_>, data: &MovedData) -> bool {
+        list_users(cluster, data)
+            .all(|(id, own)| self.0.get(&id).is_some_and(|it| it.attempt == own.attempt && it.state == State::Active))
+    }
+
+    pub(super) fn is_any_left(&self, cluster: Snapshot<'_>, data: &MovedData) -> bool {
+        !self.0.is_empty() && list_users(cluster, data).any(|(id, own)| self.has(id, own.attempt))
+    }
+
+    /// Starts, extends and dismisses guards, and stops the containers that must not run any longer.
+    pub(super) fn update(
+        &mut self,
+        situation: Situation<'_>,
+        duties: &BTreeMap<GroupId, Duty>,
+        effects: &mut FailoverEffects,
+    ) {
+        let Situation { cluster: Snapshot { me, view, owned, .. }, tenures, now, .. } = situation;
+        self.0.retain(|id, it| owned.map.get(id).is_some_and(|own| own.may_run() && own.attempt == it.attempt));
+        for (id, own) in owned.map.iter().filter(|(_, own)| own.may_run()) {
+            let names = own.reach(view);
+            let covering = || duties.iter().filter(|(_, duty)| duty.is_guarding() && overlaps(&duty.members, &names));
+            let binding = || covering().filter(|(_, duty)| duty.is_binding).filter_map(|(id, _)| tenures.get(id));
+            let is_overtaken = find_successor(view, me, &names).is_some() || binding().any(Tenure::is_lost);
+            if is_overtaken || binding().any(|tenure| tenure.stop_at() <= now) {
+                effects.fences.push(Fence { alloc: *id, is_overtaken });
+                continue;
+            }
+            if let Some(Guard { state: State::Failed(why), .. }) = self.0.get(id) {
+                effects.unguarded.extend(covering().map(|(group, _)| (*group, why.clone())));
+                effects.fences.extend(binding().next().map(|_| Fence { alloc: *id, is_overtaken: false }));
+                if covering().next().is_none() {
+                    self.0.remove(id);
+                }
+                continue;
+            }
+            let deadline = find_deadline(duties, tenures, &names).filter(|until| *until > now);
+            self.update_one(*id, own, covering().next().is_some(), deadline, now, effects);
+        }
+    }
+
+    fn update_one(
+        &mut self,
+        alloc: AllocId,
+        own: &OwnAllocation,
+        wants_guard: bool,
+        deadline: Option<Instant>,
+        now: Instant,
+        effects: &mut FailoverEffects,
+    ) {
+        if !wants_guard && (own.is_leased() || !self.0.contains_key(&alloc)) {
+            self.0.remove(&alloc);
+            return;
+        }
+        let attempt = own.attempt;
+        let guard = self.0.entry(alloc).or_insert(Guard { attempt, state: State::Unknown, until: Instant::ZERO });
+        if let Some(until) = deadline.filter(|until| *until > guard.until) {
+            guard.until = until;
+            effects.extensions.push(alloc);
+        }
+        if own.is_leased() {
+            guard.state = State::Active;
+        }
+        let is_done = match guard.state {
+            State::Active => wants_guard,
+            State::Changing { wants_guard: asked, resend_at } => asked == wants_guard && now < resend_at,
+            State::Unknown | State::Failed(_) => false,
+        };
+        // A driver changes guards only once the container has started.
+        if is_done || own.record.phase == Phase::Starting || (wants_guard && deadline.is_none()) {
+            return;
+        }
+        guard.state = State::Changing { wants_guard, resend_at: now + RESEND };
+        effects.guard_commands.push(DriverCommand::Guard { alloc, attempt, until: deadline.filter(|_| wants_guard) });
+    }
+}

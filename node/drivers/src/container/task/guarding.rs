@@ -1,0 +1,45 @@
+//! Gives a running container a guard, or takes that away.
+
+use dunlin_core::contract::{DriverEvent, StartFailure};
+use dunlin_gossip::time::Instant;
+
+use super::ContainerTask;
+use crate::container::guard::{Guards, Lease, cannot_guard};
+
+/// Returns the lease once its guard sees the container.
+async fn start_guard(guards: &Guards, container: &str, until: Instant) -> Result<Lease, StartFailure> {
+    let mut lease = Lease::new(until);
+    guards.start(container, &mut lease).await?;
+    if guards.find(container).await.is_none() {
+        lease.dismiss().await;
+        return Err(cannot_guard());
+    }
+    Ok(lease)
+}
+
+impl ContainerTask {
+    pub(super) async fn set_guard(&mut self, attempt: u32, until: Option<Instant>) {
+        let Some(live) = self.live.as_mut().filter(|live| live.attempt == attempt) else { return };
+        let outcome = match (until, live.lease.take()) {
+            (None, None) => Ok(false),
+            (None, Some(lease)) => {
+                lease.dismiss().await;
+                Ok(false)
+            }
+            (Some(until), Some(lease)) => {
+                live.lease.insert(lease).extend(until).await;
+                Ok(true)
+            }
+            (Some(until), None) => match start_guard(&self.guards, &live.id, until).await {
+                Ok(lease) => {
+                    live.lease = Some(lease);
+                    Ok(true)
+                }
+                Err(StartFailure::Other(why)) => Err(why),
+                Err(StartFailure::NoDriver | StartFailure::PortTaken(..)) => return,
+            },
+        };
+        self.emit(DriverEvent::Guarded { alloc: self.alloc, attempt, outcome }).await;
+        self.save_running().await;
+    }
+}

@@ -1,0 +1,137 @@
+//! P13: data with failover has one writer, a takeover loses little and happens only if the home has failed, and the
+//! lease stops no service whose host reaches a majority.
+//!
+//! The first two end with an operator's override, a disk that goes back in time, or a suspended host.
+
+use dunlin_core::Node;
+use dunlin_core::lease::terms::LEASE;
+use dunlin_core::storage::failover::MAX_LOSS;
+use dunlin_gossip::model::{Arming, ProtectionLevel, VolumeName, VoterList};
+use dunlin_gossip::wire::{Kind, Record};
+
+use super::Broken;
+use crate::check::subjects::Subjects;
+use crate::world::World;
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
+
+const PROMISE: &str = "p13-failover";
+/// A voter grants leases once its agent has run for this long.
+const VOTER_WARM_UP: Nanos = (LEASE.as_secs() + 2) * SECOND;
+/// The longest time from the end of a fault to the stop or the takeover that it has caused.
+const AFTERMATH: Nanos = 30 * SECOND;
+/// Each host notices an outage of the whole network that lasts this long.
+const LONG_OUTAGE: Nanos = 8 * SECOND;
+/// A host that returns from such an outage within this time of the others has no fault of its own.
+const LATE_RETURN: Nanos = 20 * SECOND;
+
+fn report(world: &mut World, no: HostNo, topic: &str, what: &str) {
+    world.violation(PROMISE, Subjects::of_hosts([no]).with_topic(topic), format!("host {no} {what}"));
+}
+
+fn is_promised(world: &World) -> bool {
+    let failover = &world.data.failover;
+    failover.is_asked
+        && !failover.is_overridden
+        && world.data.losses.is_empty()
+        && world.hosts.iter().all(|host| host.suspended.is_none())
+}
+
+/// Checks a write before it is made.
+pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
+    let is_fresh = world.data.failover.installed.remove(&(no, name.clone()));
+    let Some(latest) = world.data.failover.latest.get(name).copied().filter(|_| is_promised(world)) else { return };
+    let is_writer = |other: &HostNo| {
+        let mut running = world.hosts[*other as usize].processes.all.values().filter(|process| process.runs());
+        *other != no && running.any(|process| world.data.volumes_of(&process.replica.service).contains(name))
+    };
+    if let Some(other) = (0..world.host_count()).find(is_writer) {
+        return report(world, no, "writers", &format!("writes to {name} while a process on host {other} does"));
+    }
+    let own = world.store(no).places.get(name).map_or(0, |files| files.version);
+    if world.data.includes(own, latest) {
+        return;
+    }
+    let lost = world.data.first_write_after(own, latest).map_or(0, |first| world.data.written_at(latest) - first);
+    if !is_fresh {
+        report(world, no, "old-data", &format!("writes to {name} without the writes of the last home"));
+    } else if lost > (MAX_LOSS + LEASE).as_secs() * SECOND {
+        report(world, no, "loss", &format!("has taken {name} over without {} s of writes", lost / SECOND));
+    }
+}
+
+/// Checks that a home which loses its data to a takeover has had a fault that its heir had not.
+pub(crate) fn check_takeover(world: &mut World, no: HostNo, home: HostNo) {
+    if is_promised(world) && !world.data.failover.failed_at.contains_key(&home) {
+        report(world, no, "needless", &format!("takes over from host {home}, which has not failed"));
+    }
+}
+
+/// True if a host may have had to stop its services for want of a lease.
+pub(crate) fn may_have_lost_lease(world: &World, no: HostNo) -> bool {
+    world.data.failover.outvoted_at.get(&no).is_some_and(|at| at + AFTERMATH > world.now)
+}
+
+/// Records which hosts have a fault, and which lack a majority. Runs once a second.
+pub(crate) fn record_faults(world: &mut World, no: HostNo) {
+    if !world.data.failover.is_asked {
+        return;
+    }
+    let now = world.now;
+    let host = &world.hosts[no as usize];
+    let is_well = host.answers(now) && !host.disk.full && host.disk.slower == 0;
+    let steady = world.data.failover.steady.entry(no).or_insert((host.boot, 0));
+    let has_booted = steady.0 != host.boot;
+    if !is_well || has_booted {
+        *steady = (host.boot, now);
+    }
+    let is_linked = |a: HostNo, b: HostNo| !world.net.is_partitioned(a, b) && !world.net.is_partitioned(b, a);
+    let others = || (0..world.host_count()).filter(|other| *other != no);
+    let is_left_out = others().any(|a| !is_linked(no, a) && others().any(|b| a != b && is_linked(a, b)));
+    let voters = host.node.as_deref().map(Node::voters).map_or(&[][..], |list| &list.voters);
+    let grants = |voter: &HostNo| {
+        let is_warm =
+            world.data.failover.steady.get(voter).is_none_or(|(_, since)| *since == 0 || since + VOTER_WARM_UP < now);
+        is_warm && (*voter == no || is_linked(no, *voter))
+    };
+    let granting = voters.iter().filter_map(|voter| world.by_id.get(voter).copied()).filter(grants).count();
+    let is_outvoted = granting < VoterList::majority(voters.len());
+    let is_linked_at_all = (0..world.host_count()).any(|a| (0..a).any(|b| is_linked(a, b)));
+    let failover = &mut world.data.failover;
+    if is_linked_at_all {
+        failover.linked_at = now;
+    } else if failover.linked_at + LONG_OUTAGE <= now {
+        failover.outage_at = Some(now);
+    }
+    let is_late = is_left_out && failover.outage_at.is_none_or(|at| at + LATE_RETURN < now);
+    if !is_well || has_booted || is_late {
+        world.data.failover.failed_at.insert(no, now);
+    }
+    if !is_well || is_outvoted {
+        world.data.failover.outvoted_at.insert(no, now);
+    }
+}
+
+/// Checks that no takeover is left undone, and that each group which can fail over is armed.
+pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
+    let node = world.checked_hosts().find_map(|host| host.node.as_deref());
+    let Some(node) = node.filter(|_| world.data.failover.is_asked) else { return Ok(()) };
+    let broken = |detail| Err(Broken { invariant: PROMISE, about: Subjects::default(), detail });
+    let view = node.view();
+    let is_up = |node| world.by_id.get(&node).is_some_and(|no| world.is_managed(*no));
+    let protections = node.gossip().state().of_kind(Kind::PROTECTION).map(|(_, record)| record);
+    let mut levels = protections.filter_map(Record::read_as::<dunlin_gossip::model::Protection>);
+    let is_wanted = levels.any(|protection| protection.level == ProtectionLevel::Failover);
+    for (id, group) in view.volumes().keys().filter_map(|name| view.group_of(name)) {
+        let record = view.successions().get(&id);
+        let state = record.filter(|record| record.home == group.home).map_or(Arming::Off, |record| record.state);
+        let others = node.voters().voters.iter().filter(|voter| **voter != group.home && is_up(**voter)).count();
+        let can_arm = others >= VoterList::majority(node.voters().voters.len())
+            && record.is_none_or(|record| record.takeovers.len() < 3);
+        let standby = group.standby.filter(|_| is_wanted && can_arm && is_up(group.home));
+        if state != standby.map_or(Arming::Off, Arming::Armed) {
+            return broken(format!("the failover of {group:?} is {record:?}"));
+        }
+    }
+    Ok(())
+}
