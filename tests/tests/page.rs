@@ -196,6 +196,11 @@ fn predict_loss_of_node(browser: &Browser, cluster: &Cluster) {
     browser.wait_for_text(".comparison section:last-child .tile.down", node);
     browser.wait_for_text(".tile.gained", predicted["changes"][0]["to"].as_str().expect("a node"));
     assert_eq!(browser.text_of(".comparison section:first-child .tile.down"), "");
+
+    let risks = cluster.nodes[0].json(&["whatif", "--lose-any"]).expect("the risks");
+    browser.click("//nav/a[.='Nodes']");
+    browser.click("//a[.='What if any were lost?']");
+    browser.wait_for_text("main", risks[0]["why"].as_str().unwrap_or("Each application would survive."));
 }
 
 fn pause_and_undo_rollout(browser: &Browser, cluster: &Cluster) {

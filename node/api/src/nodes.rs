@@ -1,6 +1,6 @@
 //! Nodes: their listing, an operator's orders, and predictions about changes to them.
 
-pub use dunlin_core::query::ask::{Change, DataChange, Supposed};
+pub use dunlin_core::query::ask::{Change, DataChange, Risk, Supposed, Survival};
 pub use dunlin_core::query::{ClusterExport, ExportedNode, ExportedService, NodeRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,9 @@ routes! {
 
     /// What would move if nodes left, joined or were relabelled; nothing changes
     POST "/v1/whatif" WhatIf(WhatIfBody) -> Supposed, Read, open_to_ui();
+
+    /// The stacks that would not survive the loss of some node; nothing changes
+    GET "/v1/whatif/risks" ListRisks -> Vec<RiskRow>, Read, open_to_ui();
 
     /// Nodes and services as input for the simulator, without programs and environments
     GET "/v1/flock" ExportCluster -> ClusterExport, Read, strict();
@@ -87,4 +90,17 @@ pub struct OrderedNode {
 pub struct WhatIfBody {
     /// The changes, applied together.
     pub changes: Vec<Change>,
+}
+
+/// A stack that would not survive the loss of a node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RiskRow {
+    /// The stack.
+    pub stack: String,
+    /// The name of the node.
+    pub node: String,
+    /// What would happen.
+    pub why: String,
+    /// A command or a step that prevents it.
+    pub remedy: String,
 }

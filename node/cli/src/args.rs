@@ -172,7 +172,8 @@ pub(crate) enum Command {
     /// Show what would happen if nodes were lost, drained, added or relabelled
     ///
     /// Lists the replicas that would move or find no node, the DNS names that would be empty meanwhile or change in the
-    /// end, and the remaining capacity. Replicas on a drained node stay there if they fit nowhere else.
+    /// end, and the remaining capacity. Replicas on a drained node stay there if they fit nowhere else. For lost nodes,
+    /// it also says whether each application would survive.
     ///
     /// Several changes are evaluated together. Nothing in the cluster changes.
     #[command(

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_api::{
-    AppointVoters, DataChange, ExportCluster, ListNodes, OrderNode, OrderNodeBody, OrderWord, OrderedNode, Supposed,
-    WhatIf, WhatIfBody, WrittenBody,
+    AppointVoters, DataChange, ExportCluster, ListNodes, ListRisks, OrderNode, OrderNodeBody, OrderWord, OrderedNode,
+    Risk, RiskRow, Supposed, WhatIf, WhatIfBody, WrittenBody,
 };
 use dunlin_core::Node;
 use dunlin_core::contract::{NodeRejection, OrderEdit, Rejection, Request};
@@ -20,6 +20,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add_listing::<ListNodes>(query::nodes);
     router.add_listing::<ExportCluster>(query::cluster);
     router.add(what_if);
+    router.add(list_risks);
     router.add(appoint_voters);
     router.add(order);
 }
@@ -28,7 +29,7 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let WhatIfBody { changes } = call.read_body().await?;
     let suppose = move |node: &Node| ask::suppose(node.view(), &node.voters().voters, &changes);
     let mut supposed = call.context.handle.read(suppose).await??;
-    let is_promotion = |change: &DataChange| change.action == DataChange::PROMOTE;
+    let is_promotion = |change: &DataChange| [DataChange::PROMOTE, DataChange::TAKE_OVER].contains(&&*change.action);
     if supposed.data.iter().any(is_promotion) {
         let rows = list_with_figures(&call.context).await?;
         for change in supposed.data.iter_mut().filter(|change| is_promotion(change)) {
@@ -37,6 +38,27 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
         }
     }
     Ok(supposed)
+}
+
+/// Supposes the loss of each node in a turn of its own. A stack has one row for each remedy.
+async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection> {
+    let handle = &call.context.handle;
+    let mut rows = BTreeMap::new();
+    for id in handle.read(|node| ask::list_critical_nodes(node.view(), &node.voters().voters)).await? {
+        let lose = [ask::Change::Lose(format!("node={id}"))];
+        // The node may have left meanwhile.
+        let Ok(supposed) = handle.read(move |node| ask::suppose(node.view(), &node.voters().voters, &lose)).await?
+        else {
+            continue;
+        };
+        for application in supposed.applications {
+            for Risk { why, remedy } in application.risks {
+                let row = RiskRow { stack: application.stack.clone(), node: supposed.gone.concat(), why, remedy };
+                rows.entry((row.stack.clone(), row.remedy.clone())).or_insert(row);
+            }
+        }
+    }
+    Ok(rows.into_values().collect())
 }
 
 async fn appoint_voters(call: ApiCall<AppointVoters>) -> Result<WrittenBody, Rejection> {

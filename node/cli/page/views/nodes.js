@@ -50,8 +50,9 @@ export function nodesView() {
     ['', (node) => !isGone(node) && link('whatif', loseNode(node), 'What if lost?'), 'end'],
   ];
   const troubledFirst = found.toSorted((a, b) => isTroubled(b) - isTroubled(a));
+  const whatIf = h('a.button', { href: href('whatif', {}) }, 'What if any were lost?');
   return [
-    heading('Nodes', h('span.muted', number(all.length)), h('div.actions', filterBox('Filter nodes'))),
+    heading('Nodes', h('span.muted', number(all.length)), h('div.actions', whatIf, filterBox('Filter nodes'))),
     nodeMap(found),
     table(columns, paginate(troubledFirst), 'No node matches.'),
   ];

@@ -56,17 +56,22 @@ function describeAddress({ address, from, candidates }) {
 
 const describeUrl = ({ url, instead }) => (instead ? `${url} (then at ${instead})` : url);
 
-function describeData({ volumes, action, home, other, why, without, copy }) {
+function describeData({ volumes, action, home, other, why, without, is_behind: isBehind, copy }) {
   if (action === 'unprotect') return `Stays on ${home}, and loses its standby ${other}`;
-  if (action !== 'promote') return capitalize(why || 'there is no other copy');
+  if (action === 'stop') return `Its services stop, because ${home} reaches too few nodes`;
+  if (action === 'lose') return capitalize(why || 'there is no other copy');
   const figures = copy
     ? `has a copy of ${bytes(copy.bytes)} that lacks up to ${Math.ceil(copy.behind_ms / 1000)} s of writes`
     : 'should have a copy, but does not report it';
-  const command = ['dunlin volume promote', volumes[0], ...without.map((name) => `--without ${name}`)].join(' ');
+  if (action === 'take-over') return `${other} ${figures}, and takes over`;
+  const options = [...without.map((name) => `--without ${name}`), ...(isBehind ? ['--force'] : [])];
+  const command = ['dunlin volume promote', volumes[0], ...options].join(' ');
   return [`${other} ${figures}${why && `, and could not take over: ${why}`}`, h('div', h('code', command))];
 }
 
 function dataBadge({ action, copy, why }) {
+  if (action === 'take-over') return badge('ok', 'taken over');
+  if (action === 'stop') return badge('bad', 'stopped');
   if (action === 'promote') return badge(copy && !why ? 'ok' : 'warn', 'copied');
   return action === 'unprotect' ? badge('warn', 'one copy') : badge('bad', 'lost');
 }
@@ -77,12 +82,40 @@ const DATA_COLUMNS = [
   ['Details', describeData, 'wrapped'],
 ];
 
+const describeRisk = ({ why, remedy }) => [h('div', why), h('div', h('code', remedy))];
+
+function describeSurvival({ survives, restarts_after_s: seconds, taken_over: takenOver, risks }) {
+  if (!survives) return risks.flatMap(describeRisk);
+  return `Starts again after about ${seconds} s${takenOver.length ? ', without its last writes' : ''}`;
+}
+
+const APPLICATION_COLUMNS = [
+  ['Application', ({ stack }) => stack, 'name'],
+  ['Outcome', ({ survives }) => (survives ? badge('ok', 'survives') : badge('bad', 'down'))],
+  ['Details', describeSurvival, 'wrapped'],
+];
+
+const RISK_COLUMNS = [
+  ['Application', ({ stack }) => stack, 'name'],
+  ['Without', ({ node }) => nodeLink(node)],
+  ['Why, and the remedy', describeRisk, 'wrapped'],
+];
+
+/** The applications that would not survive the loss of some node, as for `dunlin whatif --lose-any`. */
+function risksView() {
+  const title = heading('What if any one node were lost?');
+  const { value: risks, error } = poll('/v1/whatif/risks', REFRESH_MS);
+  if (!risks) return [title, note(error ? capitalize(error) : 'Asking the agent…')];
+  return [title, table(RISK_COLUMNS, paginate(risks), 'Each application would survive.')];
+}
+
 export function whatIfView({ lose = '' }) {
+  if (!lose) return risksView();
   const [label, value] = lose.split('=');
   const title = heading(`What if ${label} ${findRow('nodes', value)?.name ?? value} were lost?`);
   const { value: result, error } = poll('/v1/whatif', REFRESH_MS, { body: { changes: [{ lose }] } });
   if (!result) return [title, note(error ? capitalize(error) : 'Asking the agent…')];
-  const { headroom, urls = [], addresses = [], data = [] } = result;
+  const { headroom, urls = [], addresses = [], data = [], applications = [] } = result;
   const unplacedFirst = result.changes.toSorted((a, b) => !b.to - !a.to);
   return [
     title,
@@ -95,6 +128,8 @@ export function whatIfView({ lose = '' }) {
       ['URLs that stop', listNames(urls.filter(({ returns }) => !returns).map(describeUrl))],
       ['Free afterwards', `${cpus(headroom.cpu_milli)} CPUs, ${bytes(headroom.memory_bytes)}`],
     ]),
+    applications.length > 0 &&
+      section('Applications', table(APPLICATION_COLUMNS, paginate(applications, 'applications'))),
     data.length > 0 && section('Data', table(DATA_COLUMNS, paginate(data, 'data'))),
     h('div.comparison',
       section('Before', nodeMap(rows('nodes'), { hasWhatIf: false })),

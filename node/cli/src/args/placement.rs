@@ -15,11 +15,14 @@ pub(crate) struct Plan {
 
 /// `dunlin whatif`
 #[derive(Debug, Args)]
-#[group(required = true, multiple = true, args = ["lose", "drain", "add", "label"])]
+#[group(required = true, multiple = true, args = ["lose", "lose_any", "drain", "add", "label"])]
 pub(crate) struct Whatif {
     /// Assume that these nodes fail, selected by name or label (repeatable)
     #[arg(long, value_name = "node=A,B|LABEL=VALUE")]
     pub(crate) lose: Vec<String>,
+    /// List each application that would not survive the loss of some node, with the reason and the remedy
+    #[arg(long, conflicts_with_all = ["lose", "drain", "add", "label"])]
+    pub(crate) lose_any: bool,
     /// Assume that these nodes are drained, selected by name or label (repeatable)
     #[arg(long, value_name = "node=A,B|LABEL=VALUE")]
     pub(crate) drain: Vec<String>,

@@ -1,8 +1,8 @@
 //! `dunlin plan`, `whatif` and `explain`: read-only queries about placement.
 
 use dunlin_api::{
-    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, Move, PlanDeploy,
-    Planned, Supposed, UrlChange, WhatIf, WhatIfBody,
+    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, ListRisks, Move,
+    PlanDeploy, Planned, RiskRow, Supposed, Survival, UrlChange, WhatIf, WhatIfBody,
 };
 use dunlin_core::query::ask::Change;
 use dunlin_core::text::listed;
@@ -38,9 +38,33 @@ fn summarize(planned: &Planned) -> String {
 }
 
 pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
+    if args.lose_any {
+        return show(&fetch(client, ListRisks, &args.listing)?, &args.listing, print_risks);
+    }
     let body = WhatIfBody { changes: parse_changes(args)? };
     let answer = client.at_least(args.listing.at_least).send(WhatIf.untyped(), &body, TIMEOUT)?;
     show(&answer, &args.listing, print_whatif)
+}
+
+fn print_risks(rows: Vec<RiskRow>) -> Result<(), Failure> {
+    let mut table = Table::new(&["APPLICATION", "WITHOUT", "WHY", "REMEDY"]);
+    for row in rows {
+        table.row([row.stack, row.node, row.why, row.remedy].iter().map(|text| cell(text)).collect());
+    }
+    table.print("each application would survive the loss of any one node")
+}
+
+/// Says whether an application would survive, or else why not and what to do. One line for each reason.
+pub(super) fn describe_survival(application: &Survival) -> Vec<String> {
+    let Survival { stack, survives, restarts_after_s, taken_over, risks } = application;
+    if !survives {
+        return risks
+            .iter()
+            .map(|risk| format!("{stack} would not survive: {}; try `{}`", risk.why, risk.remedy))
+            .collect();
+    }
+    let loss = if taken_over.is_empty() { "" } else { ", without its last writes" };
+    vec![format!("{stack} would survive: it starts again after about {restarts_after_s} s{loss}")]
 }
 
 fn print_whatif(answer: Supposed) -> Result<(), Failure> {
@@ -58,15 +82,16 @@ fn print_whatif(answer: Supposed) -> Result<(), Failure> {
     for change in &answer.data {
         render::print_line(&cell(&describe_data(change)))?;
     }
-    print_headroom(&answer.headroom)
+    print_headroom(&answer.headroom)?;
+    answer.applications.iter().flat_map(describe_survival).try_for_each(|line| render::print_line(&cell(&line)))
 }
 
 /// Says what would become of some data, and what its loss would cost.
 pub(super) fn describe_data(change: &DataChange) -> String {
-    let DataChange { volumes, action, home, other, why, without, copy } = change;
+    let DataChange { volumes, action, home, other, why, without, is_behind, copy, .. } = change;
     let names = listed(volumes.clone());
     match action.as_str() {
-        DataChange::PROMOTE => {
+        DataChange::PROMOTE | DataChange::TAKE_OVER => {
             let figures = copy.as_ref().map_or_else(
                 || format!("{other} should have a copy, but does not report it"),
                 |copy| {
@@ -74,13 +99,18 @@ pub(super) fn describe_data(change: &DataChange) -> String {
                     format!("{other} has a copy of {} that lacks up to {seconds} s of writes", bytes(copy.bytes))
                 },
             );
+            if action == DataChange::TAKE_OVER {
+                return format!("{names}: {figures}, and would take over");
+            }
             let obstacle = if why.is_empty() { String::new() } else { format!(", and could not take over: {why}") };
             let first = volumes.first().map_or("", String::as_str);
-            let options: Vec<String> = without.iter().map(|name| format!(" --without {name}")).collect();
+            let mut options: Vec<String> = without.iter().map(|name| format!(" --without {name}")).collect();
+            options.extend(is_behind.then(|| " --force".to_owned()));
             format!("{names}: {figures}{obstacle}; `dunlin volume promote {first}{}` uses it", options.concat())
         }
         DataChange::LOSE if why.is_empty() => format!("{names} would be lost with {home}: there is no other copy"),
         DataChange::LOSE => format!("{names} would be lost with {home}: {why}"),
+        DataChange::STOP => format!("the services of {names} would stop: {home} would reach too few nodes"),
         DataChange::UNPROTECT => format!("{names} on {home} would lose the standby {other}"),
         DataChange::MOVE => format!("{names} would move from {home} to {other}; the services stop meanwhile"),
         _ => format!("{names}: {action}"),

@@ -6,11 +6,13 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Concern, CopyState, DataGroup, Home};
+use dunlin_gossip::model::{Concern, CopyState, DataGroup, GroupId, Home};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::data_move::find_obstacle;
 use crate::requests::moves::choose_target;
+use crate::storage::failover::conditions::{has_majority_without, is_armed};
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::implicit::is_superseded;
@@ -33,8 +35,9 @@ pub struct CopyFigures {
 pub struct DataChange {
     /// The volumes and folders.
     pub volumes: Vec<String>,
-    /// `promote` (the home is lost, and the standby has a copy), `lose` (there is no other copy), `unprotect` (the
-    /// standby is lost), or `move` (a drain takes the data along).
+    /// `take-over` (the home is lost, and the standby takes over), `promote` (an operator has to make it do so), `lose`
+    /// (there is no other copy), `stop` (the home loses its lease), `unprotect` (the standby is lost), or `move` (a
+    /// drain takes the data along).
     pub action: String,
     /// The name of their home.
     pub home: String,
@@ -44,11 +47,21 @@ pub struct DataChange {
     pub why: String,
     /// For `promote`, the data that the services also need and that has no copy.
     pub without: Vec<String>,
-    /// For `promote`, the standby's own figures. None if it does not answer.
+    /// For `promote`, true if the copy is behind, so that the promotion needs `--force`.
+    #[serde(default)]
+    pub is_behind: bool,
+    /// True if the data has the level `failover`.
+    #[serde(default)]
+    pub wants_failover: bool,
+    /// For `take-over` and `promote`, the standby's own figures. None if it does not answer.
     pub copy: Option<CopyFigures>,
 }
 
 impl DataChange {
+    /// The action for data whose standby replaces its lost home by itself.
+    pub const TAKE_OVER: &str = "take-over";
+    /// The action for armed data whose home can no longer reach a majority.
+    pub const STOP: &str = "stop";
     /// The action for data whose standby can replace its lost home.
     pub const PROMOTE: &str = "promote";
     /// The action for data that has no other copy.
@@ -64,19 +77,26 @@ impl DataChange {
             action: action.to_string(),
             home: node_name(view, group.home),
             other: group.standby.map(|node| node_name(view, node)).unwrap_or_default(),
+            wants_failover: view.wants_failover(group),
             ..Self::default()
         }
     }
 }
 
 /// The groups that copy some data at its current home.
-fn current_groups(view: &View) -> impl Iterator<Item = &DataGroup> {
-    let groups = view.data_groups().values();
-    groups.filter(|group| group.members.iter().any(|(name, since)| view.is_home_of(group.home, name, *since)))
+fn current_groups(view: &View) -> impl Iterator<Item = (&GroupId, &DataGroup)> {
+    let groups = view.data_groups().iter();
+    groups.filter(|(_, group)| group.members.iter().any(|(name, since)| view.is_home_of(group.home, name, *since)))
 }
 
-/// Lists the data on the nodes that are `gone`, and the data whose standby they are.
-pub(super) fn predict_loss(view: &View, gone: &BTreeSet<NodeId>) -> Vec<DataChange> {
+/// Lists the data on the nodes that are `gone`, and the data whose standby they are. The data that its
+/// standby takes over gets its new home in `after`.
+pub(super) fn predict_loss(
+    view: &View,
+    after: &mut View,
+    voters: &[NodeId],
+    gone: &BTreeSet<NodeId>,
+) -> Vec<DataChange> {
     let mut changes = Vec::new();
     for node in gone {
         let here = view.volumes().iter().filter(|(_, home)| home.node == *node && !home.vacant && !is_superseded(home));
@@ -87,14 +107,34 @@ pub(super) fn predict_loss(view: &View, gone: &BTreeSet<NodeId>) -> Vec<DataChan
             changes.push(DataChange { volumes, action, home: node_name(view, *node), ..DataChange::default() });
         }
     }
-    for group in current_groups(view) {
-        if gone.contains(&group.home) {
-            changes.push(judge_standby(view, group, gone));
+    let has_majority = has_majority_without(view, voters, |node| gone.contains(&node));
+    for (id, group) in current_groups(view) {
+        let is_armed = is_armed(view, *id, group);
+        let is_last_copy = !view.is_up(group.home) && group.standby.is_some_and(|node| gone.contains(&node));
+        if gone.contains(&group.home) || is_last_copy {
+            let mut change = judge_standby(view, group, gone);
+            if is_armed && has_majority && change.action == DataChange::PROMOTE && take_over(after, group) {
+                change.action = DataChange::TAKE_OVER.to_string();
+            }
+            changes.push(change);
+        } else if is_armed && !has_majority {
+            changes.push(DataChange::of_group(view, group, DataChange::STOP));
         } else if group.standby.is_some_and(|node| gone.contains(&node)) {
             changes.push(DataChange::of_group(view, group, DataChange::UNPROTECT));
         }
     }
     changes
+}
+
+/// Makes the standby of a group its home, if the services could run there.
+fn take_over(after: &mut View, group: &DataGroup) -> bool {
+    let set = after.data_set(group.home, group.members.keys());
+    let Some(to) = group.standby.filter(|node| find_obstacle(after, &set, *node).is_none()) else { return false };
+    for volume in set.members.keys() {
+        let home = after.volumes().get(volume).map(|home| Home { node: to, ..home.clone() });
+        after.set_home(volume, home);
+    }
+    true
 }
 
 /// Judges whether the standby of a group could replace its home.
@@ -109,14 +149,11 @@ fn judge_standby(view: &View, group: &DataGroup, gone: &BTreeSet<NodeId>) -> Dat
         (Some(_), CopyState::Copying) => format!("its standby {name} has no whole copy yet"),
         (Some(_), CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_)) => {
             let obstacle = [Concern::CannotRun, Concern::NoImage].iter().find_map(|it| group.concerns.get(it));
-            let tied = view.data_set(group.home, group.members.keys()).members.into_keys();
-            let missing = tied.filter(|name| {
-                !group.members.contains_key(name) && view.volumes().get(name).is_some_and(|home| !home.vacant)
-            });
             return DataChange {
                 action: DataChange::PROMOTE.to_string(),
+                is_behind: matches!(group.state, CopyState::Behind { .. }) || view.is_home_downgraded(group),
                 why: obstacle.cloned().unwrap_or_default(),
-                without: missing.map(|name| name.to_string()).collect(),
+                without: view.find_uncopied(group).iter().map(ToString::to_string).collect(),
                 ..lost
             };
         }
@@ -127,7 +164,7 @@ fn judge_standby(view: &View, group: &DataGroup, gone: &BTreeSet<NodeId>) -> Dat
 /// Moves the used data that has a standby off the `drained` nodes, as `dunlin node drain` does. Its services stop.
 pub(super) fn move_protected(view: &View, after: &mut View, drained: &BTreeSet<NodeId>) -> Vec<DataChange> {
     let mut changes = Vec::new();
-    for group in current_groups(view).filter(|group| drained.contains(&group.home)) {
+    for (_, group) in current_groups(view).filter(|(_, group)| drained.contains(&group.home)) {
         let from = group.home;
         let set = after.data_set(from, group.members.keys());
         let may_move = after.is_up(from) && !matches!(group.state, CopyState::Diverged(_));

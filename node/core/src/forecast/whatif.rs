@@ -19,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::data_loss::{DataChange, move_protected, predict_loss};
+use super::survival::{self, Effects, Survival};
 use super::turns::{StopFirstQueue, queue_kept};
 use super::urls::{self, AddressMove, UrlChange};
 use super::{
@@ -83,6 +84,9 @@ pub struct Supposed {
     /// The data that would lose its home or its standby, or would move.
     #[serde(default)]
     pub data: Vec<DataChange>,
+    /// The stacks that lost nodes would interrupt, and whether each would survive.
+    #[serde(default)]
+    pub applications: Vec<Survival>,
     /// The resources that would be free.
     pub headroom: Headroom,
 }
@@ -113,7 +117,7 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     }
     end_unsuited(&mut after);
     end_without_majority(&mut after, voters);
-    let mut data = predict_loss(view, &gone);
+    let mut data = predict_loss(view, &mut after, voters, &gone);
     data.extend(move_protected(view, &mut after, &drained));
     // Compute this before removing the other drained replicas. They run until their successors are ready, so they never
     // leave a DNS name without replicas.
@@ -131,7 +135,10 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     let unplaceable = moves.iter().filter(|change| change.lacks_place()).count();
     let names_change = names_change(view, &after, &moves);
     let (urls, addresses) = urls::predict(view, after, &(&gone | &drained), &interrupted, &moves);
+    let effects = Effects { interrupted: &interrupted, moves: &moves, urls: &urls, data: &data };
+    let applications = if gone.is_empty() { Vec::new() } else { survival::judge(view, &effects) };
     Ok(Supposed {
+        applications,
         gone: gone.iter().chain(&drained).map(|node| node_name(view, *node)).collect(),
         moves: moves.len() - unplaceable,
         unplaceable,

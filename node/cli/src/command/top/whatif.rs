@@ -53,6 +53,10 @@ fn outcome(result: &Supposed) -> Vec<PageLine> {
         let tone = if change.action == DataChange::LOSE { Tone::Bad } else { Tone::Warning };
         lines.push(tone.cell(describe_data(change)));
     }
+    for application in &result.applications {
+        let tone = if application.survives { Tone::Good } else { Tone::Bad };
+        lines.extend(crate::command::placement::describe_survival(application).into_iter().map(|line| tone.cell(line)));
+    }
     let left = &result.headroom;
     lines.push(plain(format!(
         "Free afterwards: {} CPU, {} of memory.",

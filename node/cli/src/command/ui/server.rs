@@ -191,6 +191,7 @@ mod tests {
             "GET /v1/locations",
             "GET /v1/status",
             "GET /v1/usage",
+            "GET /v1/whatif/risks",
         ];
         assert_eq!(open, [&gets[..], &["POST /v1/rollouts", "POST /v1/whatif"]].concat());
     }

@@ -1,14 +1,17 @@
 //! Describes second copies of data for deploys, forecasts and the feed of changes.
 
 use dunlin_gossip::model::{
-    Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Mount, MountSource, Protection, ProtectionLevel,
-    Service, VolumeName, Workload,
+    Arming, Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Mount, MountSource, NodeOrders,
+    Protection, ProtectionLevel, Service, Succession, Term, VolumeName, Workload,
 };
+use dunlin_gossip::time::Wall;
 
 use super::failures::{container, with_engines};
 use super::*;
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
+use crate::storage::failover::conditions::{Unarmed, find_heir};
+use crate::storage::groups::standby::{HeldCut, has_forked};
 use crate::storage::{Decided, Note};
 use crate::view::View;
 
@@ -86,6 +89,69 @@ fn standby_that_is_lost_or_incomplete_is_no_copy() {
     assert_eq!(lose(&view, &format!("{home},{standby}"))[0].why, format!("its standby {standby} would be lost too"));
     view.copies.groups.get_mut(&GROUP).expect("a group").state = CopyState::Copying;
     assert_eq!(lose(&view, &home)[0].action, "lose");
+}
+
+/// Arms the group of [`with_standby`].
+fn arm(view: &mut View) {
+    let group = &view.data_groups()[&GROUP];
+    let record = Succession {
+        term: Term::default(),
+        home: group.home,
+        state: Arming::Armed(group.standby.expect("a standby")),
+        members: group.members.clone(),
+        replaced: BTreeMap::new(),
+        takeovers: Vec::new(),
+    };
+    view.copies.successions.insert(GROUP, record);
+}
+
+fn lose_with_voters(view: &View, is_lost: impl Fn(&str) -> bool) -> Supposed {
+    let lost: Vec<&str> = ["n0", "n1", "n2"].into_iter().filter(|name| is_lost(name)).collect();
+    suppose(view, &[0, 1, 2].map(id), &[Change::Lose(format!("node={}", lost.join(",")))]).expect("known nodes")
+}
+
+#[test]
+fn application_survives_the_loss_of_its_home_only_if_it_is_armed() {
+    let (mut view, home, standby) = with_standby(&["data"]);
+    let unarmed = lose_with_voters(&view, |name| name == home);
+    assert!(!unarmed.applications[0].survives);
+    assert_eq!(unarmed.applications[0].risks[0].remedy, "dunlin volume protect failover data");
+    arm(&mut view);
+    let Supposed { applications, changes, .. } = lose_with_voters(&view, |name| name == home);
+    assert!(applications[0].survives);
+    assert_eq!(applications[0].taken_over, ["data"]);
+    assert_eq!(changes[0].to, standby);
+}
+
+#[test]
+fn armed_data_needs_a_majority_to_run_and_to_be_taken_over() {
+    let (mut view, home, standby) = with_standby(&["data"]);
+    arm(&mut view);
+    assert_eq!(lose_with_voters(&view, |name| name != home).data[0].action, "stop");
+    assert_eq!(lose_with_voters(&view, |name| name != standby).data[0].action, "promote");
+}
+
+#[test]
+fn cordoned_standby_is_no_heir() {
+    let (mut view, _, name) = with_standby(&["data"]);
+    let group = view.data_groups()[&GROUP].clone();
+    let standby = group.standby.expect("a standby");
+    let find = |view: &View| find_heir(view, &[0, 1, 2].map(id), GROUP, &group, Wall(0));
+    assert_eq!(find(&view), Ok(standby));
+    view.set_orders(standby, Some(NodeOrders { cordoned: true, ..NodeOrders::default() }));
+    assert_eq!(find(&view), Err(Unarmed::StandbyClosed(name)));
+}
+
+#[test]
+fn former_standby_has_forked_only_if_a_volume_of_its_own_copy_has_gone_back() {
+    let (mut view, ..) = with_standby(&["data"]);
+    let me = view.me();
+    let held = HeldCut { number: 500, roots: Vec::from([(volume("data"), dunlin_gossip::hlc::Hlc::default(), true)]) };
+    for (marks, is_forked) in [([("data", 500), ("added", 30)], false), ([("data", 0), ("added", 500)], true)] {
+        let marks = marks.map(|(name, mark)| (volume(name), mark)).into();
+        view.copies.groups.get_mut(&GROUP).expect("a group").former_standbys = [(me, Some(marks))].into();
+        assert_eq!(has_forked(&view, GROUP, &held), is_forked);
+    }
 }
 
 #[test]

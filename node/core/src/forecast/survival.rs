@@ -1,0 +1,142 @@
+//! Judges whether whole applications would survive the loss of nodes, and how to make them.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Prefer, ServiceKey, StackName, VolumeName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::data_loss::DataChange;
+use super::{Move, UrlChange};
+use crate::lease::terms::LEASE;
+use crate::view::View;
+
+/// The time until other nodes start the replicas of a silent host that need no lease, in seconds.
+const DETECTION: u64 = 4;
+
+/// The predicted effect on one stack.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Survival {
+    /// The stack.
+    pub stack: String,
+    /// True if it would answer at the same URLs and with its data, without an operator.
+    pub survives: bool,
+    /// If it survives, about how many seconds pass until its last lost service starts again. 0 if none is interrupted.
+    pub restarts_after_s: u64,
+    /// The volumes and folders that would lack their last writes.
+    pub taken_over: Vec<String>,
+    /// Why it would not survive.
+    pub risks: Vec<Risk>,
+}
+
+/// One reason why a stack would not survive.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Risk {
+    /// What would happen.
+    pub why: String,
+    /// A command or a step that prevents it.
+    pub remedy: String,
+}
+
+/// The effects of a loss on replicas, URLs and data.
+pub(super) struct Effects<'a> {
+    /// The services that would have no ready replica until others start.
+    pub(super) interrupted: &'a BTreeSet<ServiceKey>,
+    pub(super) moves: &'a [Move],
+    pub(super) urls: &'a [UrlChange],
+    pub(super) data: &'a [DataChange],
+}
+
+/// The stacks whose services use some of this data.
+fn find_users<'a>(view: &'a View, volumes: &[String]) -> BTreeSet<&'a StackName> {
+    let uses = |key: &ServiceKey, spec| view.ties(key, spec).iter().any(|name: &VolumeName| volumes.contains(&name.0));
+    let services = view.services().iter().filter(|(_, force)| !force.service.mode.is_global());
+    services.filter(|(key, force)| uses(key, &force.service.spec)).map(|(key, _)| &key.stack).collect()
+}
+
+fn judge_data(change: &DataChange) -> Option<Risk> {
+    let DataChange { home, other, why, .. } = change;
+    let first = change.volumes.first()?;
+    let protect = format!("dunlin volume protect failover {first}");
+    let (why, remedy) = match change.action.as_str() {
+        DataChange::LOSE if why.is_empty() => (format!("{first} has no other copy"), protect),
+        DataChange::LOSE => (format!("{first} would be lost: {why}"), "dunlin volume ls".to_string()),
+        DataChange::PROMOTE if !why.is_empty() => (
+            format!("{other} could not take {first} over: {why}"),
+            format!("dunlin volume protect failover {first} --on NODE"),
+        ),
+        DataChange::PROMOTE if change.wants_failover => {
+            (format!("{first} is not armed, or too few nodes would be left"), "dunlin volume ls".to_string())
+        }
+        DataChange::PROMOTE => (format!("an operator would have to promote the copy of {first}"), protect),
+        DataChange::STOP => (format!("{home} would lose the lease of {first}"), "add nodes".to_string()),
+        _ => return None,
+    };
+    Some(Risk { why, remedy })
+}
+
+/// Judges each stack that a loss affects.
+pub(super) fn judge(view: &View, effects: &Effects<'_>) -> Vec<Survival> {
+    let mut stacks: BTreeMap<&StackName, Survival> = BTreeMap::new();
+    for change in effects.data {
+        let risk = judge_data(change);
+        let is_takeover = change.action == DataChange::TAKE_OVER;
+        for stack in find_users(view, &change.volumes).into_iter().filter(|_| is_takeover || risk.is_some()) {
+            let row = stacks.entry(stack).or_default();
+            row.risks.extend(risk.clone());
+            if is_takeover {
+                row.taken_over.extend(change.volumes.iter().cloned());
+                row.restarts_after_s = LEASE.as_secs();
+            }
+        }
+    }
+    let has_data_risk: BTreeSet<&StackName> =
+        stacks.iter().filter(|(_, row)| !row.risks.is_empty()).map(|(stack, _)| *stack).collect();
+    for (key, force) in view.services().iter().filter(|(key, _)| !has_data_risk.contains(&key.stack)) {
+        let name = key.to_string();
+        let mut moves = effects.moves.iter().filter(|it| it.replica.rsplit_once('.').is_some_and(|it| it.0 == name));
+        let is_interrupted = effects.interrupted.contains(key) && force.service.mode.job().is_none();
+        let risk = if is_interrupted && moves.clone().all(Move::lacks_place) {
+            let reasons = moves.next().map_or_else(|| "no other node suits it".to_string(), |it| it.why.join("; "));
+            Some(Risk {
+                why: format!("{name} would have no node: {reasons}"),
+                remedy: format!("dunlin explain {name}.1"),
+            })
+        } else {
+            let lost = effects.urls.iter().find(|url| url.service == name && !url.returns);
+            lost.map(|url| Risk {
+                why: format!("{} would stop answering", url.url),
+                remedy: "dunlin address add IP".to_string(),
+            })
+        };
+        if is_interrupted || risk.is_some() {
+            let row = stacks.entry(&key.stack).or_default();
+            let delay = if force.service.spec.prefer == Prefer::Majority { LEASE.as_secs() } else { DETECTION };
+            row.restarts_after_s = row.restarts_after_s.max(delay);
+            row.risks.extend(risk);
+        }
+    }
+    let rows = stacks.into_iter().map(|(stack, row)| {
+        let survives = row.risks.is_empty();
+        let restarts_after_s = if survives { row.restarts_after_s } else { 0 };
+        Survival { stack: stack.to_string(), survives, restarts_after_s, ..row }
+    });
+    rows.collect()
+}
+
+/// The nodes whose loss is enough to find each stack that would not survive the loss of some node: the homes of data
+/// and the standbys of those that are down, the voters, the owners of floating addresses, and a host of each service.
+#[must_use]
+pub fn list_critical_nodes(view: &View, voters: &[NodeId]) -> BTreeSet<NodeId> {
+    let standbys = view.data_groups().values().filter(|group| !view.is_up(group.home)).filter_map(|it| it.standby);
+    let homes = view.volumes().values().map(|home| home.node).chain(standbys);
+    let hosts = view.services().keys().filter_map(|key| {
+        view.of_service(key).find(|(node, _, alloc)| alloc.ready && view.is_up(*node)).map(|(node, ..)| node)
+    });
+    let owners = crate::network::open_ports::OpenPorts::new(view).owners.into_values();
+    homes.chain(hosts).chain(owners).chain(voters.iter().copied()).filter(|node| view.is_up(*node)).collect()
+}
