@@ -152,14 +152,19 @@ fn run_in(site: &Site, service: &str, script: &str) -> Result<String, String> {
     site.hosts[1].run("dunlin", &["exec", &format!("shop/{service}"), "--", "bash", "-ec", &script])
 }
 
-/// Starts a database of 1 GB on the first host, and its client on the second.
-fn start_postgres(image: &OsStr) -> Site {
-    let site = start_site();
+/// Gives each host the image `debian-apps`.
+pub(crate) fn import_image(site: &Site, image: &OsStr) {
     for host in &site.hosts {
         let mut import = host.command("/", "docker");
         import.args(["import", "-", "debian-apps"]).stdin(File::open(image).expect("the image"));
         assert!(import.output().expect("docker").status.success());
     }
+}
+
+/// Starts a database of 1 GB on the first host, and its client on the second.
+fn start_postgres(image: &OsStr) -> Site {
+    let site = start_site();
+    import_image(&site, image);
     site.hosts[0].sh("mkdir -p shop/data; chmod 777 shop/data");
     site.hosts[0].deploy("shop", POSTGRES);
     let fill = format!("pgbench -qi -s {SCALE}; psql -c 'create table acked (id bigint)' -c checkpoint");

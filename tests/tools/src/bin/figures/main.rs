@@ -15,6 +15,7 @@ mod images;
 mod ingress;
 mod network;
 mod report;
+mod takeover;
 mod viewers;
 
 use std::time::{Duration, Instant};
@@ -28,10 +29,13 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 16] = [
     "deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "ingress", "copy", "postgres", "drain",
-    "groups", "images", "viewers",
+    "groups", "takeover", "images", "viewers",
 ];
+
+/// Measures with the image of real servers, for a number of runs.
+type MeasureWithImage = fn(&std::ffi::OsStr, usize) -> Vec<Figure>;
 
 struct Options {
     runs: usize,
@@ -101,10 +105,15 @@ fn measure(options: &Options) -> Vec<Figure> {
     if is_wanted("copy") && site::can_run("figures of first copies") {
         figures.extend(data::measure_first_copies(few));
     }
-    for (name, measure) in [("postgres", data::measure_postgres as fn(&_, _) -> _), ("drain", data::measure_drains)] {
+    let with_servers: [(&str, MeasureWithImage, usize); 3] = [
+        ("postgres", data::measure_postgres, few),
+        ("drain", data::measure_drains, few),
+        ("takeover", takeover::figures, options.runs),
+    ];
+    for (name, measure, runs) in with_servers {
         if is_wanted(name) && site::can_run("figures of PostgreSQL") {
             match std::env::var_os("DUNLIN_APPS_IMAGE") {
-                Some(image) => figures.extend(measure(image.as_os_str(), few)),
+                Some(image) => figures.extend(measure(&image, runs)),
                 None => eprintln!("skipped: {name}, which needs DUNLIN_APPS_IMAGE from .ci/debian-apps"),
             }
         }

@@ -1,0 +1,188 @@
+//! A standby takes over by itself, and the protection does no harm while the home is well.
+
+use std::net::SocketAddr;
+
+use dunlin_tests::cluster::TIMEOUT;
+use dunlin_tests::site::{Machine, Site, can_run};
+use dunlin_tests::wait::until;
+use nix::sys::signal::Signal;
+
+use super::standby::{find_point, wait_for_problem};
+use super::support::{host_of, inside, run, until_shown, wait_for_writes};
+
+const URL: &str = "10.79.0.50:80";
+/// Serves its volume. Its folder makes the first host its home.
+const SHOP: &str = "name: shop
+services:
+  db:
+    image: busybox
+    command: [sh, -c, 'trap exit TERM; httpd -h /data; while :; do sleep 0.1; done']
+    ports: ['80:80']
+    volumes: ['data:/data', './uploads:/uploads']
+volumes: {data: }";
+
+fn wait_until_armed(host: &Machine, is_wanted: bool) {
+    until(&format!("armed to be {is_wanted}"), 3 * TIMEOUT, || {
+        let rows = host.query("volumes")?;
+        if rows[0]["armed"] == is_wanted { Ok(()) } else { Err(rows.to_string()) }
+    });
+}
+
+fn wait_for_page(site: &Site, wanted: &str) {
+    let url: SocketAddr = URL.parse().unwrap();
+    until(&format!("the page {wanted:?}"), 2 * TIMEOUT, || {
+        let page = site.laptop.get(url, "/rows")?;
+        if page == wanted { Ok(()) } else { Err(page) }
+    });
+}
+
+fn list_containers(host: &Machine) -> String {
+    host.sh("docker ps --quiet")
+}
+
+fn count_guards(host: &Machine) -> usize {
+    host.sh("ls /var/lib/dunlin/guards").lines().count()
+}
+
+/// Starts three hosts and the shop, with one row that its standby has.
+fn start_shop() -> Site {
+    let site = Site::start(3);
+    let home = &site.hosts[0];
+    home.sh("dunlin address add 10.79.0.50");
+    home.deploy("shop", SHOP);
+    assert_eq!(host_of(&site, "shop/db"), 0);
+    inside(home, "shop/db", "echo one >/data/rows; sync");
+    wait_for_writes(home, "shop_data");
+    site
+}
+
+fn arm(host: &Machine) {
+    run(host, "/root", &["volume", "protect", "failover"]).unwrap();
+    wait_until_armed(host, true);
+}
+
+#[test]
+fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() {
+    if !can_run("application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home") {
+        return;
+    }
+    let mut site = start_shop();
+    let home = &site.hosts[0];
+    let risks = run(home, "/root", &["whatif", "--lose-any"]).unwrap();
+    assert!(risks.contains("dunlin volume protect failover"), "{risks}");
+    let container = list_containers(home);
+    arm(home);
+    assert_eq!(count_guards(home), 1);
+    until_shown(home, &["whatif", "--lose-any"], "each application would survive");
+    until_shown(home, &["whatif", "--lose", "node=h1"], "shop would survive");
+
+    home.stop("agent", Signal::SIGTERM);
+    assert_eq!(count_guards(home), 0, "an agent that is stopped disarms first");
+    home.start_agent();
+    wait_until_armed(home, true);
+    assert_eq!(list_containers(home), container);
+
+    wait_for_writes(home, "shop_data");
+    site.set_link(0, false);
+    home.sh(&format!("docker exec {container} sh -c 'echo unsent >>/data/rows; sync'"));
+    site.cut_power(0);
+    wait_for_page(&site, "one");
+    until_shown(&site.hosts[1], &["events"], "over from h1");
+
+    site.boot(0);
+    until_shown(&site.hosts[0], &["volume", "ls"], "h1 has its old data");
+    assert_eq!(list_containers(&site.hosts[0]), "");
+    assert_eq!(site.hosts[0].sh("cat /var/lib/docker/volumes/shop_data/_data/rows"), "one\nunsent");
+}
+
+#[test]
+#[ignore = "takes three minutes"]
+fn container_of_a_home_without_agent_and_network_ends_before_the_standby_starts_and_its_writes_are_kept() {
+    if !can_run("container_of_a_home_without_agent_and_network_ends_before_the_standby_starts_and_its_writes_are_kept")
+    {
+        return;
+    }
+    let site = start_shop();
+    let home = &site.hosts[0];
+    arm(home);
+    site.set_link(0, false);
+    home.stop("agent", Signal::SIGKILL);
+    home.sh("docker exec $(docker ps --quiet) sh -c 'echo unsent >>/data/rows; sync'");
+    until("a container on another host", 2 * TIMEOUT, || {
+        let has_started = site.hosts[1..].iter().any(|host| !list_containers(host).is_empty());
+        if has_started { Ok(()) } else { Err("none".to_owned()) }
+    });
+    assert_eq!(list_containers(home), "");
+
+    // The old home's own records still make it the home.
+    home.start_agent();
+    until_shown(home, &["ps"], "pending");
+    site.set_link(0, true);
+    let other = &site.hosts[1];
+    let id = find_point(other, "set-aside")["id"].as_str().unwrap().to_owned();
+    wait_for_problem(other, "writes-set-aside", true);
+    run(other, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "lost"]).unwrap();
+    assert_eq!(other.sh("cat lost/rows"), "one\nunsent");
+    wait_for_page(&site, "one");
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn crashed_agent_rebooting_switch_and_shutdown_lose_no_write() {
+    if !can_run("crashed_agent_rebooting_switch_and_shutdown_lose_no_write") {
+        return;
+    }
+    let mut site = start_shop();
+    let home = &site.hosts[0];
+    arm(home);
+    home.stop("agent", Signal::SIGKILL);
+    home.start_agent();
+    inside(home, "shop/db", "echo two >>/data/rows");
+
+    (0..3).for_each(|host| site.set_link(host, false));
+    inside(home, "shop/db", "echo three >>/data/rows");
+    until_shown(home, &["ps"], "its host lacks the lease");
+    until_shown(home, &["ps"], "pending");
+    (0..3).for_each(|host| site.set_link(host, true));
+    wait_for_page(&site, "one\ntwo\nthree");
+    assert_eq!(host_of(&site, "shop/db"), 0);
+
+    wait_for_writes(home, "shop_data");
+    wait_until_armed(home, true);
+    home.sh("printf '#!/bin/sh\\necho stopping\\n' >/usr/local/bin/systemctl; chmod +x /usr/local/bin/systemctl");
+    inside(home, "shop/db", "echo four >>/data/rows");
+    home.stop("agent", Signal::SIGTERM);
+    site.cut_power(0);
+    wait_for_page(&site, "one\ntwo\nthree\nfour");
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn operator_lets_a_home_without_majority_use_its_data_again() {
+    if !can_run("operator_lets_a_home_without_majority_use_its_data_again") {
+        return;
+    }
+    let mut site = start_shop();
+    arm(&site.hosts[0]);
+    site.cut_power(1);
+    site.cut_power(2);
+    let home = &site.hosts[0];
+    until_shown(home, &["ps"], "pending");
+    // No second node can store the write, so the command's code says nothing.
+    let _said = run(home, "/root", &["volume", "home", "shop_data", "h1"]);
+    assert_eq!(inside(home, "shop/db", "cat /data/rows"), "one");
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn standby_takes_over_from_a_home_whose_engine_stays_down() {
+    if !can_run("standby_takes_over_from_a_home_whose_engine_stays_down") {
+        return;
+    }
+    let site = start_shop();
+    arm(&site.hosts[0]);
+    site.hosts[0].stop("engine", Signal::SIGTERM);
+    wait_for_problem(&site.hosts[1], "engine-down", true);
+    until_shown(&site.hosts[1], &["events"], "over from h1");
+    wait_for_page(&site, "one");
+}
