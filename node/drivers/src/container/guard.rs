@@ -51,8 +51,8 @@ pub(crate) struct Lease {
 
 /// The failure for a leased container that this agent would be unable to kill.
 pub(crate) fn cannot_guard() -> StartFailure {
-    let text = "partition: majority and failover need an agent that can kill what its container engine runs: let it \
-                run as root, on the engine's own host";
+    let text = "partition: majority needs an agent that can kill what its container engine runs: let it run as root, on the \
+                engine's own host";
     StartFailure::Other(text.to_owned())
 }
 
