@@ -99,7 +99,7 @@ pub struct RiskRow {
     pub stack: String,
     /// The name of the node.
     pub node: String,
-    /// What would happen.
+    /// The effect of the loss, as a sentence for people.
     pub why: String,
     /// A command or a step that prevents it.
     pub remedy: String,

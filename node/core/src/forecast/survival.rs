@@ -36,7 +36,7 @@ pub struct Survival {
 /// One reason why a stack would not survive.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Risk {
-    /// What would happen.
+    /// The effect of the loss, as a sentence for people.
     pub why: String,
     /// A command or a step that prevents it.
     pub remedy: String,
