@@ -8,7 +8,7 @@ use dunlin_gossip::model::{Ballot, Epoch, GroupId, Term};
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
 use super::LeaseState;
-use super::message::{Key, Message, RefuseReason};
+use super::message::{Key, MAX_RENEWED, Message, RefuseReason};
 use super::tenure::{Answer, Tenure, Tenures, Wish, key_of};
 use super::terms::BATCH_WINDOW;
 use crate::claims::rules;
@@ -66,6 +66,7 @@ impl Node {
 
     /// Sends the requests and inquiries that are due.
     pub(super) fn maintain_tenures(&mut self, now: Instant, wall: Wall) {
+        self.renew_together(now);
         let tenures = &self.majority.tenures;
         let is_any_due = tenures.values().any(|tenure| tenure.request_at().is_some_and(|at| at <= now));
         let horizon = if is_any_due { now + BATCH_WINDOW } else { now };
@@ -93,6 +94,54 @@ impl Node {
             if let Some(request) = request {
                 self.ask_voters(key_of(group), request);
             }
+        }
+    }
+
+    /// Renews all leases that need nothing else, once one of them is due. So they stay in step, and share a message.
+    fn renew_together(&mut self, now: Instant) {
+        let list = &self.majority.list;
+        let is_due = |tenure: &Tenure| tenure.lease.next() <= now && tenure.needs_only_renewal(list, now);
+        if !self.majority.tenures.values().any(is_due) {
+            return;
+        }
+        let list = list.clone();
+        let steady = self.majority.tenures.iter().filter(|(_, tenure)| tenure.needs_only_renewal(&list, now));
+        let steady: Vec<GroupId> = steady.map(|(group, _)| *group).collect();
+        for groups in steady.chunks(MAX_RENEWED) {
+            let ballot = self.next_ballot();
+            let mut keys = Vec::new();
+            for group in groups {
+                keys.extend(self.majority.tenures.get_mut(group).map(|tenure| tenure.renew(ballot, now)));
+            }
+            for voter in &list.voters {
+                self.majority.send(*voter, Message::Renew { list: list.version, ballot, keys: keys.clone() });
+            }
+        }
+    }
+
+    /// Handles a request to renew several leases.
+    pub(super) fn on_renewal(&mut self, list: u64, ballot: Ballot, keys: &[Key], now: Instant) {
+        let may_vote = self.check_may_vote(list, now);
+        let mut replies = Vec::new();
+        for key in keys.iter().copied() {
+            replies.push(match may_vote.and_then(|()| self.majority.voter.propose(key, ballot, 0, now)) {
+                Ok(()) => Message::Accept { key, ballot },
+                Err(why) => Message::Refuse { key, ballot, why },
+            });
+        }
+        if replies.iter().all(|reply| matches!(reply, Message::Accept { .. })) {
+            replies = Vec::from([Message::Renewed { ballot }]);
+        }
+        for reply in replies {
+            self.majority.send(ballot.node, reply);
+        }
+    }
+
+    /// Handles a voter's grant of all leases that were requested under a ballot. The other leases ignore that ballot.
+    pub(super) fn on_renewed(&mut self, from: NodeId, ballot: Ballot, now: Instant, wall: Wall) {
+        let all: Vec<(GroupId, Key)> = self.majority.tenures.iter().map(|(group, it)| (*group, it.lease.key)).collect();
+        for (group, key) in all {
+            self.on_tenure_reply(group, from, &Message::Accept { key, ballot }, now, wall);
         }
     }
 

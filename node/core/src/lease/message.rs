@@ -16,6 +16,8 @@ const VERSION: u8 = 1;
 /// The version of packets about the records of groups. Version 0.2.0 drops all that follows a message that it does not
 /// know, so these have packets of their own.
 const GROUP_VERSION: u8 = 2;
+/// The most keys of one `Renew`, so that it fits into a packet.
+pub(super) const MAX_RENEWED: usize = 100;
 
 /// Identifies a lease: the hash of a replica's name. Two replicas with the same hash exclude each other, which is safe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -67,11 +69,18 @@ pub(crate) enum Message {
     Inquire { list: u64, group: GroupId, ballot: Ballot },
     /// The voter has the value with this term on disk, and has granted the lease to no other node for this long.
     Standing { group: GroupId, ballot: Ballot, term: Term, idle_ms: u64 },
+    /// Owner to voter: renews the leases of groups. It stands for a `Propose` without a new epoch for each key.
+    Renew { list: u64, ballot: Ballot, keys: Vec<Key> },
+    /// Voter to owner: grants all leases of a `Renew`. A voter that refuses any replies for each key instead.
+    Renewed { ballot: Ballot },
 }
 
 impl Message {
     const fn version(&self) -> u8 {
-        if matches!(self, Self::Inquire { .. } | Self::Standing { .. }) { GROUP_VERSION } else { VERSION }
+        match self {
+            Self::Inquire { .. } | Self::Standing { .. } | Self::Renew { .. } | Self::Renewed { .. } => GROUP_VERSION,
+            _ => VERSION,
+        }
     }
 }
 
@@ -155,6 +164,15 @@ mod tests {
         golden(Message::Inquire { list: 3, group, ballot: BALLOT }, &alloc::format!("020c0306{B}"));
         let term = Term { epoch: dunlin_gossip::model::Epoch(5), revision: 1 };
         golden(Message::Standing { group, ballot: BALLOT, term, idle_ms: 8 }, &alloc::format!("020d06{B}050108"));
+        golden(Message::Renew { list: 3, ballot: BALLOT, keys: [KEY].into() }, &alloc::format!("020e03{B}01{K}"));
+        golden(Message::Renewed { ballot: BALLOT }, &alloc::format!("020f{B}"));
+    }
+
+    #[test]
+    fn largest_renewal_fits_into_a_packet() {
+        let ballot = Ballot { number: u64::MAX, node: NODE, generation: Generation(u64::MAX) };
+        let renewal = Message::Renew { list: u64::MAX, ballot, keys: [Key(u64::MAX); MAX_RENEWED].into() };
+        assert!(encode_packets(&[renewal])[0].len() <= MAX_WORD);
     }
 
     #[test]

@@ -252,6 +252,7 @@ impl Node {
             | Message::ListPrepare { ballot, .. }
             | Message::ListPropose { ballot, .. }
             | Message::Inquire { ballot, .. }
+            | Message::Renew { ballot, .. }
                 if ballot.node != from =>
             {
                 return;
@@ -263,6 +264,7 @@ impl Node {
             | Message::ListAccept { ballot, .. }
             | Message::ListRefuse { ballot, .. }
             | Message::Standing { ballot, .. }
+            | Message::Renewed { ballot }
                 if ballot.node != self.me || ballot.generation != self.gossip.generation() =>
             {
                 return;
@@ -309,6 +311,8 @@ impl Node {
                 RefuseReason::Booted => self.on_list_promise(from, ballot, 0, None, now, wall),
                 RefuseReason::Held(_) | RefuseReason::List(_) | RefuseReason::Full => {}
             },
+            Message::Renew { list, ballot, keys } => self.on_renewal(list, ballot, &keys, now),
+            Message::Renewed { ballot } => self.on_renewed(from, ballot, now, wall),
             Message::Inquire { list, group, ballot } => self.on_inquiry(list, group, ballot, now, wall),
             Message::Standing { group, ballot, term, idle_ms } => {
                 let idle = Duration::from_millis(idle_ms);

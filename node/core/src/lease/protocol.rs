@@ -115,6 +115,12 @@ impl Lease {
         self.bound
     }
 
+    /// True if a majority of this list has granted an epoch.
+    pub(super) fn is_granted(&self, list: &VoterList, epoch: u64) -> bool {
+        let granted = self.accepts.values().filter(|accept| accept.bound >= epoch).count();
+        self.list == list.version && granted >= VoterList::majority(list.voters.len())
+    }
+
     /// The highest epoch that this node has requested.
     pub(crate) const fn requested(&self) -> u64 {
         self.requested
@@ -161,11 +167,20 @@ impl Lease {
     fn propose(&mut self, ballot: Ballot, epoch: u64, now: Instant) -> VoteRequest {
         let bound = epoch.max(self.bound);
         self.requested = self.requested.max(bound);
+        self.record_proposal(Proposal { ballot, sent: now, bound });
+        VoteRequest::Propose(ballot, bound)
+    }
+
+    /// Records a request that extends the lease and names no epoch.
+    pub(super) fn record_renewal(&mut self, ballot: Ballot, now: Instant) {
+        self.record_proposal(Proposal { ballot, sent: now, bound: 0 });
+    }
+
+    fn record_proposal(&mut self, proposal: Proposal) {
         if self.proposed.len() == MAX_OPEN {
             self.proposed.pop_front();
         }
-        self.proposed.push_back(Proposal { ballot, sent: now, bound });
-        VoteRequest::Propose(ballot, bound)
+        self.proposed.push_back(proposal);
     }
 
     fn follow(&mut self, list: &VoterList) {

@@ -214,6 +214,18 @@ impl Tenure {
         self.pause = self.pause.saturating_mul(2).min(LONGEST_PAUSE);
     }
 
+    /// True if this node holds the lease, and the present voters have granted its epoch.
+    pub(super) fn needs_only_renewal(&self, list: &VoterList, now: Instant) -> bool {
+        self.wish == Wish::Hold && self.is_held(now) && self.epoch.is_some_and(|it| self.lease.is_granted(list, it.0))
+    }
+
+    /// Records a renewal that is sent together with others, and returns its key.
+    pub(super) fn renew(&mut self, ballot: Ballot, now: Instant) -> Key {
+        self.lease.record_renewal(ballot, now);
+        self.lease.postpone(now + RETRY);
+        self.lease.key
+    }
+
     /// The next request for the lease. A new epoch needs the voters' disks, so a renewal that is due goes without it.
     pub(super) fn next_request(&mut self, list: &VoterList, ballot: Ballot, now: Instant) -> VoteRequest {
         let is_fresh = now + HELD < self.until() + RENEW;
@@ -261,6 +273,17 @@ mod tests {
 
     fn answer(tenure: &mut Tenure, voter: u8, ballot: u64, term: Term, idle_s: u64) {
         tenure.on_answer(node(voter), Answer { ballot, received: NOW, term, idle: Duration::from_secs(idle_s) });
+    }
+
+    #[test]
+    fn lease_is_renewed_with_others_only_under_the_voters_that_have_granted_its_epoch() {
+        let list = VoterList { version: 1, voters: [1, 2, 3].map(node).into(), previous: Vec::new() };
+        let mut tenure = granted();
+        tenure.set_wish(Wish::Hold, NOW);
+        assert!(tenure.needs_only_renewal(&list, NOW));
+        assert!(!tenure.needs_only_renewal(&list.toggled(node(4)), NOW));
+        tenure.set_wish(Wish::Lapse, NOW);
+        assert!(!tenure.needs_only_renewal(&list, NOW));
     }
 
     #[test]
