@@ -5,6 +5,7 @@ mod failover;
 mod moves;
 mod power;
 mod remedies;
+mod spare_images;
 mod standby;
 mod support;
 mod versions;

@@ -9,6 +9,7 @@ mod fetch;
 pub(crate) mod peers;
 mod registry;
 mod source;
+mod spares;
 mod store;
 
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub(crate) async fn maintain(handle: LoopHandle, store: Arc<ImageStore>, drivers
     tokio::join!(
         cache::maintain(Arc::clone(&store)),
         copies::maintain(Arc::clone(&store)),
+        spares::maintain(handle.clone(), Arc::clone(&drivers), store.spare_budget),
         eviction::maintain(store, Arc::clone(&drivers)),
         crate::engines::log_warnings(handle.clone(), Arc::clone(&drivers)),
         cancel_unneeded_pulls(handle, drivers),

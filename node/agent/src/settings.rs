@@ -101,6 +101,8 @@ pub struct Settings {
     pub rebalance: u32,
     /// True if the node shares images from registries with its peers.
     pub image_cache: bool,
+    /// The node fetches the images of replicas that it may take over while they take fewer bytes than this.
+    pub spare_images: u64,
     /// The range for dynamic ports.
     pub ports: RangeInclusive<u16>,
     /// Where containers publish ports that name no address.
@@ -161,6 +163,7 @@ impl Settings {
             network: NetworkSettings { mode: crate::network::NetworkMode::Off, port: crate::network::TUNNEL_PORT },
             rebalance: 0,
             image_cache: true,
+            spare_images: 0,
             upgrades: UpgradePolicy::Off,
             keeper: "dunlin".into(),
         }

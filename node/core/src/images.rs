@@ -7,6 +7,7 @@
 pub mod cache;
 pub mod eviction;
 pub mod origin;
+pub mod spares;
 pub mod stored;
 pub mod uploads;
 

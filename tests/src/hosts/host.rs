@@ -94,6 +94,8 @@ impl Host {
         // Processes get their own resolv.conf only if mounts are shared, as they are under systemd.
         command.args(["--mount", "--propagation", "shared"]).arg(dunlin()).args(["agent", "--name", &self.name]);
         command.args(["--advertise", &format!("{}:7400", self.address), "--cpus", "8", "--memory", "8G"]).args(args);
+        // Tests count pulls and copies, and these hosts share a disk whose free space would decide about spare images.
+        command.args(["--spare-images", "0"]);
         self.agent = Some(self.spawn(command, "agent.log"));
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::Rejection;
 use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, order_evictions};
+use dunlin_core::images::spares::Spares;
 use dunlin_core::images::stored::StoredImage;
 use dunlin_drivers::Drivers;
 use dunlin_host::clock;
@@ -128,10 +129,13 @@ impl ImageStore {
     /// Has the engine release the images that it does not keep under this pressure.
     async fn release_images(&self, drivers: &Drivers, pressure: Pressure) {
         let kept = async {
-            let needs = self.handle.image_needs().await.ok()?.into_iter();
-            Some(
-                needs.filter(|(image, need)| pressure.spares_in_engine(image, *need)).map(|(image, _)| image).collect(),
-            )
+            let mut needs = self.handle.image_needs().await.ok()?;
+            needs.retain(|image, need| pressure.spares_in_engine(image, *need));
+            if pressure > Pressure::None {
+                let Spares { unused, .. } = self.handle.read(|node| Spares::new(node.view())).await.ok()?;
+                needs.retain(|image, _| !unused.contains(image));
+            }
+            Some(needs.into_keys().collect())
         };
         drivers.release_images(kept).await;
     }

@@ -47,6 +47,8 @@ pub(crate) struct ImageStore {
     pub(super) handle: LoopHandle,
     /// True if the node shares the images that it pulls from registries, and uses those of its peers.
     pub(super) is_cache_on: bool,
+    /// The bytes of the engine's disk for the images of other nodes' replicas.
+    pub(super) spare_budget: u64,
 }
 
 impl ImageStore {
@@ -63,6 +65,7 @@ impl ImageStore {
             endpoint: OnceCell::new(),
             handle,
             is_cache_on,
+            spare_budget: settings.spare_images,
         })
     }
 

@@ -147,6 +147,11 @@ pub(crate) struct Agent {
     /// pulls every image by itself, pulls for no other node, and deletes its cached copies.
     #[arg(long, value_name = "on|off")]
     pub(crate) image_cache: Option<String>,
+    /// Use this much disk for the images of replicas that this node may take over; 0 for none [default: 5G]
+    ///
+    /// A replica of a lost node then starts without a pull. The last image may exceed the size.
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) spare_images: Option<String>,
     /// Choose who may replace this binary with `dunlin upgrade`: cluster, local, off [default: cluster]
     ///
     /// `cluster` accepts the command from any node, and `local` only through this agent's own socket.

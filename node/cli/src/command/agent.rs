@@ -65,6 +65,7 @@ struct ConfigFile {
     ports: Option<String>,
     rebalance: Option<u32>,
     image_cache: Option<String>,
+    spare_images: Option<String>,
     certificate_lifetime: Option<String>,
     upgrades: Option<String>,
 }
@@ -210,6 +211,7 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
         },
         rebalance: rebalance(args.rebalance.or(file.rebalance))?,
         image_cache: image_cache(args.image_cache.as_deref().or(file.image_cache.as_deref()))?,
+        spare_images: spare_images(args.spare_images.as_deref().or(file.spare_images.as_deref()))?,
         ports: ports(args.ports.as_deref().or(file.ports.as_deref()))?,
         certificate_lifetime: lifetime(args.certificate_lifetime.as_deref().or(file.certificate_lifetime.as_deref()))?,
         upgrades: upgrades(args.upgrades.as_deref().or(file.upgrades.as_deref()))?,
@@ -360,6 +362,12 @@ fn image_cache(text: Option<&str>) -> Result<bool, Failure> {
         Some("off") => Ok(false),
         Some(text) => Err(Failure::usage(format!("image-cache {text}: expected on or off"), "--image-cache off")),
     }
+}
+
+fn spare_images(text: Option<&str>) -> Result<u64, Failure> {
+    let text = text.unwrap_or("5G");
+    parse_size(text, Dialect::Dunlin)
+        .ok_or_else(|| Failure::usage(format!("spare-images {text}: expected a size"), "--spare-images 2G"))
 }
 
 fn ports(text: Option<&str>) -> Result<RangeInclusive<u16>, Failure> {

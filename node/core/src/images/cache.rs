@@ -57,10 +57,16 @@ impl CachePlan {
         let platform_of = |node: NodeId| Some(&view.nodes().get(&node)?.header.as_deref()?.platform);
         // Hosts that all report `arm` may need different variants of an image.
         let platform = platform_of(view.me()).filter(|platform| platform.arch != "arm");
-        if platform.is_none() || !has_several_replicas(users.iter().map(|(_, force)| &force.service.mode)) {
-            return Self::default();
+        let is_alike = |node: NodeId| view.is_up(node) && platform.is_some() && platform_of(node) == platform;
+        if !has_several_replicas(users.iter().map(|(_, force)| &force.service.mode)) {
+            // A node with a ready replica has the image, so it waits for no other.
+            let mut pullers = Vec::new();
+            for (key, force) in users {
+                let ready = view.of_service(key).filter(|(.., alloc)| alloc.ready && alloc.revision == force.revision);
+                pullers.extend(ready.map(|(node, ..)| node).filter(|node| *node != view.me() && is_alike(*node)));
+            }
+            return Self { pullers, receivers: Vec::new() };
         }
-        let is_alike = |node: NodeId| view.is_up(node) && platform_of(node) == platform;
         let mut eligible = BTreeSet::new();
         let mut receivers = BTreeSet::new();
         for (key, force) in users {

@@ -31,6 +31,7 @@ mod removal;
 mod replacing;
 mod restarts;
 mod rollouts;
+mod spare_images;
 mod stand_ins;
 mod together;
 mod tokens;

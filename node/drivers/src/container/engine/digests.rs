@@ -3,7 +3,7 @@
 //! `docker image prune` deletes an image that has no tag. So a node tags what it runs by digest, and removes that tag
 //! once no revision names the digest any more.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
 use dunlin_core::images::Reference;
@@ -22,6 +22,19 @@ impl Drivers {
     /// its last tag, unless a container uses it.
     pub async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
         self.shared.engine.release_images(in_use).await;
+    }
+
+    /// The bytes of each of these images that the engine has under its retention tag. None if it does not answer.
+    pub async fn measure_images(&self, images: &BTreeSet<String>) -> Option<BTreeMap<String, u64>> {
+        let engine = &self.shared.engine;
+        let listed = call(engine.client().ok()?.list_images(None::<ListImagesOptions>)).await.ok()?;
+        let mut sizes = BTreeMap::new();
+        for image in &listed {
+            let tags = image.repo_tags.iter().filter_map(|name| Reference::parse(name).tag);
+            sizes.extend(tags.map(|tag| (tag, u64::try_from(image.size).unwrap_or(0))));
+        }
+        let measure = |image: &String| Some((image.clone(), *sizes.get(engine.retention_tag(image)?.as_str())?));
+        Some(images.iter().filter_map(measure).collect())
     }
 }
 

@@ -1,0 +1,82 @@
+//! Decides which images a node fetches before it needs them, so that it starts a lost node's replica at once.
+//!
+//! Placement chooses among the [`K`] nodes that rank first for a replica, so each of those keeps the image. Only a
+//! reference with a digest is fetched: a bare tag may name another image in a registry.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Mode, ReplicaKey, ServiceSpec};
+use dunlin_placement::rank::{rank, replica_hash};
+use dunlin_placement::{Candidate, K, WaitingReplica, misfit};
+
+use super::Reference;
+use crate::view::View;
+
+/// The images that a node has no use for, unless it takes a replica over.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Spares {
+    /// All of them. Those that its engine has count against its budget.
+    pub unused: BTreeSet<String>,
+    /// Those that it should have, the most likely to be needed first.
+    pub wanted: Vec<String>,
+}
+
+impl Spares {
+    /// Lists the spare images of the view's own node. The image of a service with data is none: its standby needs it.
+    #[must_use]
+    pub fn new(view: &View) -> Self {
+        let candidates = view.candidates();
+        let mut places: BTreeMap<&String, usize> = BTreeMap::new();
+        let mut used = BTreeSet::new();
+        for (key, force) in view.services() {
+            let spec = &force.service.spec;
+            let Some(container) = spec.workload.image() else { continue };
+            let is_spare = matches!(force.service.mode, Mode::Replicated(_))
+                && container.may_pull()
+                && Reference::parse(&container.image).digest.is_some()
+                && view.ties(key, spec).is_empty()
+                && view.of_service(key).all(|(node, ..)| node != view.me());
+            if !is_spare {
+                used.insert(&container.image);
+                continue;
+            }
+            let best = places.entry(&container.image).or_insert(K);
+            for (owner, _, alloc) in view.of_service(key) {
+                if alloc.ready && alloc.revision == force.revision {
+                    *best = find_place(view, &candidates, &alloc.replica, spec, owner).min(*best);
+                }
+            }
+        }
+        places.retain(|image, _| !used.contains(image));
+        let mut wanted: Vec<(usize, &String)> = places.iter().map(|(image, place)| (*place, *image)).collect();
+        wanted.retain(|(place, _)| *place < K);
+        wanted.sort_unstable();
+        Self {
+            wanted: wanted.into_iter().map(|(_, image)| image.clone()).collect(),
+            unused: places.into_keys().cloned().collect(),
+        }
+    }
+}
+
+/// The number of nodes that rank before this one for a replica whose owner is lost. It is [`K`] at most, and if the
+/// replica does not fit here.
+fn find_place(
+    view: &View,
+    candidates: &[Candidate<'_>],
+    replica: &ReplicaKey,
+    spec: &ServiceSpec,
+    owner: NodeId,
+) -> usize {
+    let fits =
+        |candidate: &Candidate<'_>| misfit(&WaitingReplica { replica, spec, refused_by: &[] }, candidate).is_none();
+    let hash = replica_hash(replica);
+    let Some(own) = view.own_candidate() else { return K };
+    let own_rank = rank(hash, own.hash, own.weight);
+    let earlier =
+        candidates.iter().filter(|other| other.node != owner && rank(hash, other.hash, other.weight) < own_rank);
+    let place = earlier.filter(|other| fits(other)).take(K).count();
+    if place < K && fits(&own) { place } else { K }
+}
