@@ -96,12 +96,16 @@ pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId) {
             && own.is_some_and(|own| !world.data.includes(own.version, files.version))
     };
     let is_forked = has_forked(view, id, &cut.describe());
+    // A home that is cut off may feed a standby with writes that a takeover has dropped.
+    let may_fork = !world.data.losses.is_empty()
+        || world.data.failover.is_overridden
+        || view.successions().get(&id).is_some_and(|record| !record.takeovers.is_empty());
     if !group.members.is_empty() && group.standby.is_none_or(|next| !world.data.cuts.contains_key(&(id, next))) {
         report(world, no, "retired", "gives its copy up before the next standby has one");
     } else if cut.members.iter().any(is_unheard) && !is_forked {
         let what = format!("lets writes expire that the home has returned without: {cut:?} of {group:?}");
         report(world, no, "fork", &what);
-    } else if is_forked && world.data.losses.is_empty() && !world.data.failover.is_overridden {
+    } else if is_forked && !may_fork {
         report(world, no, "false-fork", "sets writes aside, although no disk and no operator has dropped any");
     }
 }

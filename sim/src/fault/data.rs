@@ -2,6 +2,7 @@
 
 use dunlin_core::contract::Input;
 use dunlin_gossip::rng::Rng;
+use dunlin_gossip::wire::WireVersion;
 
 use crate::scenario::{Action, Crash, Cut, DataOrder, DiskState, HostFault, Order, Target};
 use crate::world::World;
@@ -12,6 +13,9 @@ const ORDERS: [DataOrder; 10] = {
     use DataOrder::{Cancel, Move, NameStandby, Promote, Protect, Repair, Restore, SetHome};
     [Protect, NameStandby, Move, Move, Cancel, Promote, Promote, Restore, SetHome, Repair]
 };
+
+/// The greatest error of a clock's rate that leases allow for, in parts per million.
+const MAX_DRIFT: i64 = 10_000;
 
 /// A fault, and the action that ends it.
 type Episode = (Action, Option<Action>);
@@ -33,7 +37,8 @@ fn choose_for_failover(hosts: &[HostNo], no: HostNo, time: Nanos, rng: &mut Rng)
     };
     let cut = |how| (Action::Cut { how, hosts: target() }, Some(Action::Heal(Some(target()))));
     let order = |how| (Action::Order { how: Order::Data(how), hosts: host() }, None);
-    match rng.below(24) {
+    let node_order = |how| Action::Order { how, hosts: host() };
+    match rng.below(30) {
         0 | 1 => crash(Crash::Agents),
         2..=5 => crash(Crash::Hosts),
         6 | 7 => cut(Cut::Clog),
@@ -51,6 +56,14 @@ fn choose_for_failover(hosts: &[HostNo], no: HostNo, time: Nanos, rng: &mut Rng)
         19 => order(DataOrder::Move),
         20 => order(DataOrder::NameStandby),
         21 => (order(DataOrder::Protect).0, Some(order(DataOrder::FailOver).0)),
+        // A drained voter is replaced at once.
+        22 | 23 => (node_order(Order::Drain(None)), Some(node_order(Order::Undrain))),
+        24 | 25 => {
+            let version = rng.pick(&[WireVersion::NEXT, WireVersion::CURRENT]).copied();
+            (crash(Crash::Agents).0, Some(Action::Restart { hosts: Some(target()), disk: DiskState::Kept, version }))
+        }
+        26 => (fault(HostFault::DriftClock(MAX_DRIFT)), Some(fault(HostFault::DriftClock(0)))),
+        27 => (fault(HostFault::DriftClock(-MAX_DRIFT)), Some(fault(HostFault::DriftClock(0)))),
         _ => order(DataOrder::FailOver),
     }
 }

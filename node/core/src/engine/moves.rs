@@ -21,6 +21,10 @@ impl Node {
         if matches!(report.outcome, MoveOutcome::Done(_) | MoveOutcome::Failed(_)) {
             self.scheduler.sweep(now);
         }
+        // The target has cuts now, so it is no former standby any more.
+        if matches!(report.outcome, MoveOutcome::CaughtUp) {
+            self.protector.mark_changed();
+        }
         for event in self.mover.on_report(report, now) {
             self.log.node(self.me, event);
         }

@@ -1,7 +1,7 @@
 //! Data with a standby: the cases that random runs seldom reach.
 
 use crate::scenario::DataOrder;
-use crate::search::story::{Crash, DiskState, HostFault, Order, Start, Story};
+use crate::search::story::{Crash, Cut, DiskState, HostFault, Order, Start, Story};
 
 const DB: &str = r#"{name: db, on: [0],
     spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}}"#;
@@ -23,5 +23,36 @@ stories! {
             .at("160s").restart(DiskState::Kept, [1])
             .at("180s")
             .settle("60s", [])
+    }
+
+    /// A move gives a former standby new cuts, and is cancelled.
+    target_of_a_cancelled_move_sets_no_writes_aside {
+        Story::cluster(4)
+            .seed(25)
+            .start(Start::Running)
+            .service(DB)
+            .at("100ms").order(Order::Data(DataOrder::FailOver), [0])
+            .at("200ms").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("300ms").order(Order::Data(DataOrder::Move), [3])
+            .at("400ms").order(Order::Drain(None), [3])
+            .at("5400ms").order(Order::Data(DataOrder::Repair), [3])
+            .at("10s").order(Order::Undrain, [3])
+            .at("10s")
+            .settle("160s", [])
+    }
+
+    /// No two hosts reach each other for 9 s, which is too short for the heir to suspect the home.
+    heir_that_missed_the_silence_of_its_home_waits_for_it {
+        Story::cluster(3)
+            .seed(8)
+            .start(Start::Running)
+            .service(DB)
+            .at("1s").order(Order::Data(DataOrder::Move), [1])
+            .at("1s").order(Order::Data(DataOrder::FailOver), [0])
+            .at("105s").cut(Cut::Mute, [1, 2])
+            .at("114s").heal([2])
+            .at("128s").heal([1])
+            .at("130s")
+            .settle("160s", [])
     }
 }

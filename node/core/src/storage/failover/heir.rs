@@ -12,7 +12,7 @@ use super::Tick;
 use super::conditions::{MAX_TAKEOVERS, is_in_force};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, Promotion};
 use crate::lease::tenure::Wish;
-use crate::lease::terms::LEASE;
+use crate::lease::terms::{HELD, LEASE, STOP_AHEAD};
 use crate::requests::copies::order_promotion;
 use crate::snapshot::Batch;
 use crate::storage::moves::check_members;
@@ -25,6 +25,8 @@ pub const MAX_LOSS: Duration = Duration::from_secs(60);
 const SHORTEST_WATCH: Duration = Duration::from_secs(4);
 /// An heir counts as cut off once no majority has answered for this long.
 const SILENCE: Duration = Duration::from_millis(2_500);
+/// An heir that first hears from a majority this long after the home's last renewal has probably been cut off too.
+const LATE_NEWS: Duration = HELD.saturating_sub(STOP_AHEAD);
 /// After an heir was cut off or has booted, the home gets this long to return as well.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The pause between two looks at the copy.
@@ -36,6 +38,7 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(super) struct Watch {
     heard_at: Instant,
+    has_heard: bool,
     not_before: Instant,
     inspect_at: Instant,
     /// The shell's last report on the copy, and when that came.
@@ -49,6 +52,7 @@ impl Watch {
     pub(super) fn new(booted: Instant, now: Instant) -> Self {
         Self {
             heard_at: now,
+            has_heard: false,
             not_before: (booted + PATIENCE).max(now + SHORTEST_WATCH),
             inspect_at: now + SHORTEST_WATCH,
             copy: None,
@@ -72,12 +76,14 @@ impl Watch {
             give_back(tick, record);
             return None;
         }
-        if now.since(self.heard_at) > SILENCE && !planted(Bug::HeirImpatient) {
+        let idle = tick.tenure.and_then(|tenure| tenure.idle_for(now));
+        let is_late = idle.is_some_and(|idle| !core::mem::replace(&mut self.has_heard, true) && idle > LATE_NEWS);
+        if (is_late || now.since(self.heard_at) > SILENCE) && !planted(Bug::HeirImpatient) {
             self.not_before = now + PATIENCE;
         }
         let Some(tenure) = tick.tenure else { return Some(Wish::Watch) };
         self.heard_at = self.heard_at.max(tenure.heard_at().unwrap_or(Instant::ZERO));
-        let Some(idle) = tenure.idle_for(now) else {
+        let Some(idle) = idle else {
             return Some(if self.is_willing { Wish::Decide } else { Wish::Watch });
         };
         if self.inspect_at <= now && idle >= SHORTEST_WATCH {
