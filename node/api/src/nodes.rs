@@ -97,9 +97,9 @@ pub struct WhatIfBody {
 pub struct RiskRow {
     /// The stack.
     pub stack: String,
-    /// The name of the node.
-    pub node: String,
-    /// The effect of the loss, as a sentence for people.
+    /// The names of nodes whose loss it would not survive, each alone. There may be more with the same remedy.
+    pub nodes: Vec<String>,
+    /// The effect of the loss of the first of them, as a sentence for people.
     pub why: String,
     /// A command or a step that prevents it.
     pub remedy: String,

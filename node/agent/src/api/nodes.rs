@@ -53,8 +53,10 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
         };
         for application in supposed.applications {
             for Risk { why, remedy } in application.risks {
-                let row = RiskRow { stack: application.stack.clone(), node: supposed.gone.concat(), why, remedy };
-                rows.entry((row.stack.clone(), row.remedy.clone())).or_insert(row);
+                let row = RiskRow { stack: application.stack.clone(), nodes: Vec::new(), why, remedy };
+                let row = rows.entry((row.stack.clone(), row.remedy.clone())).or_insert(row);
+                row.nodes.extend(supposed.gone.iter().cloned());
+                row.nodes.dedup();
             }
         }
     }

@@ -97,7 +97,7 @@ const APPLICATION_COLUMNS = [
 
 const RISK_COLUMNS = [
   ['Application', ({ stack }) => stack, 'name'],
-  ['Without', ({ node }) => nodeLink(node)],
+  ['Without', ({ nodes }) => nodes.map((node) => h('div', nodeLink(node)))],
   ['Why, and the remedy', describeRisk, 'wrapped'],
 ];
 

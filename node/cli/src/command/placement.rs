@@ -25,7 +25,7 @@ pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
     show(&answer, &args.listing, |planned: Planned| {
         planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         planned.notes.iter().for_each(|note| eprintln!("note: {note}"));
-        print_changes(&planned.changes)?;
+        print_changes(&planned.changes, "nothing would change")?;
         render::print_line(&summarize(&planned))?;
         print_headroom(&planned.headroom)
     })
@@ -49,7 +49,7 @@ pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
 fn print_risks(rows: Vec<RiskRow>) -> Result<(), Failure> {
     let mut table = Table::new(&["APPLICATION", "WITHOUT", "WHY", "REMEDY"]);
     for row in rows {
-        table.row([row.stack, row.node, row.why, row.remedy].iter().map(|text| cell(text)).collect());
+        table.row([row.stack, listed(row.nodes), row.why, row.remedy].iter().map(|text| cell(text)).collect());
     }
     table.print("each application would survive the loss of any one node")
 }
@@ -68,7 +68,7 @@ pub(super) fn describe_survival(application: &Survival) -> Vec<String> {
 }
 
 fn print_whatif(answer: Supposed) -> Result<(), Failure> {
-    print_changes(&answer.changes)?;
+    print_changes(&answer.changes, "no replica would move")?;
     render::print_line(&format!("{} would move or start, {} would fit on no node", answer.moves, answer.unplaceable))?;
     if !answer.names_empty.is_empty() {
         render::print_line(&format!("DNS names that would be empty meanwhile: {}", answer.names_empty.join(", ")))?;
@@ -184,7 +184,7 @@ pub(super) fn score_or_reason(row: &CandidateRow) -> String {
     format!("score: {}", parts.join(", "))
 }
 
-fn print_changes(changes: &[Move]) -> Result<(), Failure> {
+fn print_changes(changes: &[Move], if_none: &str) -> Result<(), Failure> {
     let mut table = Table::new(&["ACTION", "REPLICA", "FROM", "TO", "WHY"]);
     for row in changes {
         table.row(vec![
@@ -195,7 +195,7 @@ fn print_changes(changes: &[Move]) -> Result<(), Failure> {
             cell(&row.why.join("; ")),
         ]);
     }
-    table.print("nothing would change")
+    table.print(if_none)
 }
 
 fn print_headroom(left: &Headroom) -> Result<(), Failure> {

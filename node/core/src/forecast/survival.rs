@@ -6,13 +6,14 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Prefer, ServiceKey, StackName, VolumeName};
+use dunlin_gossip::model::{Mode, Phase, Prefer, ServiceKey, StackName, VolumeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::data_loss::DataChange;
 use super::{Move, UrlChange};
 use crate::lease::terms::LEASE;
+use crate::storage::failover::conditions::find_heir;
 use crate::view::View;
 
 /// The time until other nodes start the replicas of a silent host that need no lease, in seconds.
@@ -58,7 +59,24 @@ fn find_users<'a>(view: &'a View, volumes: &[String]) -> BTreeSet<&'a StackName>
     services.filter(|(key, force)| uses(key, &force.service.spec)).map(|(key, _)| &key.stack).collect()
 }
 
-fn judge_data(change: &DataChange) -> Option<Risk> {
+/// Why data that asks for failover would not be taken over, and the remedy.
+fn explain_unarmed(view: &View, voters: &[NodeId], volume: &str) -> (String, String) {
+    let group = view.group_of(&VolumeName(volume.to_string()));
+    match group.and_then(|(id, group)| find_heir(view, voters, id, group, None).err()) {
+        Some(why) => (format!("{volume} would not fail over: {why}"), why.remedy(volume)),
+        None => (format!("{volume} is not armed, or too few nodes would be left"), "dunlin volume ls".to_string()),
+    }
+}
+
+/// True if a service should have a ready replica and has none.
+fn is_down(view: &View, key: &ServiceKey, mode: Mode) -> bool {
+    matches!(mode, Mode::Replicated(1..))
+        && !view
+            .of_service(key)
+            .any(|(node, _, alloc)| view.is_up(node) && (alloc.ready || alloc.phase == Phase::Exited))
+}
+
+fn judge_data(view: &View, voters: &[NodeId], change: &DataChange) -> Option<Risk> {
     let DataChange { home, other, why, .. } = change;
     let first = change.volumes.first()?;
     let protect = format!("dunlin volume protect failover {first}");
@@ -69,9 +87,7 @@ fn judge_data(change: &DataChange) -> Option<Risk> {
             format!("{other} could not take {first} over: {why}"),
             format!("dunlin volume protect failover {first} --on NODE"),
         ),
-        DataChange::PROMOTE if change.wants_failover => {
-            (format!("{first} is not armed, or too few nodes would be left"), "dunlin volume ls".to_string())
-        }
+        DataChange::PROMOTE if change.wants_failover => explain_unarmed(view, voters, first),
         DataChange::PROMOTE => (format!("an operator would have to promote the copy of {first}"), protect),
         DataChange::STOP => (format!("{home} would lose the lease of {first}"), "add nodes".to_string()),
         _ => return None,
@@ -79,11 +95,11 @@ fn judge_data(change: &DataChange) -> Option<Risk> {
     Some(Risk { why, remedy })
 }
 
-/// Judges each stack that a loss affects.
-pub(super) fn judge(view: &View, effects: &Effects<'_>) -> Vec<Survival> {
+/// Judges each stack that a loss affects, or that is down without it.
+pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Vec<Survival> {
     let mut stacks: BTreeMap<&StackName, Survival> = BTreeMap::new();
     for change in effects.data {
-        let risk = judge_data(change);
+        let risk = judge_data(view, voters, change);
         let is_takeover = change.action == DataChange::TAKE_OVER;
         for stack in find_users(view, &change.volumes).into_iter().filter(|_| is_takeover || risk.is_some()) {
             let row = stacks.entry(stack).or_default();
@@ -104,6 +120,11 @@ pub(super) fn judge(view: &View, effects: &Effects<'_>) -> Vec<Survival> {
             let reasons = moves.next().map_or_else(|| "no other node suits it".to_string(), |it| it.why.join("; "));
             Some(Risk {
                 why: format!("{name} would have no node: {reasons}"),
+                remedy: format!("dunlin explain {name}.1"),
+            })
+        } else if is_down(view, key, force.service.mode) {
+            Some(Risk {
+                why: format!("{name} has no ready replica even now"),
                 remedy: format!("dunlin explain {name}.1"),
             })
         } else {

@@ -134,9 +134,10 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     }
     let unplaceable = moves.iter().filter(|change| change.lacks_place()).count();
     let names_change = names_change(view, &after, &moves);
-    let (urls, addresses) = urls::predict(view, after, &(&gone | &drained), &interrupted, &moves);
+    let (urls, addresses) =
+        urls::predict(view, after, &(&gone | &drained), &with_dependents(view, &interrupted), &moves);
     let effects = Effects { interrupted: &interrupted, moves: &moves, urls: &urls, data: &data };
-    let applications = if gone.is_empty() { Vec::new() } else { survival::judge(view, &effects) };
+    let applications = if gone.is_empty() { Vec::new() } else { survival::judge(view, voters, &effects) };
     Ok(Supposed {
         applications,
         gone: gone.iter().chain(&drained).map(|node| node_name(view, *node)).collect(),
@@ -150,6 +151,20 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
         headroom,
         changes: moves,
     })
+}
+
+/// These services, and all that depend on them, directly or not.
+fn with_dependents(view: &View, services: &BTreeSet<ServiceKey>) -> BTreeSet<ServiceKey> {
+    let mut all = services.clone();
+    let mut open: Vec<&ServiceKey> = services.iter().collect();
+    while let Some(first) = open.pop() {
+        for (key, _) in view.services_of(&first.stack) {
+            if view.depends_on(key, first) && all.insert(key.clone()) {
+                open.push(key);
+            }
+        }
+    }
+    all
 }
 
 /// An allocation with its node and id.

@@ -160,7 +160,7 @@ fn describe_unarmed(node: &Node) -> BTreeMap<GroupId, String> {
     let wall = node.gossip().state().clock().wall();
     let groups = view.data_groups().iter().filter(|(_, group)| view.wants_failover(group) && view.is_up(group.home));
     let notes = groups.filter(|(id, group)| !is_armed(view, **id, group)).map(|(id, group)| {
-        let note = match find_heir(view, &node.voters().voters, *id, group, wall) {
+        let note = match find_heir(view, &node.voters().voters, *id, group, Some(wall)) {
             Ok(_) => "no failover yet: its home is arming it".to_string(),
             Err(why) => format!("no failover: {why}"),
         };

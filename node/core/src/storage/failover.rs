@@ -312,7 +312,7 @@ impl Failover {
         let Situation { cluster: Snapshot { me, view, gossip, .. }, voters, now, .. } = situation;
         self.plan_at = now + PLAN_PAUSE;
         let own = view.data_groups().iter().filter(|(_, group)| group.home == me && view.wants_failover(group));
-        self.heirs = Some(own.map(|(id, group)| (*id, find_heir(view, voters, *id, group, wall))).collect());
+        self.heirs = Some(own.map(|(id, group)| (*id, find_heir(view, voters, *id, group, Some(wall)))).collect());
         for (id, record) in view.successions().iter().filter(|_| !must_wait) {
             let is_mine = record.home == me || (gossip.roster().is_removed(record.home) && voters.contains(&me));
             let is_used = view.data_groups().contains_key(id) || self.duties.contains_key(id);

@@ -13,6 +13,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
+use serde::de::DeserializeOwned;
 
 use super::View;
 use super::apply::Change;
@@ -150,24 +151,14 @@ impl View {
     }
 
     pub(super) fn apply_group(&mut self, state: &State, id: &RecordId) -> Change {
-        let Ok(key) = <[u8; 8]>::try_from(&*id.key) else { return Change::Unreadable };
-        let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
-        let Some(values) = live.map(Record::read_as).collect::<Option<Vec<DataGroup>>>() else {
-            return Change::Unreadable;
-        };
-        let id = GroupId(u64::from_be_bytes(key));
-        let before = replace(&mut self.copies.groups, id, values.into_iter().max());
+        let Some((id, value)) = read_of_group(state, id) else { return Change::Unreadable };
+        let before = replace(&mut self.copies.groups, id, value);
         Change::Group { id, before: before.map(Box::new) }
     }
 
     pub(super) fn apply_succession(&mut self, state: &State, id: &RecordId) -> Change {
-        let Ok(key) = <[u8; 8]>::try_from(&*id.key) else { return Change::Unreadable };
-        let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
-        let Some(values) = live.map(Record::read_as).collect::<Option<Vec<Succession>>>() else {
-            return Change::Unreadable;
-        };
-        let id = GroupId(u64::from_be_bytes(key));
-        let before = replace(&mut self.copies.successions, id, values.into_iter().max());
+        let Some((id, value)) = read_of_group(state, id) else { return Change::Unreadable };
+        let before = replace(&mut self.copies.successions, id, value);
         Change::Succession { id, before: before.map(Box::new) }
     }
 
@@ -179,4 +170,12 @@ impl View {
         replace(&mut self.copies.old_data, OldDataId(u64::from_be_bytes(key)), value.flatten());
         Change::OldData
     }
+}
+
+/// The group that a register is about, and the greatest of its concurrent values. None if any is unreadable.
+fn read_of_group<T: DeserializeOwned + Ord>(state: &State, id: &RecordId) -> Option<(GroupId, Option<T>)> {
+    let key = <[u8; 8]>::try_from(&*id.key).ok()?;
+    let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
+    let values: Vec<T> = live.map(Record::read_as).collect::<Option<_>>()?;
+    Some((GroupId(u64::from_be_bytes(key)), values.into_iter().max()))
 }

@@ -104,11 +104,11 @@ fn of_failover(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup, w
             format!("is not in use: {} has begun to take it over, and has not finished", home_name(view, successor));
         (ProblemReason::StandbyAwaited, text, format!("dunlin volume home {name} {home}"))
     } else {
-        let why = view.wants_failover(group).then(|| find_heir(view, voters, id, group, wall).err())??;
+        let why = view.wants_failover(group).then(|| find_heir(view, voters, id, group, Some(wall)).err())??;
         if matches!(why, Unarmed::NoCurrentCopy | Unarmed::Moving) {
             return None;
         }
-        (ProblemReason::NoFailover, format!("would not fail over: {why}"), "dunlin volume ls".to_string())
+        (ProblemReason::NoFailover, format!("would not fail over: {why}"), why.remedy(&first.0))
     };
     Some(ProblemRow { node: Some(home), remedy, ..ProblemRow::new(&reason, "volume", first.to_string(), text) })
 }

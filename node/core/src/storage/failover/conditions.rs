@@ -1,5 +1,6 @@
 //! Reads from the records whether a group can fail over, and what its record demands of its home.
 
+use alloc::format;
 use alloc::string::{String, ToString};
 use core::fmt;
 
@@ -48,6 +49,19 @@ impl Unarmed {
     pub(super) const fn may_be_isolation(&self) -> bool {
         matches!(self, Self::StandbyDown(_) | Self::VotersDown)
     }
+
+    /// The command that removes the cause for a volume, or else shows it.
+    pub(crate) fn remedy(&self, volume: &str) -> String {
+        match self {
+            Self::TooFewVoters => "dunlin token create".to_string(),
+            Self::OlderVoter(_) => "dunlin upgrade FILE --all".to_string(),
+            Self::NoCurrentCopy | Self::Moving => "dunlin volume ls".to_string(),
+            Self::NotCopied(name) => format!("dunlin volume protect failover {name}"),
+            Self::Concern(_) | Self::StandbyClosed(_) => format!("dunlin volume protect failover {volume} --on NODE"),
+            Self::Flapping => "dunlin events".to_string(),
+            Self::StandbyDown(_) | Self::VotersDown => "dunlin nodes".to_string(),
+        }
+    }
 }
 
 impl fmt::Display for Unarmed {
@@ -78,13 +92,13 @@ pub(crate) fn has_majority_without(view: &View, voters: &[NodeId], is_gone: impl
     voters.iter().filter(is_left).count() >= VoterList::majority(voters.len())
 }
 
-/// The node that could take a group over if its home failed now.
+/// The node that could take a group over if its home failed now. Without the time, earlier takeovers do not count.
 pub(crate) fn find_heir(
     view: &View,
     voters: &[NodeId],
     id: GroupId,
     group: &DataGroup,
-    wall: Wall,
+    wall: Option<Wall>,
 ) -> Result<NodeId, Unarmed> {
     if voters.len() < MIN_VOTERS {
         return Err(Unarmed::TooFewVoters);
@@ -105,7 +119,7 @@ pub(crate) fn find_heir(
         return Err(Unarmed::NotCopied(name));
     }
     let takeovers = view.successions().get(&id).map_or(&[][..], |record| &record.takeovers);
-    if takeovers.iter().filter(|at| wall < at.plus(FLAP_WINDOW)).count() >= MAX_TAKEOVERS {
+    if takeovers.iter().filter(|at| wall.is_some_and(|now| now < at.plus(FLAP_WINDOW))).count() >= MAX_TAKEOVERS {
         return Err(Unarmed::Flapping);
     }
     if view.is_drained(standby) || view.orders_of(standby).cordoned {
@@ -119,7 +133,7 @@ pub(crate) fn find_heir(
         return Err(Unarmed::VotersDown);
     }
     let mut concerns = group.concerns.iter().filter_map(|(concern, text)| match concern {
-        Concern::CannotRun | Concern::NoImage => Some(alloc::format!("its standby could not run it: {text}")),
+        Concern::CannotRun | Concern::NoImage => Some(format!("its standby could not run it: {text}")),
         Concern::Damaged | Concern::MissedWrite => Some("a check of its copy has failed".to_string()),
         Concern::Unguarded => Some(text.clone()),
         Concern::Waiting | Concern::NoRoom | Concern::NoHistory => None,

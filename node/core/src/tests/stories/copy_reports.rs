@@ -4,7 +4,6 @@ use dunlin_gossip::model::{
     Arming, Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Mount, MountSource, NodeOrders,
     Protection, ProtectionLevel, Service, Succession, Term, VolumeName, Workload,
 };
-use dunlin_gossip::time::Wall;
 
 use super::failures::{container, with_engines};
 use super::*;
@@ -124,6 +123,28 @@ fn application_survives_the_loss_of_its_home_only_if_it_is_armed() {
 }
 
 #[test]
+fn verdict_on_unarmed_data_names_the_cause_and_its_remedy() {
+    let (mut view, home, _) = with_standby(&["data"]);
+    view.copies.protections.insert(None, Protection { level: ProtectionLevel::Failover, ..Protection::OF_NEW_CLUSTER });
+    let supposed = suppose(&view, &[id(0)], &[Change::Lose(format!("node={home}"))]).expect("a known node");
+    let risk = &supposed.applications[0].risks[0];
+    assert_eq!(risk.why, format!("data would not fail over: {}", Unarmed::TooFewVoters));
+    assert_eq!(risk.remedy, "dunlin token create");
+}
+
+#[test]
+fn application_that_is_down_already_survives_no_loss() {
+    let mut cluster = with_engines(3);
+    let mut nowhere = container();
+    nowhere.spec.reservation.memory_bytes = 1 << 50;
+    cluster.deploy(0, &[("db", nowhere)]);
+    cluster.run(Duration::from_secs(1));
+    let Supposed { applications, .. } = lose_with_voters(&view_of(&cluster), |name| name == "n1");
+    assert!(!applications[0].survives);
+    assert_eq!(applications[0].risks[0].why, format!("{} has no ready replica even now", key("db")));
+}
+
+#[test]
 fn armed_data_needs_a_majority_to_run_and_to_be_taken_over() {
     let (mut view, home, standby) = with_standby(&["data"]);
     arm(&mut view);
@@ -136,7 +157,7 @@ fn cordoned_standby_is_no_heir() {
     let (mut view, _, name) = with_standby(&["data"]);
     let group = view.data_groups()[&GROUP].clone();
     let standby = group.standby.expect("a standby");
-    let find = |view: &View| find_heir(view, &[0, 1, 2].map(id), GROUP, &group, Wall(0));
+    let find = |view: &View| find_heir(view, &[0, 1, 2].map(id), GROUP, &group, None);
     assert_eq!(find(&view), Ok(standby));
     view.set_orders(standby, Some(NodeOrders { cordoned: true, ..NodeOrders::default() }));
     assert_eq!(find(&view), Err(Unarmed::StandbyClosed(name)));
