@@ -21,6 +21,7 @@ services:
     volumes:
       - ./apache.conf:/etc/apache2/sites-available/000-default.conf:ro
       - ./config.php:/etc/wordpress/config-default.php:ro
+      - ./rows.php:/usr/share/wordpress/rows.php:ro
     deploy:
       replicas: 2
     networks: [front, back]

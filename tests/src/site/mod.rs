@@ -12,7 +12,7 @@ mod daemons;
 mod machine;
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub use clients::{Tally, get_over};
@@ -26,6 +26,8 @@ use crate::wait::until;
 
 /// The last octet of the laptop's address.
 const LAPTOP: u8 = 100;
+/// The address of the switch for a laptop outside the site.
+const ROUTER: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
 /// True if this machine can run a [`Site`]. If not, it records the test as skipped.
 #[must_use]
@@ -160,6 +162,18 @@ impl Site {
         format!("ssh://{login}")
     }
 
+    /// Moves the laptop behind the switch, which then forwards a port as a router does. Returns the outer address.
+    #[must_use]
+    pub fn move_laptop_outside(&self, forwarded_to: SocketAddr) -> SocketAddr {
+        self.laptop.sh("ip address flush dev eth0; ip address add 203.0.113.7/24 dev eth0");
+        self.switch.sh(&format!(
+            "ip link set laptop nomaster; ip address add {ROUTER}/24 dev laptop; echo 1 >/proc/sys/net/ipv4/ip_forward
+             nft 'add table ip router; add chain ip router ports {{ type nat hook prerouting priority -100; }}'
+             nft add rule ip router ports ip daddr {ROUTER} tcp dport 80 dnat to {forwarded_to}"
+        ));
+        SocketAddr::from((ROUTER, 80))
+    }
+
     /// Plugs a host's cable in, or pulls it at the switch. The host's own link stays up.
     pub fn set_link(&self, n: usize, is_up: bool) {
         self.switch.sh(&format!(
@@ -190,7 +204,7 @@ impl Site {
 
     /// Ends every [`Self::drop_packets`] and [`Self::lose_packets`].
     pub fn heal(&self) {
-        self.switch.sh("nft flush ruleset");
+        self.switch.sh("nft flush ruleset bridge");
     }
 
     /// Cuts a host's power. Its peers get no last packet, and data that was not synced to its disk is lost.

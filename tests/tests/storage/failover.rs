@@ -21,14 +21,14 @@ services:
     volumes: ['data:/data', './uploads:/uploads']
 volumes: {data: }";
 
-fn wait_until_armed(host: &Machine, is_wanted: bool) {
+pub(super) fn wait_until_armed(host: &Machine, is_wanted: bool) {
     until(&format!("armed to be {is_wanted}"), 3 * TIMEOUT, || {
         let rows = host.query("volumes")?;
         if rows[0]["armed"] == is_wanted { Ok(()) } else { Err(rows.to_string()) }
     });
 }
 
-fn wait_for_page(site: &Site, wanted: &str) {
+pub(super) fn wait_for_page(site: &Site, wanted: &str) {
     let url: SocketAddr = URL.parse().unwrap();
     until(&format!("the page {wanted:?}"), 2 * TIMEOUT, || {
         let page = site.laptop.get(url, "/rows")?;
@@ -36,16 +36,16 @@ fn wait_for_page(site: &Site, wanted: &str) {
     });
 }
 
-fn list_containers(host: &Machine) -> String {
+pub(super) fn list_containers(host: &Machine) -> String {
     host.sh("docker ps --quiet")
 }
 
-fn count_guards(host: &Machine) -> usize {
+pub(super) fn count_guards(host: &Machine) -> usize {
     host.sh("ls /var/lib/dunlin/guards").lines().count()
 }
 
 /// Starts three hosts and the shop, with one row that its standby has.
-fn start_shop() -> Site {
+pub(super) fn start_shop() -> Site {
     let site = Site::start(3);
     let home = &site.hosts[0];
     home.sh("dunlin address add 10.79.0.50");
@@ -56,7 +56,7 @@ fn start_shop() -> Site {
     site
 }
 
-fn arm(host: &Machine) {
+pub(super) fn arm(host: &Machine) {
     run(host, "/root", &["volume", "protect", "failover"]).unwrap();
     wait_until_armed(host, true);
 }

@@ -1,4 +1,4 @@
-//! Standbys, moves and promotions in a cluster that also has nodes of version 0.2.0.
+//! Standbys, moves, promotions and failover in a cluster that also has nodes of version 0.2.0.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,13 @@ use dunlin_tests::site::{Machine, Site, can_run};
 use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
 
+use super::failover::{arm, count_guards, list_containers, start_shop, wait_for_page, wait_until_armed};
 use super::standby::{deploy_shop, find_point, read, wait_for_problem, write};
-use super::support::{host_of, run, wait_for_writes};
+use super::support::{host_of, run, until_shown, wait_for_writes};
+
+fn find_second_release() -> PathBuf {
+    std::env::var_os("DUNLIN_SECOND_RELEASE").expect("DUNLIN_SECOND_RELEASE names 0.2.0").into()
+}
 
 fn restart_with(site: &Site, n: usize, binary: &Path) {
     site.hosts[n].stop("agent", Signal::SIGTERM);
@@ -45,7 +50,7 @@ fn data_stays_whole_beside_nodes_of_the_second_release_and_through_downgrades() 
     if !can_run("data_stays_whole_beside_nodes_of_the_second_release_and_through_downgrades") {
         return;
     }
-    let older = PathBuf::from(std::env::var_os("DUNLIN_SECOND_RELEASE").expect("DUNLIN_SECOND_RELEASE names 0.2.0"));
+    let older = find_second_release();
     let mut site = Site::new(3);
     for host in &site.hosts {
         host.install(&older);
@@ -90,4 +95,27 @@ fn data_stays_whole_beside_nodes_of_the_second_release_and_through_downgrades() 
     let id = point["id"].as_str().unwrap();
     run(&site.hosts[0], "/root", &["volume", "restore", "shop_data", "--point", id, "--to", "lost"]).unwrap();
     assert_eq!(site.hosts[0].sh("cat lost/rows"), "one\ntwo\nunsent");
+}
+
+#[test]
+#[ignore = "takes three minutes, and needs the binary of `.ci/previous 898bf389`"]
+fn downgrade_of_any_node_disarms_and_stops_no_container() {
+    if !can_run("downgrade_of_any_node_disarms_and_stops_no_container") {
+        return;
+    }
+    let older = find_second_release();
+    let mut site = start_shop();
+    let home = &site.hosts[0];
+    arm(home);
+    let container = list_containers(home);
+    for n in [2, 1, 0] {
+        restart_with(&site, n, &older);
+        until_shown(&site.hosts[(n + 1) % 3], &["volume", "ls"], &format!("h{} runs an older dunlin", n + 1));
+        until("the guard to go", TIMEOUT, || if count_guards(home) == 0 { Ok(()) } else { Err(home.log("agent")) });
+        restart_with(&site, n, dunlin());
+        wait_until_armed(home, true);
+        assert_eq!(list_containers(home), container);
+    }
+    site.cut_power(0);
+    wait_for_page(&site, "one");
 }

@@ -1,4 +1,4 @@
-//! Figures of standby copies and moves, on two hosts with their own disks.
+//! Figures of standby copies and moves, on hosts with their own disks.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -19,6 +19,7 @@ const WINDOW: u64 = 20;
 /// pgbench's scale for a database of 1 GB.
 const SCALE: u32 = 68;
 const IDLE_GROUPS: usize = 30;
+const ARMED_GROUPS: usize = 50;
 
 const POSTGRES: &str = r#"services:
   db:
@@ -153,18 +154,19 @@ fn run_in(site: &Site, service: &str, script: &str) -> Result<String, String> {
 }
 
 /// Gives each host the image `debian-apps`.
-pub(crate) fn import_image(site: &Site, image: &OsStr) {
+pub(crate) fn import_image(site: &Site, name: &str, image: &OsStr) {
     for host in &site.hosts {
         let mut import = host.command("/", "docker");
-        import.args(["import", "-", "debian-apps"]).stdin(File::open(image).expect("the image"));
+        import.args(["import", "-", name]).stdin(File::open(image).expect("the image"));
         assert!(import.output().expect("docker").status.success());
+        host.sh("sync -f /");
     }
 }
 
 /// Starts a database of 1 GB on the first host, and its client on the second.
 fn start_postgres(image: &OsStr) -> Site {
     let site = start_site();
-    import_image(&site, image);
+    import_image(&site, "debian-apps", image);
     site.hosts[0].sh("mkdir -p shop/data; chmod 777 shop/data");
     site.hosts[0].deploy("shop", POSTGRES);
     let fill = format!("pgbench -qi -s {SCALE}; psql -c 'create table acked (id bigint)' -c checkpoint");
@@ -274,4 +276,28 @@ pub(crate) fn measure_idle_groups() -> Vec<Figure> {
         Figure::new(&format!("{what} CPU"), "% of a core", [None, Some(1.0)], vec![cpu - plain_cpu]),
         Figure::new(&format!("{what} memory"), "MB", [None, Some(60.0)], vec![memory - plain_memory]),
     ]
+}
+
+pub(crate) fn measure_idle_traffic() -> Figure {
+    let site = Site::start(3);
+    let home = &site.hosts[0];
+    home.sh("dunlin volume protect failover");
+    for group in 0..ARMED_GROUPS {
+        deploy_idle(home, &format!("app{group}"));
+    }
+    until("armed data", LONG, || {
+        sleep(Duration::from_secs(1));
+        let rows = home.query("volumes")?;
+        let armed = rows.as_array().into_iter().flatten().filter(|row| row["armed"] == true).count();
+        if armed == ARMED_GROUPS { Ok(()) } else { Err(rows.to_string()) }
+    });
+    let count_sent = || home.query("status").expect("the status")["network"]["bytes_sent"].as_f64().expect("a number");
+    sleep(Duration::from_secs(WINDOW));
+    let mut samples = Vec::new();
+    for _ in 0..3 {
+        let before = count_sent();
+        sleep(Duration::from_secs(WINDOW));
+        samples.push((count_sent() - before) / WINDOW as f64);
+    }
+    Figure::new(&format!("the home of {ARMED_GROUPS} idle, armed groups sends"), "bytes/s", [Some(2e3), None], samples)
 }

@@ -15,6 +15,7 @@ mod images;
 mod ingress;
 mod network;
 mod report;
+mod stateless;
 mod takeover;
 mod viewers;
 
@@ -29,9 +30,29 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 16] = [
-    "deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "ingress", "copy", "postgres", "drain",
-    "groups", "takeover", "images", "viewers",
+const NAMES: [&str; 22] = [
+    "deploy",
+    "agent",
+    "idle",
+    "dns",
+    "fresh",
+    "kill",
+    "cut",
+    "network",
+    "ingress",
+    "copy",
+    "postgres",
+    "drain",
+    "groups",
+    "traffic",
+    "stateless",
+    "takeover",
+    "sqlite",
+    "wordpress",
+    "reboot",
+    "endurance",
+    "images",
+    "viewers",
 ];
 
 /// Measures with the image of real servers, for a number of runs.
@@ -105,15 +126,12 @@ fn measure(options: &Options) -> Vec<Figure> {
     if is_wanted("copy") && site::can_run("figures of first copies") {
         figures.extend(data::measure_first_copies(few));
     }
-    let with_servers: [(&str, MeasureWithImage, usize); 3] = [
-        ("postgres", data::measure_postgres, few),
-        ("drain", data::measure_drains, few),
-        ("takeover", takeover::figures, options.runs),
-    ];
-    for (name, measure, runs) in with_servers {
+    let with_servers: [(&str, MeasureWithImage); 2] =
+        [("postgres", data::measure_postgres), ("drain", data::measure_drains)];
+    for (name, measure) in with_servers {
         if is_wanted(name) && site::can_run("figures of PostgreSQL") {
             match std::env::var_os("DUNLIN_APPS_IMAGE") {
-                Some(image) => figures.extend(measure(&image, runs)),
+                Some(image) => figures.extend(measure(&image, few)),
                 None => eprintln!("skipped: {name}, which needs DUNLIN_APPS_IMAGE from .ci/debian-apps"),
             }
         }
@@ -121,6 +139,13 @@ fn measure(options: &Options) -> Vec<Figure> {
     if is_wanted("groups") && site::can_run("figures of idle groups") {
         figures.extend(data::measure_idle_groups());
     }
+    if is_wanted("traffic") && site::can_run("figures of idle traffic") {
+        figures.push(data::measure_idle_traffic());
+    }
+    if is_wanted("stateless") && site::can_run("figures of containers without data") {
+        figures.extend(stateless::figures(options.runs, few));
+    }
+    figures.extend(takeover::figures(is_wanted, options.runs, few));
     if is_wanted("images") && hosts::can_run("figures of images") {
         if has_program("skopeo") {
             figures.extend(images::figures());

@@ -1,164 +1,225 @@
-//! Figures of failover: a client asks a real application for its page while the host of its data loses power.
+//! Figures of failover: a client behind the router adds rows to a real application while its hosts fail.
 
-use std::collections::BTreeMap;
-use std::ffi::OsStr;
-use std::net::{Ipv4Addr, SocketAddr};
+mod applications;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use applications::{Application, BLOG, Client, NOTES, SHOP};
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Machine, Site};
 use dunlin_tests::wait::until;
+use nix::sys::signal::Signal;
 
-use crate::data::import_image;
 use crate::report::Figure;
 use crate::sleep;
 
-const FLOATING: Ipv4Addr = Ipv4Addr::new(10, 79, 0, 50);
-/// A group fails over three times an hour at most, so each site serves this many power cuts.
-const CUTS_PER_SITE: usize = 3;
-const REQUEST_PAUSE: Duration = Duration::from_millis(50);
+/// For each cut of one deploy, the host that loses power, counted from the home. A group fails over three times an
+/// hour at most.
+const VICTIMS: [[usize; 4]; 2] = [[1, 0, 0, 0], [2, 0, 0, 0]];
+/// A former home saves its data a minute after the services are ready elsewhere.
+const POINT_TIMEOUT: Duration = Duration::from_secs(240);
+const RESTARTS: u32 = 60;
+const RESTART_EVERY: Duration = Duration::from_secs(60);
 
-const COMPOSE: &str = r#"services:
-  nginx:
-    image: debian-apps
-    command: [nginx, -g, daemon off;]
-    ports: ['80:80']
-    volumes: ['./site.conf:/etc/nginx/sites-enabled/default:ro']
-    depends_on: [app]
-  app:
-    image: debian-apps
-    command: [python3, /app.py]
-    stop_signal: SIGKILL
-    volumes: ['./app.py:/app.py:ro']
-    depends_on: {db: {condition: service_healthy}, cache: {condition: service_started}}
-  db:
-    image: debian-apps
-    user: postgres
-    environment: {PGDATA: /var/lib/postgresql/data}
-    stop_signal: SIGINT
-    command:
-      - bash
-      - -ec
-      - |
-        PATH=$$(echo /usr/lib/postgresql/*/bin):$$PATH
-        [ -d $$PGDATA ] || { initdb; echo 'host all all all trust' >>$$PGDATA/pg_hba.conf; }
-        exec postgres -c listen_addresses='*' -c jit=off
-    volumes: ['db:/var/lib/postgresql']
-    healthcheck: {test: /usr/lib/postgresql/*/bin/pg_isready -h localhost, interval: 10s, start_period: 1m}
-  cache:
-    image: debian-apps
-    command: [redis-server, --dir, /data, --appendonly, 'yes', --protected-mode, 'no']
-    volumes: ['cache:/data']
-volumes: {db: , cache: }
-"#;
-const NGINX: &str = "server { listen 80; location / { proxy_pass http://app:5000; proxy_connect_timeout 1s; } }";
-/// `/add/N` stores a row in both databases, and `/rows` lists those of PostgreSQL.
-const APP: &str = "
-import flask, psycopg2, redis
-app = flask.Flask('shop')
-def query(text):
-    db = psycopg2.connect(host='db', user='postgres', connect_timeout=2); db.autocommit = True
-    rows = db.cursor(); rows.execute('create table if not exists acked (id bigint); ' + text)
-    found = [str(row) for row, in rows]; db.close(); return found
-@app.route('/add/<int:row>')
-def add(row):
-    redis.Redis('cache', socket_connect_timeout=1).incr('hits')
-    return query(f'insert into acked values ({row}) returning id')[0]
-@app.route('/rows')
-def rows(): return ' '.join(query('select id from acked'))
-app.run('0.0.0.0')
-";
+/// The names for `--only`, each with the application whose hosts lose power.
+const CUTS: [(&str, Application); 3] = [("takeover", SHOP), ("sqlite", NOTES), ("wordpress", BLOG)];
 
-/// The laptop, and the rows that the application has acknowledged to it.
-#[derive(Default)]
-struct Client {
-    next_row: u64,
-    acknowledged: BTreeMap<u64, Instant>,
-}
-
-impl Client {
-    /// Adds a row. Returns false if the application does not confirm that.
-    fn add_row(&mut self, laptop: &Machine) -> bool {
-        self.next_row += 1;
-        let page = laptop.get(SocketAddr::from((FLOATING, 80)), &format!("/add/{}", self.next_row));
-        let is_added = page.is_ok_and(|page| page == self.next_row.to_string());
-        if is_added {
-            self.acknowledged.insert(self.next_row, Instant::now());
+/// Measures the figures whose names are wanted.
+pub(crate) fn figures(is_wanted: impl Fn(&str) -> bool, runs: usize, few: usize) -> Vec<Figure> {
+    let can_measure = |name: &str, application: &Application| {
+        let has_image = std::env::var_os(application.image_variable).is_some();
+        if is_wanted(name) && !has_image {
+            eprintln!("skipped: {name}, which needs {} from .ci/debian-apps", application.image_variable);
         }
-        sleep(REQUEST_PAUSE);
-        is_added
-    }
-
-    fn wait_for_page(&mut self, laptop: &Machine) {
-        let began = Instant::now();
-        while !self.add_row(laptop) {
-            assert!(began.elapsed() < 3 * TIMEOUT, "the application does not answer");
+        is_wanted(name) && has_image && dunlin_tests::site::can_run("figures of failover")
+    };
+    let mut figures = Vec::new();
+    for (name, application) in &CUTS {
+        if can_measure(name, application) {
+            figures.extend(measure_cuts(application, runs));
         }
     }
-
-    /// Forgets the rows that the application lacks, and returns when it acknowledged the first of them.
-    fn find_first_lost(&mut self, laptop: &Machine) -> Option<Instant> {
-        let page = laptop.get(SocketAddr::from((FLOATING, 80)), "/rows").expect("the rows");
-        for row in page.split(' ') {
-            self.acknowledged.remove(&row.parse().expect("a number"));
-        }
-        std::mem::take(&mut self.acknowledged).into_values().min()
+    if can_measure("reboot", &SHOP) {
+        figures.extend(measure_clean_ends(few));
     }
+    if can_measure("endurance", &NOTES) {
+        figures.extend(measure_endurance());
+    }
+    figures
 }
 
 /// Waits until the application would survive the loss of any host, and returns the index of the home of its data.
 fn wait_until_armed(site: &Site) -> usize {
     until("armed data", 6 * TIMEOUT, || {
+        sleep(Duration::from_millis(500));
         let rows = site.hosts[0].query("volumes")?;
-        let risks = site.hosts[0].json(&["whatif", "--lose-any"])?;
+        let risks = site.hosts[0].query("whatif/risks")?;
         let is_safe = rows[0]["armed"] == true && risks.as_array().is_some_and(Vec::is_empty);
-        let number = rows[0]["node"].as_str().and_then(|name| name.strip_prefix('h')?.parse::<usize>().ok());
-        number.filter(|_| is_safe).map(|number| number - 1).ok_or_else(|| format!("{rows} {risks}"))
+        let home = site.hosts.iter().position(|host| rows[0]["node"] == *host.name);
+        home.filter(|_| is_safe).ok_or_else(|| format!("{rows} {risks}"))
     })
 }
 
-fn start_application(image: &OsStr) -> Site {
-    let site = Site::start(3);
-    import_image(&site, image);
-    let first = &site.hosts[0];
-    first.sh(&format!("mkdir -p shop; dunlin address add {FLOATING}; dunlin volume protect failover"));
-    first.write("/root/shop/site.conf", NGINX);
-    first.write("/root/shop/app.py", APP);
-    first.deploy("shop", COMPOSE);
-    site
-}
-
-pub(crate) fn figures(image: &OsStr, cuts: usize) -> Vec<Figure> {
-    let mut outages = Vec::new();
-    let mut losses = Vec::new();
-    while outages.len() < cuts {
-        let mut site = start_application(image);
-        let mut client = Client::default();
-        for round in 1..=CUTS_PER_SITE {
-            let home = wait_until_armed(&site);
-            client.wait_for_page(&site.laptop);
-            // The cut falls at another moment between two renewals each time.
-            for _ in 0..100 + 7 * outages.len() {
-                client.add_row(&site.laptop);
-            }
-            let cut_at = Instant::now();
-            site.cut_power(home);
-            client.wait_for_page(&site.laptop);
-            outages.push(cut_at.elapsed().as_secs_f64());
-            losses.push(client.find_first_lost(&site.laptop).map_or(0.0, |first| (cut_at - first).as_secs_f64()));
-            eprintln!("h{} lost power: outages {outages:.1?} s, lost writes {losses:.1?} s", home + 1);
-            if round < CUTS_PER_SITE {
-                site.boot(home);
+/// Waits until each of these rows is in a point that was set aside.
+fn assert_kept(application: &Application, host: &Machine, mut lost: BTreeSet<u64>) {
+    let mut read = BTreeSet::new();
+    until("the lost rows in a point", POINT_TIMEOUT, || {
+        sleep(Duration::from_secs(1));
+        let history = host.json(&["volume", "history", application.volume])?;
+        for point in history["points"].as_array().into_iter().flatten().filter(|point| point["kind"] == "set-aside") {
+            let id = point["id"].as_str().expect("an id");
+            if !read.contains(id) {
+                lost = &lost - &application.read_point(host, id)?;
+                read.insert(id.to_owned());
             }
         }
+        if lost.is_empty() { Ok(()) } else { Err(format!("{lost:?} are in none of {history}")) }
+    });
+}
+
+/// The result of one power cut.
+#[derive(Debug)]
+struct Cut {
+    is_home: bool,
+    outage: Duration,
+    /// The time from the first row that is missing to the cut.
+    loss: Duration,
+    lost_rows: Vec<u64>,
+}
+
+fn cut_power(site: &mut Site, client: &mut Client, from_home: usize, round: usize) -> Cut {
+    site.wait_for_engines();
+    let victim = (wait_until_armed(site) + from_home) % site.hosts.len();
+    // The cut falls at another moment between two renewals each time, and after the last booted voter has begun to vote.
+    let cut_at = Instant::now() + Duration::from_millis(8_000 + 670 * round as u64 % 2_000);
+    while Instant::now() < cut_at {
+        client.add_row(&site.laptop);
     }
+    let cut_at = Instant::now();
+    site.cut_power(victim);
+    let outage = client.wait_for_page(&site.laptop) - cut_at;
+    let lost = client.take_lost(&site.laptop);
+    site.boot(victim);
+    let loss = lost.values().min().map_or(Duration::ZERO, |first| cut_at - *first);
+    Cut { is_home: from_home == 0, outage, loss, lost_rows: lost.into_keys().collect() }
+}
+
+fn measure_cuts(application: &Application, runs: usize) -> Vec<Figure> {
+    let (mut site, mut client) = application.start_site();
+    let mut cuts: Vec<Cut> = Vec::new();
+    for victims in VICTIMS.iter().cycle().take(runs.div_ceil(VICTIMS[0].len())) {
+        application.deploy(&site, &mut client);
+        let mut lost = BTreeSet::new();
+        for from_home in victims.iter().take(runs - cuts.len()) {
+            let cut = cut_power(&mut site, &mut client, *from_home, cuts.len());
+            eprintln!("{}: {cut:.1?}", application.name);
+            lost.extend(&cut.lost_rows);
+            cuts.push(cut);
+        }
+        site.wait_for_engines();
+        assert_kept(application, &site.hosts[0], lost);
+        site.hosts[0].sh(&format!("dunlin rm {} --volumes", application.name));
+    }
+    let figure = |what: &str, goals, samples: Vec<Duration>| {
+        let seconds = samples.iter().map(Duration::as_secs_f64).collect();
+        Figure::new(&format!("{}; {what}", application.title), "s", goals, seconds)
+    };
+    let of_home = || cuts.iter().filter(|cut| cut.is_home);
+    let goals = [Some(15.0), Some(25.0)];
     vec![
-        Figure::new(
-            "power cut of the data's host: time until the page answers",
-            "s",
-            [Some(15.0), Some(25.0)],
-            outages,
-        ),
-        Figure::new("power cut of the data's host: age of the oldest lost row", "s", [None, Some(2.0)], losses),
+        figure("any host loses power: outage", goals, cuts.iter().map(|cut| cut.outage).collect()),
+        figure("the home loses power: outage", goals, of_home().map(|cut| cut.outage).collect()),
+        figure("the age of the oldest missing row", [None, Some(2.0)], of_home().map(|cut| cut.loss).collect()),
+    ]
+}
+
+/// Drains the home, and shuts it down. A script stands in for systemd.
+fn measure_clean_ends(runs: usize) -> Vec<Figure> {
+    let (mut site, mut client) = SHOP.start_site();
+    SHOP.deploy(&site, &mut client);
+    for host in &site.hosts {
+        host.sh(
+            "printf '#!/bin/sh\\necho stopping\\n' >/usr/local/bin/systemctl; chmod +x /usr/local/bin/systemctl; sync",
+        );
+    }
+    let mut drains = Vec::new();
+    let mut shutdowns = Vec::new();
+    let mut lost = Vec::new();
+    for _ in 0..runs {
+        let home = &site.hosts[wait_until_armed(&site)];
+        let drain = || drop(home.sh(&format!("dunlin node drain {} --wait --timeout 240", home.name)));
+        drains.push(client.add_rows_during(&site.laptop, drain).as_secs_f64());
+        lost.push(client.take_lost(&site.laptop).len());
+        home.sh(&format!("dunlin node undrain {}", home.name));
+
+        let home = wait_until_armed(&site);
+        let shut_down = || site.hosts[home].stop("agent", Signal::SIGTERM);
+        shutdowns.push(client.add_rows_during(&site.laptop, shut_down).as_secs_f64());
+        site.cut_power(home);
+        client.wait_for_page(&site.laptop);
+        lost.push(client.take_lost(&site.laptop).len());
+        site.boot(home);
+        site.wait_for_engines();
+    }
+    assert!(lost.iter().all(|rows| *rows == 0), "rows are missing after drains and shutdowns: {lost:?}");
+    vec![
+        Figure::new("the home is drained: outage", "s", [None, None], drains),
+        Figure::new("the home shuts down: outage", "s", [None, None], shutdowns),
+    ]
+}
+
+/// Keeps each processor busy while `work` runs.
+fn saturate_processors(work: impl FnOnce() + Send) {
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            let spin = || {
+                while !is_done.load(Ordering::Relaxed) {
+                    std::hint::spin_loop()
+                }
+            };
+            std::thread::Builder::new().name("load".to_owned()).spawn_scoped(scope, spin).expect("a thread");
+        }
+        let worked = scope.spawn(work).join();
+        is_done.store(true, Ordering::Relaxed);
+        worked.expect("no panic");
+    });
+}
+
+/// Restarts the agents in turn for an hour, by SIGTERM and by SIGKILL, with lost packets and busy processors.
+fn measure_endurance() -> Vec<Figure> {
+    let (site, mut client) = NOTES.start_site();
+    NOTES.deploy(&site, &mut client);
+    wait_until_armed(&site);
+    site.lose_packets(5);
+    let mut containers = BTreeSet::new();
+    let mut homes = Vec::new();
+    let mut armed = 0;
+    let restart_agents = || {
+        let began = Instant::now();
+        for (round, host) in (0..RESTARTS).zip(site.hosts.iter().cycle()) {
+            let rows = until("the volumes", TIMEOUT, || host.query("volumes"));
+            armed += u32::from(rows[0]["armed"] == true);
+            homes.push(rows[0]["node"].to_string());
+            for host in &site.hosts {
+                containers.extend(host.sh("docker ps --quiet").lines().map(str::to_owned));
+            }
+            eprintln!("minute {round}: {armed} armed, at {}, {} containers", rows[0]["node"], containers.len());
+            host.signal("agent", if round % 2 == 0 { Signal::SIGTERM } else { Signal::SIGKILL });
+            sleep((RESTART_EVERY * (round + 1)).saturating_sub(began.elapsed()));
+        }
+        homes.push(site.hosts[0].query("volumes").expect("the volumes")[0]["node"].to_string());
+    };
+    client.add_rows_during(&site.laptop, || saturate_processors(restart_agents));
+    site.heal();
+    homes.dedup();
+    assert_eq!(homes.len(), 1, "a standby has taken over: {homes:?}");
+    assert_eq!(client.take_lost(&site.laptop).len(), 0, "rows are missing");
+    let count = |what: &str, count: usize| Figure::new(what, "count", [None, None], vec![count as f64]);
+    vec![
+        count("an hour of lost packets, busy processors and restarts of agents: new containers", containers.len() - 1),
+        count("restarts of an agent before which the data was armed", armed as usize),
     ]
 }
