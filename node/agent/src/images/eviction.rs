@@ -131,10 +131,8 @@ impl ImageStore {
         let kept = async {
             let mut needs = self.handle.image_needs().await.ok()?;
             needs.retain(|image, need| pressure.spares_in_engine(image, *need));
-            if pressure > Pressure::None {
-                let Spares { unused, .. } = self.handle.read(|node| Spares::new(node.view())).await.ok()?;
-                needs.retain(|image, _| !unused.contains(image));
-            }
+            let Spares { unused, .. } = self.handle.read(|node| Spares::new(node.view())).await.ok()?;
+            needs.retain(|image, need| !unused.contains(image) || (*need, pressure) == (Need::Current, Pressure::None));
             Some(needs.into_keys().collect())
         };
         drivers.release_images(kept).await;

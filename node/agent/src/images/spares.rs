@@ -18,14 +18,19 @@ const LOOK_EVERY: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_secs(1);
 /// The pause before a missing image is tried again. A registry may limit pulls, and an operator may have pruned it.
 const RETRY_AFTER: Duration = Duration::from_secs(3_600);
-/// Eviction begins below 20% of free space. Fetching ends this much earlier, so that the two do not alternate.
+/// The pause for an image that has filled the disk so far that it is evicted again.
+const RETRY_TOO_LARGE: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// Eviction begins below 20% of free space. Fetching ends this much earlier.
 const HEADROOM: u64 = 1 << 30;
 
 /// Fetches spare images while they take less than `budget` bytes, until the agent stops.
 pub(super) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>, budget: u64) {
+    if budget == 0 {
+        return;
+    }
     // The earliest time of the next fetch, for each wanted image.
     let mut due: BTreeMap<String, Instant> = BTreeMap::new();
-    while budget > 0 {
+    loop {
         sleep(LOOK_EVERY).await;
         let Ok(Spares { unused, wanted }) = handle.read(|node| Spares::new(node.view())).await else { return };
         due.retain(|image, _| wanted.contains(image));
@@ -45,8 +50,11 @@ pub(super) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>, budget: 
             }
             let has_room = drivers.measure_engine_pressure(HEADROOM).await == Pressure::None;
             if has_room && present.values().sum::<u64>() < budget {
-                fetch(&drivers, &image).await;
+                fetch(&handle, &drivers, &image).await;
                 sizes = None;
+                if drivers.measure_engine_pressure(0).await > Pressure::None {
+                    due.insert(image, now + RETRY_TOO_LARGE);
+                }
             } else {
                 tracing::info!(image, "no room for a spare image: see --spare-images, and the free space of the disk");
             }
@@ -54,9 +62,11 @@ pub(super) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>, budget: 
     }
 }
 
-async fn fetch(drivers: &Drivers, image: &str) {
+/// Returns once the image is here, has failed, or is no longer wanted.
+async fn fetch(handle: &LoopHandle, drivers: &Drivers, image: &str) {
     let images = BTreeMap::from([(image.to_owned(), true)]);
-    loop {
+    let is_wanted = |spares: Spares| spares.wanted.iter().any(|wanted| wanted == image);
+    while handle.read(|node| Spares::new(node.view())).await.is_ok_and(is_wanted) {
         match drivers.fetch_images(&images).await {
             Ok(true) => return tracing::info!(image, "fetched an image, to be ready for a replica of another node"),
             Ok(false) => sleep(POLL).await,

@@ -135,7 +135,7 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     let unplaceable = moves.iter().filter(|change| change.lacks_place()).count();
     let names_change = names_change(view, &after, &moves);
     let (urls, addresses) =
-        urls::predict(view, after, &(&gone | &drained), &with_dependents(view, &interrupted), &moves);
+        urls::predict(view, after, &(&gone | &drained), &with_dependents(view, &interrupted, &moves), &moves);
     let effects = Effects { interrupted: &interrupted, moves: &moves, urls: &urls, data: &data };
     let applications = if gone.is_empty() { Vec::new() } else { survival::judge(view, voters, &effects) };
     Ok(Supposed {
@@ -153,10 +153,12 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     })
 }
 
-/// These services, and all that depend on them, directly or not.
-fn with_dependents(view: &View, services: &BTreeSet<ServiceKey>) -> BTreeSet<ServiceKey> {
+/// These services, and all that depend on one that would start again, directly or not.
+fn with_dependents(view: &View, services: &BTreeSet<ServiceKey>, moves: &[Move]) -> BTreeSet<ServiceKey> {
+    let placed = moves.iter().filter(|change| !change.lacks_place());
+    let placed: BTreeSet<&str> = placed.filter_map(|change| Some(change.replica.rsplit_once('.')?.0)).collect_set();
     let mut all = services.clone();
-    let mut open: Vec<&ServiceKey> = services.iter().collect();
+    let mut open: Vec<&ServiceKey> = services.iter().filter(|key| placed.contains(key.to_string().as_str())).collect();
     while let Some(first) = open.pop() {
         for (key, _) in view.services_of(&first.stack) {
             if view.depends_on(key, first) && all.insert(key.clone()) {

@@ -18,7 +18,7 @@ use crate::view::View;
 /// The images that a node has no use for, unless it takes a replica over.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Spares {
-    /// All of them. Those that its engine has count against its budget.
+    /// All of them, of earlier revisions too. Those that its engine has count against its budget.
     pub unused: BTreeSet<String>,
     /// Those that it should have, the most likely to be needed first.
     pub wanted: Vec<String>,
@@ -31,6 +31,9 @@ impl Spares {
         let candidates = view.candidates();
         let mut places: BTreeMap<&String, usize> = BTreeMap::new();
         let mut used = BTreeSet::new();
+        for group in view.data_groups().values().filter(|group| group.standby == Some(view.me())) {
+            used.extend(view.images_of(&view.data_set(group.home, group.members.keys())).into_keys());
+        }
         for (key, force) in view.services() {
             let spec = &force.service.spec;
             let Some(container) = spec.workload.image() else { continue };
@@ -39,9 +42,13 @@ impl Spares {
                 && Reference::parse(&container.image).digest.is_some()
                 && view.ties(key, spec).is_empty()
                 && view.of_service(key).all(|(node, ..)| node != view.me());
+            let earlier = view.kept(key).filter_map(|(_, kept)| Some(&kept.service.spec.workload.image()?.image));
             if !is_spare {
-                used.insert(&container.image);
+                used.extend(earlier.chain([&container.image]).cloned());
                 continue;
+            }
+            for image in earlier {
+                places.entry(image).or_insert(K);
             }
             let best = places.entry(&container.image).or_insert(K);
             for (owner, _, alloc) in view.of_service(key) {
@@ -50,7 +57,7 @@ impl Spares {
                 }
             }
         }
-        places.retain(|image, _| !used.contains(image));
+        places.retain(|image, _| !used.contains(*image));
         let mut wanted: Vec<(usize, &String)> = places.iter().map(|(image, place)| (*place, *image)).collect();
         wanted.retain(|(place, _)| *place < K);
         wanted.sort_unstable();

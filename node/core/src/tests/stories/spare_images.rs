@@ -61,3 +61,15 @@ fn no_node_fetches_a_bare_tag_or_the_image_of_a_service_that_is_tied_to_data() {
     tied.spec.constraints.push(Constraint::on_volume("data"));
     assert_eq!(list_fetchers(&running(3, tied)), [0; 0]);
 }
+
+#[test]
+fn image_of_an_earlier_revision_is_unused_and_no_longer_wanted() {
+    let mut cluster = running(3, with_image(PINNED));
+    cluster.deploy(0, &[("web", with_image("web:2@sha256:01"))]);
+    cluster.run(Duration::from_secs(30));
+    let (_, owner) = cluster.placed("web")[0];
+    let Spares { unused, wanted } = Spares::new(view(&cluster, (owner + 1) % 3));
+    assert_eq!(wanted, ["web:2@sha256:01"]);
+    assert!(unused.contains(PINNED));
+    assert_eq!(Spares::new(view(&cluster, owner)), Spares::default());
+}
