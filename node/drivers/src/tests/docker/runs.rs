@@ -98,7 +98,8 @@ async fn next_agent_adopts_only_own_containers() {
     );
     assert_eq!(host.containers(), before, "it was not disturbed");
     let follower = host.drivers.logs(alloc, true, None);
-    docker(&["exec", &before[0], "touch", "/tmp/go"]).unwrap();
+    // The container may exit first, and take this command with it.
+    let _may_fail = docker(&["exec", &before[0], "touch", "/tmp/go"]);
     assert_eq!(host.exit(1).await, Exit::Code(6));
     host.forget();
     host.no_containers().await;
