@@ -31,7 +31,7 @@ pub(crate) async fn maintain(handle: LoopHandle, store: Arc<ImageStore>, drivers
     tokio::join!(
         cache::maintain(Arc::clone(&store)),
         copies::maintain(Arc::clone(&store)),
-        spares::maintain(handle.clone(), Arc::clone(&drivers), store.spare_budget),
+        spares::maintain(Arc::clone(&store), Arc::clone(&drivers)),
         eviction::maintain(store, Arc::clone(&drivers)),
         crate::engines::log_warnings(handle.clone(), Arc::clone(&drivers)),
         cancel_unneeded_pulls(handle, drivers),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::Rejection;
 use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, order_evictions};
-use dunlin_core::images::spares::Spares;
+use dunlin_core::images::spares::{Spares, keeps_unused};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_drivers::Drivers;
 use dunlin_host::clock;
@@ -132,7 +132,10 @@ impl ImageStore {
             let mut needs = self.handle.image_needs().await.ok()?;
             needs.retain(|image, need| pressure.spares_in_engine(image, *need));
             let Spares { unused, .. } = self.handle.read(|node| Spares::new(node.view())).await.ok()?;
-            needs.retain(|image, need| !unused.contains(image) || (*need, pressure) == (Need::Current, Pressure::None));
+            let fetched = lock(&self.fetched_spares);
+            needs.retain(|image, need| {
+                !unused.contains(image) || keeps_unused(*need, pressure, fetched.contains(image))
+            });
             Some(needs.into_keys().collect())
         };
         drivers.release_images(kept).await;

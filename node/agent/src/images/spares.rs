@@ -9,6 +9,7 @@ use dunlin_core::images::spares::Spares;
 use dunlin_drivers::Drivers;
 use tokio::time::{Instant, sleep};
 
+use super::store::{ImageStore, lock};
 use crate::run::call::LoopHandle;
 
 /// The pause between two looks at the cluster. An image is fetched at the second look that wants it, so that it does
@@ -23,8 +24,10 @@ const RETRY_TOO_LARGE: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Eviction begins below 20% of free space. Fetching ends this much earlier.
 const HEADROOM: u64 = 1 << 30;
 
-/// Fetches spare images while they take less than `budget` bytes, until the agent stops.
-pub(super) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>, budget: u64) {
+/// Fetches spare images while they are within their budget, until the agent stops.
+pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
+    let handle = &store.handle;
+    let budget = store.spare_budget;
     if budget == 0 {
         return;
     }
@@ -33,6 +36,7 @@ pub(super) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>, budget: 
     loop {
         sleep(LOOK_EVERY).await;
         let Ok(Spares { unused, wanted }) = handle.read(|node| Spares::new(node.view())).await else { return };
+        lock(&store.fetched_spares).retain(|image| unused.contains(image));
         due.retain(|image, _| wanted.contains(image));
         let mut sizes = None;
         for image in wanted {
@@ -50,7 +54,8 @@ pub(super) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>, budget: 
             }
             let has_room = drivers.measure_engine_pressure(HEADROOM).await == Pressure::None;
             if has_room && present.values().sum::<u64>() < budget {
-                fetch(&handle, &drivers, &image).await;
+                fetch(handle, &drivers, &image).await;
+                lock(&store.fetched_spares).insert(image.clone());
                 sizes = None;
                 if drivers.measure_engine_pressure(0).await > Pressure::None {
                     due.insert(image, now + RETRY_TOO_LARGE);

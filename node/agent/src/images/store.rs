@@ -1,6 +1,6 @@
 //! This node's image store as the rest of the agent uses it: blocking calls run off the agent's thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -49,6 +49,8 @@ pub(crate) struct ImageStore {
     pub(super) is_cache_on: bool,
     /// The bytes of the engine's disk for the images of other nodes' replicas.
     pub(super) spare_budget: u64,
+    /// The images that this agent has fetched as spares, and has had no use for since.
+    pub(super) fetched_spares: Mutex<BTreeSet<String>>,
 }
 
 impl ImageStore {
@@ -66,6 +68,7 @@ impl ImageStore {
             handle,
             is_cache_on,
             spare_budget: settings.spare_images,
+            fetched_spares: Mutex::default(),
         })
     }
 

@@ -13,6 +13,7 @@ use dunlin_placement::rank::{rank, replica_hash};
 use dunlin_placement::{Candidate, K, WaitingReplica, misfit};
 
 use super::Reference;
+use super::eviction::{Need, Pressure};
 use crate::view::View;
 
 /// The images that a node has no use for, unless it takes a replica over.
@@ -65,6 +66,16 @@ impl Spares {
             wanted: wanted.into_iter().map(|(_, image)| image.clone()).collect(),
             unused: places.into_keys().cloned().collect(),
         }
+    }
+}
+
+/// True if an engine keeps an image for which its node has no use now. A node that has run the image may have its last
+/// copy, so it keeps that for a rollback. `was_only_fetched` is true if the node knows that it never did.
+#[must_use]
+pub fn keeps_unused(need: Need, pressure: Pressure, was_only_fetched: bool) -> bool {
+    match need {
+        Need::Current => pressure == Pressure::None,
+        Need::LastRollback | Need::OldRollback => !was_only_fetched,
     }
 }
 

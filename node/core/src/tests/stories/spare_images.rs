@@ -6,7 +6,8 @@ use dunlin_placement::K;
 use super::failures::{container, with_engines};
 use super::*;
 use crate::images::cache::CachePlan;
-use crate::images::spares::Spares;
+use crate::images::eviction::{Need, Pressure};
+use crate::images::spares::{Spares, keeps_unused};
 use crate::view::View;
 
 const PINNED: &str = "web:1@sha256:00";
@@ -72,4 +73,13 @@ fn image_of_an_earlier_revision_is_unused_and_no_longer_wanted() {
     assert_eq!(wanted, ["web:2@sha256:01"]);
     assert!(unused.contains(PINNED));
     assert_eq!(Spares::new(view(&cluster, owner)), Spares::default());
+}
+
+#[test]
+fn node_keeps_an_earlier_image_for_a_rollback_unless_it_has_only_fetched_it() {
+    for need in [Need::LastRollback, Need::OldRollback] {
+        assert!(keeps_unused(need, Pressure::None, false));
+        assert!(keeps_unused(need, Pressure::Low, false));
+        assert!(!keeps_unused(need, Pressure::None, true));
+    }
 }
