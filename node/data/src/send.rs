@@ -40,6 +40,8 @@ const MAX_SPOOL: usize = 64 << 20;
 const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// A stamp proves nothing if it is younger than this, because two writes can get the same time.
 const SETTLING: Duration = Duration::from_secs(2);
+/// An empty cut goes to the receiver only if the last one that did is older than this.
+const QUIET: Duration = Duration::from_secs(8);
 /// A direct write gets its time before it reaches the disk, which may take this many times [`SETTLING`].
 const DIRECT_SETTLING: u32 = 30;
 /// Files of this size are followed by write events while they are busy.
@@ -261,11 +263,15 @@ pub struct Sender {
     /// True if the last freeze was too short.
     has_failed: bool,
     replied_at: Instant,
+    committed_at: Instant,
+    /// The receiver's trouble with its history, as of the last commit.
+    history_error: Option<String>,
     /// The checks of the entries that were written, and of all entries.
     passes: [Pass; 2],
     check: Check,
     pub(crate) follows_from: Option<u64>,
     pub(crate) settling: Duration,
+    pub(crate) quiet: Duration,
 }
 
 impl std::fmt::Debug for Sender {
@@ -298,11 +304,14 @@ impl Sender {
             is_committed: false,
             has_failed: false,
             replied_at: Instant::now(),
+            committed_at: Instant::now(),
+            history_error: None,
             passes: [Pass::later(false), Pass::later(true)],
             // The first cut compares everything.
             check: Check::Ended { was_asked: false },
             follows_from: Some(LARGE),
             settling: SETTLING,
+            quiet: QUIET,
         };
         sender.list_copies(originals).map_err(|error| sender.give_up(error))?;
         Ok(sender)
@@ -394,8 +403,10 @@ impl Sender {
                 return Err(CopyError::MissedWrite(path));
             }
         }
-        outcome.history_error = self.commit(moment)?;
-        Ok(CutOutcome { moment: Some(moment), ..outcome })
+        if !outcome.is_empty || !matches!(self.check, Check::Routine) || self.committed_at.elapsed() >= self.quiet {
+            self.commit(moment)?;
+        }
+        Ok(CutOutcome { moment: Some(moment), history_error: self.history_error.clone(), ..outcome })
     }
 
     fn make_last_cut(&mut self) -> Result<(), CopyError> {
@@ -473,8 +484,8 @@ impl Sender {
         Ok(is_complete)
     }
 
-    /// Ends a cut. Returns the receiver's trouble with its history.
-    fn commit(&mut self, moment: Instant) -> Result<Option<String>, CopyError> {
+    /// Ends a cut.
+    fn commit(&mut self, moment: Instant) -> Result<(), CopyError> {
         let (mut round, sources) = self.begin_round(None);
         sources.iter_mut().try_for_each(|source| source.send_links(&mut round))?;
         sources.iter_mut().try_for_each(|source| source.send_folders(&mut round))?;
@@ -496,7 +507,9 @@ impl Sender {
         }
         self.backlog = 0;
         self.is_committed = true;
-        Ok(history_error)
+        self.committed_at = moment;
+        self.history_error = history_error;
+        Ok(())
     }
 
     /// The size of the data: as it was measured at the start, plus the blocks that have come or gone since.

@@ -93,6 +93,22 @@ fn idle_cut_is_empty_and_writes_nothing() {
 }
 
 #[test]
+fn idle_cut_is_not_sent_soon_after_another() {
+    let mut hosts = Hosts::new();
+    let mut sender = hosts.connect();
+    sender.quiet = Duration::MAX;
+    make_cut(&mut sender);
+    let_stamps_settle();
+    make_cut(&mut sender);
+    let sent = hosts.sent();
+    assert!(make_cut(&mut sender).is_empty);
+    assert_eq!(hosts.sent(), sent);
+    fs::write(hosts.path("original/file"), "new").unwrap();
+    make_cut(&mut sender);
+    hosts.assert_same();
+}
+
+#[test]
 fn mark_follows_the_cuts_and_reaches_the_sealed_copy() {
     if lacks_root("mark_follows_the_cuts_and_reaches_the_sealed_copy") {
         return;

@@ -155,6 +155,7 @@ impl Hosts {
         let originals: Vec<Original> = self.suffixes.iter().map(original).collect();
         let mut sender = Sender::start(&originals, channel, Box::new(writers), Arc::clone(&self.progress))?;
         sender.settling = SETTLING;
+        sender.quiet = Duration::ZERO;
         Ok(sender)
     }
 

@@ -16,7 +16,7 @@ use crate::snapshot::Snapshot;
 
 /// A home that has been unable to run the services for this long lets the lease expire. Cuts may have ended with the
 /// fault, so this is less than the greatest loss that an heir accepts.
-const FAULT_PATIENCE: Duration = Duration::from_secs(45);
+const FAULT_PATIENCE: Duration = Duration::from_secs(40);
 
 /// The state of a home that holds or wants the lease of a group.
 #[derive(Clone, Debug, Default)]
