@@ -279,7 +279,8 @@ impl Cutter {
             self.failed += 1;
             if self.failed == MAX_FAILED {
                 self.reported = None;
-                self.tell(FeedOutcome::Stalled("its files change too much to be read in a pause of 0.5 s".to_owned()));
+                let why = "its files change too much, or its host is too slow, for a copy in a pause of 0.5 s";
+                self.tell(FeedOutcome::Stalled(why.to_owned()));
             }
             return;
         };
