@@ -210,6 +210,7 @@ impl World {
                 let copy = self.store(no).mirrors.get(&group).map(|cut| CopyAtRest {
                     roots: cut.members.iter().map(|(name, (since, _))| (name.clone(), *since)).collect(),
                     age: Duration::from_nanos(self.now - cut.at),
+                    was_fed: cut.boot == self.hosts[no as usize].boot,
                 });
                 return self.feed(no, Input::Copy(Box::new(CopyReport::Inspected(group, copy))));
             }
@@ -254,7 +255,7 @@ impl World {
         let before = task.number.or_else(|| marks.chain(last.map(|cut| cut.number)).max()).unwrap_or(0);
         let number = before + u64::from(task.number.is_none() || last.is_none_or(|cut| cut.content() != content));
         task.number = Some(number);
-        let mut cut = Cut { number, at: self.now, ..Cut::default() };
+        let mut cut = Cut { number, at: self.now, boot: self.hosts[to as usize].boot, ..Cut::default() };
         for (name, version) in content {
             let files = Files { version, mark: transfer.protected.contains_key(&name).then_some(number) };
             if files.mark.is_some() {

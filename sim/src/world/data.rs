@@ -35,6 +35,8 @@ pub(crate) struct Files {
 pub(crate) struct Cut {
     pub(crate) number: u64,
     pub(crate) at: Nanos,
+    /// The boot of the agent that received it.
+    pub(crate) boot: u32,
     /// Each root with the stamp of its home. Only protected roots have a mark.
     pub(crate) members: BTreeMap<VolumeName, (Hlc, Files)>,
 }

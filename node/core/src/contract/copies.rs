@@ -95,6 +95,8 @@ pub struct CopyAtRest {
     pub roots: MovedData,
     /// The copy has all writes that are older.
     pub age: Duration,
+    /// True if a home has fed the copy since this agent started.
+    pub was_fed: bool,
 }
 
 /// News of a feed.

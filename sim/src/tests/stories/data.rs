@@ -55,4 +55,17 @@ stories! {
             .at("130s")
             .settle("160s", [])
     }
+
+    /// The heir boots alone, and the home feeds it again before it loses power.
+    heir_that_has_been_fed_since_its_boot_takes_over_without_delay {
+        Story::cluster(3)
+            .start(Start::Running)
+            .service(DB)
+            .at("5s").order(Order::Data(DataOrder::FailOver), [0])
+            .at("6s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("60s").crash(Crash::Hosts, [1])
+            .at("61s").restart(DiskState::Kept, [1])
+            .at("72s").crash(Crash::Hosts, [0])
+            .settle("18s", [])
+    }
 }

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dunlin_core::contract::{CopyAtRest, MoveFailure};
@@ -98,7 +99,7 @@ impl Copier {
         let cut = slot.run(|mirror| Ok(mirror.cut().filter(|cut| cut.check_present().is_ok()))).await.ok()??;
         let age = Duration::from_millis(clock::wall().0.checked_sub(cut.at.0)?);
         let roots = cut.members.into_iter().map(|member| (member.root.name, member.root.since)).collect();
-        Some(CopyAtRest { roots, age })
+        Some(CopyAtRest { roots, age, was_fed: slot.was_fed.load(Ordering::Relaxed) })
     }
 
     /// Returns the points that were saved or deleted.

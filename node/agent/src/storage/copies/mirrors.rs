@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ pub(super) struct Slot {
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Tells the stream that has the turn to end.
     pub(super) interrupt: Arc<Notify>,
+    /// Set once the mirror has accepted a stream in this process.
+    pub(super) was_fed: Arc<AtomicBool>,
 }
 
 /// The right to change a mirror's copy. It goes to the thread that does so, which may outlive its task.
@@ -71,7 +74,7 @@ impl Copier {
                 return Ok(slot.clone());
             }
             let mirror = Arc::new(Mirror::open(&folder, &host)?);
-            let slot = Slot { mirror, turn: Arc::default(), interrupt: Arc::default() };
+            let slot = Slot { mirror, turn: Arc::default(), interrupt: Arc::default(), was_fed: Arc::default() };
             open.insert(folder, slot.clone());
             Ok(slot)
         };

@@ -1,6 +1,7 @@
 //! Offers a stream of cuts to a node, and takes the streams that other nodes offer.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dunlin_core::contract::{MoveFailure, Transfer};
@@ -158,6 +159,7 @@ impl Copier {
     /// Takes a stream until it ends. Its sender learns of any error.
     async fn receive(self, reception: Reception, link: Link) {
         let Reception { slot, turn, interrupted, roots, last_point, seal, .. } = reception;
+        slot.was_fed.store(true, Ordering::Relaxed);
         let received = link.run(move |channel| {
             let _turn = turn;
             let record = |cut: &Cut| seal.map_or(Ok(()), |seal| self.drivers.seal_data(seal, &cut.members));

@@ -37,6 +37,7 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 /// The state of an heir whose home is silent.
 #[derive(Clone, Debug)]
 pub(super) struct Watch {
+    booted: Instant,
     heard_at: Instant,
     has_heard: bool,
     not_before: Instant,
@@ -51,9 +52,10 @@ pub(super) struct Watch {
 impl Watch {
     pub(super) fn new(booted: Instant, now: Instant) -> Self {
         Self {
+            booted,
             heard_at: now,
             has_heard: false,
-            not_before: (booted + PATIENCE).max(now + SHORTEST_WATCH),
+            not_before: now + SHORTEST_WATCH,
             inspect_at: now + SHORTEST_WATCH,
             copy: None,
             is_willing: false,
@@ -90,7 +92,11 @@ impl Watch {
             self.inspect_at = now + INSPECTION_PAUSE;
             tick.effects.copy_commands.push(CopyCommand::Inspect(tick.id));
         }
-        let free_at = self.not_before.max(now + LEASE.saturating_sub(idle));
+        let mut free_at = self.not_before.max(now + LEASE.saturating_sub(idle));
+        // A home that has fed the copy since this node's boot did not lose power together with it.
+        if !matches!(self.copy, Some((Some(CopyAtRest { was_fed: true, .. }), _))) {
+            free_at = free_at.max(self.booted + PATIENCE);
+        }
         if now < free_at || self.copy.is_none() {
             self.is_willing = false;
             tick.wake_at(free_at);
