@@ -149,7 +149,9 @@ fn crashed_agent_rebooting_switch_and_shutdown_lose_no_write() {
 
     wait_for_writes(home, "shop_data");
     wait_until_armed(home, true);
-    home.sh("printf '#!/bin/sh\\necho stopping\\n' >/usr/local/bin/systemctl; chmod +x /usr/local/bin/systemctl");
+    // systemd answers late while it stops all units.
+    home.write("/usr/local/bin/systemctl", "#!/bin/sh\nsleep 3\necho stopping\n");
+    home.sh("chmod +x /usr/local/bin/systemctl");
     inside(home, "shop/db", "echo four >>/data/rows");
     home.stop("agent", Signal::SIGTERM);
     site.cut_power(0);

@@ -7,14 +7,16 @@ use tokio::process::Command;
 
 use super::{Agent, End, Sources, StopSignals};
 
-/// The time that systemd gets to answer. The loop renews no lease meanwhile.
-const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that systemd gets to answer. It is slow while it stops all units, and kills the agent after 90 s.
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// True if systemd is shutting the host down.
+/// True if systemd is shutting the host down, or is too busy to say. A needless move loses nothing.
 async fn is_host_stopping() -> bool {
     let output = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
-    let output = tokio::time::timeout(SYSTEMD_TIMEOUT, output).await;
-    matches!(output, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
+    match tokio::time::timeout(SYSTEMD_TIMEOUT, output).await {
+        Ok(output) => output.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping"),
+        Err(_) => true,
+    }
 }
 
 impl Agent {
@@ -23,7 +25,12 @@ impl Agent {
         if !self.node.has_armed_data() {
             return End::Stopped;
         }
-        let is_shutdown = self.is_signalled && is_host_stopping().await;
+        // The loop renews the leases while systemd answers.
+        let is_shutdown = self.is_signalled
+            && tokio::select! {
+                is_stopping = is_host_stopping() => is_stopping,
+                end = self.run(sources, signals) => return end,
+            };
         if is_shutdown {
             tracing::info!("the host shuts down: its data with failover moves to the standby first");
         }
