@@ -328,6 +328,11 @@ pub(crate) enum Command {
     /// Counters, such as those for packets, appear only with --json.
     #[command(after_help = "Example:\n  dunlin status --json")]
     Status(Listing),
+    /// List what is wrong in the cluster now, worst first
+    ///
+    /// Each problem comes with a command that tells more or solves it.
+    #[command(after_help = "Example:\n  dunlin problems")]
+    Problems(Listing),
     /// Check this node for problems and suggest fixes
     ///
     /// Exits with 1 if a check fails.

@@ -114,13 +114,14 @@ fn container_of_a_home_without_agent_and_network_ends_before_the_standby_starts_
     });
     assert_eq!(list_containers(home), "");
 
+    wait_for_problem(&site.hosts[1], "writes-set-aside", true);
+
     // The old home's own records still make it the home.
     home.start_agent();
     until_shown(home, &["ps"], "pending");
     site.set_link(0, true);
     let other = &site.hosts[1];
     let id = find_point(other, "set-aside")["id"].as_str().unwrap().to_owned();
-    wait_for_problem(other, "writes-set-aside", true);
     run(other, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "lost"]).unwrap();
     assert_eq!(other.sh("cat lost/rows"), "one\nunsent");
     wait_for_page(&site, "one");
@@ -170,9 +171,31 @@ fn operator_lets_a_home_without_majority_use_its_data_again() {
     site.cut_power(2);
     let home = &site.hosts[0];
     until_shown(home, &["ps"], "pending");
+    until_shown(home, &["problems"], "no-majority");
+    until_shown(home, &["volume", "ls"], "this node reaches no majority");
     // No second node can store the write, so the command's code says nothing.
     let _said = run(home, "/root", &["volume", "home", "shop_data", "h1"]);
     assert_eq!(inside(home, "shop/db", "cat /data/rows"), "one");
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn standby_without_majority_is_promoted_only_by_force() {
+    if !can_run("standby_without_majority_is_promoted_only_by_force") {
+        return;
+    }
+    let mut site = start_shop();
+    arm(&site.hosts[0]);
+    let name = wait_for_writes(&site.hosts[0], "shop_data");
+    let standby = site.hosts.iter().position(|host| host.name == name).unwrap();
+    (0..3).filter(|host| *host != standby).for_each(|host| site.cut_power(host));
+    let standby = &site.hosts[standby];
+    wait_for_problem(standby, "no-majority", true);
+    let refusal = run(standby, "/root", &["volume", "promote", "shop_data"]).unwrap_err();
+    assert!(refusal.contains("h1 or another host may be using shop_data"), "{refusal}");
+    // No second node can store the write, so the command's code says nothing.
+    let _said = run(standby, "/root", &["volume", "promote", "shop_data", "--force"]);
+    assert_eq!(inside(standby, "shop/db", "cat /data/rows"), "one");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use dunlin_api::{
     SetProtection, StartPromotion, StartRestore, VolumeRow, WrittenBody,
 };
 use dunlin_core::contract::{MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection};
+use dunlin_core::requests::copies::check_promotion_majority;
 use dunlin_core::{Node, query};
 use dunlin_data::{Point, PointKind};
 use dunlin_gossip::id::NodeId;
@@ -177,6 +178,9 @@ async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejectio
                 && matches!(group.state, CopyState::Current | CopyState::Diverged(_))
                 && !node.view().is_home_downgraded(group)
         });
+        if !body.force {
+            check_promotion_majority(node.view(), &node.voters().voters, &named)?;
+        }
         if !is_recent && !body.force {
             let seconds = newest.age_ms(newest.copy.at) / 1_000;
             return Err(VolumeRejection::CopyIsOld { volume: named, node: newest.name, seconds });

@@ -156,7 +156,7 @@ pub(crate) struct VolumePromote {
     /// Start the services without this volume or directory, which has no copy (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) without: Vec<String>,
-    /// Take a copy that was more than a minute behind, or is that of a former standby
+    /// Take a copy that was more than a minute behind or is a former standby's, or data with failover without a majority
     #[arg(long)]
     pub(crate) force: bool,
     /// Print the result as JSON

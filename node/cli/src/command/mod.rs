@@ -27,6 +27,7 @@ mod node;
 mod node_edit;
 mod output;
 mod placement;
+mod problems;
 pub(crate) mod project;
 mod registry;
 mod restart;
@@ -82,6 +83,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Services(args) => listing::services(&client, &args),
         Command::Nodes(args) => listing::nodes(&client, &args),
         Command::Status(args) => listing::status(&client, &args),
+        Command::Problems(args) => problems::run(&client, &args),
         Command::Doctor(args) => doctor::run(&client, &args),
         Command::Upgrade(args) => upgrade::run(&client, &args, &data_dir),
         Command::Events(args) => events::run(&client, &args),
@@ -212,7 +214,8 @@ mod tests {
         let file = dir.join("compose.yaml");
         std::fs::write(&file, "services: {web: {image: web}}").expect("a file");
         let plan = format!("plan --stack shop --file {}", file.display());
-        let listings = ["conflicts", "doctor", "events", "nodes", "ps", "services", "stacks", "status", "token ls"];
+        let listings =
+            ["conflicts", "doctor", "events", "nodes", "problems", "ps", "services", "stacks", "status", "token ls"];
         let questions = ["dns export", "dns query web", "explain web.1", "logs web", "whatif --lose zone=a", &plan];
         let others = ["rollout history web", "rollout status", "volume ls", "network ls", "network hosts"];
         for read in listings.into_iter().chain(questions).chain(others) {

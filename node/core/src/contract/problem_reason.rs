@@ -29,7 +29,9 @@ coded_enum! {
         "address-hook-failed" => AddressHookFailed,
         /// A home has an older state of its data than the standby, or other data, so its services do not start.
         "data-diverged" => DataDiverged,
-        /// The home of data is down, and an operator can promote its standby.
+        /// The answering node reaches no majority, so it does not know which host uses data with failover.
+        "no-majority" => NoMajority,
+        /// The home of data is down. Its standby takes over, or an operator can promote it.
         "home-down" => HomeDown,
         /// A home has booted, and its services wait until it has heard from the standby.
         "standby-awaited" => StandbyAwaited,
@@ -79,7 +81,7 @@ coded_enum! {
         "no-failover" => NoFailover,
         /// A node cannot save a point of history.
         "history-failed" => HistoryFailed,
-        /// A former home or standby keeps a point with writes that the data in use may lack.
+        /// A former home or standby keeps writes that the data in use may lack.
         "writes-set-aside" => WritesSetAside,
         /// A move of data has failed, and needs an operator.
         "move-failed" => MoveFailed,

@@ -16,13 +16,16 @@ use crate::engine::Node;
 use crate::forecast::CopyFigures;
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
-use crate::storage::failover::conditions::{find_heir, find_successor, is_armed};
+use crate::storage::failover::conditions::{find_heir, find_successor, is_armed, is_outvoted};
 use crate::storage::moves::is_older;
 use crate::text::replica_text;
 use crate::view::View;
 
 /// Why a home that has gone back to version 0.2.0 sends no cuts.
 pub(super) const OLDER: &str = "its node runs an older dunlin";
+/// The note on data with failover at a node without a majority.
+pub(super) const OUTVOTED: &str =
+    "this node reaches no majority; if the other hosts are up, one of them may be using the data";
 
 /// A volume that has a home.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -86,7 +89,7 @@ pub(super) fn describe_hold(view: &View, node: NodeId, alloc: &Allocation) -> Op
 }
 
 /// The state of a volume's copy, and the notes about it.
-fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str, Vec<String>) {
+fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Home) -> (&'static str, Vec<String>) {
     let olds =
         view.copies.old_data.values().filter(|old| !old.is_released && view.old_members(old).contains_key(volume));
     let mut notes: Vec<String> = olds
@@ -104,10 +107,10 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
         let node = home_name(view, old.node);
         notes.extend(old.error.iter().map(|error| format!("{node} cannot put its old data away: {error}")));
         if old.is_released {
-            notes.push(format!("{node} keeps writes that the data may lack; see `dunlin volume history NAME`"));
+            notes.push(format!("{node} keeps writes that the data may lack; see `dunlin volume history {volume}`"));
         }
     }
-    let Some((_, group)) = view.group_of(volume) else {
+    let Some((id, group)) = view.group_of(volume) else {
         let mut groups = view.data_groups().values().filter(|group| group.home == home.node);
         let why = match groups.find_map(|group| group.excluded.get(volume)) {
             _ if view.protection_of(volume).is_none() => None,
@@ -138,7 +141,11 @@ fn describe_copy(view: &View, volume: &VolumeName, home: &Home) -> (&'static str
         }
     };
     notes.extend(note);
-    if !view.is_up(group.home) && !matches!(group.state, CopyState::Missing(_) | CopyState::Copying) {
+    if is_outvoted(view, voters, group) {
+        notes.push(OUTVOTED.to_string());
+    } else if !view.is_up(group.home) && is_armed(view, id, group) {
+        notes.push(format!("its home is down; {standby} takes over, or `dunlin events` says why not"));
+    } else if !view.is_up(group.home) && !matches!(group.state, CopyState::Missing(_) | CopyState::Copying) {
         let first = group.members.keys().next().unwrap_or(volume);
         notes.push(format!("its home is down; `dunlin volume promote {first}` continues on {standby}"));
     }
@@ -159,8 +166,10 @@ fn describe_unarmed(node: &Node) -> BTreeMap<GroupId, String> {
     let view = node.view();
     let wall = node.gossip().state().clock().wall();
     let groups = view.data_groups().iter().filter(|(_, group)| view.wants_failover(group) && view.is_up(group.home));
-    let notes = groups.filter(|(id, group)| !is_armed(view, **id, group)).map(|(id, group)| {
-        let note = match find_heir(view, &node.voters().voters, *id, group, Some(wall)) {
+    let voters = &node.voters().voters;
+    let unarmed = groups.filter(|(id, group)| !is_armed(view, **id, group) && !is_outvoted(view, voters, group));
+    let notes = unarmed.map(|(id, group)| {
+        let note = match find_heir(view, voters, *id, group, Some(wall)) {
             Ok(_) => "no failover yet: its home is arming it".to_string(),
             Err(why) => format!("no failover: {why}"),
         };
@@ -182,7 +191,7 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
     let unarmed = describe_unarmed(node);
     let row = |(volume, home): (&VolumeName, &Home)| {
         let group = view.group_of(volume);
-        let (copy_state, mut notes) = describe_copy(view, volume, home);
+        let (copy_state, mut notes) = describe_copy(view, &node.voters().voters, volume, home);
         notes.extend(group.and_then(|(id, _)| unarmed.get(&id)).cloned());
         let level = view.protection_of(volume).map_or(ProtectionLevel::Off, |protection| protection.level);
         let fails_over = group.is_some_and(|(_, group)| view.wants_failover(group));

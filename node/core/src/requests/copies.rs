@@ -21,6 +21,7 @@ use crate::forecast::data_move::find_obstacle;
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::failover::conditions::is_outvoted;
 use crate::storage::homes::home_stamp;
 use crate::storage::moves::{check_members, is_older, write_order};
 use crate::storage::{FoundHome, is_within};
@@ -77,6 +78,19 @@ pub(crate) fn record_levels(view: &View, stack: &StackName, levels: &BTreeMap<Vo
         batch.extend((before != Some(&wanted)).then(|| write_protection(Some(volume), Some(&wanted))));
     }
     batch
+}
+
+/// Refuses a promotion that would fork data with failover if this node is only cut off.
+///
+/// # Errors
+/// This node reaches no majority of the voters.
+pub fn check_promotion_majority(view: &View, voters: &[NodeId], volume: &VolumeName) -> Result<(), VolumeRejection> {
+    match view.group_of(volume).filter(|(_, group)| is_outvoted(view, voters, group)) {
+        Some((_, group)) => {
+            Err(VolumeRejection::Outvoted { volume: volume.clone(), home: home_name(view, group.home) })
+        }
+        None => Ok(()),
+    }
 }
 
 /// The batch that orders a node to make its copy the data, and the warnings about it.

@@ -12,8 +12,8 @@ use dunlin_gossip::time::Wall;
 use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::forecast::misses::home_name;
-use crate::query::volumes::OLDER;
-use crate::storage::failover::conditions::{Unarmed, find_heir, find_successor};
+use crate::query::volumes::{OLDER, OUTVOTED};
+use crate::storage::failover::conditions::{Unarmed, find_heir, find_successor, is_armed, is_outvoted};
 use crate::text::{listed, node_name};
 use crate::view::View;
 
@@ -21,7 +21,12 @@ use crate::view::View;
 pub(super) fn problems(view: &View, voters: &[NodeId], wall: Wall) -> Vec<ProblemRow> {
     let mut rows = Vec::new();
     for (id, group) in view.data_groups().iter().filter(|(_, group)| view.is_at_home(group)) {
-        rows.extend(of_group(view, group));
+        if let Some(first) = group.members.keys().next().filter(|_| is_outvoted(view, voters, group)) {
+            let row = ProblemRow::new(&ProblemReason::NoMajority, "volume", first.to_string(), OUTVOTED.to_string());
+            rows.push(ProblemRow { remedy: "dunlin nodes".to_string(), ..row });
+            continue;
+        }
+        rows.extend(of_group(view, *id, group));
         rows.extend(of_failover(view, voters, *id, group, wall));
     }
     for (id, old) in &view.copies.old_data {
@@ -30,7 +35,7 @@ pub(super) fn problems(view: &View, voters: &[NodeId], wall: Wall) -> Vec<Proble
     rows
 }
 
-fn of_group(view: &View, group: &DataGroup) -> Vec<ProblemRow> {
+fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
     let home = home_name(view, group.home);
     let row = |reason: ProblemReason, volume: String, text: String, remedy: String| ProblemRow {
         node: Some(home.clone()),
@@ -52,6 +57,10 @@ fn of_group(view: &View, group: &DataGroup) -> Vec<ProblemRow> {
     let standby = group.standby.map(|node| node_name(view, node)).unwrap_or_default();
     let list = "dunlin volume ls";
     rows.extend(match &group.state {
+        _ if !view.is_up(group.home) && is_armed(view, id, group) => {
+            let text = format!("is on {home}, which is down; {standby} takes over, unless an event says why not");
+            Some(of_all(ProblemReason::HomeDown, text, "dunlin events"))
+        }
         CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_) if !view.is_up(group.home) => {
             let text = format!("is on {home}, which is down; {standby} is its standby");
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
@@ -125,6 +134,11 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
             let point = point.get(..8).unwrap_or(point);
             let text = format!("may have lost writes; {node} keeps them in the point {point}");
             (ProblemReason::WritesSetAside, text, format!("dunlin volume history {first}"))
+        }
+        (None, None) if old.fate == Fate::SetAside && !old.is_released => {
+            let text =
+                format!("may have lost writes; {node} has them, and saves them as a point a minute after it is back");
+            (ProblemReason::WritesSetAside, text, "dunlin volume ls".to_string())
         }
         (None, _) => return None,
     };

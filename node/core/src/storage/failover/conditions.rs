@@ -92,6 +92,12 @@ pub(crate) fn has_majority_without(view: &View, voters: &[NodeId], is_gone: impl
     voters.iter().filter(is_left).count() >= VoterList::majority(voters.len())
 }
 
+/// True if a group asks for failover and this node reaches no majority. Others may then be using the group's data,
+/// whatever this node's records say.
+pub(crate) fn is_outvoted(view: &View, voters: &[NodeId], group: &DataGroup) -> bool {
+    view.wants_failover(group) && voters.len() >= MIN_VOTERS && !has_majority_without(view, voters, |_| false)
+}
+
 /// The node that could take a group over if its home failed now. Without the time, earlier takeovers do not count.
 pub(crate) fn find_heir(
     view: &View,

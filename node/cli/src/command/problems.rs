@@ -1,0 +1,23 @@
+//! `dunlin problems`: lists what is wrong in the cluster.
+
+use dunlin_api::{ListProblems, ProblemRow};
+
+use super::CommandResult;
+use super::listing::{fetch, show};
+use crate::args::Listing;
+use crate::client::Client;
+use crate::render::age;
+use crate::render::table::{Table, cell};
+
+pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
+    show(&fetch(client, ListProblems, args)?, args, |rows: Vec<ProblemRow>| {
+        let mut table = Table::new(&["SEVERITY", "PROBLEM", "SUBJECT", "SINCE", "DETAIL"]).optional_columns(&["SINCE"]);
+        for row in &rows {
+            let since = row.since_ms.map(age).unwrap_or_default();
+            let remedy = if row.remedy.is_empty() { String::new() } else { format!("; try `{}`", row.remedy) };
+            let detail = format!("{}{remedy}", row.text);
+            table.row([&row.severity, &row.reason, &row.subject, &since, &detail].map(|text| cell(text)).into());
+        }
+        table.print("no problems")
+    })
+}
