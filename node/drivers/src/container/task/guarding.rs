@@ -2,8 +2,9 @@
 
 use dunlin_core::contract::{DriverEvent, StartFailure};
 use dunlin_gossip::time::Instant;
+use tokio::time::timeout;
 
-use super::ContainerTask;
+use super::{ContainerTask, EXIT_REPORT_TIMEOUT};
 use crate::container::guard::{Guards, Lease, cannot_guard};
 
 /// Returns the lease once its guard sees the container.
@@ -35,7 +36,13 @@ impl ContainerTask {
                     live.lease = Some(lease);
                     Ok(true)
                 }
-                Err(StartFailure::Other(why)) => Err(why),
+                Err(StartFailure::Other(why)) => {
+                    // A guard cannot see a container that has just exited, and that needs none.
+                    if timeout(EXIT_REPORT_TIMEOUT, self.engine.wait_for_exit(&live.id)).await.is_ok() {
+                        return;
+                    }
+                    Err(why)
+                }
                 Err(StartFailure::NoDriver | StartFailure::PortTaken(..)) => return,
             },
         };
