@@ -13,6 +13,7 @@ use dunlin_gossip::model::{AllocId, Allocation, ServiceKey, StackName};
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{ActualKind, Class, DesiredKind, RecordId};
 
+use crate::allocation::ending::is_lease_stop;
 use crate::engine::Node;
 use crate::view::{Change, service_key};
 
@@ -127,7 +128,7 @@ impl Journal {
 
     /// Records that an allocation was restarted `times` more times.
     pub(crate) fn record_crash(&mut self, id: AllocId, alloc: &Allocation, times: u32, wall: Wall) {
-        if !self.is_kept || times == 0 {
+        if !self.is_kept || times == 0 || is_lease_stop(&alloc.detail) {
             return;
         }
         let is_recent = |crashes: &Crashes| wall <= crashes.last.plus(SERIES_GAP);

@@ -147,6 +147,7 @@ fn crashed_agent_rebooting_switch_and_shutdown_lose_no_write() {
     (0..3).for_each(|host| site.set_link(host, true));
     wait_for_page(&site, "one\ntwo\nthree");
     assert_eq!(host_of(&site, "shop/db"), 0);
+    assert!(!home.sh("dunlin problems").contains("crash"));
 
     wait_for_writes(home, "shop_data");
     wait_until_armed(home, true);
@@ -176,6 +177,26 @@ fn operator_lets_a_home_without_majority_use_its_data_again() {
     // No second node can store the write, so the command's code says nothing.
     let _said = run(home, "/root", &["volume", "home", "shop_data", "h1"]);
     assert_eq!(inside(home, "shop/db", "cat /data/rows"), "one");
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn data_is_armed_only_once_its_standby_has_the_host_file_and_no_cordon() {
+    if !can_run("data_is_armed_only_once_its_standby_has_the_host_file_and_no_cordon") {
+        return;
+    }
+    let site = Site::start(3);
+    let home = &site.hosts[0];
+    home.sh("touch /etc/shop.conf; dunlin volume protect failover; dunlin node cordon h2; dunlin node cordon h3");
+    home.deploy("shop", &SHOP.replace("'data:/data'", "'data:/data', '/etc/shop.conf:/shop.conf:ro'"));
+    until_shown(home, &["volume", "ls"], "cordoned");
+    home.sh("dunlin node uncordon h2; dunlin node uncordon h3");
+    until_shown(home, &["whatif", "--lose-any"], "that host has no /etc/shop.conf");
+    wait_until_armed(home, false);
+    for host in &site.hosts {
+        host.sh("touch /etc/shop.conf");
+    }
+    wait_until_armed(home, true);
 }
 
 #[test]

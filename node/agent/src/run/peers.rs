@@ -77,6 +77,7 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         let drivers = Arc::clone(&agent.drivers);
         async move { drivers.fetch_images(&images).await }
     });
+    router.answer(&copies::MISSING_PATHS, |_, paths| copies::list_missing(paths));
     router.answer(&copies::PROGRESS, |agent, id| ready(agent.move_progress(id)));
     router
 });
@@ -170,6 +171,7 @@ mod tests {
         golden.check(&docker::peers::OUTPUT, r#"{"docker-output":{"alloc":7,"output":"logs","query":"tail=1"}}"#);
         golden.check(&copies::RECEIVE, r#""receive-data""#);
         golden.check_query(&copies::FETCH_IMAGES, r#"{"fetch-images":{"a":true}}"#, r#"{"Err":{"Lasting":"why"}}"#);
+        golden.check_query(&copies::MISSING_PATHS, r#"{"missing-paths":["/a","/b"]}"#, r#"["/b"]"#);
         let progress = r#"{"state":"copying","detail":"","copied_bytes":1,"total_bytes":2}"#;
         golden.check_query(&copies::PROGRESS, r#"{"move-progress":7}"#, progress);
         golden.check(&copies::SEND_POINT, r#""send-point""#);

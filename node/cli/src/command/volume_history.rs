@@ -79,7 +79,7 @@ pub(super) fn history(client: &Client, args: &VolumeHistory) -> CommandResult {
     } else if deletes {
         let ids: Vec<String> = history.points.iter().map(|point| short_id(point).to_owned()).collect();
         render::print_line(&if ids.is_empty() {
-            "no point was deleted".to_owned()
+            "no point was deleted; one that also has data in use goes only by --delete POINT".to_owned()
         } else {
             format!("deleted {}", listed(ids))
         })?;

@@ -1,6 +1,6 @@
 //! Describes why a run ended.
 //!
-//! An allocation's record has only a text for this. So the two texts that this module reads back are part of the
+//! An allocation's record has only a text for this. So the texts that this module reads back are part of the
 //! record's format, and never change. Only listings read them.
 
 use alloc::format;
@@ -9,7 +9,7 @@ use alloc::string::{String, ToString};
 use dunlin_gossip::model::Phase;
 
 use super::OwnAllocation;
-use crate::contract::Exit;
+use crate::contract::{AllocationEvent, Exit};
 use crate::text::bytes;
 
 /// The text that precedes the exit code in the description of a run's end.
@@ -39,6 +39,11 @@ impl OwnAllocation {
 /// The exit code in the description of a run's end, for display. An allocation's record has no field for the code.
 pub(crate) fn exit_code_in(detail: &str) -> Option<i32> {
     detail.rsplit_once(EXITED)?.1.parse().ok()
+}
+
+/// True if a run was stopped for the sake of its data, which is no crash.
+pub(crate) fn is_lease_stop(detail: &str) -> bool {
+    detail == AllocationEvent::Fenced.to_string()
 }
 
 /// Rewords the remembered detail of a replica that no longer waits for its engine, for display.

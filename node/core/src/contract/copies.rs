@@ -1,6 +1,6 @@
 //! The commands by which a node has its shell feed standbys and put old data away, and the shell's reports.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -26,8 +26,8 @@ pub enum CopyCommand {
     Stop(GroupId),
     /// Looks at this node's copy of a group. The shell reports [`CopyReport::Inspected`].
     Inspect(GroupId),
-    /// Has a standby fetch images. The shell reports [`Concern::NoImage`] or its end.
-    FetchImages {
+    /// Has a standby fetch images and look for host paths. The shell reports [`Concern::NoImage`] or its end.
+    Prepare {
         /// The group.
         group: GroupId,
         /// The number of its feed.
@@ -36,6 +36,8 @@ pub enum CopyCommand {
         to: NodeId,
         /// The images, each with whether it may be pulled.
         images: BTreeMap<String, bool>,
+        /// The files, folders and devices that its host must have.
+        paths: BTreeSet<String>,
     },
     /// Works on old data of this node.
     OldData {

@@ -151,7 +151,9 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
     }
     notes.extend(group.concerns.iter().filter_map(|(concern, text)| match concern {
         Concern::Waiting => Some(format!("{} {text}", home_name(view, group.home))),
-        Concern::CannotRun | Concern::NoImage => Some(format!("{standby} could not take over: {text}")),
+        Concern::CannotRun | Concern::NoImage => {
+            (!view.wants_failover(group)).then(|| format!("{standby} could not take over: {text}"))
+        }
         Concern::NoRoom => Some(format!("cannot be copied: {text}")),
         Concern::NoHistory => Some(format!("no new history: {text}")),
         Concern::Damaged | Concern::MissedWrite => Some(format!("a check has failed: {text}")),

@@ -8,7 +8,8 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Concern, GroupId, MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey, VolumeName, Workload,
+    Concern, ContainerOption, GroupId, MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey, VolumeName,
+    Workload,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
@@ -16,7 +17,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 use super::View;
 use super::apply::Change;
 use crate::contract::Transfer;
-use crate::storage::is_within;
+use crate::storage::{is_within, normalize};
 
 /// Where the data of an order is, according to its homes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,6 +75,27 @@ impl View {
             Workload::Exec(_) => None,
         });
         images.collect_map()
+    }
+
+    /// The files, folders and devices that a host must have by itself to run a set's services.
+    pub(crate) fn host_paths_of(&self, set: &DataSet) -> BTreeSet<String> {
+        let mut paths = BTreeSet::new();
+        for force in set.services.iter().filter_map(|key| self.services.get(key)) {
+            let workload = &force.service.spec.workload;
+            for mount in workload.mounts() {
+                let MountSource::Host(host) = &mount.source else { continue };
+                let path = normalize(&host.path);
+                let is_shipped = workload.shipments().iter().any(|shipment| is_within(&path, &shipment.source));
+                if !host.create && !is_shipped && !set.members.keys().any(|name| is_within(&path, &name.0)) {
+                    paths.insert(path);
+                }
+            }
+            for option in workload.options() {
+                let ContainerOption::Devices(devices) = option else { continue };
+                paths.extend(devices.iter().map(|device| device.source.clone()));
+            }
+        }
+        paths
     }
 
     /// Describes the copy of some members of a set for the shell.

@@ -1,6 +1,6 @@
 //! Feeds the standby of a group with cuts, on a thread of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -15,7 +15,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::lag::LastCut;
-use super::peers::FETCH_IMAGES;
+use super::peers::{FETCH_IMAGES, MISSING_PATHS, list_missing};
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
 use crate::run::Agent;
@@ -73,8 +73,8 @@ impl Agent {
                     copier.report(Input::Copy(Box::new(report))).await;
                 });
             }
-            CopyCommand::FetchImages { group, attempt, to, images } => {
-                tokio::spawn(Feed { copier, standby: self.peer(to), group, attempt }.fetch_images(images));
+            CopyCommand::Prepare { group, attempt, to, images, paths } => {
+                tokio::spawn(Feed { copier, standby: self.peer(to), group, attempt }.prepare_standby(images, paths));
             }
             CopyCommand::OldData { id, group, step } => {
                 tokio::spawn(async move {
@@ -111,7 +111,17 @@ impl Feed {
         self.copier.report(Input::Copy(Box::new(report))).await;
     }
 
-    async fn fetch_images(self, images: BTreeMap<String, bool>) {
+    async fn prepare_standby(self, images: BTreeMap<String, bool>, paths: BTreeSet<String>) {
+        // A path that this agent does not see either is no reason to stay here.
+        let paths = &paths - &list_missing(paths.clone()).await;
+        if !paths.is_empty() {
+            let Ok(missing) = MISSING_PATHS.ask(&self.copier.net, self.standby.id, &paths).await else { return };
+            if let Some(path) = missing.first() {
+                return self
+                    .report(FeedOutcome::Concern(Concern::NoImage, Some(format!("that host has no {path}"))))
+                    .await;
+            }
+        }
         if let Ok(answer) = FETCH_IMAGES.ask(&self.copier.net, self.standby.id, &images).await {
             self.report(FeedOutcome::Concern(Concern::NoImage, answer.err().map(|why| why.to_string()))).await;
         }

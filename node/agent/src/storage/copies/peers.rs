@@ -1,6 +1,6 @@
 //! The requests between nodes about copies of data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_core::contract::MoveFailure;
@@ -25,6 +25,9 @@ pub(crate) const SEND_POINT: Endpoint<()> = Endpoint::new("send-point").transfer
 /// Has the peer fetch images. The answer is true once it has them all.
 pub(crate) const FETCH_IMAGES: Query<BTreeMap<String, bool>, Result<bool, MoveFailure>> =
     Query::new("fetch-images", MAX_MESSAGE, Duration::from_secs(60));
+/// Asks which of these paths the peer's host lacks.
+pub(crate) const MISSING_PATHS: Query<BTreeSet<String>, BTreeSet<String>> =
+    Query::new("missing-paths", MAX_MESSAGE, Duration::from_secs(10));
 /// Asks for the peer's progress with a move.
 pub(crate) const PROGRESS: Query<MoveId, Option<MoveProgress>> =
     Query::new("move-progress", MAX_MESSAGE, Duration::from_secs(2));
@@ -37,3 +40,14 @@ pub(crate) const CHANGE_HISTORY: Query<(GroupId, HistoryChange), Result<Vec<Poin
 /// Has a home compare a group with its copy. The answer has the first difference, if there is one.
 pub(crate) const CHECK: Query<GroupId, Result<Option<String>, MoveFailure>> =
     Query::new("check-copy", MAX_MESSAGE, READ_ALL);
+
+/// Those of these paths that this host lacks. A path that the agent may not look at counts as present.
+pub(crate) async fn list_missing(paths: BTreeSet<String>) -> BTreeSet<String> {
+    let mut missing = BTreeSet::new();
+    for path in paths {
+        if matches!(tokio::fs::try_exists(&path).await, Ok(false)) {
+            missing.insert(path);
+        }
+    }
+    missing
+}

@@ -70,7 +70,7 @@ rejections! {
         "no-such-point" (NotFound) {
             NoSuchPoint { volume: VolumeName, point: String } =>
                 error("'{point}' does not name one point of {}", volume.describe())
-                remedy("`dunlin volume history {volume}` lists them"),
+                remedy("`dunlin volume history {volume}` lists those of the hosts that are up"),
         }
         /// The volume cannot return to that point of history now.
         "volume-cannot-restore" (BadRequest) {

@@ -11,7 +11,7 @@ use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::RecordId;
 
 use super::{ProblemRow, count_of};
-use crate::allocation::ending::{describe_past_wait, exit_code_in};
+use crate::allocation::ending::{describe_past_wait, exit_code_in, is_lease_stop};
 use crate::contract::{ProblemReason, WaitReason};
 use crate::engine::Node;
 use crate::query::allocations::Waiting;
@@ -89,7 +89,7 @@ fn of_allocation<'a>(
         return None;
     }
     let written = || node.gossip().state().value(&RecordId::allocation(at, id)).map(|record| record.hlc().wall());
-    let is_down = !alloc.ready && alloc.restarts > 0 && !alloc.detail.is_empty();
+    let is_down = !alloc.ready && alloc.restarts > 0 && !alloc.detail.is_empty() && !is_lease_stop(&alloc.detail);
     let crashes = node.journal.crashes(id).filter(|crashes| is_down || wall < crashes.last.plus(CRASH_SHOWN));
     // Without a journal entry, the crashes happened before this agent started.
     let count = crashes.map_or(if is_down { alloc.restarts } else { 0 }, |crashes| crashes.count);

@@ -127,6 +127,8 @@ pub(super) struct Feed {
     unfit_since: Option<Instant>,
     search_at: Instant,
     survey_at: Instant,
+    /// When to check again that the standby could run the services. An obstacle keeps the group from being armed.
+    obstacle_at: Instant,
     concerns: BTreeMap<Concern, String>,
 }
 
@@ -155,6 +157,7 @@ impl Feed {
             unfit_since: None,
             search_at: now,
             survey_at: now,
+            obstacle_at: now,
             concerns: own.map(|record| record.concerns.clone()).unwrap_or_default(),
         }
     }
@@ -402,15 +405,20 @@ impl Feed {
         let view = tick.cluster.view;
         if let Some(stream) = self.stream.as_ref().filter(|_| self.survey_at <= tick.now && standby != view.me()) {
             self.survey_at = tick.now + SURVEY_PAUSE;
-            let images = view.images_of(&tick.plan.set);
-            tick.commands.push(CopyCommand::FetchImages {
+            self.obstacle_at = tick.now;
+            tick.commands.push(CopyCommand::Prepare {
                 group: tick.plan.id,
                 attempt: stream.attempt,
                 to: standby,
-                images,
+                images: view.images_of(&tick.plan.set),
+                paths: view.host_paths_of(&tick.plan.set),
             });
             self.set_concern(Concern::Unguarded, None);
-            self.set_concern(Concern::CannotRun, find_obstacle(view, &tick.plan.set, standby));
+        }
+        if self.stream.is_some() && self.obstacle_at <= tick.now && standby != view.me() {
+            let obstacle = find_obstacle(view, &tick.plan.set, standby);
+            self.obstacle_at = tick.now + if obstacle.is_some() { SEARCH_PAUSE } else { SURVEY_PAUSE };
+            self.set_concern(Concern::CannotRun, obstacle);
         }
         let is_unfit = !view.is_up(standby) || self.concerns.contains_key(&Concern::CannotRun);
         self.unfit_since = is_unfit.then(|| self.unfit_since.unwrap_or(tick.now));
