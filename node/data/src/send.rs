@@ -41,7 +41,7 @@ const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// A stamp proves nothing if it is younger than this, because two writes can get the same time.
 const SETTLING: Duration = Duration::from_secs(2);
 /// An empty cut goes to the receiver only if the last one that did is older than this.
-const QUIET: Duration = Duration::from_secs(8);
+const QUIET: Duration = Duration::from_secs(6);
 /// A direct write gets its time before it reaches the disk, which may take this many times [`SETTLING`].
 const DIRECT_SETTLING: u32 = 30;
 /// Files of this size are followed by write events while they are busy.

@@ -122,7 +122,7 @@ pub enum Concern {
     Waiting,
     /// The standby could not run the group's services.
     CannotRun,
-    /// The standby cannot get an image of those services.
+    /// The standby cannot get an image of those services, or lacks a host path that they use.
     NoImage,
     /// The standby's disk has no room.
     NoRoom,

@@ -8,7 +8,7 @@ use dunlin_api::{
     SetProtection, StartPromotion, StartRestore, VolumeRow, WrittenBody,
 };
 use dunlin_core::contract::{MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection};
-use dunlin_core::requests::copies::check_promotion_majority;
+use dunlin_core::requests::copies::may_promotion_fork;
 use dunlin_core::{Node, query};
 use dunlin_data::{Point, PointKind};
 use dunlin_gossip::id::NodeId;
@@ -178,14 +178,14 @@ async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejectio
                 && matches!(group.state, CopyState::Current | CopyState::Diverged(_))
                 && !node.view().is_home_downgraded(group)
         });
-        if !body.force {
-            check_promotion_majority(node.view(), &node.voters().voters, &named)?;
+        let from = home.name.as_ref().map_or_else(|| name(node, home.node), ToString::to_string);
+        let seconds = newest.age_ms(newest.copy.at) / 1_000;
+        if !body.force && may_promotion_fork(node.view(), &node.voters().voters, &named) {
+            return Err(VolumeRejection::Outvoted { volume: named, home: from, seconds });
         }
         if !is_recent && !body.force {
-            let seconds = newest.age_ms(newest.copy.at) / 1_000;
             return Err(VolumeRejection::CopyIsOld { volume: named, node: newest.name, seconds });
         }
-        let from = home.name.as_ref().map_or_else(|| name(node, home.node), ToString::to_string);
         let mut problems = query::problems(node, clock::wall()).into_iter();
         let down = problems.find(|row| row.reason == ProblemReason::NodeDown.code() && row.subject == from);
         Ok((newest, from, down))

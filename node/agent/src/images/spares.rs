@@ -38,6 +38,9 @@ pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
         let Ok(Spares { unused, wanted }) = handle.read(|node| Spares::new(node.view())).await else { return };
         lock(&store.fetched_spares).retain(|image| unused.contains(image));
         due.retain(|image, _| wanted.contains(image));
+        // An image that stays for a rollback is no spare.
+        let mut spares = lock(&store.fetched_spares).clone();
+        spares.extend(wanted.iter().cloned());
         let mut sizes = None;
         for image in wanted {
             let now = Instant::now();
@@ -45,7 +48,7 @@ pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
                 continue;
             }
             if sizes.is_none() {
-                sizes = drivers.measure_images(&unused).await;
+                sizes = drivers.measure_images(&spares).await;
             }
             let Some(present) = &sizes else { break };
             due.insert(image.clone(), now + RETRY_AFTER);

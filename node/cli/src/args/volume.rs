@@ -156,7 +156,9 @@ pub(crate) struct VolumePromote {
     /// Start the services without this volume or directory, which has no copy (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) without: Vec<String>,
-    /// Take a copy that was more than a minute behind or is a former standby's, or data with failover without a majority
+    /// Take a copy that was more than a minute behind, or is that of a former standby
+    ///
+    /// Data with failover also needs this if the node reaches no majority.
     #[arg(long)]
     pub(crate) force: bool,
     /// Print the result as JSON

@@ -151,6 +151,9 @@ impl Node {
         if attempt != own.attempt || !own.may_run() || planted(Bug::ExitIgnored) {
             return;
         }
+        if is_guard_kill {
+            own.record.detail = AllocationEvent::Fenced.to_string();
+        }
         if own.address == AddressState::Restarting || own.is_fenced || is_guard_kill {
             return self.start_rebound(id, now, out);
         }

@@ -19,7 +19,7 @@ use crate::view::View;
 /// The images that a node has no use for, unless it takes a replica over.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Spares {
-    /// All of them, of earlier revisions too. Those that its engine has count against its budget.
+    /// All of them, of earlier revisions too.
     pub unused: BTreeSet<String>,
     /// Those that it should have, the most likely to be needed first.
     pub wanted: Vec<String>,

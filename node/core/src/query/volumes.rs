@@ -16,7 +16,7 @@ use crate::engine::Node;
 use crate::forecast::CopyFigures;
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
-use crate::storage::failover::conditions::{find_heir, find_successor, is_armed, is_outvoted};
+use crate::storage::failover::conditions::{awaits_takeover, find_heir, find_successor, is_armed, is_outvoted};
 use crate::storage::moves::is_older;
 use crate::text::replica_text;
 use crate::view::View;
@@ -141,10 +141,10 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
         }
     };
     notes.extend(note);
-    if is_outvoted(view, voters, group) {
+    if is_outvoted(view, voters, id, group) {
         notes.push(OUTVOTED.to_string());
-    } else if !view.is_up(group.home) && is_armed(view, id, group) {
-        notes.push(format!("its home is down; {standby} takes over, or `dunlin events` says why not"));
+    } else if awaits_takeover(view, id, group) {
+        notes.push(format!("its home is down; {standby} takes over, or `dunlin events` there says why not"));
     } else if !view.is_up(group.home) && !matches!(group.state, CopyState::Missing(_) | CopyState::Copying) {
         let first = group.members.keys().next().unwrap_or(volume);
         notes.push(format!("its home is down; `dunlin volume promote {first}` continues on {standby}"));
@@ -152,7 +152,8 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
     notes.extend(group.concerns.iter().filter_map(|(concern, text)| match concern {
         Concern::Waiting => Some(format!("{} {text}", home_name(view, group.home))),
         Concern::CannotRun | Concern::NoImage => {
-            (!view.wants_failover(group)).then(|| format!("{standby} could not take over: {text}"))
+            let has_failover_note = view.wants_failover(group) && view.is_up(group.home);
+            (!has_failover_note).then(|| format!("{standby} could not take over: {text}"))
         }
         Concern::NoRoom => Some(format!("cannot be copied: {text}")),
         Concern::NoHistory => Some(format!("no new history: {text}")),
@@ -169,7 +170,7 @@ fn describe_unarmed(node: &Node) -> BTreeMap<GroupId, String> {
     let wall = node.gossip().state().clock().wall();
     let groups = view.data_groups().iter().filter(|(_, group)| view.wants_failover(group) && view.is_up(group.home));
     let voters = &node.voters().voters;
-    let unarmed = groups.filter(|(id, group)| !is_armed(view, **id, group) && !is_outvoted(view, voters, group));
+    let unarmed = groups.filter(|(id, group)| !is_armed(view, **id, group) && !is_outvoted(view, voters, **id, group));
     let notes = unarmed.map(|(id, group)| {
         let note = match find_heir(view, voters, *id, group, Some(wall)) {
             Ok(_) => "no failover yet: its home is arming it".to_string(),

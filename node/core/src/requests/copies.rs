@@ -80,17 +80,10 @@ pub(crate) fn record_levels(view: &View, stack: &StackName, levels: &BTreeMap<Vo
     batch
 }
 
-/// Refuses a promotion that would fork data with failover if this node is only cut off.
-///
-/// # Errors
-/// This node reaches no majority of the voters.
-pub fn check_promotion_majority(view: &View, voters: &[NodeId], volume: &VolumeName) -> Result<(), VolumeRejection> {
-    match view.group_of(volume).filter(|(_, group)| is_outvoted(view, voters, group)) {
-        Some((_, group)) => {
-            Err(VolumeRejection::Outvoted { volume: volume.clone(), home: home_name(view, group.home) })
-        }
-        None => Ok(()),
-    }
+/// True if a promotion would fork data with failover, in case this node is only cut off.
+#[must_use]
+pub fn may_promotion_fork(view: &View, voters: &[NodeId], volume: &VolumeName) -> bool {
+    view.group_of(volume).is_some_and(|(id, group)| is_outvoted(view, voters, id, group))
 }
 
 /// The batch that orders a node to make its copy the data, and the warnings about it.

@@ -17,6 +17,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 use super::View;
 use super::apply::Change;
 use crate::contract::Transfer;
+use crate::docker::is_engine_socket;
 use crate::storage::{is_within, normalize};
 
 /// Where the data of an order is, according to its homes.
@@ -82,7 +83,8 @@ impl View {
         let mut paths = BTreeSet::new();
         for force in set.services.iter().filter_map(|key| self.services.get(key)) {
             let workload = &force.service.spec.workload;
-            for mount in workload.mounts() {
+            // A container may get the cluster's socket in place of the engine's.
+            for mount in workload.mounts().iter().filter(|mount| !is_engine_socket(mount)) {
                 let MountSource::Host(host) = &mount.source else { continue };
                 let path = normalize(&host.path);
                 let is_shipped = workload.shipments().iter().any(|shipment| is_within(&path, &shipment.source));

@@ -114,17 +114,15 @@ impl Feed {
     async fn prepare_standby(self, images: BTreeMap<String, bool>, paths: BTreeSet<String>) {
         // A path that this agent does not see either is no reason to stay here.
         let paths = &paths - &list_missing(paths.clone()).await;
-        if !paths.is_empty() {
-            let Ok(missing) = MISSING_PATHS.ask(&self.copier.net, self.standby.id, &paths).await else { return };
-            if let Some(path) = missing.first() {
-                return self
-                    .report(FeedOutcome::Concern(Concern::NoImage, Some(format!("that host has no {path}"))))
-                    .await;
-            }
-        }
-        if let Ok(answer) = FETCH_IMAGES.ask(&self.copier.net, self.standby.id, &images).await {
-            self.report(FeedOutcome::Concern(Concern::NoImage, answer.err().map(|why| why.to_string()))).await;
-        }
+        let net = &self.copier.net;
+        let (missing, fetched) = tokio::join!(
+            MISSING_PATHS.ask(net, self.standby.id, &paths),
+            FETCH_IMAGES.ask(net, self.standby.id, &images)
+        );
+        let (Ok(missing), Ok(fetched)) = (missing, fetched) else { return };
+        let lack = missing.first().map(|path| format!("that host has no {path}"));
+        let lack = lack.or_else(|| fetched.err().map(|why| why.to_string()));
+        self.report(FeedOutcome::Concern(Concern::NoImage, lack)).await;
     }
 
     async fn run(

@@ -60,9 +60,9 @@ rejections! {
             CopyIsOld { volume: VolumeName, node: String, seconds: u64 } =>
                 error("the newest copy of {volume} that answers is on {node}, and {seconds} s old")
                 remedy("wait for a host with later data (see `dunlin volume ls`), or accept the loss with --force"),
-            Outvoted { volume: VolumeName, home: String } =>
+            Outvoted { volume: VolumeName, home: String, seconds: u64 } =>
                 error("this node reaches no majority, so {home} or another host may be using {volume}")
-                remedy("make sure that the hosts which it does not reach are off, then add --force"),
+                remedy("make sure that the other hosts are off, then add --force to take a copy that is {seconds} s old"),
             NotMissing { volume: VolumeName } =>
                 error("{volume} is not among the data that the standby lacks") remedy("remove `--without {volume}`"),
         }

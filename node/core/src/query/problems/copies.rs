@@ -13,7 +13,7 @@ use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
-use crate::storage::failover::conditions::{Unarmed, find_heir, find_successor, is_armed, is_outvoted};
+use crate::storage::failover::conditions::{Unarmed, awaits_takeover, find_heir, find_successor, is_outvoted};
 use crate::text::{listed, node_name};
 use crate::view::View;
 
@@ -21,13 +21,15 @@ use crate::view::View;
 pub(super) fn problems(view: &View, voters: &[NodeId], wall: Wall) -> Vec<ProblemRow> {
     let mut rows = Vec::new();
     for (id, group) in view.data_groups().iter().filter(|(_, group)| view.is_at_home(group)) {
-        if let Some(first) = group.members.keys().next().filter(|_| is_outvoted(view, voters, group)) {
+        let mut own = of_group(view, *id, group);
+        if let Some(first) = group.members.keys().next().filter(|_| is_outvoted(view, voters, *id, group)) {
+            own.retain(|row| row.reason != ProblemReason::HomeDown.code());
             let row = ProblemRow::new(&ProblemReason::NoMajority, "volume", first.to_string(), OUTVOTED.to_string());
-            rows.push(ProblemRow { remedy: "dunlin nodes".to_string(), ..row });
-            continue;
+            own.push(ProblemRow { remedy: "dunlin nodes".to_string(), ..row });
+        } else {
+            own.extend(of_failover(view, voters, *id, group, wall));
         }
-        rows.extend(of_group(view, *id, group));
-        rows.extend(of_failover(view, voters, *id, group, wall));
+        rows.extend(own);
     }
     for (id, old) in &view.copies.old_data {
         rows.extend(of_old_data(view, old).map(|row| ProblemRow { key: format!("{}:{:x}", row.key, id.0), ..row }));
@@ -57,9 +59,9 @@ fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
     let standby = group.standby.map(|node| node_name(view, node)).unwrap_or_default();
     let list = "dunlin volume ls";
     rows.extend(match &group.state {
-        _ if !view.is_up(group.home) && is_armed(view, id, group) => {
+        _ if awaits_takeover(view, id, group) => {
             let text = format!("is on {home}, which is down; {standby} takes over, unless an event says why not");
-            Some(of_all(ProblemReason::HomeDown, text, "dunlin events"))
+            Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin events # on {standby}")))
         }
         CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_) if !view.is_up(group.home) => {
             let text = format!("is on {home}, which is down; {standby} is its standby");
@@ -136,8 +138,7 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
             (ProblemReason::WritesSetAside, text, format!("dunlin volume history {first}"))
         }
         (None, None) if old.fate == Fate::SetAside && !old.is_released => {
-            let text =
-                format!("may have lost writes; {node} has them, and saves them as a point a minute after it is back");
+            let text = format!("may have lost writes; {node} has them, and has not saved them as a point yet");
             (ProblemReason::WritesSetAside, text, "dunlin volume ls".to_string())
         }
         (None, _) => return None,

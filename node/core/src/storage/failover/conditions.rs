@@ -92,10 +92,17 @@ pub(crate) fn has_majority_without(view: &View, voters: &[NodeId], is_gone: impl
     voters.iter().filter(is_left).count() >= VoterList::majority(voters.len())
 }
 
-/// True if a group asks for failover and this node reaches no majority. Others may then be using the group's data,
-/// whatever this node's records say.
-pub(crate) fn is_outvoted(view: &View, voters: &[NodeId], group: &DataGroup) -> bool {
-    view.wants_failover(group) && voters.len() >= MIN_VOTERS && !has_majority_without(view, voters, |_| false)
+/// True if a group may be armed and this node reaches no majority. Others may then be using the group's data, whatever
+/// this node's records say. Only the home knows that it has not armed the group.
+pub(crate) fn is_outvoted(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup) -> bool {
+    let may_be_armed = view.successions().get(&id).is_some_and(|record| is_in_force(view, record))
+        || (view.wants_failover(group) && group.home != view.me());
+    may_be_armed && voters.len() >= MIN_VOTERS && !has_majority_without(view, voters, |_| false)
+}
+
+/// True if the home of an armed group is down, and its standby is up.
+pub(crate) fn awaits_takeover(view: &View, id: GroupId, group: &DataGroup) -> bool {
+    !view.is_up(group.home) && is_armed(view, id, group) && group.standby.is_some_and(|node| view.is_up(node))
 }
 
 /// The node that could take a group over if its home failed now. Without the time, earlier takeovers do not count.
