@@ -112,9 +112,10 @@ fn downgrade_of_any_node_disarms_and_stops_no_container() {
         restart_with(&site, n, &older);
         until_shown(&site.hosts[(n + 1) % 3], &["volume", "ls"], &format!("h{} runs an older dunlin", n + 1));
         until("the guard to go", TIMEOUT, || if count_guards(home) == 0 { Ok(()) } else { Err(home.log("agent")) });
+        // The home comes last, because its return restarts a container whose port 0.2.0 did not route.
+        assert_eq!(list_containers(home), container);
         restart_with(&site, n, dunlin());
         wait_until_armed(home, true);
-        assert_eq!(list_containers(home), container);
     }
     site.cut_power(0);
     wait_for_page(&site, "one");
