@@ -120,6 +120,12 @@ fn measure_cuts(application: &Application, runs: usize) -> Vec<Figure> {
         }
         site.wait_for_engines();
         assert_kept(application, &site.hosts[0], lost);
+        // A host refuses to deploy the stack again while its old data is in place.
+        until("the old data to be saved", POINT_TIMEOUT, || {
+            sleep(Duration::from_secs(1));
+            let rows = site.hosts[0].query("volumes")?.to_string();
+            if rows.contains("has its old data") { Err(rows) } else { Ok(()) }
+        });
         site.hosts[0].sh(&format!("dunlin rm {} --volumes", application.name));
     }
     let figure = |what: &str, goals, samples: Vec<Duration>| {
