@@ -21,7 +21,7 @@ use crate::forecast::data_move::find_obstacle;
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
 use crate::snapshot::{Batch, Snapshot};
-use crate::storage::failover::conditions::is_outvoted;
+use crate::storage::failover::conditions::{MIN_VOTERS, Unarmed, is_outvoted};
 use crate::storage::homes::home_stamp;
 use crate::storage::moves::{check_members, is_older, write_order};
 use crate::storage::{FoundHome, is_within};
@@ -61,6 +61,9 @@ pub(crate) fn protect(
     if level != ProtectionLevel::Off && !older.is_empty() {
         warnings.push(format!("an older dunlin copies nothing; run `dunlin upgrade` on {}", listed(older)));
     }
+    if level == ProtectionLevel::Failover && view.nodes().len() < MIN_VOTERS {
+        warnings.push(format!("nothing fails over yet: {}", Unarmed::TooFewVoters));
+    }
     let protection = Protection { standby, ..Protection::new(level) };
     Ok(([write_protection(volume, Some(&protection))].into(), warnings))
 }
@@ -92,7 +95,9 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
     let view = cluster.view;
     let from = home_of(view, volume)?.node;
     let is_current = view.group_of(volume).is_some_and(|(_, group)| group.state == CopyState::Current);
-    if is_current && view.is_up(from) && view.faults_of(from).next().is_none() {
+    // A node that has just booted counts every node as up.
+    let is_up = view.is_up(from) && !cluster.gossip.roster().is_removed(from);
+    if is_current && is_up && view.faults_of(from).next().is_none() {
         let home = home_name(view, from);
         return Err(VolumeRejection::HomeIsUp { volume: volume.clone(), home, standby: node_name(view, *to) }.into());
     }

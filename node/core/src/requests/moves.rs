@@ -70,7 +70,11 @@ pub(crate) fn order(
     let preferred = standby.and_then(|node| choose_target(view, &set, from, Some(node)).ok());
     let to = preferred.map_or_else(|| choose_target(view, &set, from, to), Ok).map_err(|why| refuse(&why))?;
     if view.awaits_release(to, set.members.keys()) {
-        let why = format!("{} has not saved its old data yet; try again in a minute", node_name(view, to));
+        let why = format!(
+            "{0} has not saved its old data yet, which it does once the services have been ready for a minute; \
+             `dunlin volume home {volume} {0}` returns to that data, without the later writes",
+            node_name(view, to)
+        );
         return Err(refuse(&why).into());
     }
     let id = new_id(cluster, volume, wall);

@@ -18,7 +18,7 @@ use crate::view::View;
 use crate::view::moves::Stage;
 
 /// With fewer voters, the loss of one can be the loss of the majority.
-const MIN_VOTERS: usize = 3;
+pub(crate) const MIN_VOTERS: usize = 3;
 /// After this many takeovers within `FLAP_WINDOW`, the next one needs an operator.
 pub(super) const MAX_TAKEOVERS: usize = 3;
 const FLAP_WINDOW: Duration = Duration::from_secs(3_600);

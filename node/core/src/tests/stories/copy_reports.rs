@@ -1,5 +1,6 @@
 //! Describes second copies of data for deploys, forecasts and the feed of changes.
 
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Arming, Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Mount, MountSource, NodeOrders,
     Protection, ProtectionLevel, Service, Succession, Term, VolumeName, Workload,
@@ -9,7 +10,8 @@ use super::failures::{container, with_engines};
 use super::*;
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
-use crate::storage::failover::conditions::{Unarmed, find_heir};
+use crate::requests::copies::protect;
+use crate::storage::failover::conditions::{Unarmed, find_heir, is_outvoted};
 use crate::storage::groups::standby::{HeldCut, has_forked};
 use crate::storage::{Decided, Note};
 use crate::view::View;
@@ -161,6 +163,29 @@ fn cordoned_standby_is_no_heir() {
     assert_eq!(find(&view), Ok(standby));
     view.set_orders(standby, Some(NodeOrders { cordoned: true, ..NodeOrders::default() }));
     assert_eq!(find(&view), Err(Unarmed::StandbyClosed(name)));
+}
+
+#[test]
+fn failover_in_a_cluster_of_two_warns_that_it_needs_three() {
+    let warn =
+        |nodes| protect(&view_of(&with_engines(nodes)), None, ProtectionLevel::Failover, None).expect("a level").1;
+    assert!(warn(2).iter().any(|warning| warning.contains("needs three nodes")));
+    assert!(!warn(3).iter().any(|warning| warning.contains("needs three nodes")));
+}
+
+#[test]
+fn home_without_a_majority_is_outvoted_only_if_it_has_armed_its_data() {
+    let (mut view, ..) = with_standby(&["data"]);
+    let me = view.me();
+    view.copies.protections.insert(None, Protection { level: ProtectionLevel::Failover, ..Protection::OF_NEW_CLUSTER });
+    let mut group = view.data_groups()[&GROUP].clone();
+    group.home = me;
+    let voters = [me, NodeId([0xfe; 16]), NodeId([0xff; 16])];
+    view.grace = false;
+    assert!(!is_outvoted(&view, &voters, GROUP, &group));
+    arm(&mut view);
+    assert!(is_outvoted(&view, &voters, GROUP, &group));
+    assert!(!is_outvoted(&view, &[0, 1, 2].map(id), GROUP, &group));
 }
 
 #[test]
