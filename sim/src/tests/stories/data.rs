@@ -1,7 +1,7 @@
 //! Data with a standby: the cases that random runs seldom reach.
 
 use crate::scenario::DataOrder;
-use crate::search::story::{Crash, Cut, DiskState, HostFault, Order, Start, Story};
+use crate::search::story::{Crash, Cut, DiskState, HostFault, Order, Start, Story, ms};
 
 const DB: &str = r#"{name: db, on: [0],
     spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}}"#;
@@ -67,5 +67,25 @@ stories! {
             .at("61s").restart(DiskState::Kept, [1])
             .at("72s").crash(Crash::Hosts, [0])
             .settle("18s", [])
+    }
+
+    /// A former standby is chosen again and takes cuts. The home's disk is full, so its record still lists that node as
+    /// a former standby when the next one is named.
+    standby_that_was_fed_again_sets_no_writes_aside {
+        Story::cluster(4)
+            .seed(707)
+            .start(Start::Running)
+            .service(DB)
+            .at("5s").order(Order::Data(DataOrder::FailOver), [0])
+            .at("6s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("40s").crash(Crash::Agents, [2])
+            .at("41403ms").inject(HostFault::Pause(ms(74_798)), [3])
+            .at("55668ms").order(Order::Data(DataOrder::NameStandby), [2])
+            .at("71559ms").order(Order::Data(DataOrder::RestartAgent), [0])
+            .at("76934ms").restart(DiskState::Kept, [2])
+            .at("81687ms").inject(HostFault::FillDisk, [0])
+            .at("122043ms").order(Order::Data(DataOrder::NameStandby), [3])
+            .at("340s")
+            .settle("160s", [0, 1, 2, 3])
     }
 }

@@ -73,7 +73,7 @@ rejections! {
             NewerFields { record: String, version: String, newer: Option<(String, String)> } =>
                 error("{record} was written by a newer dunlin and has fields that this node's version ({version}) \
                     does not know and would drop")
-                remedy("{}, or deploy the stack's whole file, which replaces them", newer_node_remedy(newer.as_ref())),
+                remedy("{}, or for a service, deploy the stack's whole file", newer_node_remedy(newer.as_ref())),
             NewerRecord => error("a newer version of dunlin wrote this") remedy("resolve it on an upgraded node"),
         }
         /// The node that has to do the work did not answer, or could not do it.

@@ -115,6 +115,8 @@ pub(super) struct Feed {
     trusted_until: Instant,
     /// The data's marks when this standby first accepted a stream.
     first_marks: Option<Marks>,
+    /// The node that has taken the last cut, unless another has accepted a stream since. The record may not say so yet.
+    last_fed: Option<NodeId>,
     /// Since when this node has tried to give this standby these members.
     began: Instant,
     /// Since when the services wait for the standby's answer.
@@ -150,6 +152,7 @@ impl Feed {
             last_cut: None,
             trusted_until: booted + STANDBY_WAIT,
             first_marks: None,
+            last_fed: None,
             began: now,
             waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
             diverged,
@@ -192,6 +195,7 @@ impl Feed {
                 self.trusted_until = now + MAX_LAG.saturating_sub(copy_age.unwrap_or(MAX_LAG));
                 self.waits_since = None;
                 self.diverged = None;
+                self.last_fed.take_if(|fed| fed != to);
             }
             FeedOutcome::Found(marks) => {
                 self.first_marks.get_or_insert(marks);
@@ -199,6 +203,7 @@ impl Feed {
             FeedOutcome::Cut(age) => {
                 let was_current = self.last_cut.is_some_and(|at| now.since(at) < MAX_LAG);
                 self.last_cut = Some(Instant::from_nanos(now.as_nanos().saturating_sub(age.as_nanos() as u64)));
+                self.last_fed = Some(*to);
                 self.refused.remove(to);
                 self.failures = 0;
                 self.error = None;
@@ -293,7 +298,9 @@ impl Feed {
             marks.clone_from(&self.first_marks);
         }
         if let Some(last) = record.standby.filter(|node| Some(*node) != standby) {
-            former.entry(last).or_default();
+            let marks = former.entry(last).or_default();
+            // Marks from its earlier time as a former standby would make its newer cuts look like a fork.
+            marks.take_if(|_| self.last_fed == Some(last));
             if former.len() > MAX_FORMER {
                 // A node that is up has judged its copy by now.
                 let others = former.keys().copied().filter(|node| *node != last);
