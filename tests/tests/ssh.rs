@@ -157,9 +157,9 @@ fn context_skips_dead_hosts_and_does_not_affect_local_commands() {
     let nodes = run(0, &["nodes"]);
     assert_contains(&nodes, "n1");
     assert_contains(&nodes, &format!("warning: cannot log in to {dead}"));
-    run(0, &["secret", "ls"]);
+    run(0, &["secret", "ls", "--local"]);
     run(0, &["--data-dir", &cluster.nodes[0].dir.display().to_string(), "nodes"]);
-    assert_contains(&run(2, &["-H", &dead, "secret", "ls"]), "acts on this machine");
+    assert_contains(&run(2, &["-H", &dead, "secret", "ls", "--local"]), "acts on this machine");
     assert_eq!(sshd.logins(), 1);
 
     assert_contains(&run(0, &["context", "rm", "prod"]), "context default is in use");

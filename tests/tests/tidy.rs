@@ -174,7 +174,7 @@ fn core_does_not_import_query() {
 
 #[test]
 fn subsystems_do_not_import_the_node() {
-    let folders = ["claims/", "rollout/", "storage/", "forecast/", "view/", "contract/"];
+    let folders = ["claims/", "rollout/", "storage/", "notify/", "forecast/", "view/", "contract/"];
     let is_subsystem = |file: &str| folders.iter().any(|folder| file.starts_with(folder));
     let mut found = core_lines_with("Node", is_subsystem);
     found.retain(|line| line.contains("use crate::") || line.contains("crate::Node") || line.contains("engine::Node"));

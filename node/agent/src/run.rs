@@ -46,8 +46,9 @@ use crate::identity::certificates::CertManager;
 use crate::identity::join::{Certifier, Newcomer};
 use crate::identity::{lan, seeds};
 use crate::images::ImageStore;
+use crate::keyring::Keyring;
 use crate::network::{Network, Report};
-use crate::registries::Keyring;
+use crate::registries::Logins;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
 use crate::status::metrics::{self, Measured};
@@ -89,6 +90,7 @@ pub(crate) struct Agent {
     pub(crate) me: NodeId,
     pub(crate) certs: CertManager,
     pub(crate) keyring: Keyring,
+    pub(crate) logins: Logins,
     pub(crate) node: Node,
     pub(crate) net: Net,
     pub(crate) disk: Disk,
@@ -145,6 +147,7 @@ impl Agent {
             me,
             certs,
             keyring: Keyring::new(&net.credentials().authority),
+            logins: Logins::default(),
             node,
             net,
             disk,
@@ -257,7 +260,7 @@ impl Agent {
             Wake::Deadline => self.handle(Input::Deadline),
             Wake::CertificateCheck => {
                 self.maintain_certificates();
-                self.reseal_overdue_logins();
+                self.reseal_overdue_values();
             }
             Wake::HandoverReply(handed) => self.on_handed(&handed),
             Wake::Signal(name) => {
@@ -448,6 +451,7 @@ impl Agent {
             Output::Driver(command) => self.drivers.command(command),
             Output::Move(command) => self.carry_out_move(*command),
             Output::Copy(command) => self.carry_out_copy(*command),
+            Output::Notify(command) => self.carry_out_notify(*command),
             Output::Names(change) => self.names.change(*change),
             Output::NetworkChanged => self.network.mark_stale(),
             Output::Event(event) => self.log(&event),

@@ -451,6 +451,7 @@ fn first_header(
         network: network.header(),
         ingress: network.ingress(),
         floating: network.held_addresses(),
+        can_notify: true,
         ..NodeHeader::named(name)
     }
 }

@@ -29,7 +29,7 @@ routes! {
     } -> WrittenBody, Write("dunlin registry ls");
 }
 
-/// A password or an access token. Responses never contain one.
+/// A password, an access token or another secret text. Responses never contain one.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Password(pub String);
 

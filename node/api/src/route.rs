@@ -7,7 +7,8 @@ use dunlin_core::contract::Rejection;
 use crate::content::Content;
 use crate::params::{Param, Params};
 use crate::{
-    addresses, copies, events, health, images, network, nodes, registries, replicas, services, trust, upgrade, volumes,
+    addresses, copies, events, health, images, network, nodes, notify, registries, replicas, secrets, services, trust,
+    upgrade, volumes,
 };
 
 /// The placeholder for the last segment of a path. The parameter `id` has its value.
@@ -158,8 +159,10 @@ pub(crate) fn declarations() -> impl Iterator<Item = &'static Declared> {
         images::ROUTES,
         network::ROUTES,
         nodes::ROUTES,
+        notify::ROUTES,
         registries::ROUTES,
         replicas::ROUTES,
+        secrets::ROUTES,
         services::ROUTES,
         trust::ROUTES,
         upgrade::ROUTES,

@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::route::routes;
-use crate::{WrittenBody, default_timeout_ms};
+use crate::{ExternalUse, WrittenBody, default_timeout_ms};
 
 routes! {
     /// Stacks
@@ -93,6 +93,9 @@ pub struct DeployBody {
     #[serde(default)]
     #[schemars(with = "Vec<String>")]
     pub reused_builds: BTreeSet<ServiceName>,
+    /// The external secrets and configs that the services mount.
+    #[serde(default)]
+    pub externals: Vec<ExternalUse>,
     /// How the deploy treats the existing stack.
     #[serde(default)]
     pub options: DeployOptions,

@@ -15,6 +15,7 @@ mod install;
 mod logs;
 mod network;
 mod node;
+mod notify;
 mod placement;
 mod project;
 mod registry;
@@ -46,13 +47,14 @@ pub(crate) use install::{Generate, Install, Uninstall};
 pub(crate) use logs::Logs;
 pub(crate) use network::Network;
 pub(crate) use node::{Node, NodeDrain, NodeEditOptions, NodeEntries};
+pub(crate) use notify::{Notify, NotifyAdd, NotifyFormat};
 pub(crate) use placement::{Explain, Plan, Whatif};
 pub(crate) use project::ProjectOptions;
 pub(crate) use registry::{Registry, RegistryLogin};
 pub(crate) use replicas::{Restart, Scale};
 pub(crate) use rollout::{History, Rollback, Rollout, RolloutStatus};
 pub(crate) use run::Run;
-pub(crate) use secret::Secret;
+pub(crate) use secret::{Secret, SecretPlace};
 pub(crate) use sim::{Sim, SimFromCluster, SimInit, SimPlace, SimSweep};
 pub(crate) use top::Top;
 pub(crate) use trust::{Ca, Token};
@@ -288,10 +290,12 @@ pub(crate) enum Command {
     /// Manage the service network: Compose networks, members, subnets
     #[command(subcommand)]
     Network(Network),
-    /// Manage external secrets and configs on this machine
+    /// Manage external secrets and configs, in the cluster and on this machine
     ///
-    /// These commands need no agent and never print a value. Each value is a plain file that only you can read:
-    /// `~/.config/dunlin/secrets/NAME` or `~/.config/dunlin/configs/NAME`, or below `$XDG_CONFIG_HOME` if that is set.
+    /// The cluster keeps each value encrypted, for deploys from any machine. A copy on this machine takes precedence.
+    /// It is a plain file that only you can read: `~/.config/dunlin/secrets/NAME` or `~/.config/dunlin/configs/NAME`,
+    /// or below `$XDG_CONFIG_HOME` if that is set. If no cluster answers, these commands act on this machine alone.
+    /// They never print a value.
     #[command(subcommand)]
     Secret(Secret),
     /// Manage the addresses of clusters that commands reach over SSH
@@ -333,6 +337,12 @@ pub(crate) enum Command {
     /// Each problem comes with a command that tells more or solves it.
     #[command(after_help = "Example:\n  dunlin problems")]
     Problems(Listing),
+    /// Send lasting problems and their ends to a webhook, ntfy, Slack or Discord
+    ///
+    /// One node sends for the whole cluster, and another takes over if it fails. URLs are stored encrypted, and no
+    /// command prints more than their host.
+    #[command(subcommand)]
+    Notify(Notify),
     /// Check this node for problems and suggest fixes
     ///
     /// Exits with 1 if a check fails.

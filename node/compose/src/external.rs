@@ -1,50 +1,51 @@
-//! Locates the values of external secrets and configs, which are files on the machine that deploys.
+//! Locates the values of external secrets and configs on the machine that deploys, and finds where they are mounted.
 //!
 //! `dunlin secret create` writes these files. A deploy reads them like a secret's `file`, and sends them with the
-//! service.
+//! service. For a value without a file, the agent inserts the one that the cluster has.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
-/// The two kinds of external values. Each has its own namespace, as in Docker Swarm.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ExternalKind {
-    /// Declared under `secrets`.
-    Secret,
-    /// Declared under `configs`.
-    Config,
+use dunlin_core::secrets::{ExternalKind, ExternalUse, SecretKey};
+use dunlin_gossip::model::{ContainerOption, Service, ServiceName};
+
+use crate::tree::{Kind, Node};
+
+/// The folder with one file per value: below `$XDG_CONFIG_HOME/dunlin`, by default `~/.config/dunlin`.
+#[must_use]
+pub fn external_folder(kind: ExternalKind, variables: &dyn Fn(&str) -> Option<String>) -> String {
+    let set = |name: &str| variables(name).filter(|value| !value.is_empty());
+    let base = set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| format!("{home}/.config")));
+    format!("{}/dunlin/{}s", base.as_deref().unwrap_or(".config"), kind.as_str())
 }
 
-impl ExternalKind {
-    /// `secret` or `config`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Secret => "secret",
-            Self::Config => "config",
+/// The external values that the services mount, by the key of their declaration. `root` is the valid, merged project.
+pub(crate) fn find_uses(root: &Node, services: &BTreeMap<ServiceName, Service>) -> BTreeMap<String, ExternalUse> {
+    let mut uses = BTreeMap::new();
+    for (name, service) in services {
+        for option in service.spec.workload.options() {
+            let (section, kind, files) = match option {
+                ContainerOption::Configs(files) => ("configs", ExternalKind::Config, files),
+                ContainerOption::Secrets(files) => ("secrets", ExternalKind::Secret, files),
+                _ => continue,
+            };
+            let items = root.get("services").and_then(|services| services.get(name.as_str())?.get(section));
+            for (pair, file) in items.map(list).unwrap_or_default().iter().zip(files) {
+                let [item, content] = list(pair) else { continue };
+                let source = item.get("source").unwrap_or(item).text();
+                let Some(path) = root.get(section).and_then(|all| all.get(source)?.get("external")) else { continue };
+                let key = SecretKey { name: path.text().rsplit('/').next().unwrap_or_default().to_string(), kind };
+                let unused = ExternalUse { key, is_local: !content.is_null(), mounts: Vec::new() };
+                let found = uses.entry(format!("{section}.{source}.external")).or_insert(unused);
+                found.mounts.push((name.clone(), file.target.clone()));
+            }
         }
     }
-
-    /// The folder with one file per value: below `$XDG_CONFIG_HOME/dunlin`, by default `~/.config/dunlin`.
-    #[must_use]
-    pub fn folder(self, variables: &dyn Fn(&str) -> Option<String>) -> String {
-        let set = |name: &str| variables(name).filter(|value| !value.is_empty());
-        let base = set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| format!("{home}/.config")));
-        format!("{}/dunlin/{}s", base.as_deref().unwrap_or(".config"), self.as_str())
-    }
-
-    /// The command that stores a value under this name.
-    #[must_use]
-    pub fn create_command(self, name: &str) -> String {
-        let flag = if self == Self::Config { " --config" } else { "" };
-        format!("dunlin secret create{flag} {name} FILE")
-    }
+    uses
 }
 
-/// True for a valid name of an external value. A valid name is a file name that cannot escape its folder.
-#[must_use]
-pub fn is_external_name(name: &str) -> bool {
-    (1..=200).contains(&name.len())
-        && !name.starts_with(['.', '-'])
-        && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
+fn list(node: &Node) -> &[Node] {
+    if let Kind::List(items) = &node.kind { items } else { &[] }
 }

@@ -48,7 +48,7 @@ pub use build::{Build, BuildContext, BuildSecret, Dockerfile};
 pub use diagnostic::Diagnostic;
 pub use dotenv::{Dotenv, dotenv};
 pub use encoding::{EncodingError, decode_compose, decode_utf8};
-pub use external::{ExternalKind, is_external_name};
+pub use external::external_folder;
 pub use fields::{is_reference, parse_constraint};
 pub use files::Proxies;
 pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, service_names, stack_name};

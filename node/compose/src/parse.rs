@@ -10,6 +10,7 @@ use dunlin_core::images::PullPolicy;
 use dunlin_core::requests::contradictions::{
     Part, are_exclusive, find_contradictions, service_name_error, stack_name_error,
 };
+use dunlin_core::secrets::ExternalUse;
 use dunlin_core::storage::PathUse;
 use dunlin_gossip::limits::MAX_SERVICES;
 use dunlin_gossip::model::{
@@ -18,6 +19,7 @@ use dunlin_gossip::model::{
 
 use crate::build::Build;
 use crate::diagnostic::{Diagnostic, Log, Mark};
+use crate::external;
 use crate::fields::{self, Dependencies, FileContext, ParsedService, Port, RulePlaces};
 use crate::files::{self, InactiveServices, MergedProject, Proxies};
 use crate::interpolate::Variables;
@@ -70,6 +72,8 @@ pub struct Project {
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
     /// How to build the image of each service that has `build`, and of the inactive services that those need.
     pub builds: BTreeMap<ServiceName, Build>,
+    /// The external secrets and configs that services mount, by the key that a warning about each has.
+    pub externals: BTreeMap<String, ExternalUse>,
     /// The warnings, sorted by position.
     pub warnings: Vec<Diagnostic>,
 }
@@ -107,7 +111,12 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let project = found.and_then(|merged| {
         let builds = fields::builds(&merged, &mut log);
         let MergedProject { root, stack, inactive, paths, .. } = merged;
-        Some((read_document(&root, &files::with_stack_name(stack, variables), &inactive, &mut log)?, paths, builds))
+        Some((
+            read_document(&root, &files::with_stack_name(stack, variables), &inactive, &mut log)?,
+            paths,
+            builds,
+            root,
+        ))
     });
     if project.is_none() && log.is_clean() {
         let remedy = "add 'services:' with at least one service";
@@ -116,11 +125,12 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let clean = log.is_clean();
     let (errors, warnings) = log.finish();
     match project {
-        Some(((name, (services, without_count), waves, pulls, protect), paths, builds)) if clean => {
+        Some(((name, (services, without_count), waves, pulls, protect), paths, builds, root)) if clean => {
             let stated = services.iter().filter(|(_, (_, policy))| *policy != RolloutPolicy::default());
             let policies = stated.map(|(name, (_, policy))| (name.clone(), *policy)).collect();
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
             Ok(Project {
+                externals: external::find_uses(&root, &services),
                 name,
                 folder,
                 services,

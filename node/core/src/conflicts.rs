@@ -102,8 +102,10 @@ impl Subject {
             DesiredKind::Token => Some(Self::Token),
             // The service network merges its registers by itself.
             DesiredKind::NetworkPools | DesiredKind::VirtualAddress | DesiredKind::RestingSubnet => None,
-            // The later login wins, and no listing shows a sealed password.
-            DesiredKind::RegistryLogin => None,
+            // The later value wins, and no listing shows a sealed one.
+            DesiredKind::RegistryLogin | DesiredKind::Secret | DesiredKind::NotifyTarget => None,
+            // Both sides of a partition write them, and the next sender merges them.
+            DesiredKind::NotifyStatus | DesiredKind::Incident => None,
             // The later write wins.
             DesiredKind::FloatingAddress | DesiredKind::Protection | DesiredKind::OldData => None,
             // The view merges them.

@@ -33,6 +33,7 @@ impl Counts {
                 | Output::Names(_)
                 | Output::Move(_)
                 | Output::Copy(_)
+                | Output::Notify(_)
                 | Output::NetworkChanged
                 | Output::Event(_) => {}
             }

@@ -11,6 +11,7 @@ mod due;
 mod failover;
 mod moves;
 mod notices;
+mod notify;
 mod rollouts;
 mod volumes;
 
@@ -45,6 +46,7 @@ use crate::network::Network;
 use crate::nodes::health::HostHealth;
 use crate::nodes::leave::Leaving;
 use crate::nodes::tokens::Tokens;
+use crate::notify::Notifier;
 use crate::requests::ack::Acks;
 use crate::requests::merge::Merges;
 use crate::rollout::RolloutEditor;
@@ -103,6 +105,7 @@ pub struct Node {
     pub(crate) merges: Merges,
     pub(crate) network: Network,
     pub(crate) health: HostHealth,
+    pub(crate) notifier: Notifier,
     /// The next deadline, not counting gossip and own allocations.
     pub(crate) wake: Option<Instant>,
     /// The next deadline of an own allocation.
@@ -178,6 +181,7 @@ impl Node {
         let health = HostHealth::new(&gossip, me);
         let protector = Protector::new(&view, now);
         let failover = Failover::new(&view, now);
+        let notifier = Notifier::new(gossip.state(), now);
         Self {
             config,
             me,
@@ -213,6 +217,7 @@ impl Node {
             merges,
             network,
             health,
+            notifier,
             wake: Some(now),
             own_wake: None,
         }
@@ -292,6 +297,7 @@ impl Node {
                 CopyReport::Inspected(group, copy) => self.failover.on_copy(group, copy, now),
                 report => self.protector.on_report(report, now),
             },
+            Input::Notify(report) => self.on_notify_report(*report, now, wall, out),
             Input::Stopping { is_shutdown } => self.failover.depart(&self.view, is_shutdown, now),
         }
         busy |= self.process_gossip(now, wall, out) || self.gossip.flaps() > self.flaps;

@@ -71,7 +71,7 @@ impl Touched {
     fn add_desired(&mut self, id: &RecordId) {
         use DesiredKind::*;
         match DesiredKind::of(id) {
-            Some(Finish | Failure) => return,
+            Some(Finish | Failure | Incident | Secret) => return,
             Some(Voters | FloatingAddress) => {
                 self.everything = true;
                 return;
@@ -82,7 +82,7 @@ impl Touched {
                 self.stacks.extend(core::str::from_utf8(&id.key).ok().and_then(|key| StackName::new(key).ok()));
             }
             Some(Token | Staged | Rollout | Revision | Volume | DataMove | Origin | RegistryLogin) => {}
-            Some(DataGroup | Protection | OldData | Succession) => {}
+            Some(DataGroup | Protection | OldData | Succession | NotifyTarget | NotifyStatus) => {}
             Some(NetworkPools | VirtualAddress | RestingSubnet) | None => {}
         }
         self.registers = true;

@@ -11,7 +11,8 @@
 //!    then resolve to it.
 //!
 //! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`claims`], `allocation`, `rollout`,
-//! [`requests`], `nodes`, [`jobs`], [`storage`], [`lease`], `network`, `boot`, `forecast`, [`query`].
+//! [`requests`], `nodes`, [`jobs`], [`storage`], [`lease`], `network`, [`notify`], `boot`,
+//! `forecast`, [`query`].
 //!
 //! This crate must never read a clock or use a file, a socket or a process. Two nodes that hold the same records must
 //! make the same decisions.
@@ -40,11 +41,13 @@ pub mod lease;
 pub mod lenient;
 mod network;
 mod nodes;
+pub mod notify;
 mod poison;
 pub mod query;
 pub mod registries;
 pub mod requests;
 mod rollout;
+pub mod secrets;
 mod snapshot;
 pub mod storage;
 #[cfg(test)]

@@ -54,6 +54,9 @@ pub fn register_text(id: &RecordId) -> String {
         Some(Finish) => format!("end of {key}"),
         Some(Token) => format!("token {}", hex(&id.key)),
         Some(RegistryLogin) => format!("login at {key}"),
+        Some(Secret) => key.replacen('/', " ", 1),
+        Some(NotifyTarget | NotifyStatus) => format!("notification target {key}"),
+        Some(Incident) => format!("incident {key}"),
         Some(FloatingAddress) => format!("floating address {key}"),
         Some(DataMove) => format!("move {}", hex(&id.key)),
         Some(DataGroup) => format!("group of data {}", hex(&id.key)),
@@ -91,6 +94,17 @@ pub fn bytes(amount: u64) -> String {
         format!("{} {unit}", tenths / 10)
     } else {
         format!("{}.{} {unit}", tenths / 10, tenths % 10)
+    }
+}
+
+/// Formats a number of seconds in its largest whole unit: `3s`, `5m`, `2h`, `4d`.
+#[must_use]
+pub fn span(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{seconds}s"),
+        60..3_600 => format!("{}m", seconds / 60),
+        3_600..86_400 => format!("{}h", seconds / 3_600),
+        _ => format!("{}d", seconds / 86_400),
     }
 }
 

@@ -59,6 +59,8 @@ impl World {
             }
             Output::Move(command) => self.carry_out_move(no, *command),
             Output::Copy(command) => self.carry_out_copy(no, *command),
+            // No scenario has a notification target.
+            Output::Notify(_) => {}
             Output::Names(change) => self.names(no, *change),
             Output::NetworkChanged => {
                 let host = &mut self.hosts[no as usize];

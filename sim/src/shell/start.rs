@@ -329,6 +329,7 @@ impl Agent {
                 | Output::Names(_)
                 | Output::Move(_)
                 | Output::Copy(_)
+                | Output::Notify(_)
                 | Output::NetworkChanged
                 | Output::Event(_) => {}
             }

@@ -20,6 +20,7 @@ mod name;
 mod naming;
 mod network;
 mod node;
+mod notify;
 mod orders;
 mod origin;
 mod peer;
@@ -29,6 +30,7 @@ mod registry;
 mod resources;
 mod rollout;
 mod roster;
+mod sealed;
 mod service;
 mod shipment;
 mod succession;
@@ -63,6 +65,7 @@ pub use network::{
     ServiceNetworks, SubnetClaim, TunnelInfo, TunnelKind,
 };
 pub use node::{CertificateInfo, DriverKind, Flaps, NodeHeader, Platform};
+pub use notify::{Incident, NotifyFailure, NotifyFormat, NotifyStatus, NotifyTarget, ProblemSummary};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};
 pub use origin::Origin;
 pub use peer::{Peer, SharedPart, VolumesFrom};
@@ -74,6 +77,7 @@ pub use rollout::{
     Canary, Failure, FailureAction, MAX_KEPT_REVISIONS, Promotion, Rollout, RolloutPolicy, UpdateOrder, UpdatePolicy,
 };
 pub use roster::{Removal, RemovalKind, RosterEntry, Token, TokenId};
+pub use sealed::{Sealed, StoredSecret};
 pub use service::{
     Constraint, ConstraintOp, Exec, HealthCheck, Image, Mode, PortSpec, Prefer, Probe, Protocol, RestartCondition,
     RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,

@@ -100,6 +100,8 @@ pub struct NodeHeader {
     pub taken_ports: Vec<TakenPort>,
     /// The floating addresses that it owns, or fails to own.
     pub floating: BTreeMap<IpAddr, FloatingStatus>,
+    /// True if its agent can send notifications. That of an earlier version cannot.
+    pub can_notify: bool,
 }
 
 impl NodeHeader {
@@ -128,6 +130,7 @@ impl NodeHeader {
             ingress: None,
             taken_ports: Vec::new(),
             floating: BTreeMap::new(),
+            can_notify: false,
         }
     }
 

@@ -4,7 +4,7 @@
 //! records count as seen. So a caller that edits the old value must start from [`State::upcoming`]. No stamp ever lies
 //! in a published or settled hour.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::hours::{self, Hours};
@@ -55,6 +55,13 @@ impl State {
     #[must_use]
     pub fn upcoming_value(&self, id: &RecordId) -> Option<Record> {
         desired::winner(&self.upcoming(id)).cloned()
+    }
+
+    /// The registers of a kind that have a value or a staged record.
+    #[must_use]
+    pub fn upcoming_ids(&self, kind: Kind) -> BTreeSet<&RecordId> {
+        let staged = self.staged.keys().filter(|id| id.kind == kind);
+        self.of_kind(kind).map(|(id, _)| id).chain(staged).collect()
     }
 
     /// Stages a record of this node's actual state. `None` deletes.

@@ -655,6 +655,11 @@ fn network_faults_of_a_node_keep_their_bytes() {
 }
 
 #[test]
+fn ability_to_notify_keeps_its_bytes() {
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.can_notify = true, "eeeeef01070101");
+}
+
+#[test]
 fn host_faults_keep_their_bytes() {
     use crate::model::HostFault::{DiskFull, DiskHung, EngineDiskFull, EngineDown};
     let faults = [(EngineDown, Wall(5)), (DiskFull, Wall(6)), (DiskHung, Wall(7)), (EngineDiskFull, Wall(8))];

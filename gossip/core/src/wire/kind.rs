@@ -20,10 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::{Class, DeclaredVersion, RecordId, codec};
 use crate::id::NodeId;
 use crate::model::{
-    Accepted, AddressClaim, AllocId, Allocation, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, MoveId,
-    MoveOrder, NodeHeader, NodeOrders, OldData, OldDataId, Origin, PoolChoice, Promised, Protection, Refusal,
-    RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service, ServiceKey, SlotResult,
-    StackManifest, StackName, Succession, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
+    Accepted, AddressClaim, AllocId, Allocation, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, Incident,
+    MoveId, MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, PoolChoice,
+    Promised, Protection, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service,
+    ServiceKey, SlotResult, StackManifest, StackName, StoredSecret, Succession, Token, TokenId, Verdict, VolumeName,
+    VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -34,7 +35,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 132 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -84,6 +85,14 @@ declare_kinds! {
         OLD_DATA = 30, OldData(OldData), old_data(id: OldDataId) => id.0.to_be_bytes();
         /// Whether the standby of a group may take over by itself.
         SUCCESSION = 31, Succession(Succession), succession(id: GroupId) => id.0.to_be_bytes();
+        /// A receiver of notifications.
+        NOTIFY_TARGET = 128, NotifyTarget(NotifyTarget), notify_target(name: &str) => name;
+        /// The deliveries to a receiver of notifications.
+        NOTIFY_STATUS = 129, NotifyStatus(NotifyStatus), notify_status(target: &str) => target;
+        /// A problem of which a receiver is notified. `problem` is the hash of the problem's key.
+        INCIDENT = 130, Incident(Incident), incident(target: &str, problem: u64) => format!("{target}/{problem:016x}");
+        /// The value of an external secret or config.
+        SECRET = 131, Secret(StoredSecret), secret(kind: &str, name: &str) => format!("{kind}/{name}");
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -115,7 +124,7 @@ declare_kinds! {
         EPOCH_LIMIT = 43, EpochLimit(Epoch), epoch_limit(node: NodeId) => node.0;
     }
 
-    /// A kind of grow-only fact. Numbers from 64; free are 67 to 0x7eff. `rehearsal` uses 0x7f00 and 0x7f01.
+    /// A kind of grow-only fact. Numbers 64 to 127; free are 67 to 127. `rehearsal` uses 0x7f00 and 0x7f01.
     pub enum FactKind in GrowOnly {
         /// A node's admission. Its tombstone means that the node was forgotten.
         ROSTER = 64, Roster(RosterEntry), roster(node: NodeId) => node.0;
@@ -160,6 +169,10 @@ impl DesiredKind {
             | Self::Protection
             | Self::OldData
             | Self::Succession
+            | Self::NotifyTarget
+            | Self::NotifyStatus
+            | Self::Incident
+            | Self::Secret
             | Self::RegistryLogin => false,
         }
     }
@@ -176,15 +189,19 @@ mod tests {
     use super::*;
     use crate::hlc::Hlc;
     use crate::id::hex;
-    use crate::model::{Arming, Concern, CopyState, Fate, MoveKind, MoveState, MovedData, Term};
+    use crate::model::{
+        Arming, Concern, CopyState, Fate, MoveKind, MoveState, MovedData, NotifyFailure, NotifyFormat, ProblemSummary,
+        Sealed, Term,
+    };
+    use crate::time::Duration;
 
     #[test]
     fn each_number_lies_in_the_range_of_its_class() {
         for kind in Kind::ALL {
             let expected = match kind.0 {
-                ..32 => Class::ManyWriters,
+                ..32 | 128.. => Class::ManyWriters,
                 32..64 => Class::OneWriter,
-                64.. => Class::GrowOnly,
+                64..128 => Class::GrowOnly,
             };
             assert_eq!(kind.class(), Some(expected), "{kind:?}");
         }
@@ -224,6 +241,40 @@ mod tests {
     fn bytes_of_a_login_stay_the_same() {
         let login = RegistryLogin { username: "a".into(), since: Wall(7), authority: 9, sealed: [1, 2].into() };
         assert_eq!(codec::encode(&login), [1, b'a', 7, 9, 2, 1, 2]);
+    }
+
+    #[test]
+    fn bytes_of_a_secret_stay_the_same() {
+        let secret = StoredSecret { since: Wall(7), value: Sealed { authority: 9, bytes: [1, 2].into() } };
+        assert_eq!(codec::encode(&secret), [7, 9, 2, 1, 2]);
+        assert_eq!(&*RecordId::secret("config", "a").key, b"config/a");
+    }
+
+    #[test]
+    fn bytes_of_the_records_about_notifications_stay_the_same() {
+        let target = NotifyTarget {
+            format: NotifyFormat::Heartbeat,
+            interval: Duration::from_secs(30),
+            is_errors_only: true,
+            since: Wall(7),
+            shown_url: "a".into(),
+            url: Sealed { authority: 9, bytes: [1, 2].into() },
+        };
+        assert_eq!(codec::encode(&target), [4, 30, 0, 1, 7, 1, b'a', 9, 2, 1, 2]);
+        let formats = [NotifyFormat::Webhook, NotifyFormat::Ntfy, NotifyFormat::Slack, NotifyFormat::Discord];
+        assert_eq!(codec::encode(&formats), [0, 1, 2, 3]);
+
+        let [reason, kind, subject, text, remedy] = ["a", "b", "c", "d", "e"].map(Into::into);
+        let problem = ProblemSummary { reason, is_error: true, kind, subject, text, remedy };
+        let incident =
+            Incident { problem, began: Wall(7), ended: Some(Wall(8)), is_announced: true, is_doubtful: false };
+        assert_eq!(codec::encode(&incident), [1, b'a', 1, 1, b'b', 1, b'c', 1, b'd', 1, b'e', 7, 1, 8, 1, 0]);
+        assert_eq!(&*RecordId::incident("a", 255).key, b"a/00000000000000ff");
+
+        let pause = Duration::from_secs(4);
+        let failure = NotifyFailure { since: Wall(8), attempts: 3, node: NodeId([2; 16]), error: "a".into(), pause };
+        let status = NotifyStatus { sender: NodeId([1; 16]), delivered: Some(Wall(7)), failure: Some(failure) };
+        assert_eq!(codec::encode(&status), [&[1; 16][..], &[1, 7, 1, 8, 3], &[2; 16], &[1, b'a', 4, 0]].concat());
     }
 
     fn members() -> MovedData {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::{DeployBody, DeployStack, PlanDeploy, Planned, UnnamedVolumesRow, WrittenBody};
-use dunlin_core::contract::{Ack, DeployOptions, Rejection, Request};
+use dunlin_core::contract::{Ack, DeployOptions, Rejection, Request, SecretRejection};
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
 use dunlin_core::query::ask;
 use dunlin_core::requests::cluster_ports;
@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::context::{Context, write_timeout};
 use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
-use super::{digests, unnamed};
+use super::{digests, secrets, unnamed};
 use crate::engines::{ENGINE, SURVEY_TIMEOUT};
 use crate::storage::survey;
 
@@ -36,16 +36,18 @@ pub(super) fn add_routes(router: &mut Router) {
 }
 
 async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Rejection> {
-    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, mut options, .. } =
+    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, externals, mut options, .. } =
         call.read_body().await?;
     let context = &call.context;
     let stack = deployable_stack(&stack)?;
+    let matched = secrets::insert_values(context, externals, &mut services).await?;
     let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
     let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
     let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
     let mut plan = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??;
     plan.warnings.extend(warnings);
+    plan.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
     plan.notes.extend(protection_notes);
     plan.notes.extend(unnamed.into_iter().flat_map(|row| row.notes));
     Ok(plan)
@@ -70,10 +72,23 @@ fn forecast(
 }
 
 async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection> {
-    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, waves, mut options, ack, timeout_ms } =
-        call.read_body().await?;
+    let DeployBody {
+        stack,
+        mut services,
+        paths,
+        policies,
+        pulls,
+        reused_builds,
+        externals,
+        waves,
+        mut options,
+        ack,
+        timeout_ms,
+    } = call.read_body().await?;
     let ApiCall { context, by, .. } = &call;
     let stack = deployable_stack(&stack)?;
+    let matched = secrets::insert_values(context, externals, &mut services).await?;
+    Rejection::check(matched.missing.into_iter().map(|key| SecretRejection::NoSuchSecret { key }))?;
     let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
     let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
@@ -104,6 +119,8 @@ async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection
         written.unknown_images.extend((!row.is_image_known).then_some(row.service));
     }
     written.notes = notes;
+    written.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
+    secrets::keep_new_values(context, by, matched.new, &mut written).await;
     Ok(written)
 }
 

@@ -1,12 +1,11 @@
 //! The routes under `/v1/registries`: logins and digest lookups.
 
 use dunlin_api::{AddLogin, ListRegistries, LookUpDigest, RegistryDigest, RegistryRow, RemoveLogin, WrittenBody};
-use dunlin_core::contract::{RegistryRejection, Rejection, Request};
+use dunlin_core::contract::{RegistryRejection, Rejection, Request, SealedEdit};
 use dunlin_core::images::Resolved;
 use dunlin_core::registries::{MAX_NAME, MAX_PASSWORD, parse_host};
 use dunlin_drivers::Login;
 use dunlin_host::clock;
-use dunlin_transport::VaultKey;
 
 use super::digests::ask_registry;
 use super::router::{ApiCall, Router};
@@ -20,7 +19,7 @@ pub(super) fn add_routes(router: &mut Router) {
 }
 
 async fn list(call: ApiCall<ListRegistries>) -> Result<Vec<RegistryRow>, Rejection> {
-    call.context.agent.run(|agent| agent.keyring.rows()).await
+    call.context.agent.run(|agent| agent.logins.rows()).await
 }
 
 /// Checks a login through the container engine, then encrypts it and writes it to the replicated state.
@@ -34,13 +33,14 @@ async fn login(mut call: ApiCall<AddLogin>) -> Result<WrittenBody, Rejection> {
         return Err(RegistryRejection::InvalidPassword.into());
     }
     call.context.drivers.check_login(&body).await?;
-    let key = VaultKey::new(&call.context.net.credentials().authority);
-    let login = registries::seal(&key, &body, clock::wall()).ok_or(RegistryRejection::InvalidPassword)?;
-    call.submit(Request::SetRegistryLogin { registry: body.registry, login: Some(login) }).await
+    let registry = body.registry.clone();
+    let login = call.context.agent.run(move |agent| registries::seal(&agent.keyring, &body, clock::wall())).await?;
+    let login = login.ok_or(RegistryRejection::InvalidPassword)?;
+    call.submit(Request::Sealed(SealedEdit::SetRegistryLogin { registry, login: Some(login) })).await
 }
 
 async fn logout(call: ApiCall<RemoveLogin>) -> Result<WrittenBody, Rejection> {
-    call.submit(Request::SetRegistryLogin { registry: call.params.id.clone(), login: None }).await
+    call.submit(Request::Sealed(SealedEdit::SetRegistryLogin { registry: call.params.id.clone(), login: None })).await
 }
 
 async fn look_up_digest(call: ApiCall<LookUpDigest>) -> Result<RegistryDigest, Rejection> {

@@ -251,7 +251,7 @@ impl Agent {
         self.handle(Input::Gossip(GossipInput::Facts(facts)));
         match self.certs.adopt_authority(handed) {
             Ok(true) => {
-                self.keyring.switch_to(&self.net.credentials().authority);
+                self.switch_key(&self.net.credentials().authority);
                 let by = crate::run::read::name(&self.node, handed.by);
                 self.credentials_changed(TrustEvent::AuthorityReceived { from: by });
                 self.maintain_certificates();
@@ -266,9 +266,9 @@ impl Agent {
         let from = fingerprint(&self.net.credentials());
         let unavailable = |why: CertError| AgentRejection::Internal { error: why.to_string() };
         let rotated = self.certs.rotate().map_err(unavailable)?;
-        self.keyring.switch_to(&rotated.authority);
+        self.switch_key(&rotated.authority);
         self.credentials_changed(TrustEvent::AuthorityCreated);
-        self.reseal_logins();
+        self.reseal_values();
         self.maintain_certificates();
         let tokens = self.node.view().tokens().keys().copied().collect();
         Ok(StartedRotation { from, to: fingerprint(&rotated), tokens })

@@ -2,17 +2,16 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 /// `dunlin secret`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Secret {
-    /// Store or replace the value of an external secret or config on this machine
+    /// Store or replace the value of an external secret or config
     ///
-    /// The next deploy from this machine sends the value with the services that use it. A changed value replaces their
-    /// replicas.
+    /// The next deploy gives the value to the services that use it. A changed value replaces their replicas.
     #[command(after_help = "Examples:\n  dunlin secret create db_password password.txt\n  \
-                      openssl rand -hex 16 | dunlin secret create db_password -\n  \
+                      openssl rand -hex 16 | dunlin secret create --cluster db_password -\n  \
                       dunlin secret create --config nginx nginx.conf")]
     Create {
         /// The name that the Compose file uses
@@ -22,23 +21,47 @@ pub(crate) enum Secret {
         /// Store an external config instead of a secret
         #[arg(long)]
         config: bool,
+        #[command(flatten)]
+        place: SecretPlace,
     },
-    /// List the secrets and configs on this machine, without their values
+    /// List the secrets and configs, without their values
     #[command(after_help = "Example:\n  dunlin secret ls")]
     Ls {
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
+        #[command(flatten)]
+        place: SecretPlace,
     },
-    /// Remove a secret or config from this machine
+    /// Remove a secret or config
     ///
     /// Deployed services keep their copy.
-    #[command(after_help = "Example:\n  dunlin secret rm db_password")]
+    #[command(after_help = "Examples:\n  dunlin secret rm db_password\n  dunlin secret rm --local db_password")]
     Rm {
         /// The name, from `dunlin secret ls`
         name: String,
         /// Remove an external config instead of a secret
         #[arg(long)]
         config: bool,
+        #[command(flatten)]
+        place: SecretPlace,
     },
+}
+
+impl Secret {
+    pub(crate) const fn place(&self) -> SecretPlace {
+        let (Self::Create { place, .. } | Self::Ls { place, .. } | Self::Rm { place, .. }) = self;
+        *place
+    }
+}
+
+/// Where a command of `dunlin secret` acts. By default that is both the cluster and this machine.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct SecretPlace {
+    /// Act only on the cluster
+    #[arg(long)]
+    pub(crate) cluster: bool,
+    /// Act only on this machine
+    #[arg(long, conflicts_with = "cluster")]
+    pub(crate) local: bool,
 }

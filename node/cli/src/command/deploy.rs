@@ -27,7 +27,7 @@ struct Deployed<'a> {
 
 pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let (stack, mut project) = read_project(&args.source)?;
-    secret::require_values(&project)?;
+    secret::require_values(client, &mut project)?;
     print_warnings(&mut project);
     let reused_builds = build::build_images(client, &stack, &mut project, args.builds)?;
     image::push_local_images(client, &mut project)?;
@@ -119,6 +119,7 @@ pub(super) fn build_body(
         policies: project.policies,
         pulls: project.pulls,
         reused_builds: BTreeSet::new(),
+        externals: project.externals.into_values().collect(),
         ack: Ack::Default,
         timeout_ms: default_timeout_ms(),
     })

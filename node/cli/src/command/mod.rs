@@ -25,6 +25,7 @@ pub(crate) mod logs;
 mod network;
 mod node;
 mod node_edit;
+mod notify;
 mod output;
 mod placement;
 mod problems;
@@ -64,7 +65,11 @@ pub(crate) type CommandResult = Result<ExitCode, Failure>;
 /// The command's [`Failure`], not yet printed.
 pub(crate) fn run(cli: Cli) -> CommandResult {
     let data_dir = data_dir(cli.data_dir.clone(), std::env::var_os("DUNLIN_DATA_DIR"));
-    let client = target::connect(&cli, &data_dir)?;
+    let has_remote_option = !cli.remote.agent_addresses.is_empty() || cli.remote.agent_context.is_some();
+    let client = match (target::connect(&cli, &data_dir), &cli.command) {
+        (Err(failure), Command::Secret(args)) if !has_remote_option => return secret::run(Err(&failure), args, false),
+        (client, _) => client?,
+    };
     match cli.command {
         Command::Demo(args) => crate::demo::run(&args),
         Command::DemoGuard { dir } => crate::demo::guard::run(&dir),
@@ -84,6 +89,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Nodes(args) => listing::nodes(&client, &args),
         Command::Status(args) => listing::status(&client, &args),
         Command::Problems(args) => problems::run(&client, &args),
+        Command::Notify(args) => notify::run(&client, &args),
         Command::Doctor(args) => doctor::run(&client, &args),
         Command::Upgrade(args) => upgrade::run(&client, &args, &data_dir),
         Command::Events(args) => events::run(&client, &args),
@@ -100,7 +106,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Volume(args) => volume::run(&client, &args),
         Command::Address(args) => address::run(&client, &args),
         Command::Registry(args) => registry::run(&client, &args),
-        Command::Secret(args) => secret::run(&args),
+        Command::Secret(args) => secret::run(Ok(&client), &args, has_remote_option),
         Command::Context(args) => context::run(&args),
         Command::Relay => match crate::remote::relay::run(&target::relay_socket(&data_dir)) {
             Ok(()) => Ok(ExitCode::SUCCESS),

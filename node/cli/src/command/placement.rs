@@ -19,7 +19,9 @@ use crate::render::{self, bytes};
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
-    let (stack, project) = deploy::read_project(&args.source)?;
+    let (stack, mut project) = deploy::read_project(&args.source)?;
+    // Without an answer the warnings stay, and the plan's own request reports the error.
+    let _unreachable = super::secret::find_in_cluster(&client.at_least(args.listing.at_least), &mut project);
     let body = deploy::build_body(stack, project, &args.source, client, None)?;
     let answer = client.at_least(args.listing.at_least).send(PlanDeploy.untyped(), &body, TIMEOUT)?;
     show(&answer, &args.listing, |planned: Planned| {

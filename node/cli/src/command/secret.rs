@@ -1,95 +1,199 @@
-//! `dunlin secret`: the values of external secrets and configs on this machine. No command here prints a value.
+//! `dunlin secret`: the values of external secrets and configs, in the cluster and on this machine. No command here
+//! prints a value.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
+use dunlin_api::{ExternalKind, ListSecrets, Password, RemoveSecret, SecretBody, SecretKey, StoreSecret};
 use dunlin_atomic_file::{AtomicFile, Durability};
-use dunlin_compose::{Diagnostic, ExternalKind, Project, is_external_name};
+use dunlin_compose::{Project, external_folder};
+use dunlin_core::secrets::is_external_name;
 use dunlin_gossip::limits::MAX_RECORD;
 use serde::Serialize;
 
-use super::CommandResult;
-use crate::args::Secret;
+use super::{CommandResult, write};
+use crate::args::{Secret, SecretPlace};
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::Table;
 
-/// One stored value, without its content.
-#[derive(Serialize)]
+/// The timeout of a write. The agent gives up after 10 seconds.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// One value, without its content.
+#[derive(Default, Serialize)]
 struct Row {
-    name: String,
-    kind: &'static str,
-    path: PathBuf,
+    #[serde(flatten)]
+    key: SecretKey,
+    /// The file on this machine.
+    path: Option<PathBuf>,
+    /// When the cluster's value was stored.
+    cluster_since_ms: Option<u64>,
+    /// False if the node that answers cannot decrypt the cluster's value.
+    cluster_usable: Option<bool>,
 }
 
-pub(super) fn run(args: &Secret) -> CommandResult {
-    match args {
-        Secret::Create { name, file, config } => {
-            let path = path_of(kind(*config), name)?;
-            let value = read_value(file)?;
-            store(&path, &value)
-                .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
-            eprintln!(
-                "{} {name} stored in {}; the next deploy from here uses it",
-                kind(*config).as_str(),
-                path.display()
-            );
+/// The cluster as one of the two places of a value.
+struct Cluster<'a> {
+    client: Result<&'a Client, &'a Failure>,
+    place: SecretPlace,
+    /// True if the command line names the cluster. Otherwise the command also succeeds without it.
+    is_required: bool,
+}
+
+impl Cluster<'_> {
+    /// Runs a request, unless the command acts only on this machine. None if it did not succeed and may be left out.
+    fn ask<T>(&self, request: impl FnOnce(&Client) -> Result<T, Failure>) -> Result<Option<T>, Failure> {
+        if self.place.local {
+            return Ok(None);
         }
-        Secret::Ls { json: true } => render::json(&rows()?)?,
-        Secret::Ls { json: false } => {
-            let mut table = Table::new(&["NAME", "KIND", "PATH"]);
-            for Row { name, kind, path } in rows()? {
-                table.row(vec![name, kind.to_owned(), path.display().to_string()]);
+        match self.client.map_err(Failure::clone).and_then(request) {
+            Ok(answer) => Ok(Some(answer)),
+            Err(failure) if self.is_required => Err(failure),
+            Err(failure) => {
+                eprintln!("warning: this acts only on this machine, not on the cluster: {}", failure.message());
+                Ok(None)
             }
-            table.print("no secrets on this machine; `dunlin secret create NAME FILE` stores one")?;
-        }
-        Secret::Rm { name, config } => {
-            let path = path_of(kind(*config), name)?;
-            let kind = kind(*config).as_str();
-            fs::remove_file(&path).map_err(|error| match error.kind() {
-                ErrorKind::NotFound => Failure::usage(format!("this machine has no {kind} {name}"), "dunlin secret ls"),
-                _ => Failure::failed(format!("cannot remove {}: {error}", path.display())),
-            })?;
-            eprintln!("{kind} {name} removed from this machine; deployed services keep their copy");
         }
     }
+}
+
+/// `client` is an error if no cluster is reachable. `has_remote_option` is true with `--host` or `--context`.
+pub(super) fn run(client: Result<&Client, &Failure>, args: &Secret, has_remote_option: bool) -> CommandResult {
+    let place = args.place();
+    let cluster = Cluster { client, place, is_required: place.cluster || has_remote_option };
+    match args {
+        Secret::Create { name, file, config, .. } => create(&cluster, &key_of(name, *config)?, &read_value(file)?),
+        Secret::Ls { json, .. } => list(&cluster, *json),
+        Secret::Rm { name, config, .. } => remove(&cluster, &key_of(name, *config)?),
+    }
+}
+
+fn create(cluster: &Cluster<'_>, key: &SecretKey, value: &str) -> CommandResult {
+    let body = SecretBody { key: key.clone(), value: Password(value.to_owned()) };
+    let written = cluster.ask(|client| client.send(StoreSecret, &body, TIMEOUT))?;
+    if let Some(written) = &written {
+        written.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        eprintln!("{key} stored in the cluster; {}", write::describe_durability(written));
+    }
+    let path = path_of(key);
+    if !cluster.place.cluster {
+        store(&path, value).map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
+        eprintln!("{key} stored in {}; the next deploy from here uses it", path.display());
+    } else if fs::read(&path).is_ok_and(|local| local != value.as_bytes()) {
+        eprintln!("warning: deploys from this machine use the other value in {}; remove that file", path.display());
+    }
+    Ok(written.filter(|_| cluster.is_required).as_ref().map_or(ExitCode::SUCCESS, write::code))
+}
+
+fn remove(cluster: &Cluster<'_>, key: &SecretKey) -> CommandResult {
+    let request = RemoveSecret { id: key.name.clone(), config: key.kind == ExternalKind::Config };
+    let written = cluster.ask(|client| {
+        let is_stored = client.get(ListSecrets)?.iter().any(|row| row.key == *key);
+        is_stored.then(|| client.call(request, TIMEOUT)).transpose()
+    })?;
+    let written = written.flatten();
+    let mut places = Vec::from_iter(written.as_ref().map(|_| "the cluster"));
+    if !cluster.place.cluster {
+        let path = path_of(key);
+        match fs::remove_file(&path) {
+            Ok(()) => places.push("this machine"),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(Failure::failed(format!("cannot remove {}: {error}", path.display()))),
+        }
+    }
+    if places.is_empty() {
+        return Err(Failure::usage(format!("found no {key}"), "dunlin secret ls"));
+    }
+    eprintln!("{key} removed from {}; deployed services keep their copy", places.join(" and "));
+    Ok(written.filter(|_| cluster.is_required).as_ref().map_or(ExitCode::SUCCESS, write::code))
+}
+
+fn list(cluster: &Cluster<'_>, json: bool) -> CommandResult {
+    let mut rows: BTreeMap<SecretKey, Row> = BTreeMap::new();
+    if !cluster.place.cluster {
+        for key in list_local()? {
+            rows.insert(key.clone(), Row { path: Some(path_of(&key)), key, ..Row::default() });
+        }
+    }
+    let stored = cluster.ask(|client| client.get(ListSecrets))?;
+    for stored in stored.iter().flatten() {
+        let row = rows.entry(stored.key.clone()).or_insert_with(|| Row { key: stored.key.clone(), ..Row::default() });
+        row.cluster_since_ms = Some(stored.since_ms);
+        row.cluster_usable = Some(stored.usable);
+    }
+    if json {
+        render::json(&rows.values().collect::<Vec<_>>())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut table = Table::new(&["NAME", "KIND", "PATH", "CLUSTER"]).optional_columns(&["CLUSTER"]);
+    for row in rows.into_values() {
+        let in_cluster = match row.cluster_since_ms {
+            Some(_) if row.cluster_usable == Some(false) => "encrypted under another CA".to_owned(),
+            Some(since) => format!("stored {} ago", render::age(since)),
+            None if stored.is_some() => "not stored".to_owned(),
+            None => String::new(),
+        };
+        let path = row.path.map_or_else(|| "-".to_owned(), |path| path.display().to_string());
+        table.row(vec![row.key.name, row.key.kind.as_str().to_owned(), path, in_cluster]);
+    }
+    table.print("no secrets; `dunlin secret create NAME FILE` stores one")?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses a project with an external secret or config that has no value here. The parser only warns, since a plan and
-/// a simulation do not need the value.
+/// Drops the parser's warnings about external values that this machine lacks, if the cluster has them.
+///
+/// # Errors
+/// A value is not on this machine, and the cluster does not list its own.
+pub(super) fn find_in_cluster(client: &Client, project: &mut Project) -> Result<(), Failure> {
+    if project.externals.values().all(|external| external.is_local) {
+        return Ok(());
+    }
+    let stored = client.get(ListSecrets)?;
+    let is_stored =
+        |key: &str| project.externals.get(key).is_some_and(|external| stored.iter().any(|row| row.key == external.key));
+    project.warnings.retain(|warning| !is_stored(&warning.key));
+    Ok(())
+}
+
+/// Refuses a project with an external secret or config that has no value here or in the cluster. The parser only warns,
+/// since a plan and a simulation do not need the value.
 ///
 /// # Errors
 /// A usage failure that names the command for each missing value.
-pub(super) fn require_values(project: &Project) -> Result<(), Failure> {
-    let is_missing = |Diagnostic { key, .. }: &&Diagnostic| {
-        (key.starts_with("secrets.") || key.starts_with("configs.")) && key.ends_with(".external")
-    };
-    let lines: Vec<String> = project.warnings.iter().filter(is_missing).map(ToString::to_string).collect();
-    if lines.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::usage(lines.join("\n"), "create the values; nothing was changed"))
+pub(super) fn require_values(client: &Client, project: &mut Project) -> Result<(), Failure> {
+    let asked = find_in_cluster(client, project);
+    let missing = project.warnings.iter().filter(|warning| project.externals.contains_key(&warning.key));
+    let mut lines: Vec<String> = missing.map(ToString::to_string).collect();
+    match asked {
+        Ok(()) if lines.is_empty() => return Ok(()),
+        Ok(()) => lines.push("the cluster has no such value either".to_owned()),
+        Err(failure) => lines.push(format!("the cluster's values are not known: {}", failure.message())),
     }
-}
-
-const fn kind(is_config: bool) -> ExternalKind {
-    if is_config { ExternalKind::Config } else { ExternalKind::Secret }
+    Err(Failure::usage(lines.join("\n"), "create the values; nothing was changed"))
 }
 
 fn folder(kind: ExternalKind) -> PathBuf {
-    kind.folder(&|name| std::env::var(name).ok()).into()
+    external_folder(kind, &|name| std::env::var(name).ok()).into()
 }
 
-fn path_of(kind: ExternalKind, name: &str) -> Result<PathBuf, Failure> {
+fn key_of(name: &str, is_config: bool) -> Result<SecretKey, Failure> {
+    let kind = if is_config { ExternalKind::Config } else { ExternalKind::Secret };
     if !is_external_name(name) {
         let what = format!("{name:?} is not a valid {} name", kind.as_str());
         return Err(Failure::usage(what, "use letters, digits, '_', '.' and '-'"));
     }
-    Ok(folder(kind).join(name))
+    Ok(SecretKey { name: name.to_owned(), kind })
+}
+
+fn path_of(key: &SecretKey) -> PathBuf {
+    folder(key.kind).join(&key.name)
 }
 
 fn read_value(file: &Path) -> Result<String, Failure> {
@@ -114,19 +218,16 @@ fn store(path: &Path, value: &str) -> io::Result<()> {
     AtomicFile::shared(path).private().write(value.as_bytes(), Durability::OldOrNew)
 }
 
-fn rows() -> Result<Vec<Row>, Failure> {
-    let mut rows = Vec::new();
-    for kind in [ExternalKind::Secret, ExternalKind::Config] {
+fn list_local() -> Result<Vec<SecretKey>, Failure> {
+    let mut keys = Vec::new();
+    for kind in ExternalKind::ALL {
         let entries = match fs::read_dir(folder(kind)) {
             Ok(entries) => entries,
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             Err(error) => return Err(Failure::failed(format!("cannot read {}: {error}", folder(kind).display()))),
         };
-        for entry in entries.flatten() {
-            let name = entry.file_name().into_string().ok().filter(|name| is_external_name(name));
-            rows.extend(name.map(|name| Row { name, kind: kind.as_str(), path: entry.path() }));
-        }
+        let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        keys.extend(names.filter(|name| is_external_name(name)).map(|name| SecretKey { name, kind }));
     }
-    rows.sort_by(|a, b| (&a.name, a.kind).cmp(&(&b.name, b.kind)));
-    Ok(rows)
+    Ok(keys)
 }

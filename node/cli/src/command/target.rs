@@ -50,7 +50,7 @@ fn choose(
             return Ok(Vec::new());
         }
         let remedy = match cli.command {
-            Command::Secret(_) => "omit the option; a deploy over SSH sends the values of this machine",
+            Command::Secret(_) => "omit the option, or --local",
             _ => "omit the option, or run the command on that host: ssh HOST dunlin ...",
         };
         return Err(Failure::usage("this command acts on this machine, and takes no --host or --context", remedy));
@@ -87,6 +87,7 @@ fn is_local(command: &Command) -> bool {
         Command::Node(node) => matches!(node, Node::RemoveNetwork | Node::StopProcesses),
         Command::Dns(dns) => matches!(dns, Dns::BenchServer(_)),
         Command::Sim(sim) => !matches!(sim, Sim::FromCluster(_)),
+        Command::Secret(secret) => secret.place().local,
         Command::Demo(_)
         | Command::DemoGuard { .. }
         | Command::Install(_)
@@ -94,7 +95,6 @@ fn is_local(command: &Command) -> bool {
         | Command::Generate(_)
         | Command::Init(_)
         | Command::Agent(_)
-        | Command::Secret(_)
         | Command::Context(_)
         | Command::Completions { .. }
         | Command::Hello
@@ -184,7 +184,7 @@ mod tests {
             "init",
             "agent",
             "demo",
-            "secret ls",
+            "secret ls --local",
             "node stop-processes",
             "node remove-network",
             "sim list",

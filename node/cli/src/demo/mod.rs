@@ -181,6 +181,7 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
         services: project.services,
         pulls: project.pulls,
         reused_builds: BTreeSet::new(),
+        externals: Vec::new(),
         policies: project.policies,
         waves: None,
         options: dunlin_core::contract::DeployOptions::default(),

@@ -6,6 +6,7 @@ pub(crate) mod terminal;
 
 use std::io::Write as _;
 
+pub(crate) use dunlin_core::text::span;
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -51,16 +52,6 @@ pub(crate) fn until(at_ms: u64, past: &str) -> String {
 /// Milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> u64 {
     dunlin_host::clock::wall().0
-}
-
-/// Formats a number of seconds in its largest whole unit: `3s`, `5m`, `2h`, `4d`.
-pub(crate) fn span(seconds: u64) -> String {
-    match seconds {
-        0..60 => format!("{seconds}s"),
-        60..3_600 => format!("{}m", seconds / 60),
-        3_600..86_400 => format!("{}h", seconds / 3_600),
-        _ => format!("{}d", seconds / 86_400),
-    }
 }
 
 /// Formats a Unix timestamp in milliseconds as `2026-01-31T12:00:00.000Z`.

@@ -8,9 +8,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::mem;
 
+use dunlin_core::secrets::{ExternalKind, is_external_name};
+
 use super::{Files, Format, Unreadable, merge};
 use crate::diagnostic::Log;
-use crate::external::{ExternalKind, is_external_name};
+use crate::external::external_folder;
 use crate::interpolate::Variables;
 use crate::schema::{
     Fields,
@@ -80,7 +82,7 @@ fn origin(key: &str, entry: &Entry, variables: Variables<'_>, log: &mut Log<'_>)
             external.error(log, what, "write letters, digits, '_', '.' and '-'");
             return None;
         }
-        let path = format!("{}/{name}", kind_of(key).folder(variables));
+        let path = format!("{}/{name}", external_folder(kind_of(key), variables));
         return Some(merge::pair("external".to_string(), Some(path), external.mark()));
     }
     let mut origins = ["file", "environment", "content"].into_iter().filter_map(|key| fields.member(key));
@@ -107,7 +109,8 @@ fn kind_of(key: &str) -> ExternalKind {
 }
 
 impl Files<'_> {
-    /// Replaces each item of a service's `configs` and `secrets` by the pair `[item, content]`.
+    /// Replaces each item of a service's `configs` and `secrets` by the pair `[item, content]`. A missing content is
+    /// null.
     pub(super) fn attach_contents(&mut self, service: &mut Entry, log: &mut Log<'_>) {
         let Entry { key: name, value, .. } = service;
         for key in ["configs", "secrets"] {
@@ -115,8 +118,9 @@ impl Files<'_> {
             let Some(Kind::List(items)) = taken.map(|entry| &mut entry.value.kind) else { continue };
             for (number, item) in items.iter_mut().enumerate() {
                 let at = Value::new(format!("services.{name}.{key}[{number}]"), item);
-                let text = self.load_content(key, &at, log).unwrap_or_default();
-                let text = Node { mark: item.mark, kind: Kind::Scalar(Scalar { text, plain: false }) };
+                let text = self.load_content(key, &at, log);
+                let scalar = Scalar { plain: text.is_none(), text: text.unwrap_or_default() };
+                let text = Node { mark: item.mark, kind: Kind::Scalar(scalar) };
                 let kind = mem::replace(&mut item.kind, Kind::List(Vec::new()));
                 item.kind = Kind::List(vec![Node { mark: item.mark, kind }, text]);
             }
@@ -147,7 +151,7 @@ impl Files<'_> {
                 let file = text.to_string();
                 let is_external = origin.key == "external";
                 let found = self.load_counted(&file, Format::Plain);
-                // Only warn: a plan or simulation needs no value. A deploy fails on this warning's key.
+                // Only warn: the cluster may have the value, and a plan or simulation needs none.
                 if is_external && matches!(found, Ok(None)) {
                     let kind = kind_of(key);
                     let name = file.rsplit('/').next().unwrap_or_default();

@@ -172,6 +172,23 @@ fn external_values_come_from_the_folder_of_dunlin_secret() {
 }
 
 #[test]
+fn project_lists_where_external_values_are_mounted_and_which_are_missing() {
+    let text = "services:\n  s: {image: i, secrets: [own, a, {source: b, target: /b}]}\n  t: {extends: s}\n\
+                secrets: {own: {file: empty}, a: {external: true, name: empty}, b: {external: true}}";
+    let reader = |path: &str| Ok(path.ends_with("empty").then(String::new));
+    let project = parse(Source { file: "f", text }, &|_| None, &reader).expect("a missing value is a warning");
+    let describe = |(key, used): (&String, &dunlin_core::secrets::ExternalUse)| {
+        let mounts: Vec<String> = used.mounts.iter().map(|(service, target)| format!("{service}:{target}")).collect();
+        format!("{key}, {}, {}, {}", used.key, used.is_local, mounts.join(" "))
+    };
+    let expected = [
+        "secrets.a.external, secret empty, true, s:/run/secrets/a t:/run/secrets/a",
+        "secrets.b.external, secret b, false, s:/b t:/b",
+    ];
+    assert_eq!(project.externals.iter().map(describe).collect::<Vec<_>>(), expected);
+}
+
+#[test]
 fn values_that_every_engine_would_refuse_are_refused() {
     check(&[
         ("dns: dns.example", &["4:10: services.s.dns: \"dns.example\" is not an IP address"]),

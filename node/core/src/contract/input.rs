@@ -14,7 +14,7 @@ use dunlin_gossip::wire::WireVersion;
 use dunlin_network::floating::Change;
 use ipnet::Ipv4Net;
 
-use super::{CopyReport, DriverEvent, MoveReport, Request, RequestId};
+use super::{CopyReport, DriverEvent, MoveReport, NotifyReport, Request, RequestId};
 
 /// The configuration that a node gets at its start.
 #[derive(Clone, Debug)]
@@ -66,6 +66,8 @@ pub enum Input {
     Move(Box<MoveReport>),
     /// The result of an [`Output::Copy`](super::Output::Copy).
     Copy(Box<CopyReport>),
+    /// The result of an [`Output::Notify`](super::Output::Notify).
+    Notify(Box<NotifyReport>),
     /// The agent is about to stop. It should go on until [`Node::is_ready_to_stop`](crate::Node::is_ready_to_stop).
     Stopping {
         /// True if the host shuts down, and its containers with it.

@@ -8,6 +8,7 @@ mod driver;
 mod event;
 mod input;
 mod moves;
+mod notify;
 mod output;
 mod problem_reason;
 mod rejection;
@@ -27,14 +28,16 @@ pub use event::{
 };
 pub use input::{CurrentRecord, FloatingReport, Input, NodeConfig, PathReport, RouteReport};
 pub use moves::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
+pub use notify::{Delivery, DeliveryError, NotifyCommand, NotifyReport, Reach, Sighting};
 pub use output::{Output, Outputs};
 pub use problem_reason::ProblemReason;
 pub use rejection::{
-    AddressRejection, AgentRejection, ImageRejection, Message, NetworkRejection, NodeRejection, RegistryRejection,
-    Rejection, RejectionCode, RejectionKind, RequestRejection, ServiceRejection, StackRejection, TokenRejection,
-    VolumeRejection,
+    AddressRejection, AgentRejection, ImageRejection, Message, NetworkRejection, NodeRejection, NotifyRejection,
+    RegistryRejection, Rejection, RejectionCode, RejectionKind, RequestRejection, SecretRejection, ServiceRejection,
+    StackRejection, TokenRejection, VolumeRejection,
 };
 pub use request::{
-    Ack, Admission, DeployOptions, OrderEdit, Promotion, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,
+    Ack, Admission, DeployOptions, OrderEdit, Promotion, Reply, Request, RequestId, RolloutOrder, SealedEdit,
+    UNNAMED_RUN, Written,
 };
 pub use wait::WaitReason;

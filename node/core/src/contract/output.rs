@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::contract::GossipOutput;
 use dunlin_names::NameChange;
 
-use super::{CopyCommand, DriverCommand, Event, MoveCommand, Reply, RequestId};
+use super::{CopyCommand, DriverCommand, Event, MoveCommand, NotifyCommand, Reply, RequestId};
 
 /// One output. The shell executes outputs in order. Most are packets, so large and rare variants are boxed to keep the
 /// enum small.
@@ -23,6 +23,8 @@ pub enum Output {
     Move(Box<MoveCommand>),
     /// For the part of the shell that feeds standbys.
     Copy(Box<CopyCommand>),
+    /// For the part of the shell that sends notifications.
+    Notify(Box<NotifyCommand>),
     /// For the name table of this node's DNS server.
     Names(Box<NameChange>),
     /// [`Node::network_map`](crate::Node::network_map) has changed. This comes once a call at most, as its first

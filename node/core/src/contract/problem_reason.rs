@@ -89,6 +89,8 @@ coded_enum! {
         "data-set-aside" => DataSetAside,
         /// A service cannot run on the node where a file that it mounts has changed, so it has a copy of its own.
         "file-not-shared" => FileNotShared,
+        /// A notification target does not accept its messages or heartbeats.
+        "notify-failed" => NotifyFailed,
         /// Concurrent writes differ, and one of them is not in force.
         "conflict" => Conflict,
     }

@@ -8,8 +8,9 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    FloatingAddress, GroupId, Mode, MovedData, PointId, ProtectionLevel, RegistryLogin, RevisionId, RolloutPolicy,
-    RosterEntry, Service, ServiceKey, ServiceName, StackName, Taint, TaintEffect, Token, TokenId, VolumeName, Waves,
+    FloatingAddress, GroupId, Mode, MovedData, NotifyTarget, PointId, ProtectionLevel, RegistryLogin, RevisionId,
+    RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, StoredSecret, Taint, TaintEffect, Token,
+    TokenId, VolumeName, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -17,6 +18,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::Rejection;
+use crate::secrets::SecretKey;
 
 /// The prefix of the names that `dunlin run` generates, followed by eight hexadecimal digits. A stack keeps the last
 /// 100 ended jobs with such names.
@@ -315,6 +317,15 @@ pub enum Request {
         /// True to remove it although the ports of a service name it.
         force: bool,
     },
+    /// Changes a record that holds a sealed value.
+    Sealed(SealedEdit),
+    /// Leaves the cluster. This is an orderly shutdown of the node, not only of its agent.
+    Leave,
+}
+
+/// A change of records whose values the shell has sealed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SealedEdit {
     /// Logs all nodes in to an image registry, or out.
     SetRegistryLogin {
         /// The registry's host.
@@ -322,8 +333,21 @@ pub enum Request {
         /// The sealed login; none logs out.
         login: Option<RegistryLogin>,
     },
-    /// Leaves the cluster. This is an orderly shutdown of the node, not only of its agent.
-    Leave,
+    /// Adds a receiver of notifications.
+    AddNotifyTarget {
+        /// Its name.
+        name: String,
+        /// Its settings, and its sealed URL.
+        target: NotifyTarget,
+    },
+    /// Removes the receiver of notifications with this name.
+    RemoveNotifyTarget(String),
+    /// Replaces receivers of notifications, by name, with the same ones under a new key.
+    ResealNotifyTargets(Vec<(String, NotifyTarget)>),
+    /// Stores or replaces the values of external secrets and configs.
+    StoreSecrets(Vec<(SecretKey, StoredSecret)>),
+    /// Removes the value of an external secret or config.
+    RemoveSecret(SecretKey),
 }
 
 /// A change of a node's orders.

@@ -33,6 +33,9 @@ impl Node {
         if id.kind == Kind::VOTERS && *id == RecordId::voters() {
             self.on_voter_list(now, wall);
         }
+        if id.kind == Kind::NOTIFY_TARGET {
+            self.notifier.on_target_changed(now);
+        }
         let flaps = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| holddown::flaps_of(&self.view, node));
         let faults = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| self.view.stated_faults(node));
         let taken = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| self.taken_ports(node));

@@ -62,6 +62,7 @@ impl Node {
         self.drop_expired_tokens(now, wall);
         self.drop_stale_orders(now, wall);
         self.update_network(now, wall, out);
+        self.update_notifier(now, out);
         self.delete_resurrected_records(now);
         self.leave_when_empty(now, wall, out);
         self.flush_staged(now, wall);
@@ -108,6 +109,7 @@ impl Node {
             self.jobs.next().filter(|_| self.startup.is_adopted() && !self.failed && self.leaving.is_none()),
             self.crons.next(now, wall),
             self.network_deadline(now),
+            self.notifier.next_deadline().filter(|_| self.may_notify()),
             self.own_check_at.filter(|_| self.startup.is_adopted() && !self.failed && !self.left),
             leaving,
         ];

@@ -42,6 +42,8 @@ enum Subject {
     Addresses,
     /// The problems of moves and second copies. They depend on registers, and on which nodes are up.
     Data,
+    /// The problems of notification targets.
+    Targets,
 }
 
 /// A row with its topic and key.
@@ -91,7 +93,9 @@ impl Feed {
         }
         self.stale.extend(view.waves().map(|(stack, _)| Subject::Stack(stack.clone())));
         self.stale.extend(touched.services.into_iter().map(Subject::Service));
-        self.stale.extend(touched.registers.then_some([Subject::Conflicts, Subject::Data]).into_iter().flatten());
+        if touched.registers {
+            self.stale.extend([Subject::Conflicts, Subject::Data, Subject::Targets]);
+        }
         self.stale.extend((touched.registers || !touched.redefined.is_empty()).then_some(Subject::Ports));
         for service in &touched.redefined {
             self.mark_service(node, service);
@@ -125,7 +129,7 @@ impl Feed {
         view.nodes().keys().for_each(|id| self.mark_node(node, *id));
         self.stale.extend(view.services().keys().cloned().map(Subject::Service));
         self.stale.extend(view.stacks().keys().cloned().map(Subject::Stack));
-        self.stale.insert(Subject::Conflicts);
+        self.stale.extend([Subject::Conflicts, Subject::Targets]);
         self.mark_unsettled(node);
     }
 
@@ -166,6 +170,7 @@ impl Feed {
                     problems::addresses::of_addresses(node.view()).into_iter().map(problem_entry).collect()
                 }
                 Subject::Data => problems::of_data(node).map(problem_entry).collect(),
+                Subject::Targets => super::notify::failing_targets(node).into_iter().map(problem_entry).collect(),
                 Subject::Networks => super::network_problems(node).into_iter().map(problem_entry).collect(),
             };
             self.replace(subject, entries);

@@ -46,9 +46,9 @@ pub struct ProblemRow {
     pub severity: String,
     /// A stable code, such as `crash-loop`.
     pub reason: String,
-    /// The kind of the subject: `node`, `service`, `stack`, `address`, `volume` or `conflict`.
+    /// The kind of the subject: `node`, `service`, `stack`, `address`, `volume`, `target` or `conflict`.
     pub kind: String,
-    /// The name of the node, service, stack, volume or conflict, or the floating address.
+    /// The name of the node, service, stack, volume, notification target or conflict, or the floating address.
     pub subject: String,
     /// How many replicas have the problem; 1 if it is not one of replicas.
     pub count: usize,
@@ -73,7 +73,7 @@ pub struct ProblemRow {
 }
 
 impl ProblemRow {
-    fn new(reason: &ProblemReason, kind: &'static str, subject: String, text: String) -> Self {
+    pub(super) fn new(reason: &ProblemReason, kind: &'static str, subject: String, text: String) -> Self {
         Self {
             key: format!("{}:{subject}", reason.code()),
             rank: reason.rank(),
@@ -114,6 +114,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         rows.extend(of_service(node, key, force, &waiting, &rollouts::row(node, key, force), wall));
     }
     rows.extend(view.waves().filter_map(|(stack, _)| of_stack(node, stack)));
+    rows.extend(super::notify::failing_targets(node));
     rows.extend(of_conflicts(node));
     rows.sort_by(|a, b| (a.rank, &a.key).cmp(&(b.rank, &b.key)));
     rows

@@ -12,6 +12,7 @@ pub(crate) mod one_service;
 pub(crate) mod origin;
 pub(crate) mod resolve_conflict;
 pub(crate) mod scale;
+mod sealed;
 pub(crate) mod validate;
 pub(crate) mod volumes;
 
@@ -40,7 +41,6 @@ use crate::forecast;
 use crate::lease;
 use crate::network::floating;
 use crate::nodes::{roster, tokens};
-use crate::registries;
 use crate::requests::ack::{AckPolicy, Acks, WriteWait, is_there};
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
@@ -175,9 +175,8 @@ impl Node {
             Request::RemoveFloatingAddress { address, force } => {
                 self.write(quiet, floating::remove(&self.view, address, force)?, DEFAULT_ACK, now, wall)
             }
-            Request::SetRegistryLogin { registry, login } => {
-                let batch = registries::set_login(self.gossip.state(), &registry, login.as_ref())?;
-                self.write(quiet, batch, DEFAULT_ACK, now, wall)
+            Request::Sealed(edit) => {
+                self.write(quiet, sealed::plan(self.gossip.state(), edit)?, DEFAULT_ACK, now, wall)
             }
             Request::Leave => self.leave(id, now),
         }

@@ -144,8 +144,12 @@ const LOADED: [Kind; 26] = [
 ];
 
 /// The kinds that are read from the state when they are needed.
-const NOT_LOADED: [Kind; 11] = [
+const NOT_LOADED: [Kind; 15] = [
     Kind::VOTERS,
+    Kind::NOTIFY_TARGET,
+    Kind::NOTIFY_STATUS,
+    Kind::INCIDENT,
+    Kind::SECRET,
     Kind::REGISTRY_LOGIN,
     Kind::HOURS,
     Kind::AWAY,
@@ -255,7 +259,8 @@ impl View {
             | DesiredKind::RestingSubnet
             | DesiredKind::FloatingAddress => self.apply_network(state, id),
             DesiredKind::Origin => self.apply_origin(id, record),
-            DesiredKind::Voters | DesiredKind::RegistryLogin => Change::Nothing,
+            DesiredKind::Voters | DesiredKind::RegistryLogin | DesiredKind::Secret => Change::Nothing,
+            DesiredKind::NotifyTarget | DesiredKind::NotifyStatus | DesiredKind::Incident => Change::Nothing,
         }
     }
 

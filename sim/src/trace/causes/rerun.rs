@@ -116,6 +116,7 @@ impl World {
             | Output::Driver(_)
             | Output::Move(_)
             | Output::Copy(_)
+            | Output::Notify(_)
             | Output::NetworkChanged => {}
         }
     }

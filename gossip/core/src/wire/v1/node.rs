@@ -36,6 +36,7 @@ record!(NodeHeader {
         4 => ingress,
         5 => taken_ports,
         6 => floating,
+        7 => can_notify,
     }
 });
 

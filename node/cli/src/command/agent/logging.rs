@@ -19,8 +19,11 @@ const AGENT_PARTS: [&str; 3] = ["dunlin_drivers", "dunlin_host", "dunlin_peer"];
 /// Sends the log to standard error.
 pub(super) fn start() {
     let chosen = std::env::var("DUNLIN_LOG").ok().and_then(|text| EnvFilter::try_new(add_moved_targets(&text)).ok());
+    let filter = chosen.unwrap_or_else(|| EnvFilter::new(DEFAULT_FILTER));
+    // The HTTP client's own messages quote the URLs of notification targets.
+    let filter = "ureq=off".parse().into_iter().fold(filter, EnvFilter::add_directive);
     tracing_subscriber::fmt()
-        .with_env_filter(chosen.unwrap_or_else(|| EnvFilter::new(DEFAULT_FILTER)))
+        .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         .init();

@@ -8,8 +8,10 @@ mod agent;
 mod image;
 mod network;
 mod node;
+mod notify;
 mod registry;
 mod request;
+mod secret;
 mod service;
 mod stack;
 mod table;
@@ -25,8 +27,10 @@ pub use agent::AgentRejection;
 pub use image::ImageRejection;
 pub use network::NetworkRejection;
 pub use node::NodeRejection;
+pub use notify::NotifyRejection;
 pub use registry::RegistryRejection;
 pub use request::RequestRejection;
+pub use secret::SecretRejection;
 pub use service::ServiceRejection;
 pub use stack::StackRejection;
 pub use table::{Message, RejectionCode, RejectionKind};
@@ -96,6 +100,10 @@ rejection_subjects! {
     Token(TokenRejection),
     /// A login at an image registry.
     Registry(RegistryRejection),
+    /// An external secret or config.
+    Secret(SecretRejection),
+    /// A receiver of notifications.
+    Notify(NotifyRejection),
     /// A floating address.
     Address(AddressRejection),
     /// A volume.

@@ -19,6 +19,7 @@ mod jobs;
 mod learnt_reservations;
 mod moves;
 mod network;
+mod notify;
 mod orders;
 mod peers;
 mod placement;

@@ -25,8 +25,9 @@ use dunlin_network::NetworkMap;
 
 use crate::Node;
 use crate::contract::{
-    Ack, Adopted, CurrentRecord, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input, NodeConfig, Output,
-    Outputs, ProbeOutcome, Reply, Request, RequestId, RouteReport, StartFailure, StartSpec,
+    Ack, Adopted, CurrentRecord, Delivery, DeliveryError, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input,
+    NodeConfig, NotifyCommand, NotifyReport, Output, Outputs, ProbeOutcome, Reply, Request, RequestId, RouteReport,
+    StartFailure, StartSpec,
 };
 use crate::query::{self, AllocationRow};
 
@@ -98,6 +99,8 @@ pub(crate) struct Host {
     pub(crate) announcements: usize,
     /// Hashes of the records that the next boot keeps out of its view.
     pub(crate) skip: BTreeSet<u64>,
+    /// The result of each notification that the host sends.
+    pub(crate) delivery_result: Result<(), DeliveryError>,
 }
 
 pub(crate) struct Cluster {
@@ -117,6 +120,10 @@ pub(crate) struct Cluster {
     pub(crate) rebalance: u32,
     /// The gossip timing. Applies from the next boot.
     pub(crate) timing: Timing,
+    /// The notifications that their targets have accepted.
+    pub(crate) delivered: Vec<Delivery>,
+    /// The times of the notifications that have failed.
+    pub(crate) failed_deliveries: Vec<Instant>,
 }
 
 pub(crate) fn header(n: usize) -> NodeHeader {
@@ -201,6 +208,8 @@ impl Cluster {
             sync_latency: LATENCY,
             rebalance: 0,
             timing: Timing::default(),
+            delivered: Vec::new(),
+            failed_deliveries: Vec::new(),
         };
         for n in 0..nodes {
             let disk = (0..nodes).map(roster).map(|r| (r.slot(), r.bytes().to_vec())).collect();
@@ -245,6 +254,7 @@ impl Cluster {
                 map: None,
                 announcements: 0,
                 skip: BTreeSet::new(),
+                delivery_result: Ok(()),
             });
             prepare(n, &mut cluster.hosts[n]);
         }
@@ -430,6 +440,7 @@ impl Cluster {
                 Output::Driver(command) => self.handle_driver(n, command),
                 Output::Move(command) => self.hosts[n].move_commands.push_back(*command),
                 Output::Copy(_) => {}
+                Output::Notify(command) => self.handle_notify(n, *command),
                 Output::Names(change) => self.apply_name_change(n, *change),
                 Output::NetworkChanged => {
                     self.hosts[n].map = self.hosts[n].node.as_ref().and_then(Node::network_map);
@@ -441,6 +452,24 @@ impl Cluster {
         if let Some(node) = &self.hosts[n].node {
             assert_eq!(node.network_map(), self.hosts[n].map, "the map of n{n} changed without an announcement");
         }
+    }
+
+    fn handle_notify(&mut self, n: usize, command: NotifyCommand) {
+        let host = &self.hosts[n];
+        let report = match command {
+            NotifyCommand::ListProblems => {
+                NotifyReport::Problems(query::sightings(host.node.as_ref().expect("it runs"), self.wall()))
+            }
+            NotifyCommand::Deliver(delivery) => {
+                let report = NotifyReport::Delivered(delivery.name.clone(), host.delivery_result.clone());
+                match host.delivery_result {
+                    Ok(()) => self.delivered.push(delivery),
+                    Err(_) => self.failed_deliveries.push(self.now),
+                }
+                report
+            }
+        };
+        self.enqueue(n, LATENCY, Input::Notify(Box::new(report)));
     }
 
     fn apply_name_change(&mut self, n: usize, change: NameChange) {

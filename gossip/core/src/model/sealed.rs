@@ -1,0 +1,25 @@
+//! Values that the replicated state holds only in encrypted form.
+
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::time::Wall;
+
+/// Encrypted bytes. Every member derives the key from that of the certificate authority (CA).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Sealed {
+    /// The serial number of the CA whose key opens the bytes.
+    pub authority: u64,
+    /// The nonce and the ciphertext.
+    pub bytes: Vec<u8>,
+}
+
+/// The value of an external secret or config. The key of its register is `secret/NAME` or `config/NAME`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredSecret {
+    /// When an operator stored the value. Sealing it again keeps this time.
+    pub since: Wall,
+    /// The value, bound to the key of its register.
+    pub value: Sealed,
+}

@@ -1,0 +1,80 @@
+//! The routes under `/v1/secrets`, and the steps of a deploy that concern external secrets and configs.
+
+use std::collections::BTreeMap;
+
+use dunlin_api::{
+    ExternalKind, ExternalUse, ListSecrets, RemoveSecret, SecretBody, SecretKey, SecretRow, StoreSecret, WrittenBody,
+};
+use dunlin_core::contract::{Rejection, Request, SealedEdit};
+use dunlin_core::text::listed;
+use dunlin_gossip::model::{Requester, Service, ServiceName, StoredSecret};
+
+use super::context::Context;
+use super::router::{ApiCall, Router};
+use crate::run::Agent;
+use crate::secrets::Matched;
+
+pub(super) fn add_routes(router: &mut Router) {
+    router.add(list);
+    router.add(store);
+    router.add(remove);
+}
+
+async fn list(call: ApiCall<ListSecrets>) -> Result<Vec<SecretRow>, Rejection> {
+    call.context.agent.run(|agent| agent.list_secrets()).await
+}
+
+async fn store(mut call: ApiCall<StoreSecret>) -> Result<WrittenBody, Rejection> {
+    let SecretBody { key, value } = call.read_body().await?;
+    let seal = move |agent: &mut Agent| agent.seal_secret(&key, &value.0).map(|secret| (key, secret));
+    let sealed = call.context.agent.run(seal).await??;
+    call.submit(Request::Sealed(SealedEdit::StoreSecrets(vec![sealed]))).await
+}
+
+async fn remove(call: ApiCall<RemoveSecret>) -> Result<WrittenBody, Rejection> {
+    let kind = if call.params.config { ExternalKind::Config } else { ExternalKind::Secret };
+    call.submit(Request::Sealed(SealedEdit::RemoveSecret(SecretKey { name: call.params.id.clone(), kind }))).await
+}
+
+/// Inserts the cluster's values into the services of a deploy or a plan.
+pub(super) async fn insert_values(
+    context: &Context,
+    externals: Vec<ExternalUse>,
+    services: &mut BTreeMap<ServiceName, Service>,
+) -> Result<Matched, Rejection> {
+    if externals.is_empty() {
+        return Ok(Matched::default());
+    }
+    let mut taken = std::mem::take(services);
+    let insert = move |agent: &mut Agent| agent.match_secrets(externals, &mut taken).map(|matched| (matched, taken));
+    let matched;
+    (matched, *services) = context.agent.run(insert).await??;
+    Ok(matched)
+}
+
+/// The warning about a value that the deploying machine overrides.
+pub(super) fn warn_of_difference(key: &SecretKey) -> String {
+    let flag = if key.kind == ExternalKind::Config { " --config" } else { "" };
+    format!(
+        "the {key} on this machine differs from the cluster's, and takes precedence; to use the cluster's, run: dunlin \
+         secret rm --local{flag} {}",
+        key.name
+    )
+}
+
+/// Stores the values that only the deploying machine had, and reports that in the result of the deploy.
+pub(super) async fn keep_new_values(
+    context: &Context,
+    by: &Requester,
+    values: Vec<(SecretKey, StoredSecret)>,
+    deploy: &mut WrittenBody,
+) {
+    if values.is_empty() {
+        return;
+    }
+    let names = listed(values.iter().map(|(key, _)| key.to_string()).collect());
+    match context.submit(by, Request::Sealed(SealedEdit::StoreSecrets(values))).await {
+        Ok(_) => deploy.notes.push(format!("the cluster now keeps {names}, for deploys from any machine")),
+        Err(rejection) => deploy.warnings.push(format!("the cluster could not keep {names}: {rejection}")),
+    }
+}

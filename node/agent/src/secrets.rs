@@ -1,0 +1,88 @@
+//! Seals and opens the cluster's external secrets and configs, and matches them with those of a deploy.
+
+use std::collections::BTreeMap;
+
+use dunlin_api::SecretRow;
+use dunlin_core::contract::{Request, SealedEdit, SecretRejection};
+use dunlin_core::secrets::{self, ExternalUse, MAX_VALUE, SecretKey};
+use dunlin_gossip::model::{Service, ServiceName, StoredSecret};
+use dunlin_gossip::wire::codec;
+use dunlin_host::clock;
+
+use crate::run::Agent;
+
+/// The result of matching the external values of a deploy with the cluster's.
+#[derive(Debug, Default)]
+pub(crate) struct Matched {
+    /// The values that neither the deploying machine nor the cluster has.
+    pub(crate) missing: Vec<SecretKey>,
+    /// The values that only the deploying machine has.
+    pub(crate) new: Vec<(SecretKey, StoredSecret)>,
+    /// The values that differ between the two. The deploy uses those of the machine.
+    pub(crate) differing: Vec<SecretKey>,
+}
+
+/// Binds a value to its name and kind, so that a changed record cannot give it to another service.
+fn context(key: &SecretKey) -> Vec<u8> {
+    codec::encode(&("external", key.kind.as_str(), &key.name))
+}
+
+impl Agent {
+    pub(crate) fn seal_secret(&self, key: &SecretKey, value: &str) -> Result<StoredSecret, SecretRejection> {
+        let sealed = Some(value).filter(|value| value.len() <= MAX_VALUE);
+        let sealed = sealed.and_then(|value| self.keyring.seal(&context(key), value));
+        Ok(StoredSecret { since: clock::wall(), value: sealed.ok_or(SecretRejection::LargeValue)? })
+    }
+
+    pub(crate) fn list_secrets(&self) -> Vec<SecretRow> {
+        let row = |(key, secret): (SecretKey, StoredSecret)| SecretRow {
+            key,
+            since_ms: secret.since.0,
+            usable: self.keyring.has_key_for(&secret.value),
+        };
+        secrets::stored(self.node.gossip().state()).map(row).collect()
+    }
+
+    /// Inserts the cluster's values into the services, where the deploying machine had none.
+    pub(crate) fn match_secrets(
+        &self,
+        externals: Vec<ExternalUse>,
+        services: &mut BTreeMap<ServiceName, Service>,
+    ) -> Result<Matched, SecretRejection> {
+        let gossip = self.node.gossip();
+        let mut matched = Matched::default();
+        for external in externals {
+            let contents = external.contents(services);
+            let Some(given) = contents.first() else { continue };
+            let key = external.key;
+            let stored = secrets::find(gossip.state(), &key);
+            let opened = stored.map(|secret| self.keyring.open(&context(&key), &secret.value));
+            match (external.is_local, opened) {
+                // A node that has not synced yet may only lack the record.
+                (true, None) if !gossip.is_synced() => {}
+                (true, None) => matched.new.extend(self.seal_secret(&key, &given.0).ok().map(|secret| (key, secret))),
+                (true, Some(value)) => matched.differing.extend(value.filter(|value| *value != given.0).map(|_| key)),
+                (false, None) => matched.missing.push(key),
+                (false, Some(None)) => return Err(SecretRejection::Locked { key }),
+                (false, Some(Some(value))) => {
+                    for content in contents {
+                        content.0.clone_from(&value);
+                    }
+                }
+            }
+        }
+        Ok(matched)
+    }
+
+    /// Reseals with the current key all values that an earlier CA's key has sealed.
+    pub(crate) fn reseal_secrets(&mut self) {
+        let reseal = |(key, secret): (SecretKey, StoredSecret)| {
+            let value = self.keyring.reseal(&context(&key), &secret.value)?;
+            Some((key, StoredSecret { value, ..secret }))
+        };
+        let resealed: Vec<_> = secrets::stored(self.node.gossip().state()).filter_map(reseal).collect();
+        if !resealed.is_empty() {
+            self.request_unattended(Request::Sealed(SealedEdit::StoreSecrets(resealed)));
+        }
+    }
+}

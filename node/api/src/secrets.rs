@@ -1,0 +1,46 @@
+//! The cluster's store of external secrets and configs. No route returns a value.
+
+pub use dunlin_core::secrets::{ExternalKind, ExternalUse, SecretKey};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::route::routes;
+use crate::{Password, WrittenBody};
+
+routes! {
+    /// External secrets and configs, without their values
+    GET "/v1/secrets" ListSecrets -> Vec<SecretRow>, Read, strict();
+
+    /// Store or replace the value of an external secret or config
+    POST "/v1/secrets" StoreSecret(SecretBody) -> WrittenBody, Write("dunlin secret ls");
+
+    /// Remove the value of an external secret or config; the id is its name
+    DELETE "/v1/secrets/{id}" RemoveSecret {
+        /// The name.
+        id: String,
+        /// True for a config.
+        config: bool,
+    } -> WrittenBody, Write("dunlin secret ls");
+}
+
+/// `POST /v1/secrets`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SecretBody {
+    /// The name and the kind.
+    #[serde(flatten)]
+    pub key: SecretKey,
+    /// The value.
+    pub value: Password,
+}
+
+/// A row of `GET /v1/secrets`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SecretRow {
+    /// The name and the kind.
+    #[serde(flatten)]
+    pub key: SecretKey,
+    /// When the value was stored, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// False if the node that answers lacks the key to the value.
+    pub usable: bool,
+}

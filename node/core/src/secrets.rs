@@ -1,0 +1,165 @@
+//! The cluster's store of external secrets and configs, and the places where a deploy mounts them.
+//!
+//! Values are sealed before they get here. The agent holds the keys.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use dunlin_gossip::model::{ContainerOption, Content, Service, ServiceName, StoredSecret, Workload};
+use dunlin_gossip::state::State;
+use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::contract::SecretRejection;
+use crate::snapshot::Batch;
+
+/// The most secrets and configs of a cluster. One batch seals them all again after a rotation of the CA.
+pub const MAX_SECRETS: usize = 1_000;
+/// The largest value, in bytes. With its name and its seal, it fits into a record.
+pub const MAX_VALUE: usize = 95 << 10;
+/// The longest name. A name is also that of a file.
+pub const MAX_NAME: usize = 200;
+
+/// The two kinds of external values. Each has its own namespace, as in Docker Swarm.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ExternalKind {
+    /// Declared under `configs`.
+    Config,
+    /// Declared under `secrets`.
+    #[default]
+    Secret,
+}
+
+impl ExternalKind {
+    /// Both kinds.
+    pub const ALL: [Self; 2] = [Self::Config, Self::Secret];
+
+    /// `secret` or `config`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Secret => "secret",
+            Self::Config => "config",
+        }
+    }
+
+    /// The command that stores a value under this name.
+    #[must_use]
+    pub fn create_command(self, name: &str) -> String {
+        let flag = if self == Self::Config { " --config" } else { "" };
+        format!("dunlin secret create{flag} {name} FILE")
+    }
+}
+
+/// True for a valid name of an external value. A valid name is a file name that cannot escape its folder.
+#[must_use]
+pub fn is_external_name(name: &str) -> bool {
+    (1..=MAX_NAME).contains(&name.len())
+        && !name.starts_with(['.', '-'])
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
+}
+
+/// Identifies an external value. It displays as `secret NAME`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct SecretKey {
+    /// The name.
+    pub name: String,
+    /// The namespace.
+    #[serde(default)]
+    pub kind: ExternalKind,
+}
+
+impl SecretKey {
+    fn register(&self) -> RecordId {
+        RecordId::secret(self.kind.as_str(), &self.name)
+    }
+
+    fn of_register(id: &RecordId) -> Option<Self> {
+        let (kind, name) = core::str::from_utf8(&id.key).ok()?.split_once('/')?;
+        let kind = ExternalKind::ALL.into_iter().find(|known| known.as_str() == kind)?;
+        Some(Self { name: name.to_string(), kind })
+    }
+}
+
+impl fmt::Display for SecretKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind.as_str(), self.name)
+    }
+}
+
+/// An external value that the services of a deploy mount.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ExternalUse {
+    /// The value's name and kind.
+    #[serde(flatten)]
+    pub key: SecretKey,
+    /// True if the services contain the value of the deploying machine. Otherwise the agent inserts the cluster's.
+    pub is_local: bool,
+    /// Each service that mounts it, with the path in its containers.
+    #[schemars(with = "Vec<(String, String)>")]
+    pub mounts: Vec<(ServiceName, String)>,
+}
+
+impl ExternalUse {
+    /// The contents of the files that have this value.
+    pub fn contents<'a>(&self, services: &'a mut BTreeMap<ServiceName, Service>) -> Vec<&'a mut Content> {
+        let mut found = Vec::new();
+        for (name, service) in services {
+            let Workload::Docker(image) = &mut service.spec.workload else { continue };
+            for option in &mut image.options {
+                let files = match (option, self.key.kind) {
+                    (ContainerOption::Secrets(files), ExternalKind::Secret)
+                    | (ContainerOption::Configs(files), ExternalKind::Config) => files,
+                    _ => continue,
+                };
+                let is_mounted = |target: &str| self.mounts.iter().any(|mount| mount.0 == *name && mount.1 == target);
+                found.extend(files.iter_mut().filter(|file| is_mounted(&file.target)).map(|file| &mut file.content));
+            }
+        }
+        found
+    }
+}
+
+/// The value in force. Among concurrent writes the later value wins, so resealing an old one never replaces a newer.
+#[must_use]
+pub fn find(state: &State, key: &SecretKey) -> Option<StoredSecret> {
+    let written = state.siblings(&key.register()).iter().filter_map(Record::read_as::<StoredSecret>);
+    written.max_by_key(|secret| (secret.since, secret.value.authority))
+}
+
+/// All values in force.
+pub fn stored(state: &State) -> impl Iterator<Item = (SecretKey, StoredSecret)> {
+    let keys = state.upcoming_ids(Kind::SECRET).into_iter().filter_map(SecretKey::of_register);
+    keys.filter_map(|key| find(state, &key).map(|secret| (key, secret)))
+}
+
+/// The write that stores values.
+pub(crate) fn store(state: &State, values: &[(SecretKey, StoredSecret)]) -> Result<Batch, SecretRejection> {
+    if !values.iter().all(|(key, _)| is_external_name(&key.name)) {
+        return Err(SecretRejection::InvalidName);
+    }
+    let batch: Batch = values.iter().map(|(key, secret)| (key.register(), Some(codec::encode(secret)))).collect();
+    let existing = state.upcoming_ids(Kind::SECRET);
+    let added = batch.iter().filter(|(id, _)| !existing.contains(id)).count();
+    if added > 0 && existing.len() + added > MAX_SECRETS {
+        return Err(SecretRejection::TooMany);
+    }
+    Ok(batch)
+}
+
+/// The write that removes a value.
+pub(crate) fn remove(state: &State, key: SecretKey) -> Result<Batch, SecretRejection> {
+    if !is_external_name(&key.name) {
+        return Err(SecretRejection::InvalidName);
+    }
+    let id = key.register();
+    if state.upcoming_value(&id).is_none() {
+        return Err(SecretRejection::NoSuchSecret { key });
+    }
+    Ok(Vec::from([(id, None)]))
+}

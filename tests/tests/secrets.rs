@@ -1,0 +1,115 @@
+//! Tests the cluster's store of external secrets, with a real agent and two machines that deploy.
+
+use std::path::Path;
+
+use dunlin_tests::cluster::{Cluster, Node, TIMEOUT, text};
+use dunlin_tests::wait::until;
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// No replica runs, so the test needs no container engine. The revision shows which value a deploy has used.
+const COMPOSE: &str = "name: shop
+services: {db: {image: i, pull_policy: never, deploy: {replicas: 0}, secrets: [db], configs: [db]}}
+secrets: {db: {external: true}}
+configs: {db: {external: true}}";
+
+/// A machine with the project, and with its own folder of secrets.
+struct Laptop(TempDir);
+
+impl Laptop {
+    fn new() -> Self {
+        let dir = TempDir::new().expect("a folder");
+        for (file, content) in [("compose.yaml", COMPOSE), ("old", "hunter2"), ("new", "hunter3"), ("conf", "hunter4")]
+        {
+            std::fs::write(dir.path().join(file), content).expect("a file");
+        }
+        Self(dir)
+    }
+
+    /// Runs a command, and checks its exit code and that it prints no value. Returns its standard output and error.
+    fn run(&self, node: &Node, code: i32, words: &str) -> (String, String) {
+        let mut command = node.dunlin(&words.split(' ').collect::<Vec<_>>());
+        let output =
+            command.current_dir(self.0.path()).env("XDG_CONFIG_HOME", self.0.path()).output().expect("it runs");
+        let printed = (text(&output.stdout), text(&output.stderr));
+        assert_eq!(output.status.code(), Some(code), "{words}: {printed:?}");
+        assert!(!format!("{printed:?}").contains("hunter"), "{printed:?}");
+        printed
+    }
+
+    fn json(&self, node: &Node, words: &str) -> Value {
+        serde_json::from_str(&self.run(node, 0, &format!("{words} --json")).0).expect("JSON")
+    }
+
+    fn deploy(&self, node: &Node) -> Value {
+        self.json(node, "deploy")["revisions"]["shop/db"].clone()
+    }
+}
+
+fn has_plain_value(dir: &Path) -> bool {
+    let mut files = std::fs::read_dir(dir).expect("the data directory").flatten();
+    files.any(|file| text(&std::fs::read(file.path()).unwrap_or_default()).contains("hunter"))
+}
+
+#[test]
+fn another_machine_deploys_the_same_revision_after_a_rotation_and_a_restart() {
+    let mut cluster = Cluster::start(2);
+    let lost = Laptop::new();
+    let node = &cluster.nodes[0];
+    lost.run(node, 0, "secret create db old");
+    assert!(!has_plain_value(&node.dir));
+    // A value that an earlier release has stored reaches the cluster with its next deploy.
+    lost.run(node, 0, "secret create --local --config db conf");
+    assert!(lost.run(node, 0, "deploy").1.contains("the cluster now keeps config db"));
+    let revision = lost.deploy(node);
+    assert!(revision.is_string());
+
+    lost.run(node, 0, "ca rotate");
+    // Writes reach the disk in order, so this one proves that the resealed values are there.
+    lost.run(node, 0, "node label n1 a=b");
+    cluster.kill_agent(0);
+    cluster.start_agent(0);
+    cluster.wait_for_all_alive();
+    let bought = Laptop::new();
+    let node = &cluster.nodes[0];
+    assert!(!bought.run(node, 0, "plan").1.contains("no value"));
+    assert_eq!(bought.deploy(node), revision);
+    until("the other node to get the new key", TIMEOUT, || {
+        let rows = bought.json(&cluster.nodes[1], "secret ls");
+        let is_usable = |row: usize| rows[row]["cluster_usable"] == true;
+        if is_usable(0) && is_usable(1) { Ok(()) } else { Err(rows.to_string()) }
+    });
+    assert_eq!(bought.deploy(&cluster.nodes[1]), revision);
+    let rows = bought.json(node, "secret ls");
+    assert_eq!(rows[1]["kind"], "secret");
+    assert_eq!(rows[1]["path"], Value::Null);
+}
+
+#[test]
+fn value_on_the_machine_takes_precedence_with_a_warning() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    let ann = Laptop::new();
+    let bob = Laptop::new();
+    ann.run(node, 0, "secret create db old");
+    assert!(bob.run(node, 2, "deploy").1.contains("dunlin secret create --config db FILE"));
+    ann.run(node, 0, "secret create --config db conf");
+    let old = ann.deploy(node);
+
+    bob.run(node, 0, "secret create --cluster db new");
+    assert_eq!(bob.json(node, "secret ls --local"), serde_json::json!([]));
+    let new = bob.deploy(node);
+    assert_ne!(new, old);
+    assert!(ann.run(node, 0, "deploy").1.contains("dunlin secret rm --local db"));
+    assert_eq!(ann.deploy(node), old);
+    ann.run(node, 0, "secret rm --local db");
+    assert_eq!(ann.deploy(node), new);
+
+    bob.run(node, 0, "secret rm db");
+    bob.run(node, 2, "secret rm db");
+    bob.run(node, 2, "deploy");
+    std::fs::write(bob.0.path().join("large"), "x".repeat(96 << 10)).expect("a file");
+    assert!(bob.run(node, 2, "secret create --cluster db large").1.contains("95 KiB"));
+    std::fs::write(bob.0.path().join("large"), "x".repeat(95 << 10)).expect("a file");
+    bob.run(node, 0, &format!("secret create --cluster {} large", "a".repeat(200)));
+}
