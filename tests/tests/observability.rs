@@ -94,6 +94,7 @@ fn status_metrics_doctor_and_events_show_peer_state() {
         // These paths need query parameters or do not return JSON.
         let others = [
             "/v1/logs",
+            "/v1/timed-logs",
             "/v1/explain",
             "/v1/dns",
             "/v1/dns/zone",

@@ -8,9 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_api::session::ExecBody;
 use dunlin_core::contract::{AgentRejection, Rejection};
-use dunlin_drivers::Drivers;
+use dunlin_core::log_frames::Frame;
+use dunlin_drivers::{Drivers, LogQuery};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, VolumeName};
+use dunlin_host::clock::wall_nanos;
 use dunlin_peer::{Endpoint, Incoming, PeerError, Query};
 use dunlin_transport::Net;
 use futures_util::StreamExt as _;
@@ -19,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::exec::Session;
 
@@ -36,6 +38,8 @@ const CONCURRENCY: usize = 16;
 
 /// The output of an allocation, as raw bytes.
 pub(crate) const LOGS: Endpoint<Logs> = Endpoint::new("logs");
+/// The output of an allocation, as frames with times.
+pub(crate) const TIMED_LOGS: Endpoint<TimedLogs> = Endpoint::new("timed-logs");
 /// Runs a command inside an allocation. Both sides then use the frames of a client's `exec`.
 pub(crate) const EXEC: Endpoint<Exec> = Endpoint::new("exec").accept_within(ENGINE_TIMEOUT);
 /// Removes a volume and its data. Acceptance means that the removal is done.
@@ -51,6 +55,22 @@ pub(crate) struct Logs {
     alloc: u64,
     follow: bool,
     tail: Option<usize>,
+}
+
+impl From<Logs> for TimedLogs {
+    fn from(Logs { alloc, follow, tail }: Logs) -> Self {
+        Self { alloc, follow, tail, since_ns: None, until_ns: None }
+    }
+}
+
+/// The request of [`TIMED_LOGS`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TimedLogs {
+    alloc: u64,
+    follow: bool,
+    tail: Option<usize>,
+    since_ns: Option<u64>,
+    until_ns: Option<u64>,
 }
 
 /// The request of [`EXEC`].
@@ -77,13 +97,6 @@ pub(crate) struct OutputLocation {
     pub(crate) alloc: AllocId,
 }
 
-/// The part of an output that a client wants.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct OutputRange {
-    pub(crate) follow: bool,
-    pub(crate) tail: Option<usize>,
-}
-
 /// How many chunks of output are buffered for a slow reader.
 const QUEUE: usize = 16;
 
@@ -96,25 +109,58 @@ pub(crate) async fn logs(
     net: &Net,
     drivers: &Drivers,
     at: OutputLocation,
-    part: OutputRange,
+    query: LogQuery,
 ) -> Result<Output, Rejection> {
     if at.node == me {
         drivers.check_logs(at.alloc).map_err(unavailable)?;
-        return Ok(pieces(drivers.logs(at.alloc, part.follow, part.tail)).map(Ok).boxed());
+        return Ok(pieces(drivers.logs(at.alloc, query)).map(Ok).boxed());
     }
-    let request = Logs { alloc: at.alloc.0, follow: part.follow, tail: part.tail };
-    let stream = LOGS.open(net, at.node, &request).await.map_err(unavailable)?;
-    Ok(forward(stream.recv, stream.send))
+    let LogQuery { follow, tail, since_ns, until_ns, is_framed } = query;
+    let alloc = at.alloc.0;
+    if is_framed {
+        match TIMED_LOGS.open(net, at.node, &TimedLogs { alloc, follow, tail, since_ns, until_ns }).await {
+            Ok(stream) => return Ok(forward(stream.recv, stream.send)),
+            // The node may run an older release. If it has another reason, it refuses the next request too.
+            Err(PeerError::Refused(_)) => {}
+            Err(error) => return Err(unavailable(error)),
+        }
+    }
+    let stream = LOGS.open(net, at.node, &Logs { alloc, follow, tail }).await.map_err(unavailable)?;
+    let output = forward(stream.recv, stream.send);
+    Ok(if is_framed { frame_without_times(output, query) } else { output })
+}
+
+/// Puts the bare output of an older release into frames. It marks no end of the existing output, so a follower is told
+/// at once that it has caught up.
+fn frame_without_times(output: Output, query: LogQuery) -> Output {
+    let caught_up = stream::iter(query.follow.then(|| Ok(encode(Frame::CAUGHT_UP))));
+    let frames = caught_up.chain(output.map(|piece| Ok(encode(Frame::output(None, &piece?)))));
+    match query.until_ns.filter(|_| query.follow) {
+        Some(until) => frames.take_until(sleep(Duration::from_nanos(until.saturating_sub(wall_nanos())))).boxed(),
+        None => frames.boxed(),
+    }
+}
+
+fn encode(frame: Frame<'_>) -> Bytes {
+    let mut bytes = Vec::new();
+    frame.write(&mut bytes);
+    bytes.into()
 }
 
 /// Sends an allocation's output until it ends or the peer disconnects, which is noticed even while the log is silent.
-pub(crate) async fn serve_logs(drivers: Arc<Drivers>, request: Logs, incoming: Incoming) -> io::Result<()> {
-    let alloc = AllocId(request.alloc);
+pub(crate) async fn serve_logs(
+    drivers: Arc<Drivers>,
+    request: TimedLogs,
+    is_framed: bool,
+    incoming: Incoming,
+) -> io::Result<()> {
+    let TimedLogs { alloc, follow, tail, since_ns, until_ns } = request;
+    let alloc = AllocId(alloc);
     if let Err(fault) = drivers.check_logs(alloc) {
         return incoming.refuse(&fault.to_string()).await;
     }
     let mut stream = incoming.accept().await?;
-    let mut output = drivers.logs(alloc, request.follow, request.tail);
+    let mut output = drivers.logs(alloc, LogQuery { follow, tail, since_ns, until_ns, is_framed });
     // Do not hold the drivers while a follower waits: the agent must be able to exit.
     drop(drivers);
     loop {

@@ -55,6 +55,7 @@ pub use client::{Client, Closer, RequestBody, ResponseBody, SOCKET_NAME, Socket,
 pub use content::NoBody;
 pub use copies::*;
 pub use dunlin_core::lenient::read_lenient;
+pub use dunlin_core::log_frames;
 pub use error::*;
 pub use events::*;
 pub use health::*;

@@ -44,6 +44,22 @@ routes! {
         tail: Option<u64>,
     } -> LogOutput, Read;
 
+    /// The output of `/v1/logs` in frames that have its times and mark its restarts
+    GET "/v1/timed-logs" ReadTimedLogs {
+        /// `stack/service.slot`.
+        replica: Option<String>,
+        /// The id of an allocation. It takes precedence over `replica`.
+        allocation: Option<String>,
+        /// Keep sending new output.
+        follow: bool,
+        /// Start this many lines before the end.
+        tail: Option<u64>,
+        /// Leave out what is older than this time (nanoseconds since 1970).
+        since_ns: Option<u64>,
+        /// End at this time (nanoseconds since 1970).
+        until_ns: Option<u64>,
+    } -> LogFrames, Read;
+
     /// Run a command inside an allocation; after the body's first line, both sides send frames
     POST "/v1/exec" ExecCommand(ExecBody) -> ExecFrames, Transient;
 }
@@ -51,6 +67,11 @@ routes! {
 raw_content! {
     /// The output of a replica.
     LogOutput = describe_bytes("The replica's output and errors, unchanged")
+}
+
+raw_content! {
+    /// The frames of a log, as [`log_frames`](crate::log_frames) reads them.
+    LogFrames = describe_bytes("Frames: one byte for the kind, eight for the time, four for the length, then the content")
 }
 
 raw_content! {

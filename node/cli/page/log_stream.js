@@ -10,7 +10,7 @@ export const MAX_SOURCES = 128;
 const RETRY_MS = 1000;
 
 export class LogStream {
-  /** Each line has `index`, `source`, `text` and `is_error`. */
+  /** The lines in order of time. Each has `index`, `source`, `text`, `kind`, `at_ms` and `order`. */
   lines = [];
   /** The number of lines received, which is also the next `index`. */
   received = 0;
@@ -66,6 +66,8 @@ export class LogStream {
       try {
         for await (const batch of readLines('/logs', signal)) {
           for (const line of batch) if (line) this.#add(JSON.parse(line));
+          // Output of older releases has no time. There, earlier runs come first.
+          this.lines.sort((a, b) => a.order - b.order || b.source.age - a.source.age);
           if (this.lines.length > MAX_LINES) this.lines.splice(0, this.lines.length - MAX_LINES);
         }
       } catch {

@@ -39,6 +39,7 @@ pub mod jobs;
 mod journal;
 pub mod lease;
 pub mod lenient;
+pub mod log_frames;
 mod network;
 mod nodes;
 pub mod notify;

@@ -1,4 +1,4 @@
-//! The drivers' files: `DATA/allocs/<alloc>/` holds `log`, `work/` and one directory per attempt.
+//! The drivers' files: `DATA/allocs/<alloc>/` holds `log` with its times, `work/` and one directory per attempt.
 //!
 //! A container has only the last attempt's directory, with its `resolv.conf`, and `work/` holds its configs and
 //! secrets. For a process, `work` is a link to its replica's directory ([`directories`]).

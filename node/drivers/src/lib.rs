@@ -57,6 +57,7 @@ use futures_util::StreamExt;
 pub use images::{Archive, ImageSource, PullAnswer, RegistryEndpoint};
 pub use keeper::memory::release_free_heap;
 use keeper::mounts;
+pub use logs::LogQuery;
 pub use ports::PublishOn;
 pub use ports::{Publisher, listen_address};
 use process::ProcessDriver;
@@ -279,11 +280,10 @@ impl Drivers {
         if is_container && self.shared.engine.client().is_err() { Err(HostFault::EngineDown) } else { Ok(()) }
     }
 
-    /// Streams the retained output of all runs of an allocation, or its last `tail` lines, with standard error
-    /// interleaved. The channel closes at the end of the output or, with `follow`, when the allocation has ended for
-    /// good.
+    /// Streams the retained output of all runs of an allocation, with standard error interleaved. The channel closes at
+    /// the end of the output or, for a follower, when the allocation has ended for good.
     #[must_use]
-    pub fn logs(&self, alloc: AllocId, follow: bool, tail: Option<usize>) -> mpsc::Receiver<Bytes> {
+    pub fn logs(&self, alloc: AllocId, query: LogQuery) -> mpsc::Receiver<Bytes> {
         let (to, from) = mpsc::channel(LOG_QUEUE);
         let engine = Arc::clone(&self.shared.engine);
         let dirs = self.shared.exec.dirs.clone();
@@ -295,14 +295,14 @@ impl Drivers {
                 return;
             }
             let kind = drivers.upgrade().and_then(|shared| shared.table().kind(alloc));
-            match kind {
+            let sink = logs::Sink::new(query, to);
+            let _is_done = match kind {
                 Some(DriverKind::Docker) => {
-                    let is_following =
-                        move || follow && drivers.upgrade().is_some_and(|shared| !shared.table().has_ended(alloc));
-                    container::task::send(engine, alloc, is_following, tail, to).await;
+                    let may_run = move || drivers.upgrade().is_some_and(|shared| !shared.table().has_ended(alloc));
+                    container::task::send(&engine, alloc, may_run, sink).await
                 }
-                Some(DriverKind::Exec) | None => logs::send(dirs, alloc, follow, tail, to).await,
-            }
+                Some(DriverKind::Exec) | None => logs::send(dirs, alloc, sink).await,
+            };
         });
         from
     }

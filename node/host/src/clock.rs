@@ -24,6 +24,31 @@ pub fn wall() -> Wall {
     Wall(millis(since))
 }
 
+/// Nanoseconds since the Unix epoch; zero for a time before it.
+#[must_use]
+pub fn unix_nanos(time: SystemTime) -> u64 {
+    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// The host's wall clock in nanoseconds since the Unix epoch.
+#[must_use]
+pub fn wall_nanos() -> u64 {
+    unix_nanos(SystemTime::now())
+}
+
+/// How many seconds the local time zone (`TZ`, else `/etc/localtime`) is ahead of UTC now.
+#[must_use]
+pub fn utc_offset_seconds() -> i32 {
+    // SAFETY: all zeros are a valid `tm`, and both pointers are valid during the calls. A failure leaves the offset 0.
+    let local = unsafe {
+        let mut local: libc::tm = std::mem::zeroed();
+        let now = libc::time(std::ptr::null_mut());
+        libc::localtime_r(&raw const now, &raw mut local);
+        local
+    };
+    i32::try_from(local.tm_gmtoff).unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

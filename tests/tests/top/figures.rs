@@ -80,12 +80,15 @@ fn answer(mut connection: UnixStream) -> io::Result<()> {
     if head.contains("/v1/changes") {
         return send_changes(&mut connection);
     }
-    if !head.contains("/v1/logs") {
+    if !head.contains("/v1/timed-logs") {
         return connection.write_all(b"[]");
     }
     (0_u64..).try_for_each(|n| {
         sleep(TICK);
-        connection.write_all(format!("request {n} {}\n", "lorem ipsum ".repeat(33)).as_bytes())
+        let line = format!("request {n} {}\n", "lorem ipsum ".repeat(33));
+        let time = u64::try_from(now_ms() * 1_000_000).expect("a time before 2554").to_be_bytes();
+        let length = u32::try_from(line.len()).expect("a short line").to_be_bytes();
+        connection.write_all(&[&[0][..], &time, &length, line.as_bytes()].concat())
     })
 }
 

@@ -1,14 +1,16 @@
-//! `GET /v1/logs`: the output of an allocation, relayed from its node.
+//! `GET /v1/logs` and `/v1/timed-logs`: the output of an allocation, relayed from its node.
 
-use dunlin_api::ReadLogs;
+use dunlin_api::{ReadLogs, ReadTimedLogs};
 use dunlin_core::Node;
 use dunlin_core::contract::{Rejection, RequestRejection, ServiceRejection};
 use dunlin_core::query;
+use dunlin_drivers::LogQuery;
 use dunlin_gossip::model::AllocId;
 
 use super::answer::{Answer, stream_answer};
+use super::context::Context;
 use super::router::{ApiCall, Router};
-use crate::relay::{self, OutputLocation, OutputRange};
+use crate::relay::{self, OutputLocation};
 
 /// Selects the allocation whose output a client wants.
 enum OutputOf {
@@ -19,21 +21,32 @@ enum OutputOf {
 }
 
 pub(super) fn add_routes(router: &mut Router) {
-    router.add_raw(read);
+    router.add_raw(read_bare);
+    router.add_raw(read_timed);
 }
 
-async fn read(call: ApiCall<ReadLogs>) -> Result<Answer, Rejection> {
-    let context = call.context;
+async fn read_bare(call: ApiCall<ReadLogs>) -> Result<Answer, Rejection> {
     let ReadLogs { replica, allocation, follow, tail } = call.params;
+    let request = ReadTimedLogs { replica, allocation, follow, tail, since_ns: None, until_ns: None };
+    read(&call.context, request, false).await
+}
+
+async fn read_timed(call: ApiCall<ReadTimedLogs>) -> Result<Answer, Rejection> {
+    read(&call.context, call.params, true).await
+}
+
+async fn read(context: &Context, request: ReadTimedLogs, is_framed: bool) -> Result<Answer, Rejection> {
+    let ReadTimedLogs { replica, allocation, follow, tail, since_ns, until_ns } = request;
     let of = match (allocation, replica) {
         (Some(id), _) => OutputOf::Allocation(AllocId::parse(&id).ok_or(RequestRejection::NotAnAllocation)?),
         (None, Some(name)) => OutputOf::Replica { name, follow },
         (None, None) => return Err(RequestRejection::MissingReplica { route: "logs" }.into()),
     };
-    let part = OutputRange { follow, tail: tail.map(|n| usize::try_from(n).unwrap_or(usize::MAX)) };
+    let tail = tail.map(|lines| usize::try_from(lines).unwrap_or(usize::MAX));
+    let query = LogQuery { follow, tail, since_ns, until_ns, is_framed };
     let permit = context.stream_permit()?;
     let at = context.handle.read(|node| locate(node, of)).await??;
-    match relay::logs(context.me, &context.net, &context.drivers, at, part).await {
+    match relay::logs(context.me, &context.net, &context.drivers, at, query).await {
         Ok(output) => Ok(stream_answer("application/octet-stream", permit, output)),
         Err(rejection) => Err(context.with_node_name(at.node, rejection).await),
     }

@@ -19,7 +19,12 @@ use crate::{docker, engines, images, relay, upgrade};
 /// A closure runs within a turn of the loop, and its future on a task of its own.
 pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     let mut router = Router::<Agent>::default();
-    router.serve(&relay::LOGS, |agent, logs, incoming| relay::serve_logs(Arc::clone(&agent.drivers), logs, incoming));
+    router.serve(&relay::LOGS, |agent, logs, incoming| {
+        relay::serve_logs(Arc::clone(&agent.drivers), logs.into(), false, incoming)
+    });
+    router.serve(&relay::TIMED_LOGS, |agent, logs, incoming| {
+        relay::serve_logs(Arc::clone(&agent.drivers), logs, true, incoming)
+    });
     router.serve(&relay::EXEC, |agent, exec, incoming| {
         if let Some(request) = ExecRequest::new(&exec.command, Requester::new(&exec.by), incoming.peer) {
             let _is_gone = agent.log_exec(&request);
@@ -169,6 +174,8 @@ mod tests {
         );
         golden.check_query(&docker::peers::DETAILS, r#"{"docker-details":[7,8]}"#, details);
         golden.check(&docker::peers::OUTPUT, r#"{"docker-output":{"alloc":7,"output":"logs","query":"tail=1"}}"#);
+        let timed = r#"{"timed-logs":{"alloc":7,"follow":true,"tail":3,"since_ns":1,"until_ns":null}}"#;
+        golden.check(&relay::TIMED_LOGS, timed);
         golden.check(&copies::RECEIVE, r#""receive-data""#);
         golden.check_query(&copies::FETCH_IMAGES, r#"{"fetch-images":{"a":true}}"#, r#"{"Err":{"Lasting":"why"}}"#);
         golden.check_query(&copies::MISSING_PATHS, r#"{"missing-paths":["/a","/b"]}"#, r#"["/b"]"#);

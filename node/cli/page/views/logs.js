@@ -3,7 +3,7 @@
 import { poll } from '../api.js';
 import { rows } from '../cluster.js';
 import { h, redrawNow } from '../dom.js';
-import { count, number, stackOf, withoutStack } from '../format.js';
+import { clock, count, number, stackOf, withoutStack } from '../format.js';
 import { LogStream, MAX_LINES } from '../log_stream.js';
 import { setParams } from '../route.js';
 import { checkbox, filterBox, heading, link, logsLink, note } from '../widgets.js';
@@ -50,9 +50,8 @@ function chooseSources({ of, allocation, current, whole }, pastRows) {
   const live = rows('allocations').filter((row) => row.id && belongsTo(row.replica, of));
   const past = pastRows.filter((row) => belongsTo(row.replica, of) && !live.some(({ id }) => id === row.id));
   const earlier = current ? [] : past.filter((row, position) => position < MAX_EARLIER || row.id === allocation);
-  const source = (isEarlier) => ({ id, replica, node, restarts, ready }) => {
-    // A container's tail covers only its last run, and in a crash loop the run before says why.
-    const tail = whole || (restarts > 0 && !ready && !current && live.length === 1) ? null : TAIL;
+  const source = (isEarlier) => ({ id, replica, node }) => {
+    const tail = whole ? null : TAIL;
     const age = isEarlier ? earlier.findIndex((row) => row.id === id) + 1 : 0;
     return { allocation: id, follow: !isEarlier, tail, replica, node, age };
   };
@@ -65,14 +64,16 @@ function colourOf(replica) {
   return `colour-${open.colours.get(replica)}`;
 }
 
-function lineRow({ index, source, text, is_error: isError }, pattern, hasStack) {
+function lineRow({ index, source, text, kind, at_ms: at }, pattern, hasStack) {
   // Splitting at a pattern with one group puts the matches at the odd positions.
-  const marked = pattern ? text.split(pattern).map((part, at) => (at % 2 ? h('mark', part) : part)) : text;
+  const marked = pattern ? text.split(pattern).map((part, position) => (position % 2 ? h('mark', part) : part)) : text;
   const name = hasStack ? source.replica : withoutStack(source.replica);
-  return h('div.line', { key: index, class: isError ? 'unreadable' : ALARMING.test(text) && 'alarming' },
+  const tone = { error: 'unreadable', restart: 'restart' }[kind] ?? (ALARMING.test(text) && 'alarming');
+  return h('div.line', { key: index, class: tone },
+    h('span.time.muted', at === null ? '' : `${clock(at)}.${String(at % 1000).padStart(3, '0')}`),
     h('span.source', { class: colourOf(source.replica) },
       name, h('span.muted', ` ${source.node}${source.age ? ' earlier' : ''}`)),
-    h('span.text', isError && 'cannot read this log: ', marked));
+    h('span.text', kind === 'error' && 'cannot read this log: ', marked));
 }
 
 /** The links to the wider scopes of `of`, or to each stack. */
@@ -86,9 +87,7 @@ function logPane({ of, q }, hasSources) {
   const { stream, frozenAt, limit } = open;
   const pattern = q && new RegExp(`(${q.replace(/[^\w\s]/g, '\\$&')})`, 'i');
   const found = pattern ? stream.lines.filter(({ text }) => pattern.test(text)) : stream.lines;
-  // Lines have no timestamps. Earlier runs come first, and the rest keeps the order of arrival.
   const ready = found.filter(({ index }) => frozenAt === null || index < frozenAt);
-  ready.sort((a, b) => b.source.age - a.source.age);
   const change = (changes) => () => {
     Object.assign(open, changes);
     redrawNow();

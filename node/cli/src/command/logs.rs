@@ -1,87 +1,71 @@
-//! `dunlin logs`: prints the output of replicas, with the replica's name before each line if there are several.
+//! `dunlin logs`: prints the output of replicas. Several logs are merged by time, with a name before each line.
 
 mod cache;
 pub(crate) mod follower;
-mod marker;
+mod format;
+mod lines;
+mod merge;
 pub(crate) mod plain;
 mod previous;
+mod reader;
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cache::AllocationCache;
-use dunlin_api::{AllocationRow, ListAllocations, ListServices, ReadLogs, ResponseBody, Topic};
-use marker::Marker;
+use dunlin_api::{AllocationRow, ListAllocations, ListServices, ReadTimedLogs, Topic};
+use dunlin_host::clock::wall_nanos;
+use format::{Formatter, Item};
+use lines::LogTime;
+use merge::{Merger, Progress};
+use reader::{LogReader, LogStream};
 
 use super::CommandResult;
 use super::listing::matches;
-use super::output::{follow_from, has_ended, logs_of, newest};
+use super::output::{has_ended, newest};
 use super::watch::{TICK, Watch};
 use crate::args::Logs;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
 
-/// The number of output chunks buffered for a slow terminal before the readers block.
-const BACKLOG: usize = 64;
-/// The number of bytes per read.
-const CHUNK_SIZE: usize = 16 * 1024;
-/// The number of logs read in parallel. It does not apply to `--follow`: a followed log never ends, so queued logs
-/// would never be read.
-const MAX_PARALLEL: usize = 64;
-/// The maximum number of followed logs. Each one uses one of the agent's log readers, which all clients share.
-const MAX_FOLLOWED: usize = 256;
+/// The maximum number of logs that are read at once. Each uses one of the agent's log readers, which all clients share.
+const MAX_MERGED: usize = 256;
 /// How often a reader checks whether its replica has more output.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The placeholder for an allocation id while no node has claimed the replica.
 const UNCLAIMED: &str = "-";
 
-/// A message from a reader thread. An error comes with the line prefix of its replica.
-#[derive(Debug)]
-enum ReaderEvent {
-    Output(Vec<u8>),
-    /// Reading failed and will be retried.
-    Retried(String, Failure),
-    Failed(String, Failure),
-}
-
 pub(super) fn run(client: &Client, args: &Logs) -> CommandResult {
     if args.previous {
         return previous::run(client, args);
     }
+    let follow = args.follow && args.until_ns().is_none_or(|until| until > wall_nanos());
     let rows = fetch_selected(client, args)?;
     // `--follow` also includes replicas that are waiting for a node.
-    let is_read = |row: &&AllocationRow| args.follow || !row.node.is_empty();
+    let is_read = |row: &&AllocationRow| follow || !row.node.is_empty();
     let replicas: BTreeSet<String> = rows.iter().filter(is_read).map(|row| row.replica.clone()).collect();
     if replicas.is_empty() {
         let what = if args.what.is_empty() { "anything".to_owned() } else { args.what.join(" or ") };
         return Err(Failure::new(Kind::Failed, format!("no node is running {what}"), "dunlin ps shows why"));
     }
-    if args.follow && replicas.len() > MAX_FOLLOWED {
-        let many = format!("cannot follow {} replicas; the limit is {MAX_FOLLOWED}", replicas.len());
+    if follow && replicas.len() > MAX_MERGED {
+        let many = format!("cannot follow {} replicas; the limit is {MAX_MERGED}", replicas.len());
         return Err(Failure::usage(many, "select fewer (`dunlin ps` lists them), or omit -f"));
     }
-    let mark = |replica: &str| if replicas.len() > 1 { format!("{replica} | ") } else { String::new() };
-    let output = |replica: &String| {
-        let row = if args.follow { newest(&rows, replica) } else { None };
-        Output {
-            replica: replica.clone(),
-            mark: mark(replica),
-            tail: args.tail,
-            id: row.map(allocation_id).unwrap_or_default(),
-            had_ended: row.is_some_and(has_ended),
-            read: 0,
-        }
+    let source = |replica: String| {
+        let row = if follow { newest(&rows, &replica) } else { None };
+        Source { id: row.map(allocation_id), had_ended: row.is_some_and(has_ended), replica }
     };
-    let outputs: Vec<Output> = replicas.iter().map(output).collect();
-    let waiting = outputs.iter().filter(|output| output.id == UNCLAIMED).count();
+    let sources: Vec<Source> = replicas.into_iter().map(source).collect();
+    let waiting = sources.iter().filter(|source| source.is_unclaimed()).count();
     if waiting > 0 {
-        note(&format!("{waiting} of {} replicas are waiting for a node; `dunlin ps` shows why", outputs.len()));
+        note(&format!("{waiting} of {} replicas are waiting for a node; `dunlin ps` shows why", sources.len()));
     }
-    print_all(client, outputs, args.follow)
+    print_all(client, args, &sources, follow)
 }
 
 /// The id of a row's allocation, or [`UNCLAIMED`].
@@ -89,16 +73,31 @@ fn allocation_id(row: &AllocationRow) -> String {
     if row.id.is_empty() { UNCLAIMED.to_owned() } else { row.id.clone() }
 }
 
-fn print_all(client: &Client, outputs: Vec<Output>, follow: bool) -> CommandResult {
+fn print_all(client: &Client, args: &Logs, sources: &[Source], follow: bool) -> CommandResult {
+    if sources.len() > MAX_MERGED {
+        note(&format!("{} logs are too many to sort together; they come in groups of {MAX_MERGED}", sources.len()));
+    }
     let mut code = ExitCode::SUCCESS;
-    for event in read_all(client, outputs, follow) {
-        match event {
-            ReaderEvent::Output(bytes) => render::print(&bytes)?,
-            ReaderEvent::Retried(mark, failure) => print_failure(&mark, &failure),
-            ReaderEvent::Failed(mark, failure) => {
-                print_failure(&mark, &failure);
-                code = failure.code();
+    let mut output = Vec::new();
+    for group in sources.chunks(MAX_MERGED) {
+        let merger = read_all(client, args, group, sources.len(), follow);
+        while let Some(items) = merger.take() {
+            for (_, item) in items {
+                if !matches!(item, Item::Output(_)) {
+                    render::print(&std::mem::take(&mut output))?;
+                }
+                match item {
+                    Item::Output(bytes) => output.extend_from_slice(&bytes),
+                    Item::Note(text) => note(&text),
+                    Item::Retried(retried) => print_failure(&retried.0, &retried.1),
+                    Item::Failed(failed) => {
+                        print_failure(&failed.0, &failed.1);
+                        code = failed.1.code();
+                    }
+                }
             }
+            render::print(&output)?;
+            output.clear();
         }
     }
     Ok(code)
@@ -154,153 +153,169 @@ pub(super) fn note(text: &str) {
     let _ignored = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Prints why a log cannot be read. It does so immediately, because the other logs may be followed indefinitely.
-fn print_failure(mark: &str, failure: &Failure) {
-    let _ignored = write!(std::io::stderr(), "{mark}");
+/// Prints why a log cannot be read.
+fn print_failure(prefix: &str, failure: &Failure) {
+    let _ignored = write!(std::io::stderr(), "{prefix}");
     failure.print();
 }
 
-/// Reads the logs on detached threads.
-fn read_all(client: &Client, outputs: Vec<Output>, follow: bool) -> mpsc::Receiver<ReaderEvent> {
-    let (lines, print) = mpsc::sync_channel(BACKLOG);
-    let at_once = if follow { outputs.len() } else { outputs.len().min(MAX_PARALLEL) };
-    let cache = Arc::new(AllocationCache::new(client, outputs.iter().map(|output| output.replica.clone()).collect()));
-    let left = Arc::new(Mutex::new(outputs.into_iter()));
-    for _ in 0..at_once {
-        let client = client.clone();
-        let left = Arc::clone(&left);
+/// Reads each log on a detached thread. `count` is the number of logs in all groups.
+fn read_all(client: &Client, args: &Logs, sources: &[Source], count: usize, follow: bool) -> Arc<Merger<Item>> {
+    let merger = Arc::new(Merger::new(sources.len()));
+    let cache = Arc::new(AllocationCache::new(client, sources.iter().map(|source| source.replica.clone()).collect()));
+    for (index, source) in sources.iter().cloned().enumerate() {
+        let reader = LogReader::new(ReadTimedLogs {
+            replica: Some(source.replica.clone()),
+            allocation: source.id.clone().filter(|_| !follow),
+            follow,
+            tail: args.line_limit(),
+            since_ns: args.since,
+            until_ns: args.until_ns(),
+        });
+        let formatter = Formatter::new(args, &source.replica, index, count);
+        let merger = Arc::clone(&merger);
+        let mut log =
+            ReplicaLog { client: client.clone(), source, reader, formatter, merger, index, has_warned: false };
         let cache = Arc::clone(&cache);
-        let lines = lines.clone();
         std::thread::spawn(move || {
-            let next = || left.lock().unwrap_or_else(PoisonError::into_inner).next();
-            while let Some(mut output) = next() {
-                let read = if follow { output.follow(&client, &cache, &lines) } else { output.read(&client, &lines) };
-                if let Err(failure) = read {
-                    // The send fails only if the command has finished.
-                    let _ignored = lines.send(ReaderEvent::Failed(output.mark, failure));
-                }
+            if let Err(failure) = if follow { log.follow(&cache) } else { log.read() } {
+                log.formatter.add(Item::Failed(Box::new((log.formatter.prefix().to_owned(), failure))));
             }
+            log.send(Progress::Ended);
         });
     }
-    print
+    merger
 }
 
-/// The log of one replica, with the progress of reading it.
-struct Output {
+/// The replica whose log is read.
+#[derive(Clone)]
+struct Source {
     replica: String,
-    /// The prefix of each line.
-    mark: String,
-    /// If set, only this many of the existing lines are read.
-    tail: Option<usize>,
-    /// The allocation that is read; empty if the agent chooses it.
-    id: String,
+    /// The allocation that is read; none if the agent chooses it.
+    id: Option<String>,
     /// True if the allocation had ended before reading began.
     had_ended: bool,
-    /// The number of bytes read from the allocation.
-    read: u64,
 }
 
-impl Output {
+impl Source {
+    fn is_unclaimed(&self) -> bool {
+        self.id.as_deref() == Some(UNCLAIMED)
+    }
+}
+
+/// The thread that reads the log of one replica.
+struct ReplicaLog {
+    client: Client,
+    source: Source,
+    reader: LogReader,
+    formatter: Formatter,
+    merger: Arc<Merger<Item>>,
+    /// The number of this log in the merger.
+    index: usize,
+    /// True once the user knows that the range of time does not apply to some output.
+    has_warned: bool,
+}
+
+impl ReplicaLog {
+    fn send(&mut self, progress: Progress) {
+        self.merger.push(self.index, self.formatter.take(), progress);
+    }
+
     /// Reads the output that exists now.
-    fn read(&mut self, client: &Client, lines: &mpsc::SyncSender<ReaderEvent>) -> Result<(), Failure> {
-        let allocation = Some(self.id.clone()).filter(|id| !id.is_empty());
-        let stream = client.stream(ReadLogs { allocation, ..logs_of(&self.replica, false, self.tail) })?;
-        self.forward(stream, lines).map(drop)
+    fn read(&mut self) -> Result<(), Failure> {
+        let stream = self.reader.open(&self.client)?;
+        self.forward(stream)
     }
 
     /// Follows the replica from one allocation to the next until it has finished. A read error is reported once and
     /// then retried, since the node may return or another may take over.
-    fn follow(
-        &mut self,
-        client: &Client,
-        cache: &AllocationCache,
-        lines: &mpsc::SyncSender<ReaderEvent>,
-    ) -> Result<(), Failure> {
+    fn follow(&mut self, cache: &AllocationCache) -> Result<(), Failure> {
         // There is nothing to read until the replica has a node.
-        if self.id == UNCLAIMED && !self.wait_for_more(cache, false)? {
+        if self.source.is_unclaimed() && !self.wait_for_more(cache, false)? {
             return Ok(());
         }
         let mut is_reported = false;
         loop {
-            let is_whole = match self.open(client) {
+            let outcome = match self.reader.open(&self.client) {
                 Ok(stream) => {
                     is_reported = false;
-                    match self.forward(stream, lines) {
-                        Ok(true) => self.had_ended || self.read > 0,
-                        Ok(false) => return Ok(()),
-                        Err(_broken_off) => false,
-                    }
+                    self.forward(stream)
                 }
-                Err(failure) if self.had_ended => return Err(failure),
+                Err(failure) if self.source.had_ended || self.reader.is_past_range() => return Err(failure),
                 Err(failure) => {
-                    if !is_reported && lines.send(ReaderEvent::Retried(self.mark.clone(), failure)).is_err() {
-                        return Ok(());
+                    if !std::mem::replace(&mut is_reported, true) {
+                        let prefix = self.formatter.prefix().to_owned();
+                        self.formatter.add(Item::Retried(Box::new((prefix, failure.clone()))));
                     }
-                    is_reported = true;
-                    false
+                    Err(failure)
                 }
             };
+            if self.reader.is_past_range() {
+                return outcome;
+            }
+            let is_whole = outcome.is_ok() && (self.source.had_ended || self.reader.has_read());
             if !self.wait_for_more(cache, is_whole)? {
                 return Ok(());
             }
         }
     }
 
-    fn open(&self, client: &Client) -> Result<ResponseBody, Failure> {
-        match self.tail {
-            None => follow_from(client, &self.replica, self.read),
-            // With `--tail` the offset is unknown, so output written during the interruption is skipped.
-            Some(_) if self.read > 0 => client.stream(logs_of(&self.replica, true, Some(0))),
-            Some(_) => client.stream(logs_of(&self.replica, true, self.tail)),
-        }
-    }
-
-    /// Forwards the stream to the printer. Returns false if the printer has stopped.
-    fn forward(&mut self, mut stream: ResponseBody, lines: &mpsc::SyncSender<ReaderEvent>) -> Result<bool, Failure> {
-        let mut marker = Marker::new(&self.mark);
-        let mut piece = vec![0; CHUNK_SIZE];
-        let send = |bytes: Vec<u8>| bytes.is_empty() || lines.send(ReaderEvent::Output(bytes)).is_ok();
+    /// Passes one response to the merger.
+    fn forward(&mut self, mut stream: LogStream) -> Result<(), Failure> {
         loop {
-            match stream.read(&mut piece) {
-                Ok(0) => return Ok(send(marker.finish())),
-                Ok(count) => {
-                    self.read += count as u64;
-                    if !send(marker.push(&piece[..count])) {
-                        return Ok(false);
-                    }
-                }
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(error) => {
-                    send(marker.finish());
-                    return Err(Failure::failed(format!("logs ended early: {error}")));
-                }
+            let mut lacks_time = false;
+            let has_more = self.reader.read(&mut stream, |time, frame| {
+                lacks_time |= time.written_ns.is_none();
+                self.formatter.push(time, frame);
+            });
+            if lacks_time && self.reader.has_range() && !std::mem::replace(&mut self.has_warned, true) {
+                let replica = &self.source.replica;
+                let text = format!("warning: output of {replica} has no times, so --since and --until do not limit it");
+                self.formatter.add(Item::Note(text));
             }
+            if !matches!(has_more, Ok(true)) {
+                self.formatter.finish_line();
+                return has_more.map(drop);
+            }
+            self.send(if self.reader.is_caught_up() { Progress::Live } else { Progress::Behind });
         }
     }
 
     /// Waits until there is more to read. Returns false if the replica is gone, or has finished and `is_whole` says
     /// that all of its output was read.
     fn wait_for_more(&mut self, cache: &AllocationCache, is_whole: bool) -> Result<bool, Failure> {
+        self.send(Progress::Live);
         loop {
             let since = Instant::now();
             std::thread::sleep(POLL_INTERVAL);
             let rows = cache.fetch_since(since)?;
-            let Some(row) = newest(&rows, &self.replica) else { return Ok(false) };
-            let id = allocation_id(row);
+            let Some(row) = newest(&rows, &self.source.replica) else { return Ok(false) };
+            let id = Some(allocation_id(row));
             match row.phase.as_str() {
+                "waiting" | "stopping" | "lost" if self.reader.is_past_range() => return Ok(false),
                 "waiting" | "stopping" | "lost" => {}
-                _ if has_ended(row) && is_whole && id == self.id => return Ok(false),
+                _ if has_ended(row) && is_whole && id == self.source.id => return Ok(false),
                 _ => {
-                    if id != self.id {
-                        self.id = id;
-                        self.tail = None;
-                        self.read = 0;
+                    if id != self.source.id {
+                        self.switch_to(row);
                     }
-                    self.had_ended = has_ended(row);
+                    self.source.had_ended = has_ended(row);
                     return Ok(true);
                 }
             }
         }
+    }
+
+    /// Continues with another allocation of the replica.
+    fn switch_to(&mut self, row: &AllocationRow) {
+        if !self.source.is_unclaimed() {
+            let written_ns = Some(row.since_ms.saturating_mul(1_000_000));
+            let time = LogTime { written_ns, order: self.reader.order() };
+            self.formatter.mark(time, format!("--- replaced, now on {} ---", row.node));
+            self.send(Progress::Live);
+        }
+        self.source.id = Some(allocation_id(row));
+        self.reader.rewind();
     }
 }
 
@@ -309,14 +324,23 @@ mod tests {
     use std::io::{BufRead as _, BufReader};
     use std::os::unix::net::UnixListener;
 
+    use super::reader::tests::frames;
     use super::*;
     use crate::command::tests::agent;
 
-    fn output(replica: &str, mark: &str) -> Output {
-        let replica = replica.to_owned();
-        let mark = mark.to_owned();
-        let id = "1".to_owned();
-        Output { replica, mark, tail: None, id, had_ended: false, read: 0 }
+    fn source(replica: &str, id: &str) -> Source {
+        Source { replica: replica.to_owned(), id: Some(id.to_owned()), had_ended: false }
+    }
+
+    /// Follows logs, and returns the printed items as text.
+    fn follow(dir: &std::path::Path, sources: &[Source]) -> impl Iterator<Item = String> + use<> {
+        let args = Logs { no_color: true, ..Logs::default() };
+        let merger = read_all(&crate::client::local(dir), &args, sources, sources.len(), true);
+        std::iter::from_fn(move || merger.take()).flatten().map(|(_, item)| match item {
+            Item::Output(bytes) => String::from_utf8(bytes).expect("text"),
+            Item::Note(text) => text,
+            other => format!("{other:?}"),
+        })
     }
 
     #[test]
@@ -326,10 +350,9 @@ mod tests {
         let agent = UnixListener::bind(dir.join("dunlin.sock")).expect("a socket");
         let answers = [
             ("503 No\r\ncontent-length: 48", r#"{"error":"it is gone","kind":"","remedy":"wait"}"#),
-            ("200 OK", "listening\n"),
+            ("200 OK", &frames(&[(1, "listening\n")])),
         ];
-        let events =
-            read_all(&crate::client::local(&dir), vec![output("s/a.0", "0 | "), output("s/a.1", "1 | ")], true);
+        let items = follow(&dir, &[source("s/a.0", "1"), source("s/a.1", "1")]);
         let mut open = Vec::new();
         for _ in 0..2 {
             let (mut stream, _) = agent.accept().expect("a connection");
@@ -339,13 +362,10 @@ mod tests {
             write!(stream, "HTTP/1.1 {head}\r\n\r\n{body}").expect("an answer");
             open.push(stream);
         }
-        let mut lines = [events.recv(), events.recv()].map(|event| match event.expect("an event from each reader") {
-            ReaderEvent::Output(bytes) => String::from_utf8(bytes).expect("text"),
-            other => format!("{other:?}"),
-        });
+        let mut lines: Vec<String> = items.take(2).collect();
         lines.sort();
-        assert!(lines[0].contains("1 | listening"), "{lines:?}");
-        assert!(lines[1].contains("0 | ") && lines[1].contains("it is gone"), "{lines:?}");
+        assert!(lines[1].contains("1 | listening"), "{lines:?}");
+        assert!(lines[0].contains("0 | ") && lines[0].contains("it is gone"), "{lines:?}");
         drop(open);
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
@@ -359,20 +379,14 @@ mod tests {
         let mut current = "";
         let _requests = agent(&dir, move |request| {
             if request.contains("logs?") {
-                return Some(current.to_owned());
+                return Some(frames(&[(1, current)]));
             }
             let (id, phase, output) = polls.next()?;
             current = output;
-            Some(format!(r#"[{{"id": "{id}", "replica": "s/a.1", "phase": "{phase}", "epoch": {id}}}]"#))
+            Some(format!(r#"[{{"id": "{id}", "replica": "s/a.1", "node": "n", "phase": "{phase}", "epoch": {id}}}]"#))
         });
-        let lines: Vec<String> = read_all(&crate::client::local(&dir), vec![output("s/a.1", "")], true)
-            .iter()
-            .map(|event| match event {
-                ReaderEvent::Output(bytes) => String::from_utf8(bytes).expect("text"),
-                other => panic!("{other:?}"),
-            })
-            .collect();
-        assert_eq!(lines, ["one\n", "two\n"]);
+        let lines: Vec<String> = follow(&dir, &[source("s/a.1", "1")]).collect();
+        assert_eq!(lines, ["one\n", "--- replaced, now on n ---", "two\n"]);
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
@@ -384,10 +398,9 @@ mod tests {
         // The last poll finds the service removed.
         let mut polls = vec!["[]".to_owned(), waiting.clone(), waiting];
         let requests = agent(&dir, move |_| Some(polls.pop().unwrap_or_else(|| "[]".to_owned())));
-        let of = |n: u32| Output { id: UNCLAIMED.to_owned(), ..output(&format!("s/a.{n}"), "") };
+        let sources: Vec<Source> = (0..50).map(|n| source(&format!("s/a.{n}"), UNCLAIMED)).collect();
         let began = Instant::now();
-        let events = read_all(&crate::client::local(&dir), (0..50).map(of).collect(), true);
-        assert_eq!(events.iter().count(), 0);
+        assert_eq!(follow(&dir, &sources).count(), 0);
         let most = 1 + began.elapsed().as_millis() / POLL_INTERVAL.as_millis();
         let polls = requests.try_iter().count();
         assert!(polls as u128 <= most, "{polls} polls where one would take {most}");
@@ -398,9 +411,9 @@ mod tests {
     fn following_more_replicas_than_limit_is_rejected() {
         let dir = std::env::temp_dir().join(format!("dunlin-most-{}", std::process::id()));
         let row = |n: usize| format!(r#"{{"id": "{n}", "replica": "s/a.{n}", "phase": "running", "epoch": 0}}"#);
-        let rows = format!("[{}]", (0..=MAX_FOLLOWED).map(row).collect::<Vec<_>>().join(","));
+        let rows = format!("[{}]", (0..=MAX_MERGED).map(row).collect::<Vec<_>>().join(","));
         let _requests = agent(&dir, move |_| Some(rows.clone()));
-        let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
+        let args = Logs { what: vec!["s/a".to_owned()], follow: true, ..Logs::default() };
         let failure = run(&crate::client::local(&dir), &args).expect_err("they are too many");
         assert!(failure.message().contains("257 replicas; the limit is 256"), "{}", failure.message());
         std::fs::remove_dir_all(&dir).expect("cleanup");
@@ -423,7 +436,7 @@ mod tests {
             ("s/a s/b", "no stack, service or replica is named s/b"),
         ] {
             let what: Vec<String> = what.split_whitespace().map(str::to_owned).collect();
-            let args = Logs { what, follow: false, previous: false, tail: None, at_least: None };
+            let args = Logs { what, ..Logs::default() };
             let failure = run(&crate::client::local(&dir), &args).expect_err(expected);
             assert!(failure.message().contains(expected), "{}", failure.message());
             assert_eq!(failure.kind == Kind::Usage, expected.contains("no stack"), "{expected}");
@@ -438,7 +451,7 @@ mod tests {
         let rows = format!("[{}]", ["a", "b", "c"].map(row).join(","));
         let requests = agent(&dir, move |request| {
             Some(if request.contains("logs?") {
-                "done\n".to_owned()
+                frames(&[(1, "done\n")])
             } else if request.contains("services") {
                 r#"[{"service": "s/none"}]"#.to_owned()
             } else {
@@ -447,7 +460,7 @@ mod tests {
         });
         for (what, outputs) in [("s/a b none", 2), ("", 3)] {
             let what = what.split_whitespace().map(str::to_owned).collect();
-            let args = Logs { what, follow: false, previous: false, tail: None, at_least: None };
+            let args = Logs { what, ..Logs::default() };
             let code = run(&crate::client::local(&dir), &args).expect("it is printed");
             assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
             assert_eq!(requests.try_iter().filter(|line| line.contains("logs?")).count(), outputs);
@@ -465,9 +478,13 @@ mod tests {
             if request.contains("allocations") {
                 return polls.next();
             }
-            Some(if request.contains("services") { r#"[{"service": "s/a"}]"# } else { "done\n" }.to_owned())
+            Some(if request.contains("services") {
+                r#"[{"service": "s/a"}]"#.to_owned()
+            } else {
+                frames(&[(1, "done\n")])
+            })
         });
-        let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
+        let args = Logs { what: vec!["s/a".to_owned()], follow: true, ..Logs::default() };
         let code = run(&crate::client::local(&dir), &args).expect("it is printed");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
         let requests: Vec<String> = requests.try_iter().collect();
@@ -483,13 +500,13 @@ mod tests {
         let _requests = agent(&dir, move |request| {
             if request.contains("logs?") {
                 tries += 1;
-                return (tries > 1).then(|| "done\n".to_owned());
+                return (tries > 1).then(|| frames(&[(1, "done\n")]));
             }
             // The first node fails during the log request, and a second node finishes the replica.
             let (n, phase) = if tries == 0 { (1, "running") } else { (2, "exited") };
             Some(format!(r#"[{{"id": "{n}", "replica": "s/a.1", "node": "n{n}", "phase": "{phase}", "epoch": {n}}}]"#))
         });
-        let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
+        let args = Logs { what: vec!["s/a".to_owned()], follow: true, ..Logs::default() };
         let code = run(&crate::client::local(&dir), &args).expect("it is printed");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
         std::fs::remove_dir_all(&dir).expect("cleanup");

@@ -20,6 +20,7 @@ mod logins;
 mod long_calls;
 mod lookup;
 mod names;
+pub(super) mod output;
 mod pulls;
 mod queue;
 mod raw;
@@ -40,10 +41,8 @@ use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use bollard::query_parameters::{
-    KillContainerOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
-    WaitContainerOptions,
+    KillContainerOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions, WaitContainerOptions,
 };
-use bytes::Bytes;
 pub use cluster_socket::SocketOffers;
 pub(crate) use connect::host_from_environment;
 pub(crate) use digests::with_default_tag;
@@ -51,7 +50,7 @@ use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, StackName};
 use dunlin_host::gpus::Gpu;
-use futures_util::{Stream, StreamExt};
+use futures_util::StreamExt;
 pub use logins::Login;
 pub use lookup::LOOKUP_TIMEOUT;
 use pulls::Pulls;
@@ -62,7 +61,6 @@ use super::bridge;
 use super::calls::{call, describe_error, status, text};
 use super::freezes::Freezes;
 use super::implicit::ImplicitData;
-use super::logging;
 use super::network::{Interfaces, Networks};
 use super::volumes;
 use crate::PublishOn;
@@ -366,20 +364,6 @@ impl Engine {
                 Err(StartFailure::Other(describe_error(&error)))
             }
         }
-    }
-
-    /// A container's output.
-    pub(crate) fn output(
-        &self,
-        id: &str,
-        follow: bool,
-        tail: Option<usize>,
-    ) -> Option<impl Stream<Item = Bytes> + Send + use<>> {
-        let docker = self.client().ok()?;
-        let tail = tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
-        let options = LogsOptionsBuilder::default().stdout(true).stderr(true).follow(follow).tail(&tail).build();
-        let pieces = docker.logs(id, Some(options)).map(logging::to_output);
-        Some(pieces.take_while(|piece| std::future::ready(piece.is_some())).filter_map(std::future::ready))
     }
 }
 

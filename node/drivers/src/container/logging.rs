@@ -1,13 +1,7 @@
-//! Configures the engine's log driver for a container, and converts its output for display. Keepers store the output of
-//! processes ([`logs`](crate::logs)).
+//! Configures the engine's log driver for a container. Keepers store the output of processes ([`logs`](crate::logs)).
 
-use bollard::container::LogOutput;
-use bollard::errors::Error;
 use bollard::models::HostConfigLogConfig;
-use bytes::Bytes;
 use dunlin_gossip::model::Logging;
-
-use super::calls::{describe_error, status};
 
 /// The default log driver.
 const DEFAULT_DRIVER: &str = "json-file";
@@ -21,19 +15,6 @@ pub(crate) fn config(Logging { driver, options }: Logging) -> HostConfigLogConfi
     let bounds = bounds.map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
     // The Compose file's options come last, so they override the defaults.
     HostConfigLogConfig { config: Some(bounds.chain(options).collect()), typ: Some(driver) }
-}
-
-/// Converts a chunk of output. None if the stream broke. If the log driver cannot be read, returns an explanation.
-pub(crate) fn to_output(piece: Result<LogOutput, Error>) -> Option<Bytes> {
-    match piece {
-        Ok(piece) => Some(piece.into_bytes()),
-        // Docker returns 501, Podman 500.
-        Err(error) if matches!(status(&error), Some(501 | 500)) => {
-            let why = describe_error(&error);
-            Some(format!("this output cannot be shown: {why}; 'logging' in its Compose file says who has it\n").into())
-        }
-        Err(_) => None,
-    }
 }
 
 #[cfg(test)]
@@ -54,16 +35,5 @@ mod tests {
         assert_eq!(of(None, &[("max-size", "1m")]), expected("json-file", "max-file=2 max-size=1m"));
         assert_eq!(of(Some("json-file"), &[("max-file", "5")]), expected("json-file", "max-file=5 max-size=10m"));
         assert_eq!(of(Some("journald"), &[]), expected("journald", ""));
-    }
-
-    #[test]
-    fn unreadable_log_driver_yields_explanation() {
-        let refused = |status_code| {
-            let message = "configured logging driver does not support reading".to_owned();
-            to_output(Err(Error::DockerResponseServerError { status_code, message }))
-        };
-        let text = refused(501).unwrap();
-        assert!(std::str::from_utf8(&text).unwrap().contains("does not support reading"), "{text:?}");
-        assert_eq!(refused(404), None, "the container is gone");
     }
 }

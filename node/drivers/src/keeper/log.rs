@@ -1,4 +1,5 @@
 //! A workload's log: one file with standard output and error interleaved. One rotated file is kept, to bound the size.
+//! Each file has an index of its [times](crate::logs::times).
 //!
 //! A full or broken disk must never stop the workload. Output that cannot be written is dropped and counted, and the
 //! count is logged as soon as writing works again.
@@ -8,12 +9,17 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use dunlin_host::clock::wall_nanos;
+
+use crate::logs::times::{self, Stamp, TimesWriter};
+
 /// Appends to a log and rotates it.
 #[derive(Debug)]
-pub(super) struct LogWriter {
+pub(crate) struct LogWriter {
     path: PathBuf,
     max: u64,
     file: Option<File>,
+    times: Option<TimesWriter>,
     size: u64,
     dropped: u64,
 }
@@ -27,34 +33,48 @@ pub(crate) fn rotated_path(path: &Path) -> PathBuf {
 }
 
 impl LogWriter {
-    /// Creates a writer that appends to an existing log.
+    /// Creates a writer that appends to a log. If the log exists, an earlier run wrote it, and a restart is marked.
     #[must_use]
-    pub(super) fn new(path: PathBuf, max: u64) -> Self {
-        let mut log = Self { path, max: max.max(4096), file: None, size: 0, dropped: 0 };
+    pub(crate) fn new(path: PathBuf, max: u64) -> Self {
+        let is_restart = path.exists();
+        let mut log = Self { path, max: max.max(4096), file: None, times: None, size: 0, dropped: 0 };
         let _tried_again_at_each_write = log.open();
+        if is_restart {
+            log.mark_restart(Some(wall_nanos()));
+        }
         log
     }
 
     fn open(&mut self) -> io::Result<()> {
         let file = OpenOptions::new().append(true).create(true).mode(0o640).open(&self.path)?;
-        self.size = file.metadata()?.len();
+        let metadata = file.metadata()?;
+        self.size = metadata.len();
         self.file = Some(file);
+        times::remove_unused(&self.path);
+        // Output without times is better than none.
+        self.times = TimesWriter::open(&self.path, &metadata).ok();
         Ok(())
     }
 
-    /// Appends a chunk. If the log is full, rotates it after the chunk's last complete line.
+    /// Appends a chunk that the workload has just written.
     pub(super) fn write(&mut self, chunk: &[u8]) {
-        if self.size.saturating_add(chunk.len() as u64) <= self.max {
-            self.append(chunk);
+        self.write_at(Some(wall_nanos()), chunk);
+    }
+
+    /// Appends a chunk. If the log or its index is full, rotates it after the chunk's last complete line.
+    pub(crate) fn write_at(&mut self, time_ns: Option<u64>, chunk: &[u8]) {
+        let index_size = self.times.as_ref().map_or(0, TimesWriter::size);
+        if self.size.saturating_add(chunk.len() as u64).max(index_size) <= self.max {
+            self.append(time_ns, chunk);
             return;
         }
         let cut = chunk.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         let (old, new) = chunk.split_at(cut);
-        self.append(old);
+        self.append(time_ns, old);
         self.file = None;
         // If the rename fails, the log grows until a later one succeeds.
         let _grows = fs::rename(&self.path, rotated_path(&self.path));
-        self.append(new);
+        self.append(time_ns, new);
     }
 
     /// Writes a message from the keeper itself.
@@ -62,11 +82,34 @@ impl LogWriter {
         self.write(format!("[dunlin] {text}\n").as_bytes());
     }
 
-    fn append(&mut self, bytes: &[u8]) {
+    /// Records that the output of another run follows.
+    pub(crate) fn mark_restart(&mut self, time_ns: Option<u64>) {
+        self.stamp(time_ns, true);
+    }
+
+    /// The number of bytes that were lost since the last successful write.
+    pub(crate) const fn dropped(&self) -> u64 {
+        self.dropped
+    }
+
+    /// Ends the times, so that output which a keeper of an older release appends does not get the last one.
+    pub(super) fn close(mut self) {
+        self.stamp(None, false);
+    }
+
+    fn stamp(&mut self, time_ns: Option<u64>, is_restart: bool) {
+        if let Some(times) = self.times.as_mut().filter(|_| self.file.is_some()) {
+            times.append(Stamp { offset: self.size, time_ns, is_restart });
+        }
+    }
+
+    fn append(&mut self, time_ns: Option<u64>, bytes: &[u8]) {
         if self.file.is_none() && self.open().is_err() {
             self.dropped = self.dropped.saturating_add(bytes.len() as u64);
             return;
         }
+        // The time comes first, so that a reader finds it for all output that it sees.
+        self.stamp(time_ns, false);
         if self.dropped > 0 {
             let line = format!("[dunlin] {} bytes of output were lost: the log could not be written\n", self.dropped);
             if self.put(line.as_bytes()) {
@@ -83,6 +126,9 @@ impl LogWriter {
         let written = file.write_all(bytes).is_ok();
         if written {
             self.size = self.size.saturating_add(bytes.len() as u64);
+        } else if let Ok(metadata) = file.metadata() {
+            // A part may have been written.
+            self.size = metadata.len();
         }
         written
     }
@@ -108,6 +154,19 @@ mod tests {
         kept.extend(fs::read(&path).unwrap());
         assert!(all.ends_with(&kept), "both files together hold the end of the output");
         assert!(kept.len() > 4096 && kept.len() < 2 * 4096 + 64);
+    }
+
+    #[test]
+    fn tiny_writes_leave_two_files_with_bounded_indexes() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = LogWriter::new(dir.path().join("log"), 4096);
+        for _ in 0..2_000 {
+            log.write(b"\n");
+        }
+        let files = fs::read_dir(dir.path()).unwrap();
+        let sizes: Vec<u64> = files.map(|file| file.unwrap().metadata().unwrap().len()).collect();
+        assert_eq!(sizes.len(), 4);
+        assert!(sizes.iter().all(|size| *size < 4096 + 64), "{sizes:?}");
     }
 
     #[test]

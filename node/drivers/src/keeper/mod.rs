@@ -30,7 +30,7 @@ pub(crate) mod freezer;
 pub(crate) mod guard;
 mod launch;
 mod lease;
-mod log;
+pub(crate) mod log;
 pub(crate) mod memory;
 pub(crate) mod mounts;
 pub(crate) mod proto;
@@ -41,7 +41,6 @@ mod user;
 
 use std::path::PathBuf;
 
-pub(crate) use log::rotated_path;
 pub use mounts::is_supported as supports_private_mounts;
 pub use reap::children;
 pub(crate) use user::RunAs;

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 
+use crate::LogQuery;
 use crate::keeper::record::{self, KeepSpec, SPEC};
 use crate::*;
 
@@ -305,7 +306,7 @@ async fn container_logs_are_found_during_adoption() {
     let engine = engine(dir.path(), json!([container("c1", alloc, "exited")]), "/nothing");
     let (drivers, _events) = start(dir.path(), engine).await;
     // No other task has run yet, so adoption is not complete.
-    let mut output = drivers.logs(alloc, false, None);
+    let mut output = drivers.logs(alloc, LogQuery::default());
     let text = tokio::time::timeout(TIMEOUT, output.recv()).await.unwrap();
     assert_eq!(text.as_deref(), Some(b"a line\n".as_slice()));
 }

@@ -15,7 +15,7 @@ use dunlin_core::contract::{
     Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure, StartSpec,
 };
 use dunlin_drivers::resolvers::Resolvers;
-use dunlin_drivers::{Drivers, DriversConfig};
+use dunlin_drivers::{Drivers, DriversConfig, LogQuery};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{
     AllocId, Exec, Probe, Protocol, PublishedPort, Reach, ReplicaKey, Resources, ServiceKey, ServiceName, Slot,
@@ -190,7 +190,7 @@ impl Host {
     }
 
     async fn log(&self, tail: Option<usize>) -> String {
-        let mut from = self.drivers.logs(alloc(), false, tail);
+        let mut from = self.drivers.logs(alloc(), LogQuery { tail, ..LogQuery::default() });
         let mut text = Vec::new();
         while let Some(piece) = tokio::time::timeout(TIMEOUT, from.recv()).await.unwrap() {
             text.extend_from_slice(&piece);
@@ -336,7 +336,7 @@ async fn next_agent_adopts_running_process() {
         [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit: None }]
     );
     assert!(runs(&pid), "it was not disturbed");
-    let mut follower = host.drivers.logs(alloc(), true, None);
+    let mut follower = host.drivers.logs(alloc(), LogQuery { follow: true, ..LogQuery::default() });
     go(3);
     assert_eq!(host.exit(1).await, Exit::Code(5));
     host.drivers.command(DriverCommand::Forget { alloc: alloc() });

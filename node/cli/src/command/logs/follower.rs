@@ -1,24 +1,29 @@
 //! Merges the logs of a changing set of allocations into one channel of plain lines, for `dunlin ui` and `dunlin top`.
 //!
-//! The viewer knows the allocations from the stream of changes and names them, so nothing here polls.
+//! The viewer knows the allocations from the stream of changes and names them, so nothing here polls. Lines come as
+//! they arrive, and the viewer sorts them.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Read as _};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_api::{Closer, ReadLogs};
+use dunlin_api::log_frames::FrameKind;
+use dunlin_api::{Closer, ReadTimedLogs};
+use dunlin_host::clock::wall_nanos;
 use serde::{Deserialize, Serialize};
 
+use super::format::describe_restart;
+use super::lines::{Lines, LogTime};
 use super::plain::to_plain_text;
+use super::reader::LogReader;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 
 /// The maximum number of logs that one follower reads. Each takes a thread here and one of the agent's log readers.
 pub(crate) const MAX_SOURCES: usize = 128;
 /// Longer lines are split.
-const MAX_LINE: u64 = 4 * 1024;
+const MAX_LINE: usize = 4 * 1024;
 /// The number of lines buffered for a slow viewer before the readers block.
 const BACKLOG: usize = 512;
 /// The shortest and the longest pause before a followed log is opened again. Both are guesses.
@@ -40,8 +45,23 @@ pub(crate) struct LogSource {
 pub(crate) struct LogLine {
     pub(crate) allocation: Arc<str>,
     pub(crate) text: String,
-    /// True if `text` says why the log cannot be read.
-    pub(crate) is_error: bool,
+    pub(crate) kind: LineKind,
+    /// When it was written, in milliseconds since 1970, if that is known.
+    pub(crate) at_ms: Option<u64>,
+    /// Its place among the lines of all logs, in microseconds, which a browser's numbers hold exactly. Lines with the
+    /// same place keep the order of their arrival.
+    pub(crate) order: u64,
+}
+
+/// Who wrote a line.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum LineKind {
+    Output,
+    /// The mark of a restart.
+    Restart,
+    /// The reason why the log cannot be read.
+    Error,
 }
 
 /// Reads each log on its own thread. Dropping the follower closes all logs.
@@ -125,27 +145,28 @@ impl StopSignal {
 /// The thread that reads one log.
 struct Reader {
     client: Client,
-    allocation: Arc<str>,
+    log: LogReader,
     follow: bool,
-    tail: Option<usize>,
-    lines: SyncSender<LogLine>,
     signal: Arc<StopSignal>,
+    viewer: Viewer,
+}
+
+/// The receiver of one log's lines.
+struct Viewer {
+    allocation: Arc<str>,
+    lines: SyncSender<LogLine>,
     /// True if the last line sent was an error. An outage is reported once.
     is_reported: bool,
 }
 
 impl Reader {
     fn spawn(client: &Client, source: LogSource, lines: &SyncSender<LogLine>) -> Arc<StopSignal> {
+        let LogSource { allocation, follow, tail } = source;
         let signal = Arc::new(StopSignal::default());
-        let reader = Self {
-            client: client.clone(),
-            allocation: source.allocation.into(),
-            follow: source.follow,
-            tail: source.tail,
-            lines: lines.clone(),
-            signal: Arc::clone(&signal),
-            is_reported: false,
-        };
+        let viewer = Viewer { allocation: allocation.as_str().into(), lines: lines.clone(), is_reported: false };
+        let tail = tail.map(|lines| lines as u64);
+        let log = LogReader::new(ReadTimedLogs { allocation: Some(allocation), follow, tail, ..Default::default() });
+        let reader = Self { client: client.clone(), log, follow, signal: Arc::clone(&signal), viewer };
         std::thread::spawn(move || reader.run());
         signal
     }
@@ -160,8 +181,10 @@ impl Reader {
                 return;
             }
             if let Err(failure) = outcome {
-                if !self.is_reported {
-                    self.send(failure.message().as_bytes(), true);
+                if !self.viewer.is_reported {
+                    let now = wall_nanos();
+                    let time = LogTime { written_ns: Some(now), order: now };
+                    self.viewer.send(LineKind::Error, time, failure.message().as_bytes());
                 }
                 // The agent does not know the allocation, so a retry cannot help.
                 if failure.kind == Kind::Usage {
@@ -176,40 +199,46 @@ impl Reader {
     }
 
     fn read(&mut self) -> Result<(), Failure> {
-        let interrupted = |error| Failure::failed(format!("the log was interrupted: {error}"));
-        let allocation = Some(self.allocation.to_string());
-        let tail = self.tail.map(|lines| lines as u64);
-        let response = self.client.stream(ReadLogs { replica: None, allocation, follow: self.follow, tail })?;
-        if !self.signal.watch(Some(response.closer().map_err(interrupted)?)) {
+        let mut stream = self.log.open(&self.client)?;
+        if !self.signal.watch(Some(stream.closer()?)) {
             return Ok(());
         }
-        let mut response = BufReader::new(response);
-        let mut line = Vec::new();
+        let mut lines = Lines::new(MAX_LINE);
+        let viewer = &mut self.viewer;
         loop {
-            line.clear();
-            let count = response.by_ref().take(MAX_LINE).read_until(b'\n', &mut line).map_err(interrupted)?;
-            if count == 0 || !self.send(&line, false) {
-                return Ok(());
+            let has_more = self.log.read(&mut stream, |time, frame| {
+                if frame.kind == FrameKind::Restart {
+                    lines.finish(|time, line| viewer.send(LineKind::Output, time, line));
+                    viewer.send(LineKind::Restart, time, describe_restart(time.written_ns).as_bytes());
+                }
+                lines.push(time, frame.payload, |time, line| viewer.send(LineKind::Output, time, line));
+            });
+            if !matches!(has_more, Ok(true)) {
+                lines.finish(|time, line| viewer.send(LineKind::Output, time, line));
+                return has_more.map(drop);
             }
-            // The offset in the log is unknown, so a retry skips the output written during the interruption.
-            self.tail = Some(0);
         }
     }
+}
 
-    /// Returns false if the viewer has dropped the channel.
-    fn send(&mut self, text: &[u8], is_error: bool) -> bool {
-        self.is_reported = is_error;
-        let line = LogLine { allocation: Arc::clone(&self.allocation), text: to_plain_text(text), is_error };
-        self.lines.send(line).is_ok()
+impl Viewer {
+    fn send(&mut self, kind: LineKind, time: LogTime, text: &[u8]) {
+        self.is_reported = kind == LineKind::Error;
+        let allocation = Arc::clone(&self.allocation);
+        let at_ms = time.written_ns.map(|nanos| nanos / 1_000_000);
+        let line = LogLine { allocation, text: to_plain_text(text), kind, at_ms, order: time.order / 1_000 };
+        // A viewer that drops the channel also drops the follower, which stops this reader.
+        let _is_closed = self.lines.send(line);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
+    use std::io::{Read as _, Write as _};
     use std::os::unix::net::UnixListener;
 
     use super::*;
+    use crate::command::logs::reader::tests::frames;
     use crate::command::tests::agent;
 
     fn source(allocation: &str) -> LogSource {
@@ -219,13 +248,13 @@ mod tests {
     #[test]
     fn outage_is_reported_once_and_retry_repeats_no_line() {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut answers = [Some("one\n"), None, None, Some("two\n")].into_iter();
-        let requests = agent(dir.path(), move |_| answers.next().flatten().map(str::to_owned));
+        let mut answers = [Some((1, "one\n")), None, None, Some((2, "two\n"))].into_iter();
+        let requests = agent(dir.path(), move |_| answers.next().flatten().map(|piece| frames(&[piece])));
         let (mut follower, lines) = LogFollower::new(&crate::client::local(dir.path()));
         follower.set_sources(vec![source("a1"), source("a1")]);
-        let errors: Vec<bool> = lines.iter().take(3).map(|line| line.is_error).collect();
+        let errors: Vec<bool> = lines.iter().take(3).map(|line| line.kind == LineKind::Error).collect();
         assert_eq!(errors, [false, true, false]);
-        let resumed: Vec<bool> = requests.iter().take(4).map(|request| request.contains("tail=0")).collect();
+        let resumed: Vec<bool> = requests.iter().take(4).map(|request| request.contains("since_ns=2")).collect();
         assert_eq!(resumed, [false, true, true, true]);
     }
 
@@ -236,7 +265,7 @@ mod tests {
         let (mut follower, lines) = LogFollower::new(&crate::client::local(dir.path()));
         follower.set_sources(vec![source("a1")]);
         let (mut connection, _) = agent.accept().expect("a connection");
-        connection.write_all(b"HTTP/1.1 200 OK\r\n\r\n\x1b[31mred\n").expect("room");
+        write!(connection, "HTTP/1.1 200 OK\r\n\r\n{}", frames(&[(1, "\x1b[31mred\n")])).expect("room");
         assert_eq!(lines.recv().expect("a line").text, "red");
         follower.set_sources(Vec::new());
         connection.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");

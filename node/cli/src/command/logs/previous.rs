@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dunlin_api::ListPastAllocations;
 
-use super::{Output, print_all};
+use super::{Source, print_all};
 use crate::args::Logs;
 use crate::client::Client;
 use crate::command::CommandResult;
@@ -22,10 +22,7 @@ pub(super) fn run(client: &Client, args: &Logs) -> CommandResult {
         let remedy = "try another node if this agent was restarted; dunlin logs shows restarts in place";
         return Err(Failure::new(Kind::Failed, format!("this agent knows no previous allocation of {what}"), remedy));
     }
-    let are_several = ids.len() > 1;
-    let output = |(replica, id)| {
-        let mark = if are_several { format!("{replica} | ") } else { String::new() };
-        Output { replica, mark, tail: args.tail, id, had_ended: true, read: 0 }
-    };
-    print_all(client, ids.into_iter().map(output).collect(), false)
+    let sources: Vec<Source> =
+        ids.into_iter().map(|(replica, id)| Source { replica, id: Some(id), had_ended: true }).collect();
+    print_all(client, args, &sources, false)
 }

@@ -15,6 +15,7 @@ use super::list::{ListView, Order, TABS, Tab, tab_of};
 use super::log_view::{LABEL_RULE, LogView, Run};
 use super::page::Content;
 use super::text::{Cell, Clock, Tone, count, fraction, width, wrap};
+use crate::command::logs::follower::LineKind;
 use crate::command::logs::plain::to_plain_text;
 
 /// The row at which the body of a view starts.
@@ -272,12 +273,20 @@ fn draw_logs(buffer: &mut Buffer, logs: &LogView, app: &App) {
     for (y, (line, offset, part)) in (BODY_TOP..).zip(rows) {
         let mut pen = Pen::new(buffer, y);
         if offset == 0 {
+            if let Some(time) = line.at_ms.filter(|_| logs.shows_times).map(crate::render::clock) {
+                pen.text(Tone::Faint, time.split(['T', 'Z']).nth(1).unwrap_or_default());
+            }
+            pen.x = 1 + logs.time_width();
             let colour = LABEL_COLOURS[line.label.bytes().map(usize::from).sum::<usize>() % LABEL_COLOURS.len()];
             pen.write(&line.label, Style::new().fg(colour), logs.label_width);
         }
-        pen.x = 1 + logs.label_width.saturating_sub(width(LABEL_RULE));
+        pen.x = 1 + logs.time_width() + logs.label_width.saturating_sub(width(LABEL_RULE));
         pen.text(Tone::Faint, LABEL_RULE);
-        let tone = if line.is_error { Tone::Bad } else { Tone::Plain };
+        let tone = match line.kind {
+            LineKind::Output => Tone::Plain,
+            LineKind::Restart => Tone::Warning,
+            LineKind::Error => Tone::Bad,
+        };
         let mut written = 0;
         let mut found = logs.filter.find_in(part);
         found.sort_by_key(|range| range.start);
@@ -340,7 +349,7 @@ const fn hints(view: &View) -> &'static [&'static str] {
             Tab::Volumes => &["Enter node", "w what if lost", "/ filter", ": jump"],
             Tab::Events => &["Enter details", "l logs", "/ filter", ": jump"],
         },
-        View::Logs(_) => &["/ search", "p previous", "l live", "s autoscroll", "w wrap"],
+        View::Logs(_) => &["/ search", "p previous", "l live", "s autoscroll", "w wrap", "t times"],
         View::Page(page) => match page.content {
             Content::Details { .. } => &["l logs", "p previous", "s shell", "/ filter"],
             Content::Help | Content::WhatIf { .. } => &["j/k scroll", "/ filter"],

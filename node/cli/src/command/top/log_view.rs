@@ -7,7 +7,7 @@ use dunlin_api::PastAllocationRow;
 
 use super::cluster::{Cluster, Subject, Target};
 use super::text::{Filter, count, width, wrap};
-use crate::command::logs::follower::{LogLine, LogSource, MAX_SOURCES};
+use crate::command::logs::follower::{LineKind, LogLine, LogSource, MAX_SOURCES};
 
 /// The most lines that are kept. Older ones are dropped.
 pub(super) const MAX_LINES: usize = 10_000;
@@ -15,6 +15,8 @@ pub(super) const MAX_LINES: usize = 10_000;
 pub(super) const MAX_BYTES: usize = 4 << 20;
 /// Separates the labels from the lines.
 pub(super) const LABEL_RULE: &str = " │ ";
+/// The columns that a time of day takes, with the space after it.
+const TIME_WIDTH: usize = "12:00:00.000 ".len();
 /// The most existing lines to read from one log, and from all logs together.
 const TAIL: (usize, usize) = (1_000, 5_000);
 
@@ -30,14 +32,19 @@ pub(super) struct Line {
     /// The replica and node that wrote the line.
     pub(super) label: Rc<str>,
     pub(super) text: Box<str>,
-    pub(super) is_error: bool,
+    pub(super) kind: LineKind,
+    pub(super) at_ms: Option<u64>,
 }
+
+/// The place of a line: by time, and then by arrival.
+type Place = (u64, u64);
 
 pub(super) struct LogView {
     pub(super) target: Target,
     pub(super) run: Run,
     pub(super) filter: Filter,
     pub(super) is_wrapped: bool,
+    pub(super) shows_times: bool,
     /// True if the sources have to be computed again.
     pub(super) is_stale: bool,
     /// The label of each allocation that is read.
@@ -46,14 +53,14 @@ pub(super) struct LogView {
     available: usize,
     /// The columns that the longest label takes, with [`LABEL_RULE`] after it.
     pub(super) label_width: usize,
-    lines: VecDeque<Line>,
+    lines: BTreeMap<Place, Line>,
     bytes: usize,
-    /// The number of the first line in `lines`. Lines are numbered in the order of their arrival.
-    first: usize,
-    /// The numbers of the lines that pass the filter.
-    matching: VecDeque<usize>,
-    /// The number of the line at the bottom of the screen; none while the view scrolls with new lines.
-    bottom: Option<usize>,
+    /// The number of lines that have arrived.
+    received: u64,
+    /// The lines that pass the filter, in order.
+    matching: VecDeque<Place>,
+    /// The line at the bottom of the screen; none while the view scrolls with new lines.
+    bottom: Option<Place>,
 }
 
 impl LogView {
@@ -63,13 +70,14 @@ impl LogView {
             run,
             filter: Filter::default(),
             is_wrapped: true,
+            shows_times: false,
             is_stale: run == Run::Current,
             labels: BTreeMap::new(),
             available: 0,
             label_width: 0,
-            lines: VecDeque::new(),
+            lines: BTreeMap::new(),
             bytes: 0,
-            first: 0,
+            received: 0,
             matching: VecDeque::new(),
             bottom: None,
         }
@@ -124,25 +132,32 @@ impl LogView {
     pub(super) fn push(&mut self, line: LogLine) {
         // The last lines of an allocation may arrive after it has gone.
         let label = self.labels.get(&*line.allocation).map_or_else(|| "ended".into(), Rc::clone);
+        let place = (line.order, self.received);
+        self.received += 1;
         if self.filter.matches([&*label, &*line.text]) {
-            self.matching.push_back(self.first + self.lines.len());
+            self.matching.insert(self.matching.partition_point(|other| *other < place), place);
         }
         self.bytes += line.text.len();
-        self.lines.push_back(Line { label, text: line.text.into(), is_error: line.is_error });
-        while self.lines.len() > MAX_LINES || self.bytes > MAX_BYTES {
-            self.bytes -= self.lines.pop_front().map_or(0, |dropped| dropped.text.len());
-            if self.matching.front() == Some(&self.first) {
+        self.lines.insert(place, Line { label, text: line.text.into(), kind: line.kind, at_ms: line.at_ms });
+        while (self.lines.len() > MAX_LINES || self.bytes > MAX_BYTES)
+            && let Some((place, oldest)) = self.lines.pop_first()
+        {
+            self.bytes -= oldest.text.len();
+            if self.matching.front() == Some(&place) {
                 self.matching.pop_front();
             }
-            self.first += 1;
         }
     }
 
     /// Applies a changed filter to the kept lines.
     pub(super) fn apply_filter(&mut self) {
-        let numbered = (self.first..).zip(&self.lines);
-        let matching = numbered.filter(|(_, line)| self.filter.matches([&*line.label, &*line.text]));
-        self.matching = matching.map(|(number, _)| number).collect();
+        let matching = self.lines.iter().filter(|(_, line)| self.filter.matches([&*line.label, &*line.text]));
+        self.matching = matching.map(|(place, _)| *place).collect();
+    }
+
+    /// The columns before the labels.
+    pub(super) const fn time_width(&self) -> usize {
+        if self.shows_times { TIME_WIDTH } else { 0 }
     }
 
     pub(super) const fn is_following(&self) -> bool {
@@ -162,7 +177,7 @@ impl LogView {
 
     /// The rows of the window from the top. Each has its line and its part of the text, as a byte offset and the text.
     pub(super) fn visible(&self, columns: usize, height: usize) -> Vec<(&Line, usize, &str)> {
-        let upwards = self.matching.range(..self.end(columns, height)).rev().filter_map(|number| self.line(*number));
+        let upwards = self.matching.range(..self.end(columns, height)).rev().filter_map(|place| self.lines.get(place));
         let rows = upwards.flat_map(|line| {
             let mut offset = line.text.len();
             self.rows(line, columns).into_iter().rev().map(move |part| {
@@ -178,14 +193,14 @@ impl LogView {
     /// The index in `matching` after the line at the bottom of the window.
     fn end(&self, columns: usize, height: usize) -> usize {
         self.bottom.map_or(self.matching.len(), |bottom| {
-            self.matching.partition_point(|number| *number <= bottom).max(self.first_page_end(columns, height))
+            self.matching.partition_point(|place| *place <= bottom).max(self.first_page_end(columns, height))
         })
     }
 
     /// The number of lines that fit a window whose top is the first line; at least one if there is one.
     fn first_page_end(&self, columns: usize, height: usize) -> usize {
         let mut used = 0;
-        let fitting = self.matching.iter().filter_map(|number| self.line(*number)).take_while(|line| {
+        let fitting = self.matching.iter().filter_map(|place| self.lines.get(place)).take_while(|line| {
             let is_first = used == 0;
             used += self.rows(line, columns).len();
             is_first || used <= height
@@ -193,12 +208,9 @@ impl LogView {
         fitting.count()
     }
 
-    fn line(&self, number: usize) -> Option<&Line> {
-        self.lines.get(number.checked_sub(self.first)?)
-    }
-
     fn rows<'a>(&self, line: &'a Line, columns: usize) -> Vec<&'a str> {
-        if self.is_wrapped { wrap(&line.text, columns.saturating_sub(self.label_width)) } else { vec![&line.text] }
+        let room = columns.saturating_sub(self.time_width() + self.label_width);
+        if self.is_wrapped { wrap(&line.text, room) } else { vec![&line.text] }
     }
 
     /// The numbers of logs and lines, for the title.

@@ -40,7 +40,15 @@ const HELP: [(&str, &[(&str, &str)]); 5] = [
         &[("P, R", "pause, resume"), ("U", "undo: roll back to the previous revision"), ("O", "promote the canaries")],
     ),
     ("Sort", &[("N C M", "replicas and nodes by name, CPU, memory"), ("T A", "replicas by restarts, age")]),
-    ("In logs", &[("/", "search"), ("s", "stop or resume scrolling"), ("w", "wrap long lines or cut them")]),
+    (
+        "In logs",
+        &[
+            ("/", "search"),
+            ("s", "stop or resume scrolling"),
+            ("w", "wrap long lines or cut them"),
+            ("t", "times, in UTC"),
+        ],
+    ),
 ];
 
 pub(super) enum Content {

@@ -12,7 +12,7 @@ use super::draw::Painter;
 use super::log_view::{MAX_BYTES, MAX_LINES};
 use super::requests::{Reply, Request};
 use crate::changes::Message;
-use crate::command::logs::follower::LogLine;
+use crate::command::logs::follower::{LineKind, LogLine};
 use crate::failure::Failure;
 
 const START_MS: u64 = 1_800_000_000_000;
@@ -73,7 +73,13 @@ impl Viewer {
     }
 
     fn log(&mut self, replica: &str, text: &str) {
-        let line = LogLine { allocation: format!("id-{replica}").into(), text: text.to_owned(), is_error: false };
+        self.log_at(replica, 0, text);
+    }
+
+    fn log_at(&mut self, replica: &str, at_ms: u64, text: &str) {
+        let allocation = format!("id-{replica}").into();
+        let kind = LineKind::Output;
+        let line = LogLine { allocation, text: text.to_owned(), kind, at_ms: Some(at_ms), order: at_ms * 1_000 };
         self.input(Input::Log(line));
     }
 
@@ -281,6 +287,16 @@ fn logs_follow_new_replicas_and_search_keeps_matching_lines() {
     viewer.press("/timeout time\n");
     viewer.log("web.10", "timeout two");
     viewer.assert_shows(&["2 of 3 lines", "web.2 n2 │ Timeout one\nweb.10 n3 │ timeout two"]);
+}
+
+#[test]
+fn lines_that_arrive_late_are_sorted_by_their_time() {
+    let mut viewer = Viewer::new(80, 24);
+    viewer.press("3jlt");
+    viewer.log_at("web.2", 1, "one");
+    viewer.log_at("web.2", 3, "three");
+    viewer.log_at("web.10", 2, "two");
+    viewer.assert_shows(&["00:00:00.001 web.2 n2 │ one\n00:00:00.002 web.10 n3 │ two\n00:00:00.003 web.2 n2 │ three"]);
 }
 
 #[test]

@@ -8,17 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bollard::query_parameters::RestartContainerOptions;
-use bytes::Bytes;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_core::docker::is_engine_socket;
 use dunlin_gossip::model::{AllocId, ContainerOption, HostPath, Mount, MountSource, Workload};
-use http_body_util::Empty;
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::{Method, Request, Response};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::{Engine, State};
@@ -79,12 +74,7 @@ impl Drivers {
         let docker = engine.client().map_err(|_| io::Error::other("its container engine does not answer"))?;
         let id = engine.find_running(alloc).await.ok_or_else(|| io::Error::other("the container has ended"))?;
         let request = Request::get(format!("/v{}/containers/{id}/{target}", docker.client_version()));
-        let request = request.header("host", "engine").body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
-        let stream = UnixStream::connect(engine.host.trim_start_matches("unix://")).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // The connection ends when the caller drops the answer.
-        tokio::spawn(connection);
-        timeout(CALL_TIMEOUT, sender.send_request(request)).await?.map_err(io::Error::other)
+        timeout(CALL_TIMEOUT, engine.open_stream(request)).await?
     }
 }
 

@@ -14,10 +14,12 @@ use bollard::models::{ContainerCreateBody, ContainerCreateResponse, ContainerIns
 use bollard::query_parameters::{CreateContainerOptionsBuilder, InspectContainerOptions, ListContainersOptionsBuilder};
 use bollard::{ClientVersion, Docker};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::{BodyExt as _, Empty, Full};
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
+use hyper::http::request::Builder;
 use hyper::http::response::Parts;
-use hyper::{Method, Request};
+use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -112,6 +114,15 @@ impl Engine {
         };
         // The connection ends when the exchange drops its sender.
         tokio::join!(exchange, connection).0
+    }
+
+    /// Sends a request without a body. The answer's body may never end, and the connection ends when it is dropped.
+    pub(super) async fn open_stream(&self, request: Builder) -> io::Result<Response<Incoming>> {
+        let request = request.header("host", "engine").body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+        let stream = UnixStream::connect(self.host.trim_start_matches("unix://")).await?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        tokio::spawn(connection);
+        sender.send_request(request).await.map_err(io::Error::other)
     }
 }
 

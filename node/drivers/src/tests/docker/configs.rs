@@ -51,6 +51,8 @@ async fn read_only_container_gets_configs_and_secrets() {
     }
     host.forget();
     host.no_containers().await;
-    let is_log = |entry: std::io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name() == "log");
+    let is_log = |entry: std::io::Result<fs::DirEntry>| {
+        entry.is_ok_and(|entry| entry.file_name().to_string_lossy().starts_with("log"))
+    };
     until_true("only its log to be left", TIMEOUT, async || fs::read_dir(&files).unwrap().all(is_log)).await;
 }

@@ -12,7 +12,7 @@ use dunlin_core::contract::{
     Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure, StartSpec, WrittenData,
 };
 use dunlin_drivers::resolvers::Resolvers;
-use dunlin_drivers::{Drivers, DriversConfig};
+use dunlin_drivers::{Drivers, DriversConfig, LogQuery};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{
     AllocId, DriverKind, Image as ImageSpec, Probe, Protocol, PublishedPort, Reach, ReplicaKey, Resources, ServiceKey,
@@ -243,7 +243,7 @@ impl Host {
     }
 
     pub(crate) async fn log(&self, tail: Option<usize>) -> String {
-        collect(self.drivers.logs(self.alloc(), false, tail)).await
+        collect(self.drivers.logs(self.alloc(), LogQuery { tail, ..LogQuery::default() })).await
     }
 
     pub(crate) async fn wait_for_log(&self, text: &str) {

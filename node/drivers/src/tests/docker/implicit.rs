@@ -11,6 +11,7 @@ use dunlin_test_host::wait::until_true;
 
 use super::host::{Host, TIMEOUT, collect, image};
 use super::shipments::{file, last_line, shipping};
+use crate::LogQuery;
 
 const IDLE: &str = "trap exit TERM; while :; do sleep 0.1; done";
 
@@ -24,7 +25,7 @@ async fn run_as(host: &mut Host, number: u64, spec: StartSpec) -> String {
     let alloc = AllocId(host.alloc().0 ^ number);
     host.run(StartSpec { alloc, ..spec }).await;
     host.exit(1).await;
-    let output = collect(host.drivers.logs(alloc, false, None)).await;
+    let output = collect(host.drivers.logs(alloc, LogQuery::default())).await;
     host.drivers.command(DriverCommand::Forget { alloc });
     output.trim().to_owned()
 }

@@ -13,6 +13,7 @@ use dunlin_test_host::wait::until_true;
 
 use super::compose::name_of;
 use super::host::{Host, TIMEOUT, collect, free_port, get, http, image};
+use crate::LogQuery;
 
 const LOOP_SCRIPT: &str = "trap 'echo signal; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
 
@@ -190,7 +191,7 @@ async fn volumes_from_shares_anonymous_volumes_which_a_restart_of_the_peer_keeps
     let reader = user_of_peer(&host, with(reader, vec![ContainerOption::VolumesFrom(vec![source])]));
     host.run(reader.clone()).await;
     assert_eq!(host.exit(1).await, Exit::Code(1));
-    let log = collect(host.drivers.logs(reader.alloc, false, None)).await;
+    let log = collect(host.drivers.logs(reader.alloc, LogQuery::default())).await;
     assert!(log.contains("123123") && log.contains("Read-only file system"), "{log}");
 }
 
@@ -206,7 +207,7 @@ async fn container_without_network_has_only_loopback_and_a_named_container_can_b
     let second = user_of_peer(&host, with(host.spec(1, &image.name, "readlink /proc/self/ns/net"), vec![named]));
     host.run(second.clone()).await;
     host.exit(1).await;
-    let log = collect(host.drivers.logs(second.alloc, false, None)).await;
+    let log = collect(host.drivers.logs(second.alloc, LogQuery::default())).await;
     assert_eq!(log.trim(), inside(&host, "readlink /proc/self/ns/net"));
 }
 

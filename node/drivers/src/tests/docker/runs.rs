@@ -9,6 +9,7 @@ use dunlin_test_host::engine::docker;
 
 use super::compose::name_of;
 use super::host::{Host, TIMEOUT, collect, free_port, get, http, image};
+use crate::LogQuery;
 
 #[tokio::test]
 async fn output_environment_and_exit_code_are_reported() {
@@ -97,7 +98,7 @@ async fn next_agent_adopts_only_own_containers() {
         [Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None }]
     );
     assert_eq!(host.containers(), before, "it was not disturbed");
-    let follower = host.drivers.logs(alloc, true, None);
+    let follower = host.drivers.logs(alloc, LogQuery { follow: true, ..LogQuery::default() });
     // The container may exit first, and take this command with it.
     let _may_fail = docker(&["exec", &before[0], "touch", "/tmp/go"]);
     assert_eq!(host.exit(1).await, Exit::Code(6));
@@ -185,7 +186,7 @@ async fn log_follower_gets_output_of_every_run() {
     let Some(image) = image("log_follower_gets_output_of_every_run", &[]) else { return };
     let mut host = Host::new().await;
     host.run(host.spec(1, &image.name, "echo first")).await;
-    let mut follower = host.drivers.logs(host.alloc(), true, None);
+    let mut follower = host.drivers.logs(host.alloc(), LogQuery { follow: true, ..LogQuery::default() });
     let mut output = String::new();
     let mut hear = async |text: &str| {
         while !output.contains(text) {

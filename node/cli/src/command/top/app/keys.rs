@@ -86,6 +86,7 @@ impl App {
         match (&mut self.view, code) {
             (View::Logs(logs), KeyCode::Char('s')) => logs.toggle_following(),
             (View::Logs(logs), KeyCode::Char('w')) => logs.is_wrapped = !logs.is_wrapped,
+            (View::Logs(logs), KeyCode::Char('t')) => logs.shows_times = !logs.shows_times,
             (View::Logs(logs), KeyCode::Char(key @ ('l' | 'p'))) => {
                 let run = if key == 'p' && logs.run == Run::Current { Run::Previous } else { Run::Current };
                 let target = logs.target.clone();
