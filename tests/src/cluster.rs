@@ -56,7 +56,7 @@ impl Node {
     #[must_use]
     pub fn dunlin(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
-        command.arg("--data-dir").arg(&self.dir).args(args);
+        command.arg("--data-dir").arg(&self.dir).args(args).envs([crate::env::NO_MIN_UPTIME]);
         command
     }
 

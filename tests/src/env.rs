@@ -6,6 +6,9 @@ use std::sync::OnceLock;
 
 pub use dunlin_test_host::skip_test;
 
+/// The variable that keeps `--wait` from watching each replica without a health check for seconds.
+pub const NO_MIN_UPTIME: (&str, &str) = ("DUNLIN_MIN_UPTIME", "0");
+
 /// True if the tests run as root.
 #[must_use]
 pub fn is_root() -> bool {

@@ -436,3 +436,30 @@ fn volume_has_one_home_and_is_deleted_by_rm_volumes() {
     assert!(docker(&["volume", "inspect", &volume]).is_err(), "its data is gone");
     assert_eq!(other.json(&["volume", "ls"]), Ok(serde_json::json!([])));
 }
+
+#[test]
+fn restart_after_an_edit_of_a_mounted_file_is_refused() {
+    let Some(fixture) = Fixture::start_with("restart_after_an_edit_of_a_mounted_file_is_refused", 1, &[]) else {
+        return;
+    };
+    let node = &fixture.cluster.nodes[0];
+    let project = tempfile::tempdir().expect("a folder");
+    let write = |name: &str, content: &str| std::fs::write(project.path().join(name), content).expect("a file");
+    let volumes = "['./small:/small:ro', './large:/large:ro']";
+    let service = format!("image: '{}', command: [sleep, '600'], stop_signal: SIGKILL", fixture.image.name);
+    write("compose.yaml", &format!("name: shop\nservices: {{web: {{{service}, volumes: {volumes}}}}}"));
+    write("small", "one");
+    write("large", &"one".repeat(100_000));
+    let run = |args: &[&str]| node.dunlin(args).current_dir(project.path()).output().expect("dunlin starts");
+    for name in ["small", "large"] {
+        for args in [["deploy", "--ack=1"], ["restart", "web"]] {
+            let output = run(&args);
+            assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
+        }
+        write(name, "two");
+        let refused = run(&["restart", "shop"]);
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(text(&refused.stderr).contains(&format!("/{name} changed since the deploy")), "{refused:?}");
+        assert!(run(&["restart", "web", "--keep-files"]).status.success());
+    }
+}

@@ -228,7 +228,7 @@ fn pause_and_undo_rollout(browser: &Browser, cluster: &Cluster) {
 fn follow_crash_loop_to_its_log(browser: &Browser, cluster: &Cluster) {
     deploy(cluster, &(WEB.replace("VERSION", "v1") + WORKER));
     browser.click("//nav/a[1]");
-    browser.wait_for_text(".problem", "crash loop");
+    browser.wait_for_text(".problem", "restarting");
     browser.wait_for_text(".problem .excerpt", "<img src=x onerror=alert(1)>\nFATAL no database");
     browser.click("//article[.//a='shop/worker']//a[.='Open the log']");
     browser.wait_for_text(".log .text", "<img src=x onerror=alert(1)>\nFATAL no database");

@@ -2,7 +2,7 @@
 
 use dunlin_core::contract::RequestRejection;
 pub use dunlin_core::query::ask::{CandidateRow, Explained, Taken};
-pub use dunlin_core::query::{AllocationRow, PastAllocationRow};
+pub use dunlin_core::query::{AllocationRow, ExitRow, PastAllocationRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -52,6 +52,12 @@ routes! {
     /// Restart all replicas of services, following their rollout policies
     POST "/v1/restart" RestartServices(RestartBody) -> Restarted, Write("dunlin rollout status");
 
+    /// The files and folders that were deployed with the services that a restart would cover
+    GET "/v1/shipped-files" ListShippedFiles {
+        /// Names as in `POST /v1/restart`, separated by commas.
+        of: Option<String>,
+    } -> Vec<ShippedFileRow>, Read;
+
     /// The rollout progress and the stored revisions of each service
     GET "/v1/rollouts" ListRollouts -> Vec<RolloutRow>, Read;
 
@@ -177,6 +183,17 @@ pub struct RestartBody {
     /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
+}
+
+/// One row of `GET /v1/shipped-files`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ShippedFileRow {
+    /// The path on the host that deployed it.
+    pub path: String,
+    /// A hash of the deployed content.
+    pub digest: u64,
+    /// True if the content is in the image stores, and the hash is that of its reference there.
+    pub is_stored: bool,
 }
 
 /// The answer to `POST /v1/restart`.

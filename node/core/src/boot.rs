@@ -363,6 +363,7 @@ impl Node {
                 matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) && found.is_none();
             own.record.restarts = own.record.restarts.saturating_add(u32::from(is_gone));
             own.record.phase = if found.is_some() { Phase::Running } else { Phase::Pending };
+            own.has_ended_unobserved = found.is_some();
             own.well = was_ready;
         }
         if self.config.rebalance > 0 {

@@ -9,7 +9,9 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{NodeName, ReplicaKey, Slot, TokenId};
+use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{DesiredKind, RecordId};
+use jiff::Timestamp;
 
 use crate::view::View;
 
@@ -105,6 +107,22 @@ pub fn span(seconds: u64) -> String {
         60..3_600 => format!("{}m", seconds / 60),
         3_600..86_400 => format!("{}h", seconds / 3_600),
         _ => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// A restart is reported for this long, so that a look on the next morning finds it.
+pub const RESTART_SHOWN: Duration = Duration::from_secs(24 * 3_600);
+/// The advice for a service that exits with code 0 and is restarted.
+pub const RUN_ONCE_HINT: &str = "to run it only once, add `restart: \"no\"`";
+
+/// Describes the restarts of a replica: `restarted 2 times, last at 2026-01-31T03:00:00Z: exited with code 1`.
+#[must_use]
+pub fn restarts(count: u32, last: Wall, why: &str) -> String {
+    let seconds = i64::try_from(last.0 / 1_000).ok();
+    let at = seconds.and_then(|seconds| Timestamp::from_second(seconds).ok()).unwrap_or(Timestamp::MAX);
+    match count {
+        0 | 1 => format!("restarted at {at}: {why}"),
+        _ => format!("restarted {count} times, last at {at}: {why}"),
     }
 }
 

@@ -132,6 +132,7 @@ impl Host {
         command
             .env("DOCKER_HOST", self.engine_address())
             .env("DUNLIN_DATA_DIR", &self.data)
+            .envs([crate::env::NO_MIN_UPTIME])
             .env_remove("DUNLIN_NETWORK");
         command
     }

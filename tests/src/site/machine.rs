@@ -138,6 +138,7 @@ impl Machine {
         command.args(["--target", &self.pid().to_string(), "--mount", "--net", "--uts", "--ipc", "--pid"]);
         command.args(["env", "--chdir", dir, program]).stdin(Stdio::null());
         command.env_clear().env("HOME", "/root").env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin");
+        command.envs([crate::env::NO_MIN_UPTIME]);
         command
     }
 

@@ -161,6 +161,28 @@ pub struct Endpoint {
     pub ports: Vec<PublishedPort>,
 }
 
+/// The kinds of exit that people are told apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ExitKind {
+    /// The run exited with code 0.
+    Success,
+    /// The run exited with another code, or was killed.
+    Failure,
+    /// The run ended while its agent or its engine was away, as in a reboot of the host.
+    Unobserved,
+}
+
+/// How the latest ended run of an allocation ended. No decision reads it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LastExit {
+    /// When its node noticed the exit.
+    pub at: Wall,
+    /// The kind of the exit.
+    pub kind: ExitKind,
+    /// The cause, as text for people.
+    pub detail: String,
+}
+
 /// The payload of an allocation record: the claim and its status. Only the allocation's node writes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Allocation {
@@ -201,6 +223,8 @@ pub struct Allocation {
     pub must_move: bool,
     /// Those of `ports` that have no binding in the engine, because the firewalls of the nodes serve them.
     pub routed: Vec<Port>,
+    /// The latest exit that was a failure or led to a restart. Unlike `detail`, it stays when the next run is ready.
+    pub last_exit: Option<Box<LastExit>>,
 }
 
 impl Allocation {
@@ -226,6 +250,7 @@ impl Allocation {
             address: None,
             must_move: false,
             routed: Vec::new(),
+            last_exit: None,
         }
     }
 
@@ -239,7 +264,7 @@ impl Allocation {
         }
     }
 
-    /// True if two records of one allocation differ only in fields that are purely informational.
+    /// True if two records of one allocation differ only in fields that lead to no decision and no event.
     #[must_use]
     pub fn is_equivalent_to(&self, other: &Self) -> bool {
         self.replica == other.replica
@@ -255,6 +280,7 @@ impl Allocation {
             && self.phase == other.phase
             && (self.ready, self.ready_once) == (other.ready, other.ready_once)
             && self.endpoint == other.endpoint
+            && self.last_exit == other.last_exit
     }
 }
 

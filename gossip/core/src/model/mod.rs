@@ -38,7 +38,9 @@ mod volume;
 mod voters;
 mod wave;
 
-pub use allocation::{AllocId, Allocation, Endpoint, Epoch, Phase, PublishedPort, Reach, Refusal, RefusalReason};
+pub use allocation::{
+    AllocId, Allocation, Endpoint, Epoch, ExitKind, LastExit, Phase, PublishedPort, Reach, Refusal, RefusalReason,
+};
 pub use container::{ContainerFile, ContainerOption, Content, HostDevice, Logging, Ulimit};
 pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
 pub use data_group::{

@@ -1,14 +1,17 @@
 //! Lists stacks, services and replicas, and changes them without a deploy.
 
+use std::collections::BTreeSet;
+
 use dunlin_api::{
     AddBody, AddService, DropBody, ExplainReplica, Explained, ListAllocations, ListConflicts, ListLocations,
-    ListPastAllocations, ListRollouts, ListServices, ListStacks, OrderRollout, RemoveBody, RemoveService, RemoveStack,
-    ResolveBody, ResolveConflict, RestartBody, RestartServices, Restarted, RolloutBody, RolloutWord, ScaleBody,
-    ScaleService, WrittenBody,
+    ListPastAllocations, ListRollouts, ListServices, ListShippedFiles, ListStacks, OrderRollout, RemoveBody,
+    RemoveService, RemoveStack, ResolveBody, ResolveConflict, RestartBody, RestartServices, Restarted, RolloutBody,
+    RolloutWord, ScaleBody, ScaleService, ShippedFileRow, WrittenBody,
 };
+use dunlin_core::Node;
 use dunlin_core::contract::{Rejection, Request, RequestRejection, RolloutOrder};
 use dunlin_core::query::{self, ask};
-use dunlin_gossip::model::{ServiceKey, ServiceName};
+use dunlin_gossip::model::{Purpose, ServiceKey, ServiceName};
 
 use super::answer::{self, Answer};
 use super::context::write_timeout;
@@ -31,6 +34,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(remove_stack);
     router.add(scale);
     router.add(restart);
+    router.add(list_shipped_files);
     router.add(order_rollout);
     router.add(resolve_conflict);
 }
@@ -90,6 +94,26 @@ async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Reject
     let names = services.iter().map(ToString::to_string).collect();
     let written = call.submit(Request::Restart { services, ack, timeout: write_timeout(timeout_ms) }).await?;
     Ok(Restarted { services: names, written })
+}
+
+async fn list_shipped_files(call: ApiCall<ListShippedFiles>) -> Result<Vec<ShippedFileRow>, Rejection> {
+    let names: Vec<String> = call.params.of.iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
+    let list = move |node: &Node| {
+        let mut rows = BTreeSet::new();
+        for key in lookup::services_to_restart(node, &names)? {
+            let force = node.view().services().get(&key);
+            let shipments = force.into_iter().flat_map(|force| force.service.spec.workload.shipments());
+            rows.extend(shipments.filter(|shipment| shipment.purpose == Purpose::Copy).map(|shipment| {
+                ShippedFileRow {
+                    path: shipment.source.clone(),
+                    digest: shipment.tree.digest(),
+                    is_stored: shipment.tree.as_stored().is_some(),
+                }
+            }));
+        }
+        Ok(rows.into_iter().collect())
+    };
+    call.context.handle.read(list).await?
 }
 
 async fn order_rollout(mut call: ApiCall<OrderRollout>) -> Result<WrittenBody, Rejection> {

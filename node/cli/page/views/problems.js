@@ -13,7 +13,8 @@ export const problemTone = (problem) => (problem.severity === 'error' ? 'bad' : 
 
 export const worstTone = (problems) => (problems.some((problem) => problem.severity === 'error') ? 'bad' : 'warn');
 
-export const problemLabel = (problem) => problem.reason.replaceAll('-', ' ');
+export const problemLabel = (problem) =>
+  problem.reason === 'crash-loop' ? 'restarting' : problem.reason.replaceAll('-', ' ');
 
 function excerpt({ allocation }) {
   const lines = poll(`/logs/last?allocation=${allocation}`, 5000).value ?? [];

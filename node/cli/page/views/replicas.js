@@ -3,7 +3,7 @@
 import { poll } from '../api.js';
 import { rows } from '../cluster.js';
 import { h } from '../dom.js';
-import { bytes, capitalize, cpus, number, shortId } from '../format.js';
+import { bytes, capitalize, clock, cpus, number, shortId } from '../format.js';
 import { setParams } from '../route.js';
 import {
   age, applyFilter, badge, checkbox, facts, filterBox, heading, link, logsLink, nodeLink, note, paginate, rowLink,
@@ -111,6 +111,7 @@ export function replicaView({ name }) {
       ['Node', nodeLink(row.node)],
       ['Age', age(row.since_ms)],
       ['Restarts', number(row.restarts)],
+      ['Last exit', row.last_exit && `${clock(row.last_exit.at_ms)}: ${row.last_exit.detail}`],
       ['Exit code', row.exit_code?.toString()],
       ['CPU', usedOf(usage?.cpu_milli, row.cpu_reserved_milli, cpus)],
       ['Memory', usedOf(usage?.memory_bytes, row.memory_reserved_bytes, bytes)],

@@ -58,12 +58,16 @@ pub(crate) struct Deploy {
     pub(crate) builds: BuildFlags,
     /// Wait until all replicas are ready at the new revision and all jobs are complete
     ///
+    /// A replica without a health check must also have run for 5 s, or for `DUNLIN_MIN_UPTIME`. Each restart is
+    /// reported, and a failure prints the last output of the replicas.
+    ///
     /// Then waits for the `monitor` period of `update_config`, which --timeout does not include. It does so even if the
     /// files change nothing, because an earlier rollout may still fail.
     ///
-    /// Exits with 1 if a job, a rollout or the first wave fails, or a rollout is rolled back. Also exits with 1 if
-    /// another deploy, restart, rollback or removal supersedes this one, and names the new revision and its author. The
-    /// first revision of a service cannot be rolled back: it is retried, and the command exits with 3 on timeout.
+    /// Exits with 1 if a job, a rollout or the first wave fails, a replica fails and will not restart, or a rollout is
+    /// rolled back. Also exits with 1 if another deploy, restart, rollback or removal supersedes this one, and names
+    /// the new revision and its author. The first revision of a service cannot be rolled back: it is retried, and the
+    /// command exits with 3 on timeout.
     ///
     /// Ctrl-C stops waiting but does not cancel the deploy. If the local agent restarts, waits up to 60 s for it.
     #[arg(long)]

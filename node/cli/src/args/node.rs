@@ -153,8 +153,8 @@ pub(crate) struct NodeDrain {
     pub(crate) move_data: bool,
     /// Wait until the node is empty, at most for the moves of data, --deadline and --timeout
     ///
-    /// Exits with 3 if the node is not empty by then. Exits with 1 if the node is down, because its replicas may
-    /// still be running.
+    /// Exits with 3 if the node is not empty by then. Without --deadline, it does so as soon as a replica cannot move.
+    /// Exits with 1 if the node is down, because its replicas may still be running.
     #[arg(long)]
     pub(crate) wait: bool,
     #[command(flatten)]

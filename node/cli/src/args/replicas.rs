@@ -31,6 +31,11 @@ pub(crate) struct Restart {
     /// restart.
     #[arg(long)]
     pub(crate) wait: bool,
+    /// Restart with the deployed files, although a mounted file on this machine has changed since
+    ///
+    /// A restart sends no files. Without this option, it exits with 1 in that case: `dunlin deploy` applies the change.
+    #[arg(long)]
+    pub(crate) keep_files: bool,
     #[command(flatten)]
     pub(crate) durability: Durability,
     /// Print the result as JSON

@@ -1,4 +1,4 @@
-//! Shows the last output of replicas that failed, below the tables of `ps`, `explain` and `rollout status`.
+//! Shows the last output of replicas that failed, below `ps`, `explain`, `rollout status` and a failed `--wait`.
 //!
 //! The lines go to standard error and are best effort: they never fail a command, and delay it by [`TIMEOUT`] at most.
 
@@ -8,7 +8,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{
-    AllocationRow, FailureRow, ListAllocations, ListPastAllocations, PastAllocationRow, ReadLogs, RolloutRow,
+    AllocationRow, FailureRow, ListAllocations, ListPastAllocations, ListRollouts, PastAllocationRow, ReadLogs,
+    RolloutRow,
 };
 
 use super::logs::note;
@@ -67,17 +68,37 @@ pub(super) fn show_rollouts(client: &Client, mut rollouts: Vec<RolloutRow>) {
     }
     show(client, move |client| {
         let mut current = fetch_current(client);
-        let past = fetch_past(client);
         current.retain(|row| rollouts.iter().any(|rollout| rollout.service == row.service));
-        let find = |failure: &FailureRow| {
-            let wanted = (&failure.replica, &failure.revision, &failure.node);
-            let running = current.iter().find(|row| (&row.replica, &row.revision, &row.node) == wanted);
-            let ended = past.iter().find(|row| (&row.replica, &row.revision, &row.node) == wanted);
-            running.map(Source::from_current).or_else(|| ended.map(Source::from_past))
-        };
-        let failed = rollouts.iter().flat_map(|rollout| &rollout.failures).filter_map(find);
-        failed.chain(current.iter().filter(|row| is_failing(row)).map(Source::from_current)).collect()
+        let mut sources = find_rollout_failures(client, &rollouts, &current);
+        sources.extend(current.iter().filter(|row| is_failing(row)).map(Source::from_current));
+        sources
     });
+}
+
+/// Shows the replicas of these services that have failed or restarted, also if they are ready at this moment.
+pub(super) fn show_services(client: &Client, services: BTreeSet<String>) {
+    show(client, move |client| {
+        let mut rollouts = client.get(ListRollouts).unwrap_or_default();
+        rollouts.retain(|row| services.contains(&row.service));
+        let mut current = fetch_current(client);
+        current.retain(|row| services.contains(&row.service));
+        let mut sources = find_rollout_failures(client, &rollouts, &current);
+        sources.extend(find_failed(client, &current));
+        sources.extend(current.iter().filter(|row| row.restarts > 0).map(Source::from_current));
+        sources
+    });
+}
+
+/// The allocations that these rollouts have counted as failures.
+fn find_rollout_failures(client: &Client, rollouts: &[RolloutRow], current: &[AllocationRow]) -> Vec<Source> {
+    let past = fetch_past(client);
+    let find = |failure: &FailureRow| {
+        let wanted = (&failure.replica, &failure.revision, &failure.node);
+        let running = current.iter().find(|row| (&row.replica, &row.revision, &row.node) == wanted);
+        let ended = past.iter().find(|row| (&row.replica, &row.revision, &row.node) == wanted);
+        running.map(Source::from_current).or_else(|| ended.map(Source::from_past))
+    };
+    rollouts.iter().flat_map(|rollout| &rollout.failures).filter_map(find).collect()
 }
 
 fn fetch_current(client: &Client) -> Vec<AllocationRow> {

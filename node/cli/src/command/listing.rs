@@ -165,7 +165,7 @@ fn print_allocations(rows: &[AllocationRow], what: Option<&str>) -> Result<(), F
         table.row(vec![
             cell(&row.replica),
             cell(&row.node),
-            cell(&row.phase),
+            cell(render::replica::state(row)),
             yes_no(row.ready),
             if row.since_ms == 0 { cell("") } else { age(row.since_ms) },
             row.restarts.to_string(),
@@ -182,9 +182,10 @@ fn print_allocations(rows: &[AllocationRow], what: Option<&str>) -> Result<(), F
 
 /// Formats an allocation's detail, or if it has none, a public address on which its ports are not published.
 fn detail(row: &AllocationRow) -> String {
+    let detail = render::replica::detail(row, render::now_ms());
     match row.closed_addresses.first() {
-        Some(address) if row.detail.is_empty() => format!("closed on public address {address}"),
-        Some(_) | None => cell(&row.detail),
+        Some(address) if detail.is_empty() => format!("closed on public address {address}"),
+        Some(_) | None => cell(&detail),
     }
 }
 

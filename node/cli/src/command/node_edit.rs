@@ -21,6 +21,8 @@ use crate::render::progress;
 
 /// The longest deadline of a drain.
 const MAX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
+/// How long a replica must fit nowhere before a drain counts as stuck. Records of a finished move arrive sooner.
+const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 /// Sends a change that has no arguments: undrain, cordon or uncordon.
 pub(super) fn send_simple(client: &Client, node: &str, order: OrderWord, options: &NodeEditOptions) -> CommandResult {
@@ -51,7 +53,7 @@ pub(super) fn drain(client: &Client, args: &NodeDrain) -> CommandResult {
         volume_move::wait_for_all(client, &ordered.name)?;
         let moving = started.elapsed();
         let within = moving + write::timeout(&options.durability) + deadline.unwrap_or_default();
-        wait_until_empty(client, &ordered, started, within)?;
+        wait_until_empty(client, &ordered, started, within, deadline.is_some())?;
     }
     Ok(code)
 }
@@ -120,13 +122,20 @@ fn report(ordered: &OrderedNode, word: &str, json: bool) -> CommandResult {
     write::report(&ordered.written, &format!("node {} {word}", ordered.name), false)
 }
 
-/// Waits until nothing runs on a node.
-fn wait_until_empty(client: &Client, node: &OrderedNode, started: Instant, within: Duration) -> Result<(), Failure> {
+/// Waits until nothing runs on a node. Without a deadline, gives up as soon as a replica cannot move.
+fn wait_until_empty(
+    client: &Client,
+    node: &OrderedNode,
+    started: Instant,
+    within: Duration,
+    has_deadline: bool,
+) -> Result<(), Failure> {
     let line = Mutex::new(String::new());
     let progress_text = || line.lock().map(|line| line.clone()).unwrap_or_default();
     let id = node.id.clone();
     let watch = Watch::new(client, &[Topic::Allocations], Some(node.written.hlc));
     let mut watch = watch.with_filter(move |row| row["node_id"] == *id);
+    let mut stuck_since = None;
     progress::with_progress(progress_text, || {
         loop {
             let rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
@@ -141,6 +150,13 @@ fn wait_until_empty(client: &Client, node: &OrderedNode, started: Instant, withi
                 return Ok(());
             }
             let text = left.iter().map(|(replica, why)| format!("{replica}: {why}")).collect::<Vec<_>>().join("\n");
+            let is_stuck = !has_deadline && rows.iter().any(|row| row.node_id == node.id && row.cannot_move);
+            stuck_since = is_stuck.then(|| stuck_since.unwrap_or_else(Instant::now));
+            if stuck_since.is_some_and(|since| since.elapsed() >= STUCK_AFTER) {
+                let text = format!("node {} stays drained, but will not become empty:\n{text}", node.name);
+                let remedy = "--move-data moves data; --deadline stops replicas that cannot move";
+                return Err(Failure::new(Kind::TimedOut, text, remedy));
+            }
             if started.elapsed() > within {
                 let text = format!("node {} is not empty yet:\n{text}", node.name);
                 return Err(Failure::new(
@@ -241,7 +257,8 @@ mod tests {
         let _requests = agent(&dir, move |request| (!seen.insert(request.to_owned())).then(|| "[]".to_owned()));
         let written = WrittenBody { hlc: 7, ..WrittenBody::default() };
         let node = OrderedNode { id: "1".to_owned(), name: "oslo".to_owned(), written };
-        let waited = wait_until_empty(&crate::client::local(&dir), &node, Instant::now(), Duration::from_secs(60));
+        let waited =
+            wait_until_empty(&crate::client::local(&dir), &node, Instant::now(), Duration::from_secs(60), false);
         assert!(waited.is_ok(), "{waited:?}");
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }

@@ -7,6 +7,7 @@ use super::listing::{fetch, show};
 use crate::args::Listing;
 use crate::client::Client;
 use crate::render::age;
+use crate::render::replica::problem_name;
 use crate::render::table::{Table, cell};
 
 pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
@@ -16,7 +17,7 @@ pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
             let since = row.since_ms.map(age).unwrap_or_default();
             let remedy = if row.remedy.is_empty() { String::new() } else { format!("; try `{}`", row.remedy) };
             let detail = format!("{}{remedy}", row.text);
-            table.row([&row.severity, &row.reason, &row.subject, &since, &detail].map(|text| cell(text)).into());
+            table.row([&row.severity, problem_name(&row.reason), &row.subject, &since, &detail].map(cell).into());
         }
         table.print("no problems")
     })

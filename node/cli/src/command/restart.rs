@@ -5,12 +5,15 @@ use std::time::Instant;
 use dunlin_api::{RestartBody, RestartServices};
 
 use super::wait::StackWait;
-use super::{CommandResult, write};
+use super::{CommandResult, local_paths, write};
 use crate::args::Restart;
 use crate::client::Client;
 use crate::render;
 
 pub(super) fn run(client: &Client, args: &Restart) -> CommandResult {
+    if !args.keep_files {
+        local_paths::refuse_changed(client, &args.services)?;
+    }
     let started = Instant::now();
     let within = write::timeout(&args.durability);
     let body = RestartBody {
@@ -68,6 +71,7 @@ mod tests {
         let args = Restart {
             services: vec!["a".to_owned(), "db".to_owned()],
             wait: true,
+            keep_files: false,
             durability: Durability { ack: None, timeout: 60 },
             json: false,
         };

@@ -1,15 +1,19 @@
 //! `--wait` of `deploy` and `restart`: waits until every replica is ready and every job is complete.
 
+mod uptime;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{RolloutRow, ServiceRow, StackRow, Topic, WrittenBody};
+use dunlin_api::{AllocationRow, RolloutRow, ServiceRow, StackRow, Topic, WrittenBody};
 use dunlin_compose::Project;
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{FailureAction, ServiceName};
+use uptime::Uptimes;
 
 use super::watch::{TICK, Watch};
-use super::{image, rollout};
+use super::{image, last_lines, rollout};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::table::cell;
@@ -35,6 +39,16 @@ struct Pending {
     text: String,
     /// The `dunlin` subcommand that shows the cause.
     see: &'static str,
+}
+
+/// The state of a wait at one moment.
+#[derive(Default)]
+struct Progress {
+    open: Vec<Pending>,
+    /// The `monitor` period that starts once no condition is open.
+    monitor: Duration,
+    /// The replicas of the services that should keep running, at their new revisions.
+    replicas: Vec<AllocationRow>,
 }
 
 impl StackWait {
@@ -64,6 +78,7 @@ impl StackWait {
     }
 
     /// Waits until every replica is ready at the new revision, the `monitor` period is over, and every job is complete.
+    /// A replica without a health check must also [keep running](uptime). After a failure, prints the last output.
     ///
     /// # Errors
     /// A job or rollout failed or was rolled back, another write superseded this one, or the timeout expired.
@@ -74,16 +89,36 @@ impl StackWait {
         started: Instant,
         within: Duration,
     ) -> Result<(), Failure> {
+        let services = || self.services.keys().cloned().collect();
+        self.watch(client, written, started, within).inspect_err(|_| last_lines::show_services(client, services()))
+    }
+
+    fn watch(&self, client: &Client, written: &WrittenBody, started: Instant, within: Duration) -> Result<(), Failure> {
+        let period = uptime::period();
+        let mut uptimes = Uptimes::new(period, Hlc(written.hlc).wall());
         let show = std::io::stderr().is_terminal();
         let mut shown = String::new();
         let mut ready_at = None;
         let mut images = Vec::new();
         let mut images_at = Instant::now();
-        let mut watch = Watch::new(client, &[Topic::Stacks, Topic::Services, Topic::Rollouts], Some(written.hlc));
+        let topics = &[Topic::Stacks, Topic::Services, Topic::Rollouts, Topic::Allocations];
+        let prefix = format!("{}/", self.stack);
+        let mut watch = Watch::new(client, topics, Some(written.hlc))
+            .with_filter(move |row| row["replica"].as_str().is_none_or(|replica| replica.starts_with(&prefix)));
         loop {
-            let (open, monitor) = self.check(&mut watch, written)?;
+            let Progress { mut open, monitor, replicas } = self.check(&mut watch, written)?;
+            for line in uptimes.describe_new_restarts(&replicas) {
+                eprintln!("{line}");
+            }
+            let young = uptimes.find_young(&replicas, Instant::now());
             ready_at = if open.is_empty() { ready_at.or_else(|| Some(Instant::now())) } else { None };
-            if ready_at.is_some_and(|at| at.elapsed() >= monitor) {
+            // The period has a known length, so one of them does not count against the timeout.
+            let within = if open.is_empty() { within + period } else { within };
+            if open.is_empty() {
+                let watched = |service| Pending { text: format!("{service} to run for {period:?}"), see: "ps" };
+                open.extend(young.into_iter().map(watched));
+            }
+            if open.is_empty() && ready_at.is_some_and(|at| at.elapsed() >= monitor) {
                 eprintln!("all ready or complete after {:.2} s", started.elapsed().as_secs_f64());
                 return Ok(());
             }
@@ -106,14 +141,14 @@ impl StackWait {
         }
     }
 
-    /// Returns the unmet conditions, and the `monitor` period that starts once there are none.
+    /// Looks at the current rows.
     ///
     /// # Errors
     /// A job or rollout failed, was rolled back, or cannot continue by itself.
-    fn check(&self, watch: &mut Watch, written: &WrittenBody) -> Result<(Vec<Pending>, Duration), Failure> {
+    fn check(&self, watch: &mut Watch, written: &WrittenBody) -> Result<Progress, Failure> {
         // Check the first wave first: until it ends, the previous revisions may still be active.
         if let Some(text) = describe_wave(watch, &self.stack)? {
-            return Ok((vec![Pending { text, see: "ps" }], Duration::ZERO));
+            return Ok(Progress { open: vec![Pending { text, see: "ps" }], ..Progress::default() });
         }
         let hlc = written.hlc;
         let services: Vec<ServiceRow> = watch.rows(Topic::Services)?;
@@ -121,6 +156,7 @@ impl StackWait {
         let rollouts = rollouts_by_service(watch)?;
         let mut open = Vec::new();
         let mut longest = Duration::ZERO;
+        let mut lasting = BTreeMap::new();
         for (service, monitor) in &self.services {
             // An older agent does not report which revisions it wrote.
             let is_in_force = match written.revisions.get(service) {
@@ -132,11 +168,22 @@ impl StackWait {
                 continue;
             };
             open.extend(pending_condition(row, rollout)?);
+            if !matches!(row.kind.as_str(), "cron" | "job" | "global-job") {
+                lasting.insert(service, rollout);
+            }
             // The period applies even if the deploy changes nothing, since the rows do not say since when a service is
             // ready.
             longest = longest.max(*monitor);
         }
-        Ok((open, longest))
+        let mut replicas: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
+        replicas.retain(|row| lasting.get(&row.service).is_some_and(|rollout| rollout.asked == row.revision));
+        // If the rollout reacts to failures, it reports them itself.
+        let is_ignored = |row: &&AllocationRow| lasting.get(&row.service).is_some_and(|it| it.monitor_ms == 0);
+        if let Some(row) = replicas.iter().filter(is_ignored).find(|row| row.phase == "failed") {
+            let what = format!("{} has failed and will not restart: {}", row.replica, cell(&row.detail));
+            return Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", row.replica)));
+        }
+        Ok(Progress { open, monitor: longest, replicas })
     }
 
     /// Describes the image transfers that this stack's replicas wait for.

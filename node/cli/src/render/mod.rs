@@ -1,6 +1,7 @@
 //! Output formatting: tables for people and JSON for programs.
 
 pub(crate) mod progress;
+pub(crate) mod replica;
 pub(crate) mod table;
 pub(crate) mod terminal;
 

@@ -173,8 +173,11 @@ impl Node {
         let is_restarted = own.killing && matches!(verdict, Verdict::Restart(_));
         // The refusal lets the next owner know whether the replica was ever ready.
         let never_ready = !own.record.ready_once && !own.was_ready;
-        own.reset_run(own.describe_end(exit));
-        let detail = own.record.detail.clone();
+        let detail = own.describe_end(exit);
+        if verdict != Verdict::Final(true) {
+            own.record_exit(exit, detail.clone(), wall);
+        }
+        own.reset_run(detail.clone());
         let replica = own.record.replica.clone();
         if verdict != Verdict::Final(true) && !is_restarted {
             self.count_rollout_failure(id, &detail, now, wall);
@@ -497,6 +500,7 @@ impl OwnAllocation {
         self.well = false;
         self.address = AddressState::Usable;
         self.is_adopted = false;
+        self.has_ended_unobserved = false;
     }
 }
 

@@ -3,10 +3,12 @@
 //! An allocation's record has only a text for this. So the texts that this module reads back are part of the
 //! record's format, and never change. Only listings read them.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 
-use dunlin_gossip::model::Phase;
+use dunlin_gossip::model::{ExitKind, LastExit, Phase};
+use dunlin_gossip::time::Wall;
 
 use super::OwnAllocation;
 use crate::contract::{AllocationEvent, Exit};
@@ -33,6 +35,18 @@ impl OwnAllocation {
             (Exit::OutOfMemory, limit) => format!("out of memory (limit {})", bytes(limit)),
         };
         self.timeout_prefix() + &how
+    }
+
+    /// Keeps the end of the current run in the record, where every node finds it.
+    pub(super) fn record_exit(&mut self, exit: Exit, detail: String, at: Wall) {
+        let kind = if exit == Exit::Lost || self.has_ended_unobserved {
+            ExitKind::Unobserved
+        } else if exit.is_success() {
+            ExitKind::Success
+        } else {
+            ExitKind::Failure
+        };
+        self.record.last_exit = Some(Box::new(LastExit { at, kind, detail }));
     }
 }
 

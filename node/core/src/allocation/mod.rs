@@ -108,6 +108,8 @@ pub(crate) struct OwnAllocation {
     address: AddressState,
     /// True if an earlier agent started this run, so that its record may not match its bindings.
     is_adopted: bool,
+    /// True if this run ended while no agent ran.
+    pub(crate) has_ended_unobserved: bool,
     pub(crate) unhealthy_since: Option<Instant>,
     /// True while it is being stopped for a restart: it stayed unhealthy, or listens at the wrong addresses.
     pub(crate) killing: bool,
@@ -161,6 +163,7 @@ impl OwnAllocation {
             port_scan: None,
             address: AddressState::Usable,
             is_adopted: false,
+            has_ended_unobserved: false,
             unhealthy_since: None,
             killing: false,
             engine_lost_at: None,

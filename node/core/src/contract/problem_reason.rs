@@ -67,6 +67,8 @@ coded_enum! {
         "slow-start" => SlowStart,
         /// Replicas have exited once, and have not been running again for a minute yet.
         "crashed" => Crashed,
+        /// Replicas run, but have exited and were restarted within the last day.
+        "restarted" => Restarted,
         /// An operator has paused an unfinished rollout.
         "rollout-paused" => RolloutPaused,
         /// A check has found the copy of data wrong. The problem stays until `dunlin volume check` passes.

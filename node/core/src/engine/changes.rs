@@ -7,7 +7,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{MemberReason, MemberState};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, NodeHeader, Port, PortHolder, Slot};
+use dunlin_gossip::model::{Allocation, ExitKind, NodeHeader, Port, PortHolder, Slot};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId};
 
@@ -164,6 +164,16 @@ impl Node {
         self.scheduler.mark_draining(&self.view, &replica.service, now);
         self.release_dependents(Some(&replica.service));
         self.scheduler.mark(replica);
+        if let Some(exit) = after.and_then(|after| after.last_exit.as_ref())
+            && before.is_some_and(|before| before.last_exit.as_ref() != Some(exit))
+        {
+            let detail = exit.detail.clone();
+            let event = match exit.kind {
+                ExitKind::Success => AllocationEvent::Exited { detail },
+                ExitKind::Failure | ExitKind::Unobserved => AllocationEvent::Crashed { detail },
+            };
+            self.log.replica(node, &alloc.replica, event);
+        }
         if before.map(|b| b.phase) != after.map(|a| a.phase) {
             let event = after.map_or(AllocationEvent::Gone, |a| AllocationEvent::PhaseChanged { phase: a.phase });
             self.log.replica(node, &alloc.replica, event);
@@ -186,14 +196,19 @@ impl Node {
         if before == Some(state) {
             return;
         }
+        // A host joins first and starts its agent afterwards. In between it is down, but nothing has failed.
+        let is_joining = state == MemberState::Down && before.is_none() && header_of(&self.view, node).is_none();
         // A removal was already logged when the roster changed.
-        if !matches!(reason, MemberReason::Removed | MemberReason::Forgotten) {
+        if !is_joining && !matches!(reason, MemberReason::Removed | MemberReason::Forgotten) {
             self.log.member(node, state, reason);
         }
         if !is_there(state) {
             self.stop_awaiting_copies_if_alone();
         }
-        if let Some(hold) = self.scheduler.on_member(snapshot!(self), node, state, reason, now) {
+        // Before its first sync, this node lacks the headers of old members too.
+        if !(is_joining && self.gossip.is_synced())
+            && let Some(hold) = self.scheduler.on_member(snapshot!(self), node, state, reason, now)
+        {
             self.log.node(self.me, NodeEvent::Isolated { hold });
         }
         self.rebalancer.on_member(self.view.nodes().len(), now);
@@ -254,5 +269,28 @@ impl Node {
         self.names.mark_node(self.me);
         self.scheduler.mark_all_own(&self.owned);
         self.scheduler.sweep(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_node::{WALL, single_node};
+
+    /// The number of events after another node has gone through these states.
+    fn count_events(states: &[MemberState]) -> usize {
+        let mut node = single_node(Vec::new());
+        let mut out = Outputs::default();
+        for state in states {
+            node.on_member(NodeId([2; 16]), *state, MemberReason::Refusal, Instant::from_millis(2_000), &mut out);
+        }
+        node.log.flush(node.me, WALL, &mut out);
+        out.list.len()
+    }
+
+    #[test]
+    fn admitted_node_whose_agent_has_not_started_raises_no_alarm() {
+        assert_eq!(count_events(&[MemberState::Down]), 0);
+        assert!(count_events(&[MemberState::Alive, MemberState::Down]) > 1);
     }
 }

@@ -40,6 +40,22 @@ impl<'a> Tally<'a> {
         self.counts.keys().any(|(misfit, _)| misfit.is_permanent())
     }
 
+    /// True if some node may take a replica of a drain later, once a backoff ends or other replicas have moved.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.counts.keys().any(|(misfit, _)| {
+            matches!(misfit, Misfit::Refused | Misfit::AffinityUnmet(_) | Misfit::SkewExceeded { .. })
+        })
+    }
+
+    /// The one reason that best explains why a replica stays on a node that it must leave.
+    pub(crate) fn reason_to_stay(mut self) -> String {
+        if let Some((_, words)) = self.counts.keys().find(|(misfit, _)| matches!(misfit, Misfit::DataElsewhere(..))) {
+            return words.clone();
+        }
+        self.counts.retain(|(misfit, _), _| *misfit != Misfit::Drained);
+        self.lines().into_iter().next().unwrap_or_else(|| "no other node is available".to_string())
+    }
+
     /// Returns one line per reason, with the number of nodes. Temporary reasons come first, and then the order is by
     /// ascending number of nodes.
     pub(crate) fn lines(self) -> Vec<String> {

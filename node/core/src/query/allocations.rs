@@ -9,9 +9,10 @@ use dunlin_gossip::model::{AllocId, Allocation, Phase, ReplicaKey, Resources, Se
 use dunlin_gossip::wire::RecordId;
 
 use super::behind::{refused_update, waits_for_old};
-use super::miss::{self, all_reasons};
+use super::miss::{self, Leaving, all_reasons};
 use super::waves::{claimable_reason, why_not_updated};
-use super::{AllocationRow, ports, unclaimed};
+use super::{AllocationRow, ExitRow, ports, unclaimed};
+use crate::allocation::ending::exit_code_in;
 use crate::allocation::learn::is_learnable;
 use crate::contract::WaitReason;
 use crate::engine::Node;
@@ -97,7 +98,7 @@ pub(super) fn allocation_row(
     at: NodeId,
     id: AllocId,
     alloc: &Allocation,
-    leaves: Option<String>,
+    leaves: Option<Leaving>,
 ) -> AllocationRow {
     let view = node.view();
     let own = node.owned.map.get(&id).map(|own| own.record.clone());
@@ -131,6 +132,12 @@ pub(super) fn allocation_row(
             is_learnable(spec) && force.revision == alloc.revision && alloc.reservation != spec.reservation
         }),
         restarts: record.as_ref().map_or(0, |r| r.restarts),
+        last_exit: alloc.last_exit.as_ref().map(|exit| ExitRow {
+            at_ms: exit.at.0,
+            code: exit_code_in(&exit.detail),
+            detail: exit.detail.clone(),
+        }),
+        cannot_move: leaves.as_ref().is_some_and(|leaving| leaving.is_stuck),
         since_ms: record.as_ref().map_or(0, |r| r.since.0),
         ended_ms: end.map(|end| end.at.0),
         exit_code: end.and_then(|end| end.code),
@@ -139,7 +146,7 @@ pub(super) fn allocation_row(
             .or_else(|| record.map(|r| r.detail))
             .filter(|detail| !detail.is_empty())
             .or_else(|| super::problems::network::describe_reach(node, at, alloc))
-            .or(leaves)
+            .or_else(|| leaves.map(|leaving| leaving.text))
             .or_else(|| refused_update(node, at, alloc))
             .or_else(|| waits_for_old(node, at, alloc))
             .or_else(|| super::network::lacks_address(view, at, alloc))
@@ -178,6 +185,8 @@ fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
         memory_reserved_bytes: 0,
         learnt: false,
         restarts: 0,
+        last_exit: None,
+        cannot_move: false,
         since_ms: end.began.0,
         ended_ms: Some(end.at.0),
         exit_code: end.code,
@@ -204,6 +213,8 @@ pub(super) fn waiting_row(node: &Node, Waiting { replica, force, reason }: &Wait
         memory_reserved_bytes: force.service.spec.reservation.memory_bytes,
         learnt: false,
         restarts: 0,
+        last_exit: None,
+        cannot_move: false,
         since_ms: 0,
         ended_ms: None,
         exit_code: None,

@@ -59,8 +59,30 @@ pub(super) fn waits<'a>(
     unclaimed.chain(beside).chain(later).collect_map()
 }
 
+/// Why an allocation is still on a node that it must leave.
+#[derive(Clone)]
+pub(super) struct Leaving {
+    pub(super) text: String,
+    /// True if it stays until an operator changes something.
+    pub(super) is_stuck: bool,
+}
+
+impl Leaving {
+    const fn waits(text: String) -> Self {
+        Self { text, is_stuck: false }
+    }
+
+    fn fits_nowhere(tally: Tally<'_>) -> Self {
+        let is_stuck = !tally.may_pass();
+        Self {
+            text: format!("cannot move{}: {}", if is_stuck { "" } else { " yet" }, tally.reason_to_stay()),
+            is_stuck,
+        }
+    }
+}
+
 /// For each leaving allocation, why it is still there. `only` limits the result to one service.
-pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeId, AllocId), String> {
+pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeId, AllocId), Leaving> {
     let view = node.view();
     let mut told = BTreeMap::new();
     let mut turns = BTreeMap::new();
@@ -77,18 +99,21 @@ pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeI
             let turn = || drain::slots_to_move(view, &replica.service).into_iter().collect::<BTreeSet<Slot>>();
             let has_turn = turns.entry(&replica.service).or_insert_with(turn).contains(&replica.slot);
             if let Some(why) = drain_obstacle(node, alloc, force, has_turn) {
-                told.insert((*at, *id), why);
+                told.insert((*at, *id), Leaving::waits(why));
             } else {
                 claims.push(((*at, *id), replica));
                 seeking.insert(replica.clone(), force.clone());
             }
         }
     }
-    let whys: BTreeMap<&ReplicaKey, Option<WaitReason>> = seeking.keys().zip(all_reasons(node, &seeking)).collect_map();
+    let obstacles = seeking.keys().zip(find_obstacles(node, &seeking, Leaving::fits_nowhere)).collect_map();
     for (claim, replica) in claims {
-        let why = whys.get(replica).and_then(Option::as_ref).map(ToString::to_string);
-        let why = why.unwrap_or_else(|| "about to be claimed elsewhere".to_string());
-        told.insert(claim, format!("must move: {why}"));
+        let leaving = match obstacles.get(replica).and_then(Option::as_ref) {
+            Some(Obstacle::NoNodeFits(leaving)) => leaving.clone(),
+            Some(Obstacle::Other(reason)) => Leaving::waits(format!("cannot move yet: {reason}")),
+            None => Leaving::waits("about to move".to_string()),
+        };
+        told.insert(claim, leaving);
     }
     told
 }
@@ -121,6 +146,27 @@ fn lines(reason: Option<WaitReason>) -> Vec<String> {
 
 /// Why no node takes each of these replicas, in their order. None where some node could.
 pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> Vec<Option<WaitReason>> {
+    let to_reason = |obstacle| match obstacle {
+        Obstacle::NoNodeFits(misfits) => WaitReason::NoNodeFits { misfits },
+        Obstacle::Other(reason) => reason,
+    };
+    let obstacles = find_obstacles(node, open, |tally| tally.lines());
+    obstacles.into_iter().map(|obstacle| obstacle.map(to_reason)).collect()
+}
+
+/// Why no node takes a replica.
+enum Obstacle<T> {
+    /// The description of what the nodes lack.
+    NoNodeFits(T),
+    Other(WaitReason),
+}
+
+/// The obstacle of each of these replicas, in their order. None where some node could take it.
+fn find_obstacles<T: Clone>(
+    node: &Node,
+    open: &BTreeMap<ReplicaKey, InForce>,
+    describe: fn(Tally<'_>) -> T,
+) -> Vec<Option<Obstacle<T>>> {
     if open.is_empty() {
         return Vec::new();
     }
@@ -136,27 +182,25 @@ pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> 
         let needs_majority = waiting.spec.prefer == Prefer::Majority;
         let silence = || if needs_majority { node.majority_wait_reason() } else { None };
         let other = dependency::waits_for(view, waiting.replica).or_else(silence);
-        let look = || misfit_lines(&mut ledger, view, &candidates, waiting, force.revision);
-        all.push(other.or_else(|| {
-            let misfits = told.of(waiting.replica, force.revision, look);
-            (!misfits.is_empty()).then_some(WaitReason::NoNodeFits { misfits })
-        }));
+        let look = || tally_misfits(&mut ledger, view, &candidates, waiting, force.revision).map(describe);
+        let misfits = || told.of(waiting.replica, force.revision, look).map(Obstacle::NoNodeFits);
+        all.push(other.map(Obstacle::Other).or_else(misfits));
     }
     all
 }
 
 /// Caches why replicas wait, so that explaining thousands of them takes little longer than dozens.
 #[derive(Default)]
-struct ReasonCache<'a> {
+struct ReasonCache<'a, T> {
     /// The number of replicas whose reasons were computed.
     looked: usize,
     /// The last computed reasons, by service and revision.
-    last: BTreeMap<(&'a ServiceKey, RevisionId), Vec<String>>,
+    last: BTreeMap<(&'a ServiceKey, RevisionId), T>,
 }
 
-impl<'a> ReasonCache<'a> {
+impl<'a, T: Clone> ReasonCache<'a, T> {
     /// Why a replica waits. After `MAX_AT_ONCE` computations, reuses the reasons of another replica of the revision.
-    fn of(&mut self, replica: &'a ReplicaKey, revision: RevisionId, look: impl FnOnce() -> Vec<String>) -> Vec<String> {
+    fn of(&mut self, replica: &'a ReplicaKey, revision: RevisionId, look: impl FnOnce() -> T) -> T {
         // The reasons of a global service's slot depend on its node, and are cheap to compute.
         if matches!(replica.slot, Slot::Node(_)) {
             return look();
@@ -174,17 +218,17 @@ impl<'a> ReasonCache<'a> {
     }
 }
 
-/// Why each possible node cannot take a replica; empty if one can.
-fn misfit_lines<'a>(
+/// Why each possible node cannot take a replica; none if one can.
+fn tally_misfits<'a>(
     ledger: &mut PlanLedger<'a>,
     view: &View,
     nodes: &[Candidate<'_>],
     waiting: &WaitingReplica<'a>,
     revision: RevisionId,
-) -> Vec<String> {
+) -> Option<Tally<'a>> {
     // A node that can make room by shrinking learnt reservations counts as fitting.
     if ledger.best_node(waiting).is_some() {
-        return Vec::new();
+        return None;
     }
     let (meant, refusals) = match waiting.replica.slot {
         Slot::Node(node) => {
@@ -198,12 +242,12 @@ fn misfit_lines<'a>(
     let mut tally = Tally::new(waiting.spec);
     let candidates = nodes.get(meant.clone()).unwrap_or_default();
     for (candidate, misfit) in candidates.iter().zip(ledger.misfits_of(meant, waiting)) {
-        let Some(misfit) = misfit else { return Vec::new() };
+        let misfit = misfit?;
         let refused = || refusals.get(&candidate.node).filter(|_| misfit == Misfit::Refused).cloned();
         let words = describe_data_home(view, &misfit).or_else(refused);
         tally.add(misfit, words, candidate.room);
     }
-    tally.lines()
+    (!candidates.is_empty()).then_some(tally)
 }
 
 #[cfg(test)]

@@ -58,8 +58,8 @@ pub use problems::ports::port_problems;
 pub use problems::{ProblemRow, problems};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
 pub use rows::{
-    AllocationRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow, WaveNodeRow,
-    WaveRow,
+    AllocationRow, ExitRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow,
+    WaveNodeRow, WaveRow,
 };
 pub use volumes::{VolumeRow, volumes};
 use waves::{wave_row, wave_text};

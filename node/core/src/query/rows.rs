@@ -153,6 +153,10 @@ pub struct AllocationRow {
     pub learnt: bool,
     /// Restarts on this node.
     pub restarts: u32,
+    /// Its latest exit that was a failure or led to a restart.
+    pub last_exit: Option<ExitRow>,
+    /// True if it must leave its node, and no other node can take it until an operator changes something.
+    pub cannot_move: bool,
     /// When it was claimed (milliseconds since 1970).
     pub since_ms: u64,
     /// When a finished slot of a job ended (milliseconds since 1970).
@@ -162,6 +166,17 @@ pub struct AllocationRow {
     /// Why a waiting replica has no node, as a stable code such as `no-node-fits`. None in every other phase.
     pub reason: Option<String>,
     /// Details for people. For a waiting replica, why no node takes it.
+    pub detail: String,
+}
+
+/// The end of one run of an allocation.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ExitRow {
+    /// When it ended, by its node's clock (milliseconds since 1970).
+    pub at_ms: u64,
+    /// Its exit code, if it has one.
+    pub code: Option<i32>,
+    /// The cause, for people.
     pub detail: String,
 }
 

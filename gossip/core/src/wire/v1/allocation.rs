@@ -28,6 +28,7 @@ record!(Allocation {
         1 => address,
         2 => must_move,
         3 => routed,
+        4 => last_exit,
     }
 });
 

@@ -8,6 +8,7 @@ use super::list::{Item, Tab};
 use super::text::{Cell, Clock, Tone, bar, count, fraction, percent, plain, state};
 use crate::command::listing;
 use crate::command::volume::describe_copy;
+use crate::render::replica;
 use crate::render::table::{or_empty, short_id};
 use crate::render::{self, bytes};
 
@@ -76,7 +77,7 @@ pub(super) fn cells(topic: Tab, item: &Item, cluster: &Cluster, clock: &Clock) -
 fn problem(row: &ProblemRow, clock: &Clock) -> Vec<Cell> {
     let subject = Tone::of_state(&row.severity).cell(&row.subject);
     let since = plain(clock.age(row.since_ms.unwrap_or(0)));
-    vec![state(&row.severity), subject, since, plain(&row.reason), plain(&row.text)]
+    vec![state(&row.severity), subject, since, plain(replica::problem_name(&row.reason)), plain(&row.text)]
 }
 
 fn stack(row: &StackRow, cluster: &Cluster) -> Vec<Cell> {
@@ -119,7 +120,7 @@ fn allocation(row: &AllocationRow, cluster: &Cluster, clock: &Clock) -> Vec<Cell
         plain(usage.map_or_else(String::new, |usage| cpu_percent(usage.cpu_milli))),
         plain(usage.map_or_else(String::new, |usage| bytes(usage.memory_bytes))),
         plain(row.endpoint.join(",")),
-        plain(&row.detail),
+        plain(replica::detail(row, clock.now_ms)),
     ]
 }
 
@@ -130,7 +131,7 @@ pub(super) fn phase(row: &AllocationRow) -> Cell {
         Tone::Good if !row.ready => Tone::Warning,
         tone => tone,
     };
-    tone.cell(&row.phase)
+    tone.cell(replica::state(row))
 }
 
 /// Formats thousandths of a CPU as a share of one, as `top` and `docker stats` do.

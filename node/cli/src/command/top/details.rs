@@ -129,7 +129,7 @@ fn allocation(row: &AllocationRow, cluster: &Cluster, clock: &Clock) -> Vec<Page
     let usage = usage.map(|used| format!("{} of a CPU, {}", cpu_percent(used.cpu_milli), bytes(used.memory_bytes)));
     fields([
         ("state", columns::phase(row)),
-        ("detail", plain(&row.detail)),
+        ("detail", plain(render::replica::detail(row, clock.now_ms))),
         ("ready", plain(yes_no(row.ready))),
         ("node", plain(&row.node)),
         ("claimed", moment(row.since_ms, clock)),

@@ -86,7 +86,7 @@ pub(super) fn count(number: usize, noun: &str) -> String {
 
 /// Formats the ages of one frame, and records when the first of them changes. No frame is needed before then.
 pub(super) struct Clock {
-    now_ms: u64,
+    pub(super) now_ms: u64,
     next_change_ms: std::cell::Cell<u64>,
 }
 

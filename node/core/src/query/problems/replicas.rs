@@ -6,7 +6,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Phase, RefusalReason, ReplicaKey, RevisionId, ServiceKey, SlotResult};
+use dunlin_gossip::model::{
+    AllocId, Allocation, ExitKind, Phase, RefusalReason, ReplicaKey, RevisionId, ServiceKey, SlotResult,
+};
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::RecordId;
 
@@ -15,7 +17,7 @@ use crate::allocation::ending::{describe_past_wait, exit_code_in, is_lease_stop}
 use crate::contract::{ProblemReason, WaitReason};
 use crate::engine::Node;
 use crate::query::allocations::Waiting;
-use crate::text::{node_name, replica_text};
+use crate::text::{self, RESTART_SHOWN, RUN_ONCE_HINT, node_name, replica_text};
 use crate::view::InForce;
 
 /// A crash is listed for this long, so that the row does not flicker if the replica runs a few seconds between crashes.
@@ -102,13 +104,19 @@ fn of_allocation<'a>(
         _ if count > 0 => {
             let is_loop = count > 1 || (!alloc.ready_once && alloc.restarts > 1);
             let since = if alloc.ready_once { crashes.map(|c| c.first).or_else(written) } else { Some(alloc.since) };
-            let why = crashes.map(|c| &c.detail).filter(|why| !why.is_empty()).unwrap_or(&alloc.detail);
+            let known = [crashes.map(|c| &c.detail), Some(&alloc.detail), alloc.last_exit.as_ref().map(|e| &e.detail)];
+            let why = known.into_iter().flatten().find(|why| !why.is_empty()).unwrap_or(&alloc.detail);
             (if is_loop { ProblemReason::CrashLoop } else { ProblemReason::Crashed }, since, why)
         }
         _ if !alloc.ready_once && alloc.since.plus(SLOW_START) <= wall => {
             (ProblemReason::SlowStart, Some(alloc.since), &alloc.detail)
         }
-        _ => return None,
+        _ => {
+            // A reboot restarts every replica, and is no fault of theirs.
+            let exit = alloc.last_exit.as_ref().filter(|exit| exit.kind != ExitKind::Unobserved)?;
+            let is_recent = wall < exit.at.plus(RESTART_SHOWN) && force.service.mode.job().is_none();
+            (ProblemReason::Restarted, Some(is_recent.then_some(exit.at)?), &exit.detail)
+        }
     };
     Some(Case { reason, replica: &alloc.replica, since, source: Source::Allocation(at, id, alloc, why) })
 }
@@ -197,7 +205,18 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
     };
     let host_fault = at.and_then(|at| view.fault_for(at, &example.replica.service));
     let cause = host_fault.map(|fault| format!("; {fault}")).unwrap_or_default();
-    let text = format!("{}: {why}{cause}", describe(&example.reason, count, wanted));
+    let exit = match example.source {
+        Source::Allocation(_, _, alloc, _) => alloc.last_exit.as_ref(),
+        Source::End(_) | Source::Waiting(_) => None,
+    };
+    let hint = if exit_code == Some(0) && exit.is_some() { format!("; {RUN_ONCE_HINT}") } else { String::new() };
+    let text = match exit.filter(|_| example.reason == ProblemReason::Restarted) {
+        Some(exit) => {
+            let others = if count > 1 { format!("; {} more restarted too", count - 1) } else { String::new() };
+            format!("{replica} {}{others}{hint}", text::restarts(restarts, exit.at, &why))
+        }
+        None => format!("{}: {why}{cause}{hint}", describe(&example.reason, count, wanted)),
+    };
     ProblemRow {
         count,
         replica: Some(replica),

@@ -165,7 +165,9 @@ fn replicas_left_on_drained_node_give_reason() {
         cluster.run(Duration::from_secs(5));
         let details: Vec<String> = cluster.ps(1).into_iter().map(|row| row.detail).collect();
         let count = |words: &str| details.iter().filter(|detail| detail.starts_with(words)).count();
-        assert_eq!((count("must move: "), count("moves after other replicas")), (seeking, 3 - seeking), "{details:?}");
+        assert_eq!(count("cannot move: 1 node: the node is cordoned"), seeking, "{details:?}");
+        assert_eq!(count("moves after other replicas"), 3 - seeking, "{details:?}");
+        assert_eq!(cluster.ps(1).iter().filter(|row| row.cannot_move).count(), seeking);
     }
 }
 

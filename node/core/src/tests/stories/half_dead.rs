@@ -70,7 +70,7 @@ fn container_keeps_running_on_a_dead_engine_if_no_other_host_can_take_it() {
     let (mut cluster, n) = running(container());
     (0..3).for_each(|n| set_engine(&mut cluster, n, false));
     cluster.run(Duration::from_secs(120));
-    assert!(cluster.ps(0)[0].detail.contains("must move: "), "{}", cluster.describe());
+    assert!(cluster.ps(0)[0].detail.contains("cannot move: "), "{}", cluster.describe());
     set_engine(&mut cluster, n, true);
     cluster.until("it may stay", 2, |f| f.ps(0)[0].detail.is_empty());
     assert_eq!(cluster.hosts.iter().map(|host| host.starts.len()).sum::<usize>(), 1);

@@ -33,6 +33,50 @@ fn killed_process_restarts_at_once_and_crash_loop_backs_off() {
     assert!(cluster.now.since(before) >= Duration::from_secs(1));
 }
 
+/// Ends the only replica of a two-node cluster once. Returns the cluster and the other node.
+fn after_one_exit(exit: Exit) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(2);
+    cluster.deploy(0, &[("web", service(1))]);
+    cluster.until("it is up", 5, |f| f.is_up("web", 1));
+    let (_, n) = cluster.placed("web")[0];
+    let alloc = *cluster.hosts[n].running.keys().next().expect("it runs");
+    cluster.exit(n, alloc, exit);
+    cluster.run(Duration::from_secs(5));
+    (cluster, 1 - n)
+}
+
+/// The texts of the problems that a node would list after some hours.
+fn problems_after(cluster: &Cluster, n: usize, hours: u64) -> Vec<String> {
+    let wall = cluster.wall().plus(Duration::from_secs(hours * 3_600));
+    let rows = crate::query::problems(cluster.hosts[n].node.as_ref().expect("an agent"), wall);
+    rows.into_iter().map(|row| row.text).collect()
+}
+
+#[test]
+fn crash_is_listed_on_other_nodes_for_a_day() {
+    let (cluster, other) = after_one_exit(Exit::Code(3));
+    assert_eq!(cluster.ps(other)[0].last_exit.as_ref().and_then(|exit| exit.code), Some(3));
+    let problems = problems_after(&cluster, other, 23);
+    assert!(
+        problems[0].contains("web.1 restarted at 20") && problems[0].ends_with("Z: exited with code 3"),
+        "{problems:?}"
+    );
+    assert!(problems_after(&cluster, other, 24).is_empty());
+}
+
+#[test]
+fn restart_after_exit_code_0_names_the_key_to_add() {
+    let (cluster, other) = after_one_exit(Exit::Code(0));
+    let problems = problems_after(&cluster, other, 1);
+    assert!(problems[0].ends_with("add `restart: \"no\"`"), "{problems:?}");
+}
+
+#[test]
+fn run_lost_with_its_host_is_no_lasting_problem() {
+    let (cluster, other) = after_one_exit(Exit::Lost);
+    assert!(problems_after(&cluster, other, 1).is_empty());
+}
+
 #[test]
 fn successful_exit_is_final_under_on_failure_policy() {
     let mut cluster = Cluster::new(2);

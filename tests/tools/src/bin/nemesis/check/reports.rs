@@ -10,8 +10,8 @@ use crate::verdict::{Check, Finding};
 
 /// The reasons that report a broken path between two live hosts.
 const PATH_REASONS: [&str; 2] = ["hosts-unreachable", "hosts-relayed"];
-/// The reasons that outlast their cause: a crash is listed for a minute, and a conflict until the next write.
-const LASTING_REASONS: [&str; 3] = ["crashed", "crash-loop", "conflict"];
+/// The reasons that outlast their cause: a crash is listed for a day, and a conflict until the next write.
+const LASTING_REASONS: [&str; 4] = ["crashed", "crash-loop", "restarted", "conflict"];
 
 fn is_row_of(row: &Value, replica: &Replica) -> bool {
     field(row, "id") == replica.allocation

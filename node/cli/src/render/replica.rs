@@ -1,0 +1,45 @@
+//! The words for the state of a replica, which all views share.
+
+use dunlin_api::AllocationRow;
+use dunlin_core::text::{RESTART_SHOWN, RUN_ONCE_HINT, restarts};
+use dunlin_gossip::time::Wall;
+
+/// The name of the state between two runs, and of the problem of replicas that are often in it.
+const RESTARTING: &str = "restarting";
+
+/// A replica's phase, or `restarting` between two runs.
+pub(crate) fn state(row: &AllocationRow) -> &str {
+    if row.restarts > 0 && matches!(row.phase.as_str(), "pending" | "starting") { RESTARTING } else { &row.phase }
+}
+
+/// The name of a problem with this code.
+pub(crate) fn problem_name(code: &str) -> &str {
+    if code == "crash-loop" { RESTARTING } else { code }
+}
+
+/// A replica's detail. For a day after a restart, it has the time and the cause unless there is more urgent news.
+pub(crate) fn detail(row: &AllocationRow, now_ms: u64) -> String {
+    let is_live = !matches!(row.phase.as_str(), "exited" | "failed" | "lost");
+    let exit = row.last_exit.as_ref().filter(|exit| is_live && Wall(now_ms) < Wall(exit.at_ms).plus(RESTART_SHOWN));
+    let Some(exit) = exit.filter(|exit| row.detail.is_empty() || row.detail == exit.detail) else {
+        return row.detail.clone();
+    };
+    let text = restarts(row.restarts, Wall(exit.at_ms), &exit.detail);
+    if exit.code == Some(0) { format!("{text}; {RUN_ONCE_HINT}") } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_api::ExitRow;
+
+    use super::*;
+
+    #[test]
+    fn restart_is_shown_for_a_day_unless_there_is_other_news() {
+        let last_exit = Some(ExitRow { at_ms: 1_500, code: None, detail: "out of memory".to_owned() });
+        let row = AllocationRow { restarts: 2, last_exit, ..AllocationRow::default() };
+        assert_eq!(detail(&row, 86_400_000), "restarted 2 times, last at 1970-01-01T00:00:01Z: out of memory");
+        assert_eq!(detail(&row, 86_402_000), "");
+        assert_eq!(detail(&AllocationRow { detail: "unhealthy".to_owned(), ..row }, 2_000), "unhealthy");
+    }
+}
