@@ -46,7 +46,7 @@ fn deploys_across_partition_conflict_and_can_be_resolved() {
     network.cut(&[0], &[1]);
     let lonely = cluster.deploy(0, &compose(1, "2", CACHE), &["--ack", "2", "--timeout", "1"]);
     assert_eq!(lonely.status.code(), Some(3), "{}", text(&lonely.stdout));
-    assert!(text(&lonely.stdout).contains("durable on 1 of 2: n1"), "{}", text(&lonely.stdout));
+    assert!(text(&lonely.stdout).contains("saved on only 1 of 2 nodes: n1"), "{}", text(&lonely.stdout));
     assert_eq!(cluster.deploy(1, &compose(2, "3", ""), &["--ack", "2", "--timeout", "1"]).status.code(), Some(3));
     network.heal();
 
@@ -87,11 +87,7 @@ fn write_reports_nodes_where_it_is_durable() {
     assert!(written["durable_on"][0] == "n1" && written["durable_on"][1].is_string(), "{written}");
     for ack in ["3", "all"] {
         let scaled = text(&cluster.nodes[1].run(&["scale", "web=2", "--ack", ack]).stdout);
-        let (head, names) = scaled.trim().split_once("durable on 3 of 3: ").expect(&scaled);
-        let mut names: Vec<&str> = names.split(", ").collect();
-        assert!(head.starts_with("web scaled to 2") && names[0] == "n2", "the accepting one first: {scaled}");
-        names.sort_unstable();
-        assert_eq!(names, ["n1", "n2", "n3"]);
+        assert!(scaled.starts_with("web scaled to 2") && scaled.ends_with("change saved on 3 nodes\n"), "{scaled}");
     }
     assert_eq!(cluster.nodes[0].run(&["scale", "web=1", "--ack", "0"]).status.code(), Some(2));
 
@@ -99,13 +95,13 @@ fn write_reports_nodes_where_it_is_durable() {
     cluster.kill_agent(2);
     let late = cluster.nodes[0].run(&["scale", "web=3", "--ack", "3", "--timeout", "1"]);
     assert_eq!(late.status.code(), Some(3));
-    assert!(text(&late.stdout).contains("durable on 1 of 3: n1"), "{}", text(&late.stdout));
+    assert!(text(&late.stdout).contains("saved on only 1 of 3 nodes: n1"), "{}", text(&late.stdout));
     until("both to count as down", TIMEOUT, || {
         let status = cluster.nodes[0].json(&["status"])?;
         if status["members"]["down"] == 2 { Ok(()) } else { Err(status["members"].to_string()) }
     });
     let alone = cluster.nodes[0].run(&["scale", "web=2"]);
-    assert!(alone.status.success() && text(&alone.stdout).contains("durable on 1 of 1: n1"), "{}", text(&alone.stdout));
+    assert!(alone.status.success() && text(&alone.stdout).contains("saved on 1 node"), "{}", text(&alone.stdout));
 
     cluster.start_agent(1);
     cluster.start_agent(2);

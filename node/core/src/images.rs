@@ -213,7 +213,10 @@ impl Pinning {
                 None => (self.last_digest(name, image), None),
             };
             let (Some(digest), Workload::Docker(container)) = (digest, &mut service.spec.workload) else {
-                by_tag.entry(reason).or_default().insert(written);
+                // The deploy that began to use the tag without a digest has said so.
+                if self.running_tag(name, image).is_none_or(|running| running.digest.is_some()) {
+                    by_tag.entry(reason).or_default().insert(written.clone());
+                }
                 continue;
             };
             if lookup.is_some() && !matches!(answer, Some(Resolved::Digest(_))) {

@@ -27,7 +27,8 @@ pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
 
 fn lines(check: &CheckRow) -> Vec<String> {
     let mut lines = vec![format!("{:<5} {:<14} {}", check.verdict.as_str(), check.check, check.seen)];
-    if !check.remedy.is_empty() {
+    // The remedy of a check that passes is an optional step.
+    if !check.remedy.is_empty() && check.verdict != Verdict::Ok {
         lines.push(format!("{:<20} -> {}", "", check.remedy));
     }
     lines
@@ -47,7 +48,7 @@ mod tests {
                 remedy: remedy.into(),
             })
         };
-        assert_eq!(check("ok", ""), ["ok    disk           full"]);
+        assert_eq!(check("ok", "add a disk"), ["ok    disk           full"]);
         let failed = check("fail", "make room");
         assert_eq!(failed, ["fail  disk           full", "                     -> make room"]);
     }

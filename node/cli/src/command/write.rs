@@ -53,11 +53,15 @@ pub(super) fn report(written: &WrittenBody, what: &str, json: bool) -> CommandRe
     Ok(code(written))
 }
 
-/// Lists the nodes that have stored a write.
+/// Says how many nodes have stored a write. It names them only if they are too few: names read as where a stack runs.
 pub(super) fn describe_durability(written: &WrittenBody) -> String {
     let have = written.durable_on.len();
-    let names = written.durable_on.join(", ");
-    format!("durable on {have} of {}: {names}", have + written.missing())
+    match written.missing() {
+        0 => format!("change saved on {have} node{}", if have == 1 { "" } else { "s" }),
+        missing => {
+            format!("change saved on only {have} of {} nodes: {}", have + missing, written.durable_on.join(", "))
+        }
+    }
 }
 
 /// The exit code for a write: 3 if fewer nodes have stored it than requested, else 0.

@@ -102,6 +102,11 @@ fn image_without_registry_keeps_its_specification() {
 }
 
 #[test]
+fn image_without_registry_is_reported_only_at_its_first_deploy() {
+    assert_eq!(pin(&running(Some("web:1")), "web:1", None, Some(Resolved::Built)), ("web:1".into(), Vec::new()));
+}
+
+#[test]
 fn written_digest_and_policy_never_are_not_looked_up() {
     let mut never = service("web:1");
     if let Workload::Docker(image) = &mut never.spec.workload {

@@ -188,8 +188,8 @@ pub(crate) fn resolver(
     }
     match resolver_remedy(listens, own, zone, text, resolved) {
         Some(remedy) => {
-            let seen = format!("this host asks {named}, which does not know {zone}");
-            check("resolv.conf", Verdict::Warn, seen, &remedy)
+            let seen = format!("this host asks {named}, which does not know {zone}; containers do not need that");
+            CheckRow { remedy, ..check("resolv.conf", Verdict::Ok, seen, "") }
         }
         None => check(
             "resolv.conf",
@@ -210,7 +210,7 @@ mod tests {
         let own = "10.1.2.3".parse().expect("an address");
         let verdict = |listens: &[SocketAddr], text| resolver(listens, own, "dunlin.internal", text, "", false).verdict;
         assert_eq!(verdict(&ours, "search x\nnameserver 127.0.0.53\n"), Verdict::Ok);
-        assert_eq!(verdict(&ours, "nameserver 9.9.9.9\nnonsense\n"), Verdict::Warn);
+        assert_eq!(verdict(&ours, "nameserver 9.9.9.9\nnonsense\n"), Verdict::Ok);
         assert_eq!(verdict(&[], "nameserver 9.9.9.9"), Verdict::Ok);
         let ours = ["10.1.2.3:53".parse().expect("an address")];
         let remedy = |text, resolved| resolver(&ours, own, "dunlin.internal", text, resolved, false).remedy;
