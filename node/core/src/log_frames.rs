@@ -11,7 +11,7 @@ const HEADER: usize = 13;
 /// The largest payload. Longer output takes several frames.
 const MAX_PAYLOAD: usize = 1 << 20;
 
-/// What a frame says.
+/// The meaning of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FrameKind {
     /// The payload is output, which need not be a whole line.
@@ -25,7 +25,7 @@ pub enum FrameKind {
 /// One part of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Frame<'a> {
-    /// What the frame says.
+    /// The meaning of the frame.
     pub kind: FrameKind,
     /// Nanoseconds since 1970, by the clock of the workload's node. Releases up to 0.2.0 recorded no time.
     pub time_ns: Option<u64>,

@@ -66,7 +66,7 @@ pub struct ProblemSummary {
     pub kind: String,
     /// The name of the subject.
     pub subject: String,
-    /// What is wrong.
+    /// The description of the problem, for people.
     pub text: String,
     /// A command that tells more; may be empty.
     pub remedy: String,

@@ -16,7 +16,7 @@ struct Span {
     last: Instant,
 }
 
-/// What this node has seen since it became a candidate for sending.
+/// The observations of this node since it became a candidate for sending.
 #[derive(Debug)]
 pub(super) struct Watch {
     spans: BTreeMap<u64, Span>,

@@ -53,7 +53,7 @@ pub(crate) struct LogLine {
     pub(crate) order: u64,
 }
 
-/// Who wrote a line.
+/// The writer of a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LineKind {
