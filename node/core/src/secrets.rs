@@ -112,10 +112,10 @@ impl ExternalUse {
         for (name, service) in services {
             let Workload::Docker(image) = &mut service.spec.workload else { continue };
             for option in &mut image.options {
-                let files = match (option, self.key.kind) {
-                    (ContainerOption::Secrets(files), ExternalKind::Secret)
-                    | (ContainerOption::Configs(files), ExternalKind::Config) => files,
-                    _ => continue,
+                let ((ContainerOption::Secrets(files), ExternalKind::Secret)
+                | (ContainerOption::Configs(files), ExternalKind::Config)) = (option, self.key.kind)
+                else {
+                    continue;
                 };
                 let is_mounted = |target: &str| self.mounts.iter().any(|mount| mount.0 == *name && mount.1 == target);
                 found.extend(files.iter_mut().filter(|file| is_mounted(&file.target)).map(|file| &mut file.content));

@@ -134,7 +134,8 @@ impl Notifier {
             }
             let pause = status.as_ref().and_then(|status| status.failure.as_ref()).map(|failure| failure.pause);
             let new_turn = Turn { began: now, send_at: now + pause.unwrap_or_default() };
-            let turn = self.turns.entry(name.clone()).or_insert(earlier_turns.remove(&name).unwrap_or(new_turn));
+            let turn = earlier_turns.remove(&name).unwrap_or(new_turn);
+            let turn = self.turns.entry(name.clone()).or_insert(turn);
             if now < turn.began + SETTLE || self.in_flight.contains_key(&name) {
                 continue;
             }
