@@ -34,11 +34,13 @@ fn echoing_stack(workload: &str) -> String {
 
 /// Has a service print a line, and waits until its log has it.
 fn print(node: &Node, service: &str, line: u32) {
-    let script = format!("test -p {PIPE} && echo {line} >{PIPE}");
+    let exec = |script: &str| node.run(&["exec", service, "--", "sh", "-c", script]);
     until("the service to read", TIMEOUT, || {
-        let output = node.run(&["exec", service, "--", "sh", "-c", &script]);
+        let output = exec(&format!("test -p {PIPE}"));
         if output.status.success() { Ok(()) } else { Err(text(&output.stderr)) }
     });
+    // A service that exits after the line may kill this command, so a failure is no reason to write again.
+    exec(&format!("echo {line} >{PIPE}"));
     until("the line", TIMEOUT, || match logs(node, &[service]) {
         log if log.ends_with(&format!("{line}\n")) => Ok(()),
         log => Err(log),
