@@ -213,8 +213,9 @@ impl Pinning {
                 None => (self.last_digest(name, image), None),
             };
             let (Some(digest), Workload::Docker(container)) = (digest, &mut service.spec.workload) else {
-                // The deploy that began to use the tag without a digest has said so.
-                if self.running_tag(name, image).is_none_or(|running| running.digest.is_some()) {
+                // Only the first deploy of a local image says that it has no digest. A failed lookup is always news.
+                let has_failed = lookup.is_some() && answer != Some(&Resolved::Built);
+                if has_failed || self.running_tag(name, image).is_none_or(|running| running.digest.is_some()) {
                     by_tag.entry(reason).or_default().insert(written.clone());
                 }
                 continue;

@@ -107,6 +107,14 @@ fn image_without_registry_is_reported_only_at_its_first_deploy() {
 }
 
 #[test]
+fn failed_lookup_is_reported_at_every_deploy() {
+    let failed = Resolved::Failed { reason: "denied".into(), is_absent: true };
+    for answer in [Some(failed), None] {
+        assert_eq!(pin(&running(Some("web:1")), "web:1", None, answer).1.len(), 1);
+    }
+}
+
+#[test]
 fn written_digest_and_policy_never_are_not_looked_up() {
     let mut never = service("web:1");
     if let Workload::Docker(image) = &mut never.spec.workload {
