@@ -106,7 +106,9 @@ pub(super) fn failing_targets(node: &Node) -> Vec<ProblemRow> {
 /// The current problems, worst first, as the answer to a `NotifyCommand::ListProblems`.
 #[must_use]
 pub fn sightings(node: &Node, wall: Wall) -> Vec<Sighting> {
-    problems(node, wall).into_iter().map(to_sighting).collect()
+    // `restarted` only recalls a crash that is over, and that crash was a problem of its own.
+    let current = problems(node, wall).into_iter().filter(|row| row.reason != ProblemReason::Restarted.code());
+    current.map(to_sighting).collect()
 }
 
 fn to_sighting(row: ProblemRow) -> Sighting {

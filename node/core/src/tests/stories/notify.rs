@@ -89,6 +89,22 @@ fn lasting_problem_and_its_end_are_told_once() {
 }
 
 #[test]
+fn single_crash_and_its_end_are_told_once() {
+    let mut cluster = start(3);
+    for host in &mut cluster.hosts {
+        host.node.as_mut().expect("it runs").keep_journal();
+    }
+    repair(&mut cluster, 0);
+    cluster.until("it is up", 5, |cluster| cluster.is_up("web", 1));
+    let (_, n) = cluster.placed("web")[0];
+    let alloc = *cluster.hosts[n].running.keys().next().expect("it runs");
+    cluster.exit(n, alloc, Exit::Code(3));
+    cluster.run(2 * LONG);
+    assert_eq!(messages(&cluster), ["n0: +shop/web", "n0: -shop/web"]);
+    assert_eq!(row(&cluster, 0).open, 0);
+}
+
+#[test]
 fn short_problem_and_short_recovery_are_not_told() {
     let mut cluster = start(3);
     cluster.kill(2);
