@@ -10,7 +10,8 @@ use super::labels::{self, FORMS};
 use super::ports::Port;
 use crate::diagnostic::{Log, Mark};
 use crate::interpolate::Variables;
-use crate::value::{Value, quoted};
+use crate::tree::Kind;
+use crate::value::{ScalarType, Value, quoted, scalar_type};
 
 /// Prefix of the variables that a node sets itself.
 const RESERVED: &str = "DUNLIN_";
@@ -36,6 +37,10 @@ pub(crate) fn environment(
         if !check_name(name, at, mark, log) {
             return;
         }
+        if matches!(value.node.kind, Kind::Map(_)) && is_rewritten_by_compose(at) {
+            let what = "Docker Compose turns an unquoted True into true and 1.10 into 1.1, and dunlin does not";
+            at.warn_once(log, what, "quote each such value as the program should get it");
+        }
         // The last entry for a variable wins, even if it has no value.
         found.remove(name);
         named.insert(name.to_string());
@@ -53,6 +58,34 @@ pub(crate) fn environment(
         image.options.push(ContainerOption::UnsetVariables(named.into_iter().collect()));
     }
     found
+}
+
+/// True if Docker Compose reads a value as a boolean or a number, and prints it in another way than the file does.
+fn is_rewritten_by_compose(value: &Value<'_>) -> bool {
+    let Kind::Scalar(scalar) = &value.node.kind else { return false };
+    let text = scalar.text.as_str();
+    match scalar_type(text, scalar.plain) {
+        ScalarType::Null => false,
+        ScalarType::Bool(_) => !matches!(text, "true" | "false"),
+        ScalarType::Number => !is_printed_by_go(text),
+        // Compose also reads `1_000` as a number.
+        ScalarType::Text => {
+            text.starts_with(|c: char| c.is_ascii_digit())
+                && scalar_type(&text.replace('_', ""), scalar.plain) == ScalarType::Number
+        }
+    }
+}
+
+/// True if Go prints a number like this. It uses an exponent for a fraction below 0.0001 or above a million.
+fn is_printed_by_go(number: &str) -> bool {
+    let Some((whole, fraction)) = number.strip_prefix('-').unwrap_or(number).split_once('.') else {
+        return number.parse::<i64>().is_ok_and(|n| n.to_string() == number)
+            || number.parse::<u64>().is_ok_and(|n| n.to_string() == number);
+    };
+    whole.parse::<u32>().is_ok_and(|n| n < 1_000_000 && n.to_string() == whole)
+        && fraction.bytes().all(|b| b.is_ascii_digit())
+        && fraction.ends_with(|c: char| c != '0')
+        && !(whole == "0" && fraction.starts_with("0000"))
 }
 
 /// Reports a port variable that differs from the node's value. The process would listen where no client looks for it.
