@@ -96,7 +96,7 @@ fn value_on_the_machine_takes_precedence_with_a_warning() {
     ann.run(node, 0, "secret create --config db conf");
     let old = ann.deploy(node);
 
-    bob.run(node, 0, "secret create --cluster db new");
+    bob.run(node, 0, "secret create --cluster --replace db new");
     assert_eq!(bob.json(node, "secret ls --local"), serde_json::json!([]));
     let new = bob.deploy(node);
     assert_ne!(new, old);
@@ -105,11 +105,31 @@ fn value_on_the_machine_takes_precedence_with_a_warning() {
     ann.run(node, 0, "secret rm --local db");
     assert_eq!(ann.deploy(node), new);
 
-    bob.run(node, 0, "secret rm db");
-    bob.run(node, 2, "secret rm db");
+    bob.run(node, 0, "secret rm --cluster db");
+    bob.run(node, 2, "secret rm --cluster db");
     bob.run(node, 2, "deploy");
     std::fs::write(bob.0.path().join("large"), "x".repeat(96 << 10)).expect("a file");
-    assert!(bob.run(node, 2, "secret create --cluster db large").1.contains("95 KiB"));
+    assert!(bob.run(node, 2, "secret create db large").1.contains("95 KiB"));
+    assert_eq!(bob.json(node, "secret ls --local"), serde_json::json!([]));
     std::fs::write(bob.0.path().join("large"), "x".repeat(95 << 10)).expect("a file");
     bob.run(node, 0, &format!("secret create --cluster {} large", "a".repeat(200)));
+}
+
+#[test]
+fn value_in_the_cluster_stays_unless_an_option_says_otherwise() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    let ann = Laptop::new();
+    let bob = Laptop::new();
+    ann.run(node, 0, "secret create --cluster --config db conf");
+    ann.run(node, 0, "secret create --cluster db old");
+    let old = ann.deploy(node);
+
+    bob.run(node, 0, "secret create --cluster db old");
+    assert!(bob.run(node, 2, "secret create --cluster db new").1.contains("--replace"));
+    assert!(bob.run(node, 0, "secret create db new").1.contains("the cluster keeps its other value"));
+    assert_ne!(bob.deploy(node), old);
+    assert!(bob.run(node, 0, "secret rm db").1.contains("dunlin secret rm --cluster db"));
+    assert!(bob.run(node, 2, "secret rm db").1.contains("dunlin secret rm --cluster db"));
+    assert_eq!(ann.deploy(node), old);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::SecretRow;
+use dunlin_api::{SecretBody, SecretRow};
 use dunlin_core::contract::{Request, SealedEdit, SecretRejection};
 use dunlin_core::secrets::{self, ExternalUse, MAX_VALUE, SecretKey};
 use dunlin_gossip::model::{Service, ServiceName, StoredSecret};
@@ -28,10 +28,25 @@ fn context(key: &SecretKey) -> Vec<u8> {
 }
 
 impl Agent {
-    pub(crate) fn seal_secret(&self, key: &SecretKey, value: &str) -> Result<StoredSecret, SecretRejection> {
+    fn seal_secret(&self, key: &SecretKey, value: &str) -> Result<StoredSecret, SecretRejection> {
         let sealed = Some(value).filter(|value| value.len() <= MAX_VALUE);
         let sealed = sealed.and_then(|value| self.keyring.seal(&context(key), value));
-        Ok(StoredSecret { since: clock::wall(), value: sealed.ok_or(SecretRejection::LargeValue)? })
+        Ok(StoredSecret {
+            since: clock::wall(),
+            value: sealed.ok_or(SecretRejection::LargeValue)?,
+            is_from_deploy: false,
+        })
+    }
+
+    /// The edit that stores an operator's value. It overwrites another value only with `replace`.
+    pub(crate) fn plan_secret(&self, body: SecretBody) -> Result<SealedEdit, SecretRejection> {
+        let SecretBody { key, value, replace } = body;
+        let stored = secrets::find(self.node.gossip().state(), &key);
+        let opened = stored.and_then(|secret| self.keyring.open(&context(&key), &secret.value));
+        let may_overwrite = replace || opened.is_some_and(|opened| opened == value.0);
+        let sealed = self.seal_secret(&key, &value.0)?;
+        let values = vec![(key, sealed)];
+        Ok(if may_overwrite { SealedEdit::StoreSecrets(values) } else { SealedEdit::AddSecrets(values) })
     }
 
     pub(crate) fn list_secrets(&self) -> Vec<SecretRow> {
@@ -60,7 +75,11 @@ impl Agent {
             match (external.is_local, opened) {
                 // A node that has not synced yet may only lack the record.
                 (true, None) if !gossip.is_synced() => {}
-                (true, None) => matched.new.extend(self.seal_secret(&key, &given.0).ok().map(|secret| (key, secret))),
+                (true, None) => {
+                    if let Ok(secret) = self.seal_secret(&key, &given.0) {
+                        matched.new.push((key, StoredSecret { is_from_deploy: true, ..secret }));
+                    }
+                }
                 (true, Some(value)) => matched.differing.extend(value.filter(|value| *value != given.0).map(|_| key)),
                 (false, None) => matched.missing.push(key),
                 (false, Some(None)) => return Err(SecretRejection::Locked { key }),

@@ -31,6 +31,9 @@ pub struct SecretBody {
     pub key: SecretKey,
     /// The value.
     pub value: Password,
+    /// True to overwrite another value of that name. Otherwise the request is refused if there is one.
+    #[serde(default)]
+    pub replace: bool,
 }
 
 /// A row of `GET /v1/secrets`.

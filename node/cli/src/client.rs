@@ -8,7 +8,7 @@ use std::sync::Arc;
 use dunlin_api::{Effect, Error, Loss, Socket, Transport};
 
 use crate::command::{ROOT_DATA_DIR, default_data_dir};
-use crate::failure::{Failure, Kind};
+use crate::failure::{Cause, Failure, Kind};
 use crate::remote::{Address, Remote};
 
 /// A client of one agent. Its clones share one SSH session.
@@ -72,7 +72,8 @@ impl From<Error> for Failure {
                 Kind::Failed,
                 what,
                 missing_agent_hint(&socket, &default_data_dir(), Path::new(ROOT_DATA_DIR)),
-            ),
+            )
+            .with_cause(Cause::NoAgent),
             Error::Lost { loss, effect, .. } => describe_loss(what, &loss, effect),
             Error::Refused(body) => Self::from_api(body),
             Error::Unreadable { .. } | Error::Body(_) => Self::failed(what),

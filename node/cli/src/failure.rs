@@ -18,10 +18,23 @@ pub(crate) enum Kind {
     OutputClosed,
 }
 
+/// The causes of a failed request that a command may handle.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Cause {
+    /// No agent listens on this machine's socket.
+    NoAgent,
+    /// The agent is too old for the request.
+    NoRoute,
+    /// The cluster has another value under the name of a secret.
+    SecretExists,
+    Other,
+}
+
 /// An error to show to the user.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) kind: Kind,
+    pub(crate) cause: Cause,
     /// True if the agent refused a stream because it has too many open.
     pub(crate) is_at_stream_limit: bool,
     message: String,
@@ -30,7 +43,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(kind: Kind, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { kind, is_at_stream_limit: false, message: message.into(), remedy: remedy.into() }
+        Self { kind, cause: Cause::Other, is_at_stream_limit: false, message: message.into(), remedy: remedy.into() }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Self {
@@ -55,7 +68,18 @@ impl Failure {
             _ => Kind::Failed,
         };
         let is_at_stream_limit = body.reason.as_deref() == Some("too-many-streams");
-        Self { kind, is_at_stream_limit, message: body.error, remedy: body.remedy }
+        let cause = match body.reason.as_deref() {
+            // Older agents send no reason.
+            Some("no-such-route") | None if body.kind == "not-found" => Cause::NoRoute,
+            Some("secret-exists") => Cause::SecretExists,
+            _ => Cause::Other,
+        };
+        Self { kind, cause, is_at_stream_limit, message: body.error, remedy: body.remedy }
+    }
+
+    pub(crate) const fn with_cause(mut self, cause: Cause) -> Self {
+        self.cause = cause;
+        self
     }
 
     /// The message without the suggested fix, for callers that report the failure and continue.

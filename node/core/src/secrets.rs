@@ -125,11 +125,12 @@ impl ExternalUse {
     }
 }
 
-/// The value in force. Among concurrent writes the later value wins, so resealing an old one never replaces a newer.
+/// The value in force. Among concurrent writes, an operator's wins over a deploy's. Then the later value wins, so
+/// resealing an old one never replaces a newer.
 #[must_use]
 pub fn find(state: &State, key: &SecretKey) -> Option<StoredSecret> {
     let written = state.siblings(&key.register()).iter().filter_map(Record::read_as::<StoredSecret>);
-    written.max_by_key(|secret| (secret.since, secret.value.authority))
+    written.max_by_key(|secret| (!secret.is_from_deploy, secret.since, secret.value.authority))
 }
 
 /// All values in force.
@@ -150,6 +151,15 @@ pub(crate) fn store(state: &State, values: &[(SecretKey, StoredSecret)]) -> Resu
         return Err(SecretRejection::TooMany);
     }
     Ok(batch)
+}
+
+/// The write that stores values under names that have none.
+pub(crate) fn add(state: &State, values: &[(SecretKey, StoredSecret)]) -> Result<Batch, SecretRejection> {
+    let batch = store(state, values)?;
+    match values.iter().find(|(key, _)| state.upcoming_value(&key.register()).is_some()) {
+        Some((key, _)) => Err(SecretRejection::Exists { key: key.clone() }),
+        None => Ok(batch),
+    }
 }
 
 /// The write that removes a value.

@@ -22,4 +22,6 @@ pub struct StoredSecret {
     pub since: Wall,
     /// The value, bound to the key of its register.
     pub value: Sealed,
+    /// True if a deploy stored the value unasked. Any concurrent value that an operator has stored wins over it.
+    pub is_from_deploy: bool,
 }

@@ -245,8 +245,9 @@ mod tests {
 
     #[test]
     fn bytes_of_a_secret_stay_the_same() {
-        let secret = StoredSecret { since: Wall(7), value: Sealed { authority: 9, bytes: [1, 2].into() } };
-        assert_eq!(codec::encode(&secret), [7, 9, 2, 1, 2]);
+        let value = Sealed { authority: 9, bytes: [1, 2].into() };
+        let secret = StoredSecret { since: Wall(7), value, is_from_deploy: true };
+        assert_eq!(codec::encode(&secret), [7, 9, 2, 1, 2, 1]);
         assert_eq!(&*RecordId::secret("config", "a").key, b"config/a");
     }
 

@@ -25,10 +25,9 @@ async fn list(call: ApiCall<ListSecrets>) -> Result<Vec<SecretRow>, Rejection> {
 }
 
 async fn store(mut call: ApiCall<StoreSecret>) -> Result<WrittenBody, Rejection> {
-    let SecretBody { key, value } = call.read_body().await?;
-    let seal = move |agent: &mut Agent| agent.seal_secret(&key, &value.0).map(|secret| (key, secret));
-    let sealed = call.context.agent.run(seal).await??;
-    call.submit(Request::Sealed(SealedEdit::StoreSecrets(vec![sealed]))).await
+    let body: SecretBody = call.read_body().await?;
+    let edit = call.context.agent.run(move |agent| agent.plan_secret(body)).await??;
+    call.submit(Request::Sealed(edit)).await
 }
 
 async fn remove(call: ApiCall<RemoveSecret>) -> Result<WrittenBody, Rejection> {
@@ -73,7 +72,7 @@ pub(super) async fn keep_new_values(
         return;
     }
     let names = listed(values.iter().map(|(key, _)| key.to_string()).collect());
-    match context.submit(by, Request::Sealed(SealedEdit::StoreSecrets(values))).await {
+    match context.submit(by, Request::Sealed(SealedEdit::AddSecrets(values))).await {
         Ok(_) => deploy.notes.push(format!("the cluster now keeps {names}, for deploys from any machine")),
         Err(rejection) => deploy.warnings.push(format!("the cluster could not keep {names}: {rejection}")),
     }

@@ -7,7 +7,10 @@ use clap::{Args, Subcommand};
 /// `dunlin secret`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Secret {
-    /// Store or replace the value of an external secret or config
+    /// Store the value of an external secret or config
+    ///
+    /// Replaces the value on this machine, and stores it in the cluster too. If the cluster has another value, that
+    /// stays unless you pass --replace.
     ///
     /// The next deploy gives the value to the services that use it. A changed value replaces their replicas.
     #[command(after_help = "Examples:\n  dunlin secret create db_password password.txt\n  \
@@ -21,6 +24,9 @@ pub(crate) enum Secret {
         /// Store an external config instead of a secret
         #[arg(long)]
         config: bool,
+        /// Overwrite another value in the cluster; nobody can get that value back
+        #[arg(long, conflicts_with = "local")]
+        replace: bool,
         #[command(flatten)]
         place: SecretPlace,
     },
@@ -33,10 +39,10 @@ pub(crate) enum Secret {
         #[command(flatten)]
         place: SecretPlace,
     },
-    /// Remove a secret or config
+    /// Remove a secret or config from this machine, or with --cluster from the cluster
     ///
     /// Deployed services keep their copy.
-    #[command(after_help = "Examples:\n  dunlin secret rm db_password\n  dunlin secret rm --local db_password")]
+    #[command(after_help = "Examples:\n  dunlin secret rm db_password\n  dunlin secret rm --cluster db_password")]
     Rm {
         /// The name, from `dunlin secret ls`
         name: String,
@@ -55,7 +61,7 @@ impl Secret {
     }
 }
 
-/// Where a command of `dunlin secret` acts. By default that is both the cluster and this machine.
+/// Where a command of `dunlin secret` acts. By default, `create` and `ls` act on the cluster and this machine.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct SecretPlace {
     /// Act only on the cluster

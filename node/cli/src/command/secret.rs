@@ -19,7 +19,7 @@ use serde::Serialize;
 use super::{CommandResult, write};
 use crate::args::{Secret, SecretPlace};
 use crate::client::Client;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::render;
 use crate::render::table::Table;
 
@@ -43,25 +43,29 @@ struct Row {
 struct Cluster<'a> {
     client: Result<&'a Client, &'a Failure>,
     place: SecretPlace,
-    /// True if the command line names the cluster. Otherwise the command also succeeds without it.
+    /// True if the command line names the cluster. Otherwise a command also succeeds if there is none.
     is_required: bool,
 }
 
 impl Cluster<'_> {
-    /// Runs a request, unless the command acts only on this machine. None if it did not succeed and may be left out.
+    /// Runs a request, unless the command acts only on this machine. None if there is no cluster that keeps values.
     fn ask<T>(&self, request: impl FnOnce(&Client) -> Result<T, Failure>) -> Result<Option<T>, Failure> {
         if self.place.local {
             return Ok(None);
         }
         match self.client.map_err(Failure::clone).and_then(request) {
             Ok(answer) => Ok(Some(answer)),
-            Err(failure) if self.is_required => Err(failure),
-            Err(failure) => {
-                eprintln!("warning: this acts only on this machine, not on the cluster: {}", failure.message());
+            Err(failure) if !self.is_required && matches!(failure.cause, Cause::NoAgent | Cause::NoRoute) => {
+                warn_of_missing_cluster(&failure);
                 Ok(None)
             }
+            Err(failure) => Err(failure),
         }
     }
+}
+
+fn warn_of_missing_cluster(failure: &Failure) {
+    eprintln!("warning: this acts only on this machine, not on the cluster: {}", failure.message());
 }
 
 /// `client` is an error if no cluster is reachable. `has_remote_option` is true with `--host` or `--context`.
@@ -69,15 +73,32 @@ pub(super) fn run(client: Result<&Client, &Failure>, args: &Secret, has_remote_o
     let place = args.place();
     let cluster = Cluster { client, place, is_required: place.cluster || has_remote_option };
     match args {
-        Secret::Create { name, file, config, .. } => create(&cluster, &key_of(name, *config)?, &read_value(file)?),
+        Secret::Create { name, file, config, replace, .. } => {
+            create(&cluster, &key_of(name, *config)?, &read_value(file)?, *replace)
+        }
         Secret::Ls { json, .. } => list(&cluster, *json),
-        Secret::Rm { name, config, .. } => remove(&cluster, &key_of(name, *config)?),
+        Secret::Rm { name, config, .. } if place.cluster => {
+            remove_from_cluster(client.map_err(Failure::clone)?, &key_of(name, *config)?)
+        }
+        Secret::Rm { name, config, .. } => remove_from_machine(&cluster, &key_of(name, *config)?),
     }
 }
 
-fn create(cluster: &Cluster<'_>, key: &SecretKey, value: &str) -> CommandResult {
-    let body = SecretBody { key: key.clone(), value: Password(value.to_owned()) };
-    let written = cluster.ask(|client| client.send(StoreSecret, &body, TIMEOUT))?;
+fn create(cluster: &Cluster<'_>, key: &SecretKey, value: &str, replace: bool) -> CommandResult {
+    let body = SecretBody { key: key.clone(), value: Password(value.to_owned()), replace };
+    let written = match cluster.ask(|client| client.send(StoreSecret, &body, TIMEOUT)) {
+        Ok(written) => written,
+        Err(failure) if cluster.place.cluster => return Err(failure),
+        // The value on this machine takes precedence in a deploy, so the command still has its effect.
+        Err(failure) if failure.cause == Cause::SecretExists => {
+            eprintln!("warning: the cluster keeps its other value of the {key}; add --replace to overwrite it");
+            None
+        }
+        Err(failure) => {
+            eprintln!("{key} is not stored on this machine; --local does that without the cluster");
+            return Err(failure);
+        }
+    };
     if let Some(written) = &written {
         written.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         eprintln!("{key} stored in the cluster; {}", write::describe_durability(written));
@@ -89,30 +110,38 @@ fn create(cluster: &Cluster<'_>, key: &SecretKey, value: &str) -> CommandResult 
     } else if fs::read(&path).is_ok_and(|local| local != value.as_bytes()) {
         eprintln!("warning: deploys from this machine use the other value in {}; remove that file", path.display());
     }
-    Ok(written.filter(|_| cluster.is_required).as_ref().map_or(ExitCode::SUCCESS, write::code))
+    Ok(written.as_ref().map_or(ExitCode::SUCCESS, write::code))
 }
 
-fn remove(cluster: &Cluster<'_>, key: &SecretKey) -> CommandResult {
+fn remove_from_cluster(client: &Client, key: &SecretKey) -> CommandResult {
     let request = RemoveSecret { id: key.name.clone(), config: key.kind == ExternalKind::Config };
-    let written = cluster.ask(|client| {
-        let is_stored = client.get(ListSecrets)?.iter().any(|row| row.key == *key);
-        is_stored.then(|| client.call(request, TIMEOUT)).transpose()
+    let written = client.call(request, TIMEOUT)?;
+    written.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    eprintln!("{key} removed from the cluster; deployed services keep their copy");
+    if path_of(key).exists() {
+        eprintln!("note: this machine still has it, and its next deploy stores it in the cluster again");
+    }
+    Ok(write::code(&written))
+}
+
+/// Removes this machine's value. Other machines may depend on the cluster's, and no command can read it back.
+fn remove_from_machine(cluster: &Cluster<'_>, key: &SecretKey) -> CommandResult {
+    let client = cluster.client.ok().filter(|_| !cluster.place.local);
+    let stored = client.and_then(|client| client.get(ListSecrets).ok()).unwrap_or_default();
+    let is_in_cluster = stored.iter().any(|row| row.key == *key);
+    let flag = if key.kind == ExternalKind::Config { " --config" } else { "" };
+    let command = format!("dunlin secret rm --cluster{flag} {}", key.name);
+    let path = path_of(key);
+    fs::remove_file(&path).map_err(|error| match error.kind() {
+        ErrorKind::NotFound if is_in_cluster => Failure::usage(format!("only the cluster has the {key}"), &command),
+        ErrorKind::NotFound => Failure::usage(format!("this machine has no {key}"), "dunlin secret ls"),
+        _ => Failure::failed(format!("cannot remove {}: {error}", path.display())),
     })?;
-    let written = written.flatten();
-    let mut places = Vec::from_iter(written.as_ref().map(|_| "the cluster"));
-    if !cluster.place.cluster {
-        let path = path_of(key);
-        match fs::remove_file(&path) {
-            Ok(()) => places.push("this machine"),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(Failure::failed(format!("cannot remove {}: {error}", path.display()))),
-        }
+    eprintln!("{key} removed from this machine; deployed services keep their copy");
+    if is_in_cluster {
+        eprintln!("note: deploys now use the cluster's value; to remove that too, run: {command}");
     }
-    if places.is_empty() {
-        return Err(Failure::usage(format!("found no {key}"), "dunlin secret ls"));
-    }
-    eprintln!("{key} removed from {}; deployed services keep their copy", places.join(" and "));
-    Ok(written.filter(|_| cluster.is_required).as_ref().map_or(ExitCode::SUCCESS, write::code))
+    Ok(ExitCode::SUCCESS)
 }
 
 fn list(cluster: &Cluster<'_>, json: bool) -> CommandResult {
@@ -122,7 +151,13 @@ fn list(cluster: &Cluster<'_>, json: bool) -> CommandResult {
             rows.insert(key.clone(), Row { path: Some(path_of(&key)), key, ..Row::default() });
         }
     }
-    let stored = cluster.ask(|client| client.get(ListSecrets))?;
+    let stored = match cluster.ask(|client| client.get(ListSecrets)) {
+        Err(failure) if !cluster.is_required => {
+            warn_of_missing_cluster(&failure);
+            None
+        }
+        answer => answer?,
+    };
     for stored in stored.iter().flatten() {
         let row = rows.entry(stored.key.clone()).or_insert_with(|| Row { key: stored.key.clone(), ..Row::default() });
         row.cluster_since_ms = Some(stored.since_ms);
@@ -230,4 +265,28 @@ fn list_local() -> Result<Vec<SecretKey>, Failure> {
         keys.extend(names.filter(|name| is_external_name(name)).map(|name| SecretKey { name, kind }));
     }
     Ok(keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_api::ErrorBody;
+
+    use super::*;
+
+    /// True if a command goes on without the cluster after this error of the agent.
+    fn falls_back(kind: &str, reason: Option<&str>) -> bool {
+        let reason = reason.map(str::to_owned);
+        let body = ErrorBody { error: String::new(), kind: kind.to_owned(), reason, remedy: String::new() };
+        let place = SecretPlace { cluster: false, local: false };
+        let failure = Failure::from_api(body);
+        Cluster { client: Err(&failure), place, is_required: false }.ask(|_| Ok(())).is_ok()
+    }
+
+    #[test]
+    fn cluster_is_left_out_only_if_its_agent_lacks_the_route() {
+        assert!(falls_back("not-found", Some("no-such-route")));
+        assert!(falls_back("not-found", None));
+        assert!(!falls_back("too-many", Some("too-many-secrets")));
+        assert!(!falls_back("timed-out", None));
+    }
 }

@@ -344,6 +344,8 @@ pub enum SealedEdit {
     RemoveNotifyTarget(String),
     /// Replaces receivers of notifications, by name, with the same ones under a new key.
     ResealNotifyTargets(Vec<(String, NotifyTarget)>),
+    /// Stores the values of external secrets and configs. It is refused if one of the names has a value.
+    AddSecrets(Vec<(SecretKey, StoredSecret)>),
     /// Stores or replaces the values of external secrets and configs.
     StoreSecrets(Vec<(SecretKey, StoredSecret)>),
     /// Removes the value of an external secret or config.

@@ -13,6 +13,7 @@ pub(super) fn plan(state: &State, edit: SealedEdit) -> Result<Batch, Rejection> 
         SealedEdit::AddNotifyTarget { name, target } => targets::add(state, &name, target)?,
         SealedEdit::RemoveNotifyTarget(name) => targets::remove(state, &name)?,
         SealedEdit::ResealNotifyTargets(resealed) => targets::replace(&resealed),
+        SealedEdit::AddSecrets(values) => secrets::add(state, &values)?,
         SealedEdit::StoreSecrets(values) => secrets::store(state, &values)?,
         SealedEdit::RemoveSecret(key) => secrets::remove(state, key)?,
     })

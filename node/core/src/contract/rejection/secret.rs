@@ -15,6 +15,11 @@ rejections! {
         "too-many-secrets" (TooMany) {
             TooMany => error("a cluster may have {} secrets and configs", MAX_SECRETS) remedy("dunlin secret rm NAME"),
         }
+        /// The cluster has another value under the name of a secret or config.
+        "secret-exists" (BadRequest) {
+            Exists { key: SecretKey } =>
+                error("the cluster has another value of the {key}") remedy("add --replace to overwrite it"),
+        }
         /// The cluster has no such secret or config.
         "no-such-secret" (NotFound) {
             NoSuchSecret { key: SecretKey } => error("the cluster has no {key}") remedy("dunlin secret ls"),

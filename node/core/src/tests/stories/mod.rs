@@ -32,6 +32,7 @@ mod removal;
 mod replacing;
 mod restarts;
 mod rollouts;
+mod secrets;
 mod spare_images;
 mod stand_ins;
 mod together;
