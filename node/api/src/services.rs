@@ -52,7 +52,7 @@ routes! {
     /// Restart all replicas of services, following their rollout policies
     POST "/v1/restart" RestartServices(RestartBody) -> Restarted, Write("dunlin rollout status");
 
-    /// The files and folders that were deployed with the services that a restart would cover
+    /// The files, folders, configs and secrets that were deployed with the services that a restart would cover
     GET "/v1/shipped-files" ListShippedFiles {
         /// Names as in `POST /v1/restart`, separated by commas.
         of: Option<String>,
@@ -188,7 +188,13 @@ pub struct RestartBody {
 /// One row of `GET /v1/shipped-files`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ShippedFileRow {
-    /// The path on the host that deployed it.
+    /// `stack/service`.
+    pub service: String,
+    /// When the stack was last deployed (milliseconds since 1970).
+    pub deployed_ms: u64,
+    /// True for a config or a secret, false for an entry of `volumes`.
+    pub is_declared: bool,
+    /// The path on the host that deployed it. For a config or a secret, the path in the container.
     pub path: String,
     /// A hash of the deployed content.
     pub digest: u64,

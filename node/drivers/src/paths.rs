@@ -113,7 +113,7 @@ pub(crate) fn is_changing(root: &Path) -> bool {
 }
 
 /// True if an entry has changed since `since`. Uses ctime, because `tar` and `rsync` set mtime.
-fn has_changed(root: &Path, since: SystemTime) -> bool {
+pub fn has_changed(root: &Path, since: SystemTime) -> bool {
     let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let since = (i64::try_from(since.as_secs()).unwrap_or(i64::MAX), i64::from(since.subsec_nanos()));
     let mut open = vec![root.to_owned()];

@@ -1,7 +1,5 @@
 //! Lists stacks, services and replicas, and changes them without a deploy.
 
-use std::collections::BTreeSet;
-
 use dunlin_api::{
     AddBody, AddService, DropBody, ExplainReplica, Explained, ListAllocations, ListConflicts, ListLocations,
     ListPastAllocations, ListRollouts, ListServices, ListShippedFiles, ListStacks, OrderRollout, RemoveBody,
@@ -11,6 +9,7 @@ use dunlin_api::{
 use dunlin_core::Node;
 use dunlin_core::contract::{Rejection, Request, RequestRejection, RolloutOrder};
 use dunlin_core::query::{self, ask};
+use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{Purpose, ServiceKey, ServiceName};
 
 use super::answer::{self, Answer};
@@ -99,21 +98,35 @@ async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Reject
 async fn list_shipped_files(call: ApiCall<ListShippedFiles>) -> Result<Vec<ShippedFileRow>, Rejection> {
     let names: Vec<String> = call.params.of.iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
     let list = move |node: &Node| {
-        let mut rows = BTreeSet::new();
-        for key in lookup::services_to_restart(node, &names)? {
-            let force = node.view().services().get(&key);
-            let shipments = force.into_iter().flat_map(|force| force.service.spec.workload.shipments());
-            rows.extend(shipments.filter(|shipment| shipment.purpose == Purpose::Copy).map(|shipment| {
-                ShippedFileRow {
-                    path: shipment.source.clone(),
-                    digest: shipment.tree.digest(),
-                    is_stored: shipment.tree.as_stored().is_some(),
-                }
-            }));
-        }
-        Ok(rows.into_iter().collect())
+        let keys = lookup::services_to_restart(node, &names)?;
+        Ok(keys.iter().flat_map(|key| shipped_files_of(node, key)).collect())
     };
     call.context.handle.read(list).await?
+}
+
+fn shipped_files_of(node: &Node, key: &ServiceKey) -> Vec<ShippedFileRow> {
+    let view = node.view();
+    let Some(force) = view.services().get(key) else { return Vec::new() };
+    let deployed = view.stacks().get(&key.stack).map_or(force.hlc, |(_, manifest)| manifest.deployed);
+    let base = ShippedFileRow { service: key.to_string(), deployed_ms: deployed.wall().0, ..ShippedFileRow::default() };
+    let workload = &force.service.spec.workload;
+    let mut rows = Vec::new();
+    for shipment in workload.shipments() {
+        if shipment.purpose == Purpose::Copy {
+            let is_stored = shipment.tree.as_stored().is_some();
+            rows.push(ShippedFileRow {
+                path: shipment.source.clone(),
+                digest: shipment.tree.digest(),
+                is_stored,
+                ..base.clone()
+            });
+        }
+    }
+    for file in workload.files() {
+        let digest = hash64(file.content.0.as_bytes());
+        rows.push(ShippedFileRow { path: file.target.clone(), digest, is_declared: true, ..base.clone() });
+    }
+    rows
 }
 
 async fn order_rollout(mut call: ApiCall<OrderRollout>) -> Result<WrittenBody, Rejection> {

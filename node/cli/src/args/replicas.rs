@@ -31,7 +31,7 @@ pub(crate) struct Restart {
     /// restart.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Restart with the deployed files, although a mounted file on this machine has changed since
+    /// Restart with the deployed files, although a mounted file, config or secret here was edited since
     ///
     /// A restart sends no files. Without this option, it exits with 1 in that case: `dunlin deploy` applies the change.
     #[arg(long)]

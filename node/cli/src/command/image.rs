@@ -20,7 +20,7 @@ use dunlin_core::images::stored::name_to_look_up;
 use dunlin_core::images::{PullPolicy, Reference};
 use dunlin_gossip::model::Workload;
 use dunlin_images::{Digest, StoreError, archive};
-pub(super) use files::store_path;
+pub(super) use files::{digest_path, store_path};
 
 use super::CommandResult;
 use super::listing::{fetch, show};

@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use dunlin_api::{ListShippedFiles, ShippedFileRow};
 use dunlin_compose::Project;
 use dunlin_core::storage::{Kind, LocalPath, is_within, normalize};
-use dunlin_core::text::listed;
 use dunlin_drivers::paths;
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::MountSource;
@@ -14,7 +12,7 @@ use dunlin_gossip::wire::codec;
 
 use super::image;
 use crate::client::Client;
-use crate::failure::{self, Failure};
+use crate::failure::Failure;
 
 /// The limit of inline content per deploy. Hex-encoded, it takes half of the 8 MiB that an agent accepts in a request.
 const MAX_CONTENT: usize = 2 << 20;
@@ -57,32 +55,6 @@ pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeM
         paths.insert(path.clone(), LocalPath { usage: *usage, found, tree });
     }
     Ok(paths)
-}
-
-/// Checks that a restart of these services or stacks would not miss an edit of a file that was deployed with them.
-///
-/// # Errors
-/// Such a file or folder has other content on this machine.
-pub(super) fn refuse_changed(client: &Client, names: &[String]) -> Result<(), Failure> {
-    // An older agent has no such route, and the restart itself reports a wrong name.
-    let mut rows = client.get(ListShippedFiles { of: Some(names.join(",")) }).unwrap_or_default();
-    rows.retain(|row| local_digest(row).is_some_and(|digest| digest != row.digest));
-    if rows.is_empty() {
-        return Ok(());
-    }
-    let paths = listed(rows.into_iter().map(|row| row.path).collect());
-    let remedy = "`dunlin deploy` applies the change; --keep-files restarts without it";
-    Err(Failure::new(
-        failure::Kind::Failed,
-        format!("{paths} changed since the deploy, and a restart sends no files"),
-        remedy,
-    ))
-}
-
-/// The digest that a deploy would send for a path now. None if this machine cannot tell.
-fn local_digest(row: &ShippedFileRow) -> Option<u64> {
-    let (found, _) = paths::inspect(Path::new(&row.path)).ok()??;
-    if row.is_stored { image::store_path(None, &row.path).map(|tree| tree.digest()) } else { found.digest }
 }
 
 /// Warns of mounted paths that the user probably means on this machine, although they name paths of the nodes. These

@@ -1,5 +1,6 @@
 //! Finds and reads a Compose project for every command that takes one. It never talks to an agent.
 
+mod declared;
 mod locate;
 mod proxies;
 
@@ -8,6 +9,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+pub(super) use declared::read_declared_files;
 use dunlin_compose::{
     Diagnostic, ParseOptions, Project, Proxies, Source, decode_compose, is_reference, normalize_name,
 };

@@ -1,18 +1,20 @@
 //! `dunlin restart`: restarts the replicas of services as a rollout.
 
+mod edits;
+
 use std::time::Instant;
 
 use dunlin_api::{RestartBody, RestartServices};
 
 use super::wait::StackWait;
-use super::{CommandResult, local_paths, write};
+use super::{CommandResult, write};
 use crate::args::Restart;
 use crate::client::Client;
 use crate::render;
 
 pub(super) fn run(client: &Client, args: &Restart) -> CommandResult {
     if !args.keep_files {
-        local_paths::refuse_changed(client, &args.services)?;
+        edits::refuse_edited(client, &args.services)?;
     }
     let started = Instant::now();
     let within = write::timeout(&args.durability);

@@ -35,6 +35,13 @@ pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Opt
     Some(FileTree::stored(reference))
 }
 
+/// The digest of the tree that [`store_path`] would return. None if the path is too large.
+pub(in crate::command) fn digest_path(path: &str) -> std::io::Result<Option<u64>> {
+    let Some(packed) = Packed::new(Path::new(path), MAX_STORED_FILES, &scratch_folder())? else { return Ok(None) };
+    let image = StoredImage { name: files_name(path), digest: packed.digest.to_string() };
+    Ok(Some(FileTree::stored(image.to_string()).digest()))
+}
+
 fn push(client: &Client, name: String, packed: &Packed) -> Result<String, Failure> {
     let id = Digest::of(packed.config.as_bytes()).to_string();
     let diff_ids = vec![packed.diff_id.to_string()];
