@@ -447,19 +447,31 @@ fn restart_after_an_edit_of_a_mounted_file_is_refused() {
     let write = |name: &str, content: &str| std::fs::write(project.path().join(name), content).expect("a file");
     let volumes = "['./small:/small:ro', './large:/large:ro']";
     let service = format!("image: '{}', command: [sleep, '600'], stop_signal: SIGKILL", fixture.image.name);
-    write("compose.yaml", &format!("name: shop\nservices: {{web: {{{service}, volumes: {volumes}}}}}"));
-    write("small", "one");
-    write("large", &"one".repeat(100_000));
+    let service = format!("{service}, volumes: {volumes}, configs: [conf], secrets: [key]");
+    let declared = "configs: {conf: {file: ./conf}}\nsecrets: {key: {file: ./key}}";
+    write("compose.yaml", &format!("name: shop\nservices: {{web: {{{service}}}}}\n{declared}"));
+    let large = "one".repeat(100_000);
+    for (name, content) in [("small", "one"), ("large", &large), ("conf", "a"), ("key", "b")] {
+        write(name, content);
+    }
     let run = |args: &[&str]| node.dunlin(args).current_dir(project.path()).output().expect("dunlin starts");
-    for name in ["small", "large"] {
+    for (name, content) in [("small", "two"), ("large", "two"), ("small", &large), ("conf", "c"), ("key", "d")] {
         for args in [["deploy", "--ack=1"], ["restart", "web"]] {
             let output = run(&args);
             assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
         }
-        write(name, "two");
+        write(name, content);
         let refused = run(&["restart", "shop"]);
-        assert_eq!(refused.status.code(), Some(1));
-        assert!(text(&refused.stderr).contains(&format!("/{name} changed since the deploy")), "{refused:?}");
+        assert_eq!(refused.status.code(), Some(1), "{name}");
+        assert!(text(&refused.stderr).contains(&format!("{name} changed since the deploy")), "{refused:?}");
         assert!(run(&["restart", "web", "--keep-files"]).status.success());
     }
+
+    // A deploy of other content makes this checkout stale.
+    write("newer.yaml", "configs: {conf: {file: ./key}}");
+    assert!(run(&["deploy", "-f", "compose.yaml", "-f", "newer.yaml"]).status.success());
+    let restarted = run(&["restart", "shop"]);
+    assert!(restarted.status.success(), "{restarted:?}");
+    assert!(text(&restarted.stderr).contains("the cluster keeps its other version of"), "{restarted:?}");
+    assert!(text(&run(&["ps"]).stdout).contains(&fixture.image.name), "ps shows the image");
 }

@@ -10,6 +10,7 @@ mod context;
 mod deploy;
 mod dns;
 mod exec;
+mod groups;
 mod image;
 mod install;
 mod logs;
@@ -42,6 +43,7 @@ pub(crate) use context::{Context, RemoteOptions};
 pub(crate) use deploy::{BuildFlags, Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
+pub(crate) use groups::grouped_command;
 pub(crate) use image::Image;
 pub(crate) use install::{Generate, Install, Uninstall};
 pub(crate) use logs::Logs;
@@ -92,7 +94,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// The subcommands, in the order in which a new user needs them.
+/// The subcommands, in the order in which a new user needs them. Each needs a place in [`groups`].
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a demo cluster on this machine
@@ -195,6 +197,9 @@ pub(crate) enum Command {
     Explain(Explain),
     /// List replicas with their nodes and states
     ///
+    /// MEMORY is the measured use, and RESERVES the CPU and memory that the replica has reserved on its node. The table
+    /// shows only the last finished run of a cron service; --json has all of them.
+    ///
     /// The last five lines of output of a failing replica go to standard error, for up to three services, except with
     /// --json.
     ///
@@ -294,7 +299,7 @@ pub(crate) enum Command {
     ///
     /// The cluster keeps each value encrypted, for deploys from any machine. A copy on this machine takes precedence.
     /// It is a plain file that only you can read: `~/.config/dunlin/secrets/NAME` or `~/.config/dunlin/configs/NAME`,
-    /// or below `$XDG_CONFIG_HOME` if that is set. If no cluster answers, these commands act on this machine alone.
+    /// or below `$XDG_CONFIG_HOME` if that is set. Without an agent, these commands act on this machine alone.
     /// They never print a value.
     #[command(subcommand)]
     Secret(Secret),
@@ -466,7 +471,7 @@ pub(crate) struct Durability {
 pub(crate) struct Ps {
     /// Show only this stack, service or replica, such as shop, shop/web or web.2
     pub(crate) what: Option<String>,
-    /// Include replicas that were lost with their node and are ready elsewhere
+    /// Include earlier runs of cron services, and replicas that were lost with their node and are ready elsewhere
     #[arg(short, long)]
     pub(crate) all: bool,
     #[command(flatten)]

@@ -16,10 +16,11 @@ mod render;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::FromArgMatches as _;
 
 fn main() -> ExitCode {
-    let cli = args::Cli::try_parse().unwrap_or_else(|error| args::add_hint(error).exit());
+    let parsed = args::grouped_command().try_get_matches().and_then(|matches| args::Cli::from_arg_matches(&matches));
+    let cli = parsed.unwrap_or_else(|error| args::add_hint(error).exit());
     match command::run(cli) {
         Ok(code) => code,
         Err(failure) => {

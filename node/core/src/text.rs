@@ -112,7 +112,7 @@ pub fn span(seconds: u64) -> String {
 
 /// A restart is reported for this long, so that a look on the next morning finds it.
 pub const RESTART_SHOWN: Duration = Duration::from_secs(24 * 3_600);
-/// The advice for a service that exits with code 0 and is restarted.
+/// The advice for a service that has exited with code 0 twice in a row.
 pub const RUN_ONCE_HINT: &str = "to run it only once, add `restart: \"no\"`";
 
 /// Describes the restarts of a replica: `restarted 2 times, last at 2026-01-31T03:00:00Z: exited with code 1`.

@@ -170,6 +170,8 @@ pub enum ExitKind {
     Failure,
     /// The run ended while its agent or its engine was away, as in a reboot of the host.
     Unobserved,
+    /// The run exited with code 0, and so did the run before it.
+    RepeatedSuccess,
 }
 
 /// How the latest ended run of an allocation ended. No decision reads it.

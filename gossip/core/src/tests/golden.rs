@@ -682,7 +682,12 @@ fn address_of_an_allocation_keeps_its_bytes() {
 #[test]
 fn last_exit_of_an_allocation_keeps_its_bytes() {
     use crate::model::{ExitKind, LastExit};
-    for (kind, byte) in [(ExitKind::Success, "00"), (ExitKind::Failure, "01"), (ExitKind::Unobserved, "02")] {
+    for (kind, byte) in [
+        (ExitKind::Success, "00"),
+        (ExitKind::Failure, "01"),
+        (ExitKind::Unobserved, "02"),
+        (ExitKind::RepeatedSuccess, "03"),
+    ] {
         let exit = LastExit { at: Wall(7), kind, detail: "a".into() };
         let extend = |a: &mut Allocation| a.last_exit = Some(Box::new(exit.clone()));
         extends(&claim(), &[|a| a.learnt.cpu_milli = 1], extend, &format!("eeeeef0104050107{byte}0161"));

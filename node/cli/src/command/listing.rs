@@ -1,16 +1,16 @@
 //! `dunlin ps`, `nodes`, `services`, `stacks` and `status`, and helpers that all listings share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use dunlin_api::status::PeerSnapshot;
 use dunlin_api::{
-    AllocationRow, Endpoint, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks, NoBody, NodeRow,
-    ServiceRow, StackRow, read_lenient,
+    AllocationRow, Endpoint, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks, ListUsage, NoBody,
+    NodeRow, ServiceRow, StackRow, read_lenient,
 };
 use dunlin_core::text::cpus;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::CommandResult;
 use crate::args::{Listing, Ps};
@@ -18,6 +18,9 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::render::table::{Table, cell, or_empty, short_id, yes_no};
 use crate::render::{self, age, bytes};
+
+/// The most nodes whose usage one request may ask for.
+const USAGE_NODES: usize = 64;
 
 /// Fetches a JSON document, once the agent has the write that `--at-least` names.
 pub(super) fn fetch(
@@ -139,8 +142,15 @@ pub(super) fn ps(client: &Client, args: &Ps) -> CommandResult {
     if let Some(what) = &args.what {
         retain_rows(&mut document, |row: &AllocationRow| matches(&row.replica, what));
     }
-    show(&document, &args.listing, |rows: Vec<AllocationRow>| {
-        print_allocations(&with_transfers(client, rows.clone()), args.what.as_deref())?;
+    show(&document, &args.listing, |mut rows: Vec<AllocationRow>| {
+        let count = rows.len();
+        if !args.all {
+            hide_earlier_runs(&mut rows);
+        }
+        print_allocations(&with_transfers(client, rows.clone()), &fetch_memory(client, &rows), args.what.as_deref())?;
+        if rows.len() < count {
+            eprintln!("--all also shows earlier runs of cron services ({} more)", count - rows.len());
+        }
         super::locations::print_urls(client, &rows.iter().map(|row| row.service.as_str()).collect());
         super::last_lines::show_allocations(client, rows);
         Ok(())
@@ -158,9 +168,29 @@ fn with_transfers(client: &Client, mut rows: Vec<AllocationRow>) -> Vec<Allocati
     rows
 }
 
-fn print_allocations(rows: &[AllocationRow], what: Option<&str>) -> Result<(), Failure> {
-    let head = ["REPLICA", "NODE", "PHASE", "READY", "AGE", "RESTARTS", "RESERVES", "ENDPOINT", "DETAIL"];
-    let mut table = Table::new(&head).optional_columns(&["RESTARTS", "RESERVES"]);
+/// The bytes of memory that the running allocations use, by id. It lacks those whose node does not answer.
+fn fetch_memory(client: &Client, rows: &[AllocationRow]) -> BTreeMap<String, u64> {
+    let running = rows.iter().filter(|row| matches!(row.phase.as_str(), "running" | "healthy" | "unhealthy"));
+    let running: BTreeMap<&str, &str> = running.map(|row| (row.id.as_str(), row.node_id.as_str())).collect();
+    let nodes: BTreeSet<&str> = running.values().copied().collect();
+    let mut memory = BTreeMap::new();
+    for nodes in Vec::from_iter(nodes).chunks(USAGE_NODES) {
+        let samples = client.get(ListUsage { nodes: Some(nodes.join(",")) }).unwrap_or_default();
+        memory.extend(samples.into_iter().map(|sample| (sample.allocation, sample.memory_bytes)));
+    }
+    // A sample outlives its run.
+    memory.retain(|id: &String, _| running.contains_key(id.as_str()));
+    memory
+}
+
+fn print_allocations(
+    rows: &[AllocationRow],
+    memory: &BTreeMap<String, u64>,
+    what: Option<&str>,
+) -> Result<(), Failure> {
+    let head =
+        ["REPLICA", "NODE", "PHASE", "READY", "AGE", "RESTARTS", "RESERVES", "MEMORY", "IMAGE", "ENDPOINT", "DETAIL"];
+    let mut table = Table::new(&head).optional_columns(&["RESTARTS", "MEMORY", "IMAGE", "RESERVES"]);
     for row in rows {
         table.row(vec![
             cell(&row.replica),
@@ -170,6 +200,8 @@ fn print_allocations(rows: &[AllocationRow], what: Option<&str>) -> Result<(), F
             if row.since_ms == 0 { cell("") } else { age(row.since_ms) },
             row.restarts.to_string(),
             reserves(row),
+            cell(&memory.get(&row.id).copied().map(bytes).unwrap_or_default()),
+            cell(or_empty(&row.image)),
             cell(&row.endpoint.join(",")),
             detail(row),
         ]);
@@ -206,6 +238,28 @@ fn hide_replaced(document: &mut Value) {
     retain_rows(document, |row: &AllocationRow| row.phase != "lost" || !replaced.contains(&row.replica));
 }
 
+/// Keeps only the last of the finished runs of each cron service.
+fn hide_earlier_runs(rows: &mut Vec<AllocationRow>) {
+    let mut last: BTreeMap<String, u64> = BTreeMap::new();
+    for row in rows.iter() {
+        if let Some(due) = finished_run(row) {
+            let latest = last.entry(row.service.clone()).or_default();
+            *latest = due.max(*latest);
+        }
+    }
+    rows.retain(|row| finished_run(row).is_none_or(|due| last.get(&row.service) == Some(&due)));
+}
+
+/// When the run of a cron service was due, if this row is a finished slot of it.
+fn finished_run(row: &AllocationRow) -> Option<u64> {
+    let slot = row.replica.strip_prefix(&row.service)?.strip_prefix('.')?;
+    // The slot of a global job has the name of its node.
+    if row.ended_ms.is_none() || slot == row.node {
+        return None;
+    }
+    slot.split_once('-')?.0.parse().ok()
+}
+
 /// True if `what` names this replica (`shop/web.3`), its service or its stack. The stack prefix is optional.
 pub(super) fn matches(replica: &str, what: &str) -> bool {
     let (stack, rest) = replica.split_once('/').unwrap_or(("", replica));
@@ -233,6 +287,15 @@ const JSON_ONLY_FIELDS: [&str; 16] = [
     "wall_ms",
 ];
 
+/// The fields of the status under their headings, in the order of the output.
+const STATUS_GROUPS: [(&str, &[&str]); 5] = [
+    ("Node", &["name", "node", "failed", "adopted", "allocations"]),
+    ("Cluster", &["cluster", "members", "replicas_wanted", "replicas_ready", "waiting", "waves", "trust"]),
+    ("Network", &["service_network", "links", "clock_offset_ms", "renewals"]),
+    ("Replicated state", &["synced", "state_hash", "records", "differs_ms", "conflicts", "unreadable", "left_out"]),
+    ("Voters", &["voters", "voters_version", "voters_trouble", "leases"]),
+];
+
 /// Prints every field that the agent sends, also one that this build does not know.
 pub(super) fn status(client: &Client, args: &Listing) -> CommandResult {
     let value = fetch(client, GetStatus, args)?;
@@ -241,15 +304,32 @@ pub(super) fn status(client: &Client, args: &Listing) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
     let Value::Object(fields) = &value else { return render::json(&value).map(|()| ExitCode::SUCCESS) };
-    for (key, field) in fields.iter().filter(|(key, _)| *key != "peers" && !JSON_ONLY_FIELDS.contains(&key.as_str())) {
-        let shown = match key.as_str() {
-            "service_network" => service_network(field),
-            _ if field.is_object() => format_object(field),
-            _ => any_text(field),
-        };
-        render::print_line(&format!("{:<16} {shown}", key.replace('_', " ")))?;
-    }
+    render::print_line(&format_status(fields))?;
     print_peers(&read_lenient::<Vec<PeerSnapshot>>(&value["peers"]))
+}
+
+/// Formats the fields of a status in groups. Those of a newer agent come last.
+fn format_status(fields: &Map<String, Value>) -> String {
+    let mut others: Vec<&str> = fields.keys().map(String::as_str).collect();
+    others.retain(|key| *key != "peers" && !JSON_ONLY_FIELDS.contains(key));
+    others.retain(|key| !STATUS_GROUPS.iter().any(|(_, keys)| keys.contains(key)));
+    let mut blocks = Vec::new();
+    for (title, keys) in STATUS_GROUPS.into_iter().chain([("Other", others.as_slice())]) {
+        let lines: Vec<String> = keys.iter().filter_map(|key| Some(format_field(key, fields.get(*key)?))).collect();
+        if !lines.is_empty() {
+            blocks.push(format!("{title}\n{}", lines.join("\n")));
+        }
+    }
+    blocks.join("\n\n")
+}
+
+fn format_field(key: &str, field: &Value) -> String {
+    let shown = match key {
+        "service_network" => service_network(field),
+        _ if field.is_object() => cell(&format_object(field)),
+        _ => any_text(field),
+    };
+    format!("  {:<16} {shown}", key.replace('_', " "))
 }
 
 /// The kind of the node's tunnel and the reason for it, then those of its details that are set.
@@ -329,6 +409,42 @@ mod tests {
         let all = "next 1970-01-01T00:00:00.000Z; last succeeded failed; 2 nodes: no container engine";
         assert_eq!(service_detail(&read_lenient::<ServiceRow>(&row)), all);
         assert_eq!(service_detail(&ServiceRow::default()), "-");
+    }
+
+    #[test]
+    fn every_status_field_has_a_group_and_unknown_ones_come_last() {
+        let mut status = json!(dunlin_api::status::StatusSnapshot::default());
+        status["added_later"] = json!(7);
+        let text = format_status(status.as_object().expect("an object"));
+        assert!(text.starts_with("Node\n  name "), "{text}");
+        assert!(text.ends_with("\n\nOther\n  added later      7"), "{text}");
+    }
+
+    #[test]
+    fn cron_service_shows_its_active_runs_and_the_last_finished_one() {
+        let row = |replica: &str, ended_ms: Option<u64>| AllocationRow {
+            replica: replica.to_owned(),
+            service: replica[..3].to_owned(),
+            ended_ms,
+            ..AllocationRow::default()
+        };
+        let finished = ["s/a.90-1", "s/a.100-1", "s/a.100-2", "s/b.90-1", "s/j.1", "s/j.2"];
+        let mut rows = Vec::from(finished.map(|replica| row(replica, Some(1))));
+        rows.push(row("s/a.80-1", None));
+        let expected = rows[1..].to_vec();
+        hide_earlier_runs(&mut rows);
+        assert_eq!(rows, expected);
+    }
+
+    #[test]
+    fn memory_is_fetched_only_for_running_allocations() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let sample = |id: &str| json!({"allocation": id, "cpu_milli": 1, "memory_bytes": 7, "at_ms": 1});
+        let samples = json!([sample("1"), sample("2")]).to_string();
+        let _requests = crate::command::tests::agent(dir.path(), move |_| Some(samples.clone()));
+        let rows = json!([{"id": "1", "phase": "running"}, {"id": "2", "phase": "exited"}]);
+        let memory = fetch_memory(&crate::client::local(dir.path()), &read_lenient::<Vec<AllocationRow>>(&rows));
+        assert_eq!(memory, BTreeMap::from([("1".to_owned(), 7)]));
     }
 
     #[test]

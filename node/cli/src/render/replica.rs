@@ -25,7 +25,7 @@ pub(crate) fn detail(row: &AllocationRow, now_ms: u64) -> String {
         return row.detail.clone();
     };
     let text = restarts(row.restarts, Wall(exit.at_ms), &exit.detail);
-    if exit.code == Some(0) { format!("{text}; {RUN_ONCE_HINT}") } else { text }
+    if exit.repeated_success { format!("{text}; {RUN_ONCE_HINT}") } else { text }
 }
 
 #[cfg(test)]
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn restart_is_shown_for_a_day_unless_there_is_other_news() {
-        let last_exit = Some(ExitRow { at_ms: 1_500, code: None, detail: "out of memory".to_owned() });
+        let last_exit = Some(ExitRow { at_ms: 1_500, detail: "out of memory".to_owned(), ..ExitRow::default() });
         let row = AllocationRow { restarts: 2, last_exit, ..AllocationRow::default() };
         assert_eq!(detail(&row, 86_400_000), "restarted 2 times, last at 1970-01-01T00:00:01Z: out of memory");
         assert_eq!(detail(&row, 86_402_000), "");

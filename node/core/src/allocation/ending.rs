@@ -42,7 +42,10 @@ impl OwnAllocation {
         let kind = if exit == Exit::Lost || self.has_ended_unobserved {
             ExitKind::Unobserved
         } else if exit.is_success() {
-            ExitKind::Success
+            match self.record.last_exit.as_ref().map(|before| before.kind) {
+                Some(ExitKind::Success | ExitKind::RepeatedSuccess) => ExitKind::RepeatedSuccess,
+                Some(ExitKind::Failure | ExitKind::Unobserved) | None => ExitKind::Success,
+            }
         } else {
             ExitKind::Failure
         };

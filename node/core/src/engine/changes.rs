@@ -169,7 +169,7 @@ impl Node {
         {
             let detail = exit.detail.clone();
             let event = match exit.kind {
-                ExitKind::Success => AllocationEvent::Exited { detail },
+                ExitKind::Success | ExitKind::RepeatedSuccess => AllocationEvent::Exited { detail },
                 ExitKind::Failure | ExitKind::Unobserved => AllocationEvent::Crashed { detail },
             };
             self.log.replica(node, &alloc.replica, event);

@@ -5,7 +5,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Phase, ReplicaKey, Resources, ServiceKey, SlotResult};
+use dunlin_gossip::model::{
+    AllocId, Allocation, ExitKind, Phase, ReplicaKey, Resources, RevisionId, Service, ServiceKey, SlotResult,
+};
 use dunlin_gossip::wire::RecordId;
 
 use super::behind::{refused_update, waits_for_old};
@@ -16,9 +18,9 @@ use crate::allocation::ending::exit_code_in;
 use crate::allocation::learn::is_learnable;
 use crate::contract::WaitReason;
 use crate::engine::Node;
-use crate::forecast;
 use crate::text::{node_name, replica_text};
-use crate::view::InForce;
+use crate::view::{InForce, View};
+use crate::{forecast, images};
 
 /// All allocations, and the replicas that wait for one, in the order of their names.
 #[must_use]
@@ -121,6 +123,7 @@ pub(super) fn allocation_row(
         phase: if view.is_up(at) || !alloc.holds_resources() { alloc.phase.as_str() } else { "lost" }.into(),
         ready: alloc.ready && view.is_up(at),
         revision: alloc.revision.to_string(),
+        image: find_image(view, &alloc.replica, alloc.revision),
         epoch: alloc.epoch.0,
         endpoint: ports::endpoints(view, alloc),
         network_address: alloc.address.filter(|_| alloc.holds_resources()).map(|address| address.to_string()),
@@ -135,6 +138,7 @@ pub(super) fn allocation_row(
         last_exit: alloc.last_exit.as_ref().map(|exit| ExitRow {
             at_ms: exit.at.0,
             code: exit_code_in(&exit.detail),
+            repeated_success: exit.kind == ExitKind::RepeatedSuccess,
             detail: exit.detail.clone(),
         }),
         cannot_move: leaves.as_ref().is_some_and(|leaving| leaving.is_stuck),
@@ -160,6 +164,18 @@ pub(super) fn allocation_row(
     }
 }
 
+/// The image of a replica at a revision.
+fn find_image(view: &View, replica: &ReplicaKey, revision: RevisionId) -> Option<String> {
+    match view.wanted(replica).filter(|force| force.revision == revision) {
+        Some(force) => image_of(&force.service),
+        None => image_of(&*view.at_revision(&replica.service, revision)?),
+    }
+}
+
+fn image_of(service: &Service) -> Option<String> {
+    Some(images::as_written(&service.spec, service.spec.workload.image()?).to_string())
+}
+
 /// True if this claim of node `at` produced the finish record. Two nodes can claim a slot with the same epoch.
 fn is_end_of(end: &SlotResult, at: NodeId, alloc: &Allocation) -> bool {
     (end.node, end.epoch) == (at, alloc.epoch)
@@ -167,6 +183,7 @@ fn is_end_of(end: &SlotResult, at: NodeId, alloc: &Allocation) -> bool {
 
 /// The row of a job's finished slot, built from its finish record alone.
 fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
+    let view = node.view();
     let phase = if end.succeeded { Phase::Exited } else { Phase::Failed };
     AllocationRow {
         id: AllocId::of(&end.replica, end.epoch, end.node).to_string(),
@@ -177,6 +194,7 @@ fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
         phase: phase.as_str().into(),
         ready: false,
         revision: end.revision.to_string(),
+        image: find_image(view, &end.replica, end.revision),
         epoch: end.epoch.0,
         endpoint: Vec::new(),
         network_address: None,
@@ -205,6 +223,7 @@ pub(super) fn waiting_row(node: &Node, Waiting { replica, force, reason }: &Wait
         phase: "waiting".into(),
         ready: false,
         revision: force.revision.to_string(),
+        image: image_of(&force.service),
         epoch: 0,
         endpoint: Vec::new(),
         network_address: None,

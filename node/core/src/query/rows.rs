@@ -137,6 +137,8 @@ pub struct AllocationRow {
     pub ready: bool,
     /// Its revision.
     pub revision: String,
+    /// The image of that revision, as the Compose file names it. None for a process, and if the revision is not kept.
+    pub image: Option<String>,
     /// Its claim's epoch.
     pub epoch: u64,
     /// Where it is reached, as `address:port/protocol`.
@@ -176,6 +178,8 @@ pub struct ExitRow {
     pub at_ms: u64,
     /// Its exit code, if it has one.
     pub code: Option<i32>,
+    /// True if this run and the one before it exited with code 0.
+    pub repeated_success: bool,
     /// The cause, for people.
     pub detail: String,
 }

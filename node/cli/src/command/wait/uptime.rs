@@ -76,9 +76,10 @@ impl Uptimes {
         let mut lines = Vec::new();
         for row in rows.iter().filter(|row| row.restarts > 0) {
             let Some(exit) = row.last_exit.as_ref().filter(|exit| Wall(exit.at_ms) >= self.written) else { continue };
-            if self.reported.insert((row.service.clone(), exit.detail.clone())) {
-                let hint = if exit.code == Some(0) { format!("; {RUN_ONCE_HINT}") } else { String::new() };
-                lines.push(cell(&format!("{} restarts: {}{hint}", row.replica, exit.detail)));
+            let hint = if exit.repeated_success { format!("; {RUN_ONCE_HINT}") } else { String::new() };
+            let cause = format!("{}{hint}", exit.detail);
+            if self.reported.insert((row.service.clone(), cause.clone())) {
+                lines.push(cell(&format!("{} restarts: {cause}", row.replica)));
             }
         }
         lines
@@ -99,7 +100,8 @@ mod tests {
     }
 
     fn restarted(at_ms: u64, code: i32) -> AllocationRow {
-        let last_exit = Some(ExitRow { at_ms, code: Some(code), detail: format!("code {code}") });
+        let last_exit =
+            Some(ExitRow { at_ms, code: Some(code), repeated_success: code == 0, detail: format!("code {code}") });
         AllocationRow { restarts: 1, last_exit, ..running(0) }
     }
 
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_is_reported_once_and_code_0_gets_a_hint() {
+    fn restart_is_reported_once_and_repeated_code_0_gets_a_hint() {
         let mut uptimes = Uptimes::new(DEFAULT_PERIOD, WRITTEN);
         let rows = [restarted(0, 1), restarted(WRITTEN.0, 3), restarted(WRITTEN.0, 0)];
         let expected = ["s/a.1 restarts: code 3".to_owned(), format!("s/a.1 restarts: code 0; {RUN_ONCE_HINT}")];

@@ -209,7 +209,8 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
         Source::Allocation(_, _, alloc, _) => alloc.last_exit.as_ref(),
         Source::End(_) | Source::Waiting(_) => None,
     };
-    let hint = if exit_code == Some(0) && exit.is_some() { format!("; {RUN_ONCE_HINT}") } else { String::new() };
+    let keeps_succeeding = exit.is_some_and(|exit| exit.kind == ExitKind::RepeatedSuccess);
+    let hint = if keeps_succeeding { format!("; {RUN_ONCE_HINT}") } else { String::new() };
     let text = match exit.filter(|_| example.reason == ProblemReason::Restarted) {
         Some(exit) => {
             let others = if count > 1 { format!("; {} more restarted too", count - 1) } else { String::new() };

@@ -65,10 +65,16 @@ fn crash_is_listed_on_other_nodes_for_a_day() {
 }
 
 #[test]
-fn restart_after_exit_code_0_names_the_key_to_add() {
-    let (cluster, other) = after_one_exit(Exit::Code(0));
-    let problems = problems_after(&cluster, other, 1);
-    assert!(problems[0].ends_with("add `restart: \"no\"`"), "{problems:?}");
+fn only_a_repeated_exit_code_0_names_the_key_to_add() {
+    let (mut cluster, other) = after_one_exit(Exit::Code(3));
+    let n = 1 - other;
+    for has_hint in [false, true] {
+        let alloc = *cluster.hosts[n].running.keys().next().expect("it runs");
+        cluster.exit(n, alloc, Exit::Code(0));
+        cluster.run(Duration::from_secs(5));
+        let problems = problems_after(&cluster, other, 1);
+        assert_eq!(problems[0].ends_with("add `restart: \"no\"`"), has_hint, "{problems:?}");
+    }
 }
 
 #[test]
