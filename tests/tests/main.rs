@@ -11,6 +11,7 @@ mod cluster;
 mod demo;
 mod docker;
 mod exec;
+mod export;
 mod fixtures;
 mod image_cache;
 mod images;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use dunlin_core::images::eviction::Need;
 use dunlin_drivers::Drivers;
 pub(crate) use peers::{Request, SURVEY_TIMEOUT};
-pub(crate) use store::{ImageStore, current, parse_digest};
+pub(crate) use store::{ImageStore, current, parse_digest, read_pieces};
 use tokio::time::sleep;
 
 use crate::run::call::LoopHandle;

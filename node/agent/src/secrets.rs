@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use dunlin_api::{SecretBody, SecretRow};
 use dunlin_core::contract::{Request, SealedEdit, SecretRejection};
-use dunlin_core::secrets::{self, ExternalUse, MAX_VALUE, SecretKey};
-use dunlin_gossip::model::{Service, ServiceName, StoredSecret};
+use dunlin_core::secrets::{self, ExternalKind, ExternalUse, MAX_VALUE, SecretKey};
+use dunlin_gossip::model::{ContainerOption, Service, ServiceName, StoredSecret};
 use dunlin_gossip::wire::codec;
 use dunlin_host::clock;
 
@@ -91,6 +91,32 @@ impl Agent {
             }
         }
         Ok(matched)
+    }
+
+    /// Finds the secrets and configs of a service whose values the cluster has, for a revision without a record of its
+    /// external values. Returns their names by path. If several names have the value, the file's own name decides.
+    pub(crate) fn recognize_secrets(&self, service: &Service) -> BTreeMap<String, String> {
+        let mut names = BTreeMap::new();
+        for option in service.spec.workload.options() {
+            let (kind, files) = match option {
+                ContainerOption::Configs(files) => (ExternalKind::Config, files),
+                ContainerOption::Secrets(files) => (ExternalKind::Secret, files),
+                _ => continue,
+            };
+            let stored = secrets::stored(self.node.gossip().state()).filter(|(key, _)| key.kind == kind);
+            let values: Vec<_> =
+                stored.map(|(key, secret)| (self.keyring.open(&context(&key), &secret.value), key.name)).collect();
+            for file in files {
+                let mut matches = values.iter().filter(|(value, _)| value.as_ref() == Some(&file.content.0));
+                let name = match (matches.next(), matches.next()) {
+                    (None, _) => continue,
+                    (Some((_, only)), None) => only.as_str(),
+                    (Some(_), Some(_)) => file.target.rsplit('/').next().unwrap_or_default(),
+                };
+                names.insert(file.target.clone(), name.to_owned());
+            }
+        }
+        names
     }
 
     /// Reseals with the current key all values that an earlier CA's key has sealed.

@@ -25,6 +25,9 @@ pub struct WrittenBody {
     /// The services of a deploy whose image no node had yet. `GET /v1/unnamed-volumes` has their notes once they run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unknown_images: Vec<String>,
+    /// The existing services whose definitions a deploy has changed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed: Vec<crate::ChangedService>,
 }
 
 impl WrittenBody {

@@ -7,6 +7,7 @@ mod agent;
 mod compose_hints;
 mod conflicts;
 mod context;
+mod definition;
 mod deploy;
 mod dns;
 mod exec;
@@ -40,6 +41,7 @@ use clap::{Args, Parser, Subcommand};
 pub(crate) use compose_hints::add_hint;
 pub(crate) use conflicts::{ConflictCommand, Conflicts, Resolve};
 pub(crate) use context::{Context, RemoteOptions};
+pub(crate) use definition::{Export, Inspect};
 pub(crate) use deploy::{BuildFlags, Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
@@ -173,6 +175,8 @@ pub(crate) enum Command {
         after_help = "Examples:\n  dunlin plan -f compose.yaml\n  dunlin plan -f compose.yaml --stack shop --json"
     )]
     Plan(Plan),
+    Inspect(Inspect),
+    Export(Export),
     /// Show what would happen if nodes were lost, drained, added or relabelled
     ///
     /// Lists the replicas that would move or find no node, the DNS names that would be empty meanwhile or change in the

@@ -8,6 +8,7 @@
 //! Reading order: [`diagnostic`] (errors and warnings), `encoding`, [`tree`] (YAML with positions), `layout` (tolerant
 //! indentation), `resets` (`!reset`), `interpolate` (`${V:-d}`), `dotenv`, `files` (merging, `include`, `extends`),
 //! `schema` (all valid keys), `value` (typed reading), `fields` (the meaning of each key), `parse` (the entry points).
+//! [`export`] goes the other way, from specifications to a file.
 //!
 //! These rules apply where Compose leaves the behaviour open or where dunlin differs:
 //! - A service without `image` or `build` is a host process. Its arguments are `entrypoint` followed by `command`.
@@ -30,6 +31,7 @@ mod build;
 pub mod diagnostic;
 mod dotenv;
 mod encoding;
+pub mod export;
 mod external;
 mod fields;
 mod files;

@@ -66,6 +66,8 @@ pub struct Project {
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
     /// How the file uses each mounted host path, keyed by the normalized path.
     pub paths: BTreeMap<String, PathUse>,
+    /// The local file or folder that has the content of a mounted path, if it is not at that path.
+    pub stand_ins: BTreeMap<String, String>,
     /// `x-dunlin.protect` of volumes and folders. `VolumeName::resolve` turns a key into the name of the data.
     pub protect: BTreeMap<String, ProtectionLevel>,
     /// The pull policy of each service that sets one: when a deploy checks the registry for its image.
@@ -137,7 +139,8 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
                 without_count,
                 waves,
                 policies,
-                paths,
+                paths: paths.uses,
+                stand_ins: paths.stand_ins,
                 protect,
                 pulls,
                 builds,

@@ -309,6 +309,7 @@ pub(crate) const DUNLIN: Table = Table {
         ("max_skew", Used),
         ("partition", Used),
         ("pids", Used),
+        ("pinned_from", Used),
         ("ports", Used),
         ("preemptible", Used),
         ("prefer", Used),

@@ -108,6 +108,8 @@ impl Subject {
             DesiredKind::NotifyStatus | DesiredKind::Incident => None,
             // The later write wins.
             DesiredKind::FloatingAddress | DesiredKind::Protection | DesiredKind::OldData => None,
+            // Both writes have deployed the revision, so either is true.
+            DesiredKind::Provenance => None,
             // The view merges them.
             DesiredKind::DataMove | DesiredKind::DataGroup | DesiredKind::Succession => None,
             // These are equivalent whichever node writes or removes them.

@@ -61,7 +61,8 @@ impl<'a> Reference<'a> {
     }
 
     /// `repository:tag`, where no tag means `latest`.
-    fn tagged(&self) -> String {
+    #[must_use]
+    pub fn tagged(&self) -> String {
         format!("{}:{}", self.repository, self.tag.unwrap_or("latest"))
     }
 }

@@ -71,7 +71,7 @@ impl Touched {
     fn add_desired(&mut self, id: &RecordId) {
         use DesiredKind::*;
         match DesiredKind::of(id) {
-            Some(Finish | Failure | Incident | Secret) => return,
+            Some(Finish | Failure | Incident | Secret | Provenance) => return,
             Some(Voters | FloatingAddress) => {
                 self.everything = true;
                 return;

@@ -34,6 +34,7 @@ mod engine;
 pub mod engines;
 mod event_log;
 mod forecast;
+pub mod history;
 pub mod images;
 pub mod jobs;
 mod journal;

@@ -142,6 +142,16 @@ pub enum PackedKind {
     Link(PathBuf),
 }
 
+/// Opens the layer of a packed image.
+///
+/// # Errors
+/// The image is missing or has no layer.
+pub fn open_layer(store: &Store, image: &Digest) -> Result<File, StoreError> {
+    let manifest = store.manifest(image)?;
+    let layer = manifest.layers.first().ok_or_else(|| StoreError::Invalid(format!("{image} holds no packed files")))?;
+    Ok(store.open_blob(&layer.digest)?.0)
+}
+
 /// Passes each entry of a packed image to `write`, with its content. A folder comes before its entries.
 ///
 /// # Errors
@@ -149,11 +159,21 @@ pub enum PackedKind {
 pub fn unpack(
     store: &Store,
     image: &Digest,
+    write: impl FnMut(PackedEntry, &mut dyn Read) -> io::Result<()>,
+) -> Result<(), StoreError> {
+    unpack_layer(open_layer(store, image)?, image.as_str(), write)
+}
+
+/// Passes each entry of a packed image's layer to `write`, with its content. A folder comes before its entries.
+///
+/// # Errors
+/// The layer holds no packed files, or `write` fails.
+pub fn unpack_layer(
+    layer: impl Read,
+    image: &str,
     mut write: impl FnMut(PackedEntry, &mut dyn Read) -> io::Result<()>,
 ) -> Result<(), StoreError> {
     let invalid = || StoreError::Invalid(format!("{image} holds no packed files"));
-    let manifest = store.manifest(image)?;
-    let (layer, _) = store.open_blob(&manifest.layers.first().ok_or_else(invalid)?.digest)?;
     let mut archive = tar::Archive::new(GzDecoder::new(BufReader::new(layer)));
     let mut links = Vec::new();
     for entry in archive.entries()? {

@@ -26,6 +26,7 @@ mod origin;
 mod peer;
 mod placing;
 mod ports;
+mod provenance;
 mod registry;
 mod resources;
 mod rollout;
@@ -73,6 +74,7 @@ pub use origin::Origin;
 pub use peer::{Peer, SharedPart, VolumesFrom};
 pub use placing::{Affinity, PlacementRules, Preemptible, Skew, Strategy};
 pub use ports::PortRange;
+pub use provenance::Provenance;
 pub use registry::RegistryLogin;
 pub use resources::Resources;
 pub use rollout::{

@@ -22,9 +22,9 @@ use crate::id::NodeId;
 use crate::model::{
     Accepted, AddressClaim, AllocId, Allocation, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, Incident,
     MoveId, MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, PoolChoice,
-    Promised, Protection, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, Service,
-    ServiceKey, SlotResult, StackManifest, StackName, StoredSecret, Succession, Token, TokenId, Verdict, VolumeName,
-    VoterList, Wave,
+    Promised, Protection, Provenance, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry,
+    Service, ServiceKey, SlotResult, StackManifest, StackName, StoredSecret, Succession, Token, TokenId, Verdict,
+    VolumeName, VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -35,7 +35,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 132 to 255.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 134 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -93,6 +93,9 @@ declare_kinds! {
         INCIDENT = 130, Incident(Incident), incident(target: &str, problem: u64) => format!("{target}/{problem:016x}");
         /// The value of an external secret or config.
         SECRET = 131, Secret(StoredSecret), secret(kind: &str, name: &str) => format!("{kind}/{name}");
+        /// Who deployed a revision, and which external values it has.
+        PROVENANCE = 133, Provenance(Provenance),
+            provenance(key: &ServiceKey, revision: RevisionId) => format!("{key}/{revision}");
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -160,6 +163,7 @@ impl DesiredKind {
             | Self::Finish
             | Self::Volume
             | Self::Origin
+            | Self::Provenance
             | Self::NetworkPools
             | Self::VirtualAddress
             | Self::RestingSubnet
@@ -194,6 +198,12 @@ mod tests {
         Sealed, Term,
     };
     use crate::time::Duration;
+
+    #[test]
+    fn bytes_of_a_provenance_stay_the_same() {
+        let provenance = Provenance { previous: Some(RevisionId(7)), externals: [("/a".into(), "b".into())].into() };
+        assert_eq!(hex(&codec::encode(&provenance)), "010701022f610162");
+    }
 
     #[test]
     fn each_number_lies_in_the_range_of_its_class() {

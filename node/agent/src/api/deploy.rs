@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::context::{Context, write_timeout};
 use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
-use super::{digests, secrets, unnamed};
+use super::{definitions, digests, secrets, unnamed};
 use crate::engines::{ENGINE, SURVEY_TIMEOUT};
 use crate::storage::survey;
 
@@ -45,7 +45,9 @@ async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Rejection> {
     warnings.extend(survey_engines(context, &services).await?);
     let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
     let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
+    let changed = definitions::find_changed(context, &stack, &decided.services, &policies).await?;
     let mut plan = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??;
+    plan.changed = changed;
     plan.warnings.extend(warnings);
     plan.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
     plan.notes.extend(protection_notes);
@@ -87,6 +89,7 @@ async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection
     } = call.read_body().await?;
     let ApiCall { context, by, .. } = &call;
     let stack = deployable_stack(&stack)?;
+    options.externals = Some(externals.clone());
     let matched = secrets::insert_values(context, externals, &mut services).await?;
     Rejection::check(matched.missing.into_iter().map(|key| SecretRejection::NoSuchSecret { key }))?;
     let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
@@ -104,6 +107,7 @@ async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection
     }
     let data_warnings: Vec<String> = decided.warnings().collect();
     let Decided { services, homes, detached, .. } = decided;
+    let changed = definitions::find_changed(context, &stack, &services, &policies).await?;
     record_homes(context, by, homes).await?;
     for volume in detached {
         context.submit(by, Request::DetachData { volume }).await?;
@@ -119,6 +123,7 @@ async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection
         written.unknown_images.extend((!row.is_image_known).then_some(row.service));
     }
     written.notes = notes;
+    written.changed = changed;
     written.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
     secrets::keep_new_values(context, by, matched.new, &mut written).await;
     Ok(written)

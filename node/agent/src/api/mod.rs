@@ -12,6 +12,7 @@ pub mod changes;
 mod context;
 mod copies;
 mod deadline;
+mod definitions;
 mod deploy;
 mod digests;
 mod events;
@@ -89,6 +90,7 @@ fn router() -> Router {
     addresses::add_routes(&mut router);
     changes::add_routes(&mut router);
     deploy::add_routes(&mut router);
+    definitions::add_routes(&mut router);
     events::add_routes(&mut router);
     exec::add_routes(&mut router);
     health::add_routes(&mut router);

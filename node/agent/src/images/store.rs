@@ -177,7 +177,7 @@ pub(super) async fn append(mut writer: BlobWriter, piece: Vec<u8>) -> Result<Blo
 }
 
 /// Streams a file or an archive in pieces.
-pub(super) fn read_pieces(from: impl Read + Send + 'static) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+pub(crate) fn read_pieces(from: impl Read + Send + 'static) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     stream::try_unfold(from, |mut from| {
         blocking(move || {
             let mut piece = Vec::with_capacity(PIECE);

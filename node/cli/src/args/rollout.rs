@@ -13,7 +13,7 @@ pub(crate) enum Rollout {
     /// --json.
     #[command(after_help = "Examples:\n  dunlin rollout status\n  dunlin rollout status shop/web --wait --timeout 120")]
     Status(RolloutStatus),
-    /// List the last ten revisions of a service
+    /// List the last ten revisions of a service: what each changed, when, and by whom
     #[command(after_help = "Example:\n  dunlin rollout history shop/web")]
     History(History),
     /// Pause a service's rollouts

@@ -113,6 +113,7 @@ pub(super) fn build_body(
             keep_replicas: project.without_count,
             switch_data,
             protect,
+            ..DeployOptions::default()
         },
         services: project.services,
         waves: project.waves,

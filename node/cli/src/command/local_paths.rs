@@ -38,18 +38,19 @@ pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeM
     let mut room = MAX_CONTENT;
     for (path, usage) in project.paths.iter().filter(|(path, _)| mounted.contains(*path)) {
         let may_travel = usage.is_beside && !usage.is_shared;
-        let seen = match if may_travel { paths::inspect(Path::new(path)) } else { Ok(None) } {
+        let local = project.stand_ins.get(path).unwrap_or(path);
+        let seen = match if may_travel { paths::inspect(Path::new(local)) } else { Ok(None) } {
             Ok(seen) => seen,
             // This user cannot enter the parent folder, for example a database's. The agents inspect the path instead.
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => None,
-            Err(error) => return Err(Failure::usage(format!("{path}: {error}"), "repair the path, or mount another")),
+            Err(error) => return Err(Failure::usage(format!("{local}: {error}"), "repair the path, or mount another")),
         };
         let (found, tree) = seen.unzip();
         let mut tree = tree.flatten();
         let has_content = found.as_ref().is_some_and(|found| matches!(found.kind, Kind::File | Kind::Folder));
         let is_read_only = !written.iter().any(|other| is_within(other, path) || is_within(path, other));
         if has_content && is_read_only && tree.as_ref().is_none_or(|tree| codec::encode(tree).len() > MAX_INLINE) {
-            tree = image::store_path(push_to, path).or(tree);
+            tree = image::store_path(push_to, local, path).or(tree);
         }
         let tree = tree.filter(|tree| room.checked_sub(codec::encode(tree).len()).map(|left| room = left).is_some());
         paths.insert(path.clone(), LocalPath { usage: *usage, found, tree });

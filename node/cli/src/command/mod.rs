@@ -11,11 +11,13 @@ mod dns;
 mod doctor;
 mod events;
 mod exec;
+mod export;
 mod generate;
 mod hello;
 mod image;
 pub(crate) mod init;
 mod input;
+mod inspect;
 mod install;
 mod last_lines;
 mod listing;
@@ -80,6 +82,8 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Deploy(args) => deploy::run(&client, &args),
         Command::Run(args) => run::run(&client, &args),
         Command::Plan(args) => placement::plan(&client, &args),
+        Command::Inspect(args) => inspect::run(&client, &args),
+        Command::Export(args) => export::run(&client, &args),
         Command::Whatif(args) => placement::whatif(&client, &args),
         Command::Explain(args) => placement::explain(&client, &args),
         Command::Ps(args) => listing::ps(&client, &args),

@@ -8,7 +8,7 @@ use dunlin_core::query::ask::Change;
 use dunlin_core::text::listed;
 
 use super::listing::{fetch, show};
-use super::{CommandResult, deploy, image};
+use super::{CommandResult, deploy, image, inspect};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -16,7 +16,7 @@ use crate::render::table::{Table, cell};
 use crate::render::{self, bytes};
 
 /// The request timeout. These queries wait only briefly for other nodes.
-const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+pub(super) const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
     let (stack, mut project) = deploy::read_project(&args.source)?;
@@ -27,7 +27,11 @@ pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
     show(&answer, &args.listing, |planned: Planned| {
         planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         planned.notes.iter().for_each(|note| eprintln!("note: {note}"));
-        print_changes(&planned.changes, "nothing would change")?;
+        for change in &planned.changed {
+            render::print_line(&format!("would change {}", inspect::describe_change(change)))?;
+        }
+        let nothing = if planned.changed.is_empty() { "nothing would change" } else { "no replica would change" };
+        print_changes(&planned.changes, nothing)?;
         render::print_line(&summarize(&planned))?;
         print_headroom(&planned.headroom)
     })

@@ -3,12 +3,15 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{ListRollouts, OrderRollout, RevisionRow, RolloutBody, RolloutRow, RolloutWord, Topic, read_lenient};
-use serde_json::Value;
+use dunlin_api::{
+    HistoryRow, ListRevisionHistory, ListRollouts, OrderRollout, RevisionRow, RolloutBody, RolloutRow, RolloutWord,
+    Topic, read_lenient,
+};
+use serde_json::{Value, json};
 
 use super::listing::{fetch, matches, retain_rows, show};
 use super::watch::{TICK, Watch};
-use super::{CommandResult, write};
+use super::{CommandResult, inspect, write};
 use crate::args::{Durability, History, Rollback, Rollout, RolloutStatus};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
@@ -165,9 +168,19 @@ fn history(client: &Client, args: &History) -> CommandResult {
     let mut document = fetch(client, ListRollouts, &args.listing)?;
     retain_matching(&mut document, &args.service);
     let names: Vec<String> = read_lenient::<Vec<RolloutRow>>(&document).into_iter().map(|row| row.service).collect();
-    match names.len() {
-        0 => Err(Failure::usage(format!("there is no service {}", args.service), "dunlin services lists them")),
-        1 => show(&document[0]["revisions"], &args.listing, print_revisions),
+    match names.as_slice() {
+        [] => Err(Failure::usage(format!("there is no service {}", args.service), "dunlin services lists them")),
+        [service] => {
+            // An older agent has no such route.
+            let history = client.get(ListRevisionHistory { service: Some(service.clone()) }).unwrap_or_default();
+            let mut revisions = document[0]["revisions"].take();
+            for row in revisions.as_array_mut().into_iter().flatten() {
+                let Some(known) = history.iter().find(|known| row["revision"] == known.revision) else { continue };
+                row["deployed"] = json!(known.deployed);
+                row["changed"] = json!(known.changed);
+            }
+            show(&revisions, &args.listing, |rows| print_revisions(rows, &history))
+        }
         _ => Err(Failure::usage(
             format!("{} is ambiguous: {}", args.service, names.join(" or ")),
             "use one of these names",
@@ -180,10 +193,20 @@ fn retain_matching(document: &mut Value, what: &str) {
     retain_rows(document, |row: &RolloutRow| matches(&format!("{}.0", row.service), what));
 }
 
-fn print_revisions(revisions: Vec<RevisionRow>) -> Result<(), Failure> {
-    let mut table = Table::new(&["REVISION", "STATE", "AGE", "RUNS"]);
+fn print_revisions(revisions: Vec<RevisionRow>, history: &[HistoryRow]) -> Result<(), Failure> {
+    let mut table = Table::new(&["REVISION", "STATE", "AGE", "RUNS", "DEPLOYED", "CHANGED"]);
     for row in &revisions {
-        table.row(vec![cell(&row.revision), cell(&row.state), age(row.at_ms), runs(row)]);
+        let known = history.iter().find(|known| known.revision == row.revision).cloned().unwrap_or_default();
+        let deployed = known.deployed.as_ref().map(inspect::describe_deployment).unwrap_or_default();
+        let changed = known.changed.join(", ");
+        table.row(vec![
+            cell(&row.revision),
+            cell(&row.state),
+            age(row.at_ms),
+            runs(row),
+            cell(&deployed),
+            cell(&changed),
+        ]);
     }
     table.print("no revisions")
 }

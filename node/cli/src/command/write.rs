@@ -48,6 +48,9 @@ pub(super) fn report(written: &WrittenBody, what: &str, json: bool) -> CommandRe
         for note in &written.notes {
             eprintln!("note: {note}");
         }
+        for change in &written.changed {
+            eprintln!("changed {}", super::inspect::describe_change(change));
+        }
         render::print_line(&format!("{what}; {}", describe_durability(written)))?;
     }
     Ok(code(written))

@@ -82,7 +82,7 @@ pub(crate) fn set_docker_views(written: &Value<'_>, services: &mut Services, log
     }
 }
 
-fn has_socket(spec: &ServiceSpec) -> bool {
+pub(crate) fn has_socket(spec: &ServiceSpec) -> bool {
     spec.workload.mounts().iter().any(is_engine_socket)
         || spec.workload.options().contains(&ContainerOption::EngineSocket)
 }

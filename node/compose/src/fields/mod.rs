@@ -35,7 +35,7 @@ mod workload;
 pub(crate) use build::builds;
 pub(crate) use depends::Dependencies;
 pub use deploy::parse_constraint;
-pub(crate) use docker::set_docker_views;
+pub(crate) use docker::{has_socket, set_docker_views};
 pub(crate) use networks::Networks;
 pub(crate) use peers::link_peers;
 pub(crate) use placement::RulePlaces;

@@ -83,7 +83,8 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     reserve_pids(&mut placing.further.pids, deploy.demand.pids_limit, dunlin_fields.as_ref(), log);
     let (port_ranges, local_ports) = ranges_and_local_ports(&ports);
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));
-    let labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
+    let mut labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
+    labels.extend(dunlin_fields.as_ref().and_then(|f| workload::pinned_label(f, workload.as_ref()?, log)));
     let constraints = deploy.constraints.into_iter().chain(more).chain(on_volume).chain(address_constraints(&ports));
     let constraints = places.note_constraints(constraints);
     let depends_on = order.depends_on(member.name);

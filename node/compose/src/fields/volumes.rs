@@ -47,9 +47,15 @@ const VOLUME: Table = Table {
         ("x-dunlin", Used),
     ],
 };
-/// `x-dunlin` of a volume or of a bind mount.
+/// `x-dunlin` of a volume.
 const DUNLIN: Table =
     Table { name: "'x-dunlin' of a volume", extensible: false, keys: &[("protect", Used), ("shared", Used)] };
+/// `x-dunlin` of a bind mount.
+const DUNLIN_OF_MOUNT: Table = Table {
+    name: "'x-dunlin' of a volume",
+    extensible: false,
+    keys: &[("deployed_from", Used), ("protect", Used), ("shared", Used)],
+};
 const EXTERNAL: Table = Table { name: "'external'", extensible: true, keys: &[("name", Used)] };
 /// An item of a service's `volumes`, in its long form.
 const LONG: Table = Table {
@@ -329,7 +335,11 @@ fn long<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t st
     let bind = of("bind", &BIND, log);
     let volume = of("volume", &OF_VOLUME, log);
     let memory = of("tmpfs", &TMPFS, log);
-    let shared = of("x-dunlin", &DUNLIN, log).and_then(|fields| fields.get("shared")?.boolean(log));
+    let dunlin = of("x-dunlin", &DUNLIN_OF_MOUNT, log);
+    if let Some(at) = dunlin.as_ref().and_then(|fields| fields.get("deployed_from")).filter(|_| kind != Some("bind")) {
+        at.error(log, "only a bind mount can have 'deployed_from'", "remove it");
+    }
+    let shared = dunlin.and_then(|fields| fields.get("shared")?.boolean(log));
     if let Some(at) = fields.get("x-dunlin").filter(|_| shared.is_some() && kind != Some("bind")) {
         at.error(log, "only a bind mount can be marked as shared here", "set x-dunlin.shared on the top-level volume");
     }

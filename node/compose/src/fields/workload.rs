@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_core::images::{Reference, WRITTEN_LABEL};
 use dunlin_gossip::model::{Exec, Image, StopPolicy, Workload};
 use dunlin_gossip::time::Duration;
 
@@ -102,6 +103,18 @@ fn reference(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     }
     value.error(log, what, IMAGE);
     None
+}
+
+/// Reads `x-dunlin.pinned_from`, and returns the label that a deploy adds when it pins that tag to the image's digest.
+pub(super) fn pinned_label(dunlin: &Fields<'_>, workload: &Workload, log: &mut Log<'_>) -> Option<(String, String)> {
+    let value = dunlin.get("pinned_from")?;
+    let written = value.text(log, IMAGE)?;
+    let image = workload.image().map(|image| Reference::parse(&image.image));
+    if image.is_none_or(|image| image.digest.is_none() || image.tagged() != Reference::parse(written).tagged()) {
+        value.warn_once(log, "'pinned_from' has no effect: 'image' is not this tag with a digest", "remove it");
+        return None;
+    }
+    Some((WRITTEN_LABEL.to_string(), written.to_string()))
 }
 
 /// True for a valid image reference: `[HOST[:PORT]/]NAME[:TAG][@DIGEST]`.

@@ -9,18 +9,35 @@ use dunlin_core::storage::{PathUse, normalize};
 use super::rebase;
 use crate::tree::{Kind, Node};
 
-/// How the files use each host path, keyed by the normalized path.
-pub(crate) type PathUses = BTreeMap<String, PathUse>;
+/// The host paths that the files mount. Each map is keyed by the normalized path.
+#[derive(Default)]
+pub(crate) struct PathUses {
+    pub(crate) uses: BTreeMap<String, PathUse>,
+    /// Where the content of a path is, for the mounts with `x-dunlin.deployed_from`.
+    pub(crate) stand_ins: BTreeMap<String, String>,
+}
 
-/// Makes the relative paths in a service's `volumes` absolute, and adds all its host paths to `uses`.
-pub(super) fn resolve(volumes: &mut Node, absolute: &dyn Fn(&str) -> String, uses: &mut PathUses) {
+/// Makes the relative paths in a service's `volumes` absolute, and adds all its host paths to `paths`.
+pub(super) fn resolve(volumes: &mut Node, absolute: &dyn Fn(&str) -> String, paths: &mut PathUses) {
     let Kind::List(items) = &mut volumes.kind else { return };
-    for (path, usage) in items.iter_mut().filter_map(|item| short(item, absolute).or_else(|| long(item, absolute))) {
-        let known = uses.entry(normalize(&path)).or_default();
+    for item in items {
+        let Some((mut path, usage)) = short(item, absolute).or_else(|| long(item, absolute)) else { continue };
+        if let Some(original) = restore_source(item) {
+            paths.stand_ins.insert(normalize(&original), core::mem::replace(&mut path, original));
+        }
+        let known = paths.uses.entry(normalize(&path)).or_default();
         known.is_beside |= usage.is_beside;
         known.may_create |= usage.may_create;
         known.is_shared |= usage.is_shared;
     }
+}
+
+/// Replaces a mount's source by the path in its `x-dunlin.deployed_from`, and returns that path.
+fn restore_source(item: &mut Node) -> Option<String> {
+    let original = item.get("x-dunlin")?.get("deployed_from").filter(|path| !path.is_null())?.clone();
+    let source = item.entries_mut().iter_mut().find(|entry| entry.key == "source")?;
+    source.value = original;
+    Some(source.value.text().into())
 }
 
 fn short(item: &mut Node, absolute: &dyn Fn(&str) -> String) -> Option<(String, PathUse)> {

@@ -168,7 +168,7 @@ fn image_references_follow_engine_grammar() {
         let expect = format!("3:12: services.s.image: \"{}", &wrong[..wrong.len().min(60)]);
         check_text(&wrap(&format!("image: '{wrong}'")), &[&expect]);
     }
-    let warnings = parse_ok(&wrap("image: 'web:${NO}'")).warnings;
+    let warnings = read(&wrap("image: 'web:${NO}'")).expect("a valid file").warnings;
     let messages: Vec<&str> = warnings.iter().map(|warning| warning.what.as_str()).collect();
     let expect = ["\"web:\" is not a valid image reference", "the variable NO is not set and counts as empty"];
     assert_eq!(messages, expect, "a simulation does not need that variable");

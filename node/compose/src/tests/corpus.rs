@@ -327,7 +327,7 @@ fn compare(folder: &Path) -> (Vec<String>, bool) {
             service["image"] = json!(format!("proj-{name}"));
         }
     }
-    match read_project(folder, &extra) {
+    match read_project(folder, &extra).inspect(export::assert_round_trip) {
         Ok(project) => (differences_of(&project, &model), !project.builds.is_empty()),
         Err(problems) => (problems.iter().map(ToString::to_string).collect(), false),
     }

@@ -9,6 +9,7 @@ mod depends;
 mod docker;
 mod document;
 mod engine;
+mod export;
 mod files;
 mod hostile;
 mod jobs;
@@ -50,8 +51,9 @@ fn read(text: &str) -> Result<Project, Vec<Diagnostic>> {
     parse(Source { file: "f", text }, &variables, &|_| Ok(None))
 }
 
+/// Parses a valid file. It also checks the file's export, so the tests of each key cover the way back too.
 fn parse_ok(text: &str) -> Project {
-    read(text).unwrap_or_else(|problems| {
+    read(text).inspect(export::assert_round_trip).unwrap_or_else(|problems| {
         let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
         panic!("refused:\n{}\n{text}", lines.join("\n"))
     })

@@ -76,6 +76,9 @@ pub struct DeployOptions {
     #[schemars(with = "BTreeMap<String, String>")]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub protect: BTreeMap<VolumeName, ProtectionLevel>,
+    /// The external values that the services mount. The agent sets it. Without it, a deploy begins no history.
+    #[serde(skip)]
+    pub externals: Option<Vec<crate::secrets::ExternalUse>>,
 }
 
 /// An operator's wish to make a copy the data.

@@ -24,6 +24,7 @@ use super::{
     untaken, waiting,
 };
 use crate::contract::Rejection;
+use crate::history::ChangedService;
 use crate::network;
 use crate::nodes::drain::max_parallel_moves;
 use crate::requests::{cluster_ports, validate};
@@ -46,6 +47,8 @@ pub struct Planned {
     pub warnings: Vec<String>,
     /// The notes about data that `dunlin deploy` would print.
     pub notes: Vec<String>,
+    /// The existing services whose definitions would change.
+    pub changed: Vec<ChangedService>,
 }
 
 /// Predicts the effect of a deploy.
@@ -128,7 +131,15 @@ pub fn plan(
     warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));
     warnings.extend(together::warnings(&after, stack));
     let notes = together::notes(&after, stack, &changes);
-    Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ledger), changes, warnings, notes })
+    Ok(Planned {
+        keep,
+        waiting,
+        headroom: headroom(&candidates, &ledger),
+        changes,
+        warnings,
+        notes,
+        changed: Vec::new(),
+    })
 }
 
 /// Checks a stack to which the service `key` was added, and returns only the warnings about that service.

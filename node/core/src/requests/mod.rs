@@ -38,10 +38,12 @@ use crate::contract::{
 };
 use crate::engine::Node;
 use crate::forecast;
+use crate::history;
 use crate::lease;
 use crate::network::floating;
 use crate::nodes::{roster, tokens};
 use crate::requests::ack::{AckPolicy, Acks, WriteWait, is_there};
+use crate::secrets::ExternalUse;
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
 use crate::view::{View, service_key};
@@ -63,6 +65,8 @@ struct WriteRequest<'a> {
     id: RequestId,
     asker: &'a Requester,
     warnings: Vec<String>,
+    /// The external values of a deploy.
+    externals: Option<Vec<ExternalUse>>,
 }
 
 impl Node {
@@ -85,7 +89,7 @@ impl Node {
 
     /// Dispatches a request by its kind.
     fn request(&mut self, id: RequestId, asker: &Requester, request: Request, now: Instant, wall: Wall) -> Started {
-        let asked = |warnings| WriteRequest { id, asker, warnings };
+        let asked = |warnings| WriteRequest { id, asker, warnings, externals: None };
         let quiet = asked(Vec::new());
         let policy = |ack, timeout| AckPolicy { ack, timeout };
         match request {
@@ -93,7 +97,8 @@ impl Node {
                 let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
                 let mut batch = self.with_virtual_addresses(batch, wall);
                 batch.extend(copies::record_levels(&self.view, &stack, &options.protect));
-                self.write(asked(warnings), batch, policy(ack, timeout), now, wall)
+                let asked = WriteRequest { externals: options.externals, ..asked(warnings) };
+                self.write(asked, batch, policy(ack, timeout), now, wall)
             }
             Request::Add { service, specification, ack, timeout } => {
                 let (batch, warnings) = self.plan_add(&service, &specification, wall)?;
@@ -221,7 +226,7 @@ impl Node {
     fn write(
         &mut self,
         asked: WriteRequest<'_>,
-        batch: Batch,
+        mut batch: Batch,
         keep: AckPolicy,
         now: Instant,
         wall: Wall,
@@ -230,6 +235,7 @@ impl Node {
             return Err(AgentRejection::Leaving.into());
         }
         let revisions = self.revisions_of(&batch);
+        history::record(self.snapshot(), &revisions, asked.externals.as_deref(), &mut batch);
         let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gossip_out);
         let (hlc, seq) = written.map_err(AgentRejection::from)?;
         let wait = WriteWait { hlc, seq, wanted: self.wanted_copies(keep.ack), warnings: asked.warnings, revisions };

@@ -97,7 +97,7 @@ impl<'a> RolloutEditor<'a> {
     }
 
     /// The latest record of a service, on disk or not, and its revision.
-    pub(super) fn latest_service(self, key: &ServiceKey) -> Option<(RevisionId, Record)> {
+    pub(crate) fn latest_service(self, key: &ServiceKey) -> Option<(RevisionId, Record)> {
         let record = self.cluster.gossip.state().upcoming_value(&RecordId::service(key))?;
         let specification = record.payload().and_then(wire::specification).unwrap_or_default();
         Some((RevisionId(hash64(specification)), record))

@@ -144,7 +144,8 @@ const LOADED: [Kind; 26] = [
 ];
 
 /// The kinds that are read from the state when they are needed.
-const NOT_LOADED: [Kind; 15] = [
+const NOT_LOADED: [Kind; 16] = [
+    Kind::PROVENANCE,
     Kind::VOTERS,
     Kind::NOTIFY_TARGET,
     Kind::NOTIFY_STATUS,
@@ -259,6 +260,7 @@ impl View {
             | DesiredKind::RestingSubnet
             | DesiredKind::FloatingAddress => self.apply_network(state, id),
             DesiredKind::Origin => self.apply_origin(id, record),
+            DesiredKind::Provenance => Change::Nothing,
             DesiredKind::Voters | DesiredKind::RegistryLogin | DesiredKind::Secret => Change::Nothing,
             DesiredKind::NotifyTarget | DesiredKind::NotifyStatus | DesiredKind::Incident => Change::Nothing,
         }

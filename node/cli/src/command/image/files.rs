@@ -16,7 +16,7 @@ use crate::failure::Failure;
 ///
 /// Returns `None` if the path is too large or cannot be pushed. The agent then treats it like any other path whose
 /// content is not sent.
-pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Option<FileTree> {
+pub(in crate::command) fn store_path(client: Option<&Client>, path: &str, mounted_as: &str) -> Option<FileTree> {
     let warn = |why: &str| eprintln!("warning: {path} is not copied to the nodes: {why}");
     let packed = match Packed::new(Path::new(path), MAX_STORED_FILES, &scratch_folder()) {
         Ok(packed) => packed?,
@@ -27,7 +27,7 @@ pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Opt
             return None;
         }
     };
-    let name = files_name(path);
+    let name = files_name(mounted_as);
     let reference = match client {
         Some(client) => push(client, name, &packed).inspect_err(|failure| warn(failure.message())).ok()?,
         None => StoredImage { name, digest: packed.digest.to_string() }.to_string(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_gossip::time::Duration;
-use dunlin_gossip::wire::RecordId;
+use dunlin_gossip::wire::{Kind, RecordId};
 
 use crate::contract::{Ack, DeployOptions, RejectionKind, Reply, Request};
 use crate::tests::stories::cluster::{Cluster, key, service, stack};
@@ -99,4 +99,26 @@ fn deploy_without_a_count_keeps_a_scaling_that_is_not_on_disk_yet() {
     }
     written(&deploy(&mut cluster, 0, &["web"], DeployOptions::default()));
     cluster.until("a file that states a count sets it", 10, |f| f.is_up("web", 1));
+}
+
+#[test]
+fn provenance_exists_for_the_kept_revisions_only_and_ends_with_the_stack() {
+    let mut cluster = Cluster::new(1);
+    let count = |cluster: &Cluster| {
+        cluster.hosts[0].node.as_ref().expect("a node").gossip().state().of_kind(Kind::PROVENANCE).count()
+    };
+    for priority in 0..15 {
+        let mut request = deployment(&["web"], DeployOptions { externals: Some(Vec::new()), ..from("/shop") });
+        if let Request::Deploy { services, .. } = &mut request {
+            services.values_mut().for_each(|service| service.spec.priority = priority);
+        }
+        let id = cluster.request(0, request);
+        written(&cluster.reply(id));
+    }
+    let revisions = crate::history::revisions(cluster.hosts[0].node.as_ref().expect("a node"), &key("web"));
+    assert_eq!(count(&cluster), revisions.len());
+    assert!(revisions.iter().all(|revision| revision.deployed.as_ref().is_some_and(|by| by.author == "ann")));
+    let id = cluster.request(0, Request::Remove { stack: stack(), ack: Ack::All, timeout: TIMEOUT });
+    written(&cluster.reply(id));
+    assert_eq!(count(&cluster), 0);
 }

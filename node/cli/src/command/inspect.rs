@@ -1,0 +1,35 @@
+//! `dunlin inspect`, and the lines in which `plan`, `deploy` and `export` say what changes.
+
+use dunlin_api::{ChangedService, Deployment, InspectService, ServiceDefinition};
+use dunlin_compose::export::to_yaml;
+
+use super::CommandResult;
+use super::listing::{fetch, show};
+use crate::args::Inspect;
+use crate::client::Client;
+use crate::render::table::short_id;
+use crate::render::{self, age};
+
+pub(super) fn run(client: &Client, args: &Inspect) -> CommandResult {
+    let request = InspectService { service: Some(args.service.clone()), revision: args.revision.clone() };
+    show(&fetch(client, request, &args.listing)?, &args.listing, |found: ServiceDefinition| {
+        let deployed = deployment_clause(found.deployed.as_ref());
+        render::print_line(&format!("# {}, revision {}{deployed}", found.service, found.revision))?;
+        render::print(to_yaml(&found.compose).as_bytes())
+    })
+}
+
+/// Formats a change: `shop/web: environment.A, nginx.conf (was 5f2a91c0, deployed 2h ago by ann on oslo)`.
+pub(super) fn describe_change(change: &ChangedService) -> String {
+    let deployed = deployment_clause(change.deployed.as_ref());
+    format!("{}: {} (was {}{deployed})", change.service, change.fields.join(", "), short_id(&change.from))
+}
+
+/// Formats a deployment: `2h ago by ann on oslo`.
+pub(super) fn describe_deployment(deployed: &Deployment) -> String {
+    format!("{} ago by {} on {}", age(deployed.at_ms), deployed.author, deployed.node)
+}
+
+fn deployment_clause(deployed: Option<&Deployment>) -> String {
+    deployed.map(|deployed| format!(", deployed {}", describe_deployment(deployed))).unwrap_or_default()
+}

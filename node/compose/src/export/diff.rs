@@ -1,0 +1,76 @@
+//! Names the Compose keys and the files in which two definitions of a service differ. It never shows a value.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_core::images::Reference;
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::model::StackName;
+use dunlin_gossip::wire::codec;
+use serde_json::{Value, json};
+
+use super::storage::FILES;
+use super::{Definition, Export, export};
+
+/// Returns all differences, such as `environment.GREETING`, `nginx.conf` and `image digest`. A list counts as one key.
+#[must_use]
+pub fn changed_fields(stack: &StackName, old: Definition<'_>, new: Definition<'_>) -> Vec<String> {
+    let old = list_fields(stack, old);
+    let new = list_fields(stack, new);
+    let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let mut changed: Vec<String> = names.into_iter().filter(|name| old.get(*name) != new.get(*name)).cloned().collect();
+    if changed.iter().any(|name| name == "image") {
+        changed.retain(|name| name != "image digest");
+    }
+    changed
+}
+
+fn list_fields(stack: &StackName, definition: Definition<'_>) -> BTreeMap<String, Value> {
+    let Export { mut document, texts, trees } = export(stack, &[definition], &BTreeMap::new());
+    let spec = &definition.service.spec;
+    let mut fields = BTreeMap::new();
+    flatten("", &document["services"][definition.name.as_str()].take(), &mut fields);
+    // A declaration without settings says no more than the service's own key.
+    for section in ["volumes", "networks"] {
+        let mut settings = BTreeMap::new();
+        flatten(section, &document[section], &mut settings);
+        fields.extend(settings.into_iter().filter(|(_, value)| !value.is_null() && *value != json!({})));
+    }
+    if let Some(image) = spec.workload.image().map(|image| Reference::parse(&image.image)) {
+        fields.remove("x-dunlin.pinned_from");
+        fields.insert("image".to_string(), image.tagged().into());
+        fields.insert("image digest".to_string(), image.digest.into());
+    }
+    for dependency in &spec.depends_on {
+        fields.extend(dependency.revision.map(|id| (format!("revision of {}", dependency.service), id.0.into())));
+    }
+    fields.insert("restarted".to_string(), spec.restarted_ms.into());
+    let mut add_file = |path: &str, hash: u64| {
+        let name = path.strip_prefix(FILES).unwrap_or(path).trim_end_matches('/');
+        // A file such as `command` must not hide the key of that name.
+        let name = if fields.contains_key(name) { format!("./{name}") } else { name.to_string() };
+        fields.insert(name, hash.into());
+    };
+    for (path, text) in &texts {
+        add_file(path, hash64(text.as_bytes()));
+    }
+    for (path, tree) in &trees {
+        tree.0.iter().for_each(|entry| add_file(&format!("{path}/{}", entry.path), hash64(&codec::encode(entry))));
+    }
+    fields
+}
+
+fn flatten(path: &str, value: &Value, out: &mut BTreeMap<String, Value>) {
+    match value {
+        Value::Object(entries) if !entries.is_empty() => {
+            for (key, value) in entries {
+                flatten(&if path.is_empty() { key.clone() } else { format!("{path}.{key}") }, value, out);
+            }
+        }
+        _ => {
+            out.insert(path.to_string(), value.clone());
+        }
+    }
+}
