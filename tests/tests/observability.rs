@@ -95,6 +95,7 @@ fn status_metrics_doctor_and_events_show_peer_state() {
         let others = [
             "/v1/logs",
             "/v1/timed-logs",
+            "/v1/definition",
             "/v1/explain",
             "/v1/dns",
             "/v1/dns/zone",
