@@ -8,6 +8,7 @@ mod builds;
 mod certificates;
 mod changes;
 mod cluster;
+mod compose;
 mod demo;
 mod docker;
 mod exec;

@@ -381,7 +381,7 @@ const LIMITS: [(&str, &str, &str); 40] = [
     ("node/core/src/requests/ack.rs", "MAX_PENDING: usize = 1_024;", "| pending requests on one node | 1,024 |"),
     ("node/core/src/lease/voter.rs", "MAX_GRANTS: usize = 16_384;", "| leases that one voter grants | 16,384 |"),
     ("node/core/src/requests/contradictions.rs", "MAX_CONSTRAINTS: usize = 64;", "| constraints of a service | 64 |"),
-    ("node/core/src/requests/one_service.rs", "KEPT_RUNS: usize = 100;", "that a stack keeps | 100 |"),
+    ("node/core/src/requests/some_services.rs", "KEPT_RUNS: usize = 100;", "that a stack keeps | 100 |"),
     ("node/core/src/view/cron.rs", "MOST_RUNS: usize = 64;", "| concurrent runs of a cron service | 64 |"),
     (
         "node/core/src/storage/moves.rs",

@@ -18,9 +18,12 @@ pub(crate) struct Session(RunningCommand);
 impl Session {
     /// Runs a command inside an allocation of this node.
     pub(crate) async fn start(drivers: &Drivers, body: ExecBody) -> Result<Self, String> {
-        let ExecBody { allocation, command, environment, user, working_dir, terminal } = body;
+        let ExecBody { allocation, command, environment, user, working_dir, terminal, operation } = body;
         let terminal = terminal.map(terminal_size);
-        drivers.exec(ExecCommand { allocation, command, environment, user, working_dir, terminal }).await.map(Self)
+        drivers
+            .exec(ExecCommand { allocation, command, environment, user, working_dir, terminal, operation })
+            .await
+            .map(Self)
     }
 
     /// Relays between the command and a client until one of the two ends.

@@ -25,6 +25,12 @@ routes! {
     /// Deploy a stack, and remove its services that the body does not name
     POST "/v1/deploy" DeployStack(DeployBody) -> WrittenBody, Write("dunlin services");
 
+    /// Deploy some services of a stack, and leave its other services alone
+    POST "/v1/deploy/services" DeployServices(DeployServicesBody) -> WrittenBody, Write("dunlin services");
+
+    /// Add a job that runs a service's container once
+    POST "/v1/deploy/run" RunService(RunServiceBody) -> WrittenBody, Write("dunlin services");
+
     /// What a deploy would do; nothing changes
     POST "/v1/plan" PlanDeploy(DeployBody) -> Planned, Read;
 
@@ -48,6 +54,12 @@ routes! {
 
     /// Change how many replicas a service has
     POST "/v1/scale" ScaleService(ScaleBody) -> WrittenBody, Write("dunlin services");
+
+    /// Stop services, and remember their numbers of replicas
+    POST "/v1/stop" StopServices(StopBody) -> WrittenBody, Write("dunlin services");
+
+    /// Start stopped services
+    POST "/v1/start" StartServices(StartBody) -> WrittenBody, Write("dunlin services");
 
     /// Restart all replicas of services, following their rollout policies
     POST "/v1/restart" RestartServices(RestartBody) -> Restarted, Write("dunlin rollout status");
@@ -105,6 +117,58 @@ pub struct DeployBody {
     /// How the deploy treats the existing stack.
     #[serde(default)]
     pub options: DeployOptions,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// `POST /v1/deploy/services`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DeployServicesBody {
+    /// The services to deploy.
+    #[schemars(with = "Vec<String>")]
+    pub only: BTreeSet<ServiceName>,
+    /// The whole project. Its other services only help to decide which mounted paths are data.
+    pub project: DeployBody,
+}
+
+/// `POST /v1/deploy/run`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RunServiceBody {
+    /// The service to run, as `project` defines it. The deployed service does not change.
+    #[schemars(with = "String")]
+    pub service: ServiceName,
+    /// The name of the job.
+    #[schemars(with = "String")]
+    pub name: ServiceName,
+    /// The whole project.
+    pub project: DeployBody,
+}
+
+/// `POST /v1/stop`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct StopBody {
+    /// Each entry is a `stack/service`, or a `service` where that is unambiguous.
+    pub services: Vec<String>,
+    /// The time in milliseconds until SIGKILL. Defaults to each service's `stop_grace_period`.
+    #[serde(default)]
+    pub grace_ms: Option<u32>,
+    /// Which nodes must store the write before the agent replies.
+    #[serde(default)]
+    pub ack: Ack,
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
+    #[serde(default = "default_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+/// `POST /v1/start`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct StartBody {
+    /// Each entry is a `stack/service`, or a `service` where that is unambiguous.
+    pub services: Vec<String>,
     /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
 
+pub use dunlin_core::contract::{ContainerImage, Operation, PathKind, PathStatus, ProcessList};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -19,7 +20,7 @@ const MAX_FRAME: usize = 256 * 1024;
 const HEAD: usize = 5;
 
 /// The first line of `POST /v1/exec`: a command to run inside a replica.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ExecBody {
     /// The id of a running allocation, as listed by `GET /v1/allocations`.
     pub allocation: String,
@@ -37,6 +38,9 @@ pub struct ExecBody {
     /// The size of the command's terminal. Without it, the command gets no terminal.
     #[serde(default)]
     pub terminal: Option<Size>,
+    /// An operation on the allocation's container. `command` is empty then, so that an older agent refuses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<Operation>,
 }
 
 // Arguments and environments hold secrets.

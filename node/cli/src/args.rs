@@ -4,6 +4,7 @@
 
 mod address;
 mod agent;
+pub(crate) mod compose;
 mod compose_hints;
 mod conflicts;
 mod context;
@@ -38,7 +39,7 @@ use std::path::PathBuf;
 pub(crate) use address::{Address, AddressAdd};
 pub(crate) use agent::Agent;
 use clap::{Args, Parser, Subcommand};
-pub(crate) use compose_hints::add_hint;
+pub(crate) use compose_hints::exit_with;
 pub(crate) use conflicts::{ConflictCommand, Conflicts, Resolve};
 pub(crate) use context::{Context, RemoteOptions};
 pub(crate) use definition::{Export, Inspect};
@@ -137,6 +138,22 @@ pub(crate) enum Command {
                       dunlin deploy -f compose.yaml --ack all\n  dunlin deploy -f compose.yaml --activate"
     )]
     Deploy(Deploy),
+    Compose(Box<compose::Compose>),
+    /// Deploy and start services of this folder's project, as `dunlin compose up` does
+    #[command(after_help = "Examples:\n  dunlin up -d\n  dunlin up -d --build web")]
+    Up(Box<compose::Shortcut<compose::Up>>),
+    /// Stop and remove this folder's project, as `dunlin compose down` does
+    #[command(after_help = "Examples:\n  dunlin down\n  dunlin down -p shop --volumes")]
+    Down(compose::Shortcut<compose::Down>),
+    /// Stop services until `dunlin start`, as `dunlin compose stop` does
+    #[command(after_help = "Examples:\n  dunlin stop\n  dunlin stop shop/db")]
+    Stop(compose::Shortcut<compose::Stop>),
+    /// Start stopped services, as `dunlin compose start` does
+    #[command(after_help = "Examples:\n  dunlin start\n  dunlin start shop/db")]
+    Start(compose::Shortcut<compose::Start>),
+    /// Copy files from or to a container on any node, as `dunlin compose cp` does
+    #[command(after_help = "Examples:\n  dunlin cp db:/dump.sql .\n  dunlin cp ./site shop/web:/srv")]
+    Cp(compose::Shortcut<compose::Cp>),
     /// Run a one-off command on any node
     ///
     /// Runs the command as a job with one slot, prints its output (both streams on standard output), and exits with its
@@ -466,8 +483,15 @@ pub(crate) struct Durability {
     #[arg(long, value_name = "N|all")]
     pub(crate) ack: Option<String>,
     /// Give up waiting after this many seconds, at most 3600
-    #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3_600))]
+    #[arg(long, default_value_t = Self::default().timeout, value_name = "SECONDS")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub(crate) timeout: u32,
+}
+
+impl Default for Durability {
+    fn default() -> Self {
+        Self { ack: None, timeout: 60 }
+    }
 }
 
 /// `dunlin ps`

@@ -20,7 +20,7 @@ use clap::FromArgMatches as _;
 
 fn main() -> ExitCode {
     let parsed = args::grouped_command().try_get_matches().and_then(|matches| args::Cli::from_arg_matches(&matches));
-    let cli = parsed.unwrap_or_else(|error| args::add_hint(error).exit());
+    let cli = parsed.unwrap_or_else(|error| args::exit_with(error));
     match command::run(cli) {
         Ok(code) => code,
         Err(failure) => {

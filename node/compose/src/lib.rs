@@ -8,7 +8,7 @@
 //! Reading order: [`diagnostic`] (errors and warnings), `encoding`, [`tree`] (YAML with positions), `layout` (tolerant
 //! indentation), `resets` (`!reset`), `interpolate` (`${V:-d}`), `dotenv`, `files` (merging, `include`, `extends`),
 //! `schema` (all valid keys), `value` (typed reading), `fields` (the meaning of each key), `parse` (the entry points).
-//! [`export`] goes the other way, from specifications to a file.
+//! `outline` stops after the merge. [`export`] goes the other way, from specifications to a file.
 //!
 //! These rules apply where Compose leaves the behaviour open or where dunlin differs:
 //! - A service without `image` or `build` is a host process. Its arguments are `entrypoint` followed by `command`.
@@ -37,6 +37,7 @@ mod fields;
 mod files;
 mod interpolate;
 mod layout;
+mod outline;
 mod parse;
 mod resets;
 mod schema;
@@ -53,4 +54,5 @@ pub use encoding::{EncodingError, decode_compose, decode_utf8};
 pub use external::external_folder;
 pub use fields::{is_reference, parse_constraint};
 pub use files::Proxies;
-pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, service_names, stack_name};
+pub use outline::{Outline, outline};
+pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, stack_name};

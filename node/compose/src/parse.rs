@@ -24,7 +24,7 @@ use crate::fields::{self, Dependencies, FileContext, ParsedService, Port, RulePl
 use crate::files::{self, InactiveServices, MergedProject, Proxies};
 use crate::interpolate::Variables;
 use crate::schema::{self, Fields};
-use crate::tree::{Kind, Node};
+use crate::tree::Node;
 use crate::value::{Member, Place, Value, quoted};
 
 /// A file's text, and its name for messages.
@@ -149,23 +149,6 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
         }
         Some(_) | None => Err(errors),
     }
-}
-
-/// The names of a project's services in all profiles, as written. Errors in the project are ignored where possible.
-pub fn service_names(
-    source: Source<'_>,
-    options: ParseOptions<'_>,
-    variables: &dyn Fn(&str) -> Option<String>,
-    reader: files::Reader<'_>,
-) -> BTreeSet<String> {
-    let Some(merged) = files::read(source, options, variables, reader, &mut Log::new(source.file)) else {
-        return BTreeSet::new();
-    };
-    let mut names: BTreeSet<String> = merged.inactive.into_keys().collect();
-    if let Some(Kind::Map(active)) = merged.root.get("services").map(|services| &services.kind) {
-        names.extend(active.iter().map(|service| service.key.clone()));
-    }
-    names
 }
 
 /// Services with their rollout policies.

@@ -108,6 +108,8 @@ impl Subject {
             DesiredKind::NotifyStatus | DesiredKind::Incident => None,
             // The later write wins.
             DesiredKind::FloatingAddress | DesiredKind::Protection | DesiredKind::OldData => None,
+            // The service's own register decides whether it runs.
+            DesiredKind::Stopped => None,
             // Both writes have deployed the revision, so either is true.
             DesiredKind::Provenance => None,
             // The view merges them.

@@ -74,7 +74,7 @@ impl Revision {
 #[must_use]
 pub fn current(node: &Node, key: &ServiceKey) -> Option<Revision> {
     let force = node.view().services().get(key)?;
-    Some(read_revision(node, key, force.revision, &force.service))
+    Some(read_revision(node, key, force.revision, &node.view().without_stop(key, &force.service)))
 }
 
 /// All revisions of a service: the one that was deployed last, then the kept ones from newest to oldest.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use dunlin_core::contract::Operation;
 use dunlin_gossip::model::{AllocId, DriverKind};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
@@ -59,6 +60,8 @@ const NOT_FOUND: u8 = 127;
 const TERM: &str = "xterm";
 /// The error for an allocation that is not running.
 pub(crate) const NOT_RUNNING: &str = "its replica does not run there now; dunlin ps";
+/// The error for an operation on a process.
+const NO_CONTAINER: &str = "it is a process of its host, and has no container";
 /// The error for a leased process without control groups: its keeper could not kill the command.
 const NEEDS_CGROUPS: &str =
     "a command could outlive its replica's lease, as that node has no control groups; run its agent as root";
@@ -79,6 +82,8 @@ pub struct ExecCommand {
     pub working_dir: Option<String>,
     /// The size of the command's terminal. Without it, the command gets no terminal.
     pub terminal: Option<TerminalSize>,
+    /// An operation on the allocation's container, instead of `command`.
+    pub operation: Option<Operation>,
 }
 
 /// A piece of a command's output, or its end.
@@ -127,7 +132,7 @@ impl fmt::Debug for RunningCommand {
 
 impl Drivers {
     /// Runs a command inside an allocation.
-    pub async fn exec(&self, request: ExecCommand) -> Result<RunningCommand, String> {
+    pub async fn exec(&self, mut request: ExecCommand) -> Result<RunningCommand, String> {
         let shared = &self.shared;
         let full = |_| format!("{MAX_SESSIONS} commands of `dunlin exec` run there already; end some");
         let permit = Arc::clone(&shared.sessions).try_acquire_owned().map_err(full)?;
@@ -141,10 +146,13 @@ impl Drivers {
         let (frames, receiver) = mpsc::channel(QUEUE);
         let (resize, size) = watch::channel(request.terminal.unwrap_or_default());
         let client = Client { frames, size, _permit: permit };
-        let input = match kind {
-            Some(DriverKind::Docker) => shared.engine.exec(alloc, request, client).await?,
-            Some(DriverKind::Exec) => exec_in_process(shared.exec.dirs.clone(), alloc, request, client).await?,
-            None => return Err(NOT_RUNNING.to_owned()),
+        let input = match (kind, request.operation.take()) {
+            (Some(DriverKind::Exec), Some(_)) => return Err(NO_CONTAINER.to_owned()),
+            // A client may attach before the driver has been told to start the allocation.
+            (_, Some(operation)) => shared.engine.operate(alloc, operation, client),
+            (Some(DriverKind::Docker), None) => shared.engine.exec(alloc, request, client).await?,
+            (Some(DriverKind::Exec), None) => exec_in_process(shared.exec.dirs.clone(), alloc, request, client).await?,
+            (None, None) => return Err(NOT_RUNNING.to_owned()),
         };
         Ok(RunningCommand { input, size: resize, output: receiver })
     }

@@ -126,7 +126,7 @@ impl Host {
     }
 
     /// Builds a command that runs on this host. It uses `nsenter`, because `ip netns exec` hides the control groups.
-    fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/var/run/netns/{}", self.namespace)).arg(program).stdin(Stdio::null());
         command

@@ -34,6 +34,7 @@ mod roster;
 mod sealed;
 mod service;
 mod shipment;
+mod stopped;
 mod succession;
 mod volume;
 mod voters;
@@ -87,6 +88,7 @@ pub use service::{
     RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,
 };
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
+pub use stopped::Stopped;
 pub use succession::{Arming, Succession, Term};
 pub use volume::{DataOwner, Home, HostPath, ImplicitData, Mount, MountSource, Volume, VolumeName};
 pub use voters::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};

@@ -23,8 +23,8 @@ use crate::model::{
     Accepted, AddressClaim, AllocId, Allocation, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, Incident,
     MoveId, MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, PoolChoice,
     Promised, Protection, Provenance, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry,
-    Service, ServiceKey, SlotResult, StackManifest, StackName, StoredSecret, Succession, Token, TokenId, Verdict,
-    VolumeName, VoterList, Wave,
+    Service, ServiceKey, SlotResult, StackManifest, StackName, Stopped, StoredSecret, Succession, Token, TokenId,
+    Verdict, VolumeName, VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -93,6 +93,8 @@ declare_kinds! {
         INCIDENT = 130, Incident(Incident), incident(target: &str, problem: u64) => format!("{target}/{problem:016x}");
         /// The value of an external secret or config.
         SECRET = 131, Secret(StoredSecret), secret(kind: &str, name: &str) => format!("{kind}/{name}");
+        /// The mode to which a stopped service returns.
+        STOPPED = 132, Stopped(Stopped), stopped(key: &ServiceKey) => key.to_string();
         /// Who deployed a revision, and which external values it has.
         PROVENANCE = 133, Provenance(Provenance),
             provenance(key: &ServiceKey, revision: RevisionId) => format!("{key}/{revision}");
@@ -164,6 +166,7 @@ impl DesiredKind {
             | Self::Volume
             | Self::Origin
             | Self::Provenance
+            | Self::Stopped
             | Self::NetworkPools
             | Self::VirtualAddress
             | Self::RestingSubnet
@@ -194,8 +197,8 @@ mod tests {
     use crate::hlc::Hlc;
     use crate::id::hex;
     use crate::model::{
-        Arming, Concern, CopyState, Fate, MoveKind, MoveState, MovedData, NotifyFailure, NotifyFormat, ProblemSummary,
-        Sealed, Term,
+        Arming, Concern, CopyState, Fate, Mode, MoveKind, MoveState, MovedData, NotifyFailure, NotifyFormat,
+        ProblemSummary, Sealed, Term,
     };
     use crate::time::Duration;
 
@@ -203,6 +206,12 @@ mod tests {
     fn bytes_of_a_provenance_stay_the_same() {
         let provenance = Provenance { previous: Some(RevisionId(7)), externals: [("/a".into(), "b".into())].into() };
         assert_eq!(hex(&codec::encode(&provenance)), "010701022f610162");
+    }
+
+    #[test]
+    fn bytes_of_a_stop_stay_the_same() {
+        let stopped = Stopped { mode: Mode::Replicated(3), grace: Some(Duration::from_secs(2)) };
+        assert_eq!(codec::encode(&stopped), [0, 3, 1, 2, 0]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use dunlin_api::{
 };
 use dunlin_compose::export::{Definition, Export, changed_fields, export, to_yaml};
 use dunlin_core::Node;
-use dunlin_core::contract::{ImageRejection, Rejection, ServiceRejection, StackRejection};
+use dunlin_core::contract::{ImageRejection, RUN_OF_LABEL, Rejection, ServiceRejection, StackRejection};
 use dunlin_core::history::{self, Revision};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::uploads::PushTimes;
@@ -81,7 +81,8 @@ async fn list_history(call: ApiCall<ListRevisionHistory>) -> Result<Vec<HistoryR
 
 async fn export_stack(call: ApiCall<ExportStack>) -> Result<ExportedStack, Rejection> {
     let stack = lookup::stack_name(&call.params.stack.unwrap_or_default())?;
-    let services = read_stack(&call.context, &stack).await?;
+    let mut services = read_stack(&call.context, &stack).await?;
+    services.retain(|_, revision| !revision.service.spec.labels.contains_key(RUN_OF_LABEL));
     if services.is_empty() {
         return Err(StackRejection::NoSuchStack { stack }.into());
     }

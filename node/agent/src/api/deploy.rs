@@ -1,18 +1,22 @@
 //! Deploy and plan. Both first ask the nodes which data they have, then let the core decide about volumes and paths.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 
-use dunlin_api::{DeployBody, DeployStack, PlanDeploy, Planned, UnnamedVolumesRow, WrittenBody};
-use dunlin_core::contract::{Ack, DeployOptions, Rejection, Request, SecretRejection};
+use dunlin_api::{
+    DeployBody, DeployServices, DeployServicesBody, DeployStack, PlanDeploy, Planned, RunService, RunServiceBody,
+    UnnamedVolumesRow, WrittenBody,
+};
+use dunlin_core::contract::{Ack, DeployOptions, Rejection, Request, SecretRejection, ServiceRejection};
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
 use dunlin_core::query::ask;
-use dunlin_core::requests::cluster_ports;
 use dunlin_core::requests::copies::check_found_homes;
+use dunlin_core::requests::{cluster_ports, one_off};
 use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Requester, RolloutPolicy, Service, ServiceName, StackName};
+use dunlin_gossip::model::{Requester, RolloutPolicy, Service, ServiceKey, ServiceName, StackName};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::sleep;
 
@@ -21,6 +25,7 @@ use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
 use super::{definitions, digests, secrets, unnamed};
 use crate::engines::{ENGINE, SURVEY_TIMEOUT};
+use crate::secrets::Matched;
 use crate::storage::survey;
 
 /// How long a deploy waits for all nodes to store a volume's home. A slower node may get the services first.
@@ -33,6 +38,8 @@ const AT_A_TIME: usize = 32;
 pub(super) fn add_routes(router: &mut Router) {
     router.add(plan);
     router.add(deploy);
+    router.add(deploy_services);
+    router.add(run_service);
 }
 
 async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Rejection> {
@@ -74,28 +81,97 @@ fn forecast(
 }
 
 async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection> {
-    let DeployBody {
-        stack,
-        mut services,
-        paths,
-        policies,
-        pulls,
-        reused_builds,
-        externals,
-        waves,
-        mut options,
-        ack,
-        timeout_ms,
-    } = call.read_body().await?;
+    let body = call.read_body().await?;
+    let prepared = prepare(&call.context, &call.by, body, None).await?;
+    submit_deploy(&call.context, &call.by, prepared).await
+}
+
+async fn deploy_services(mut call: ApiCall<DeployServices>) -> Result<WrittenBody, Rejection> {
+    let DeployServicesBody { only, project } = call.read_body().await?;
+    let prepared = prepare(&call.context, &call.by, project, Some(&only)).await?;
+    submit_deploy(&call.context, &call.by, prepared).await
+}
+
+/// Prepares a service as a deploy would, so that the job gets the same image, files and data.
+async fn run_service(mut call: ApiCall<RunService>) -> Result<WrittenBody, Rejection> {
+    let RunServiceBody { service, name, project } = call.read_body().await?;
     let ApiCall { context, by, .. } = &call;
+    let (mut body, report) = prepare(context, by, project, Some(&[service.clone()].into())).await?;
+    let stack = deployable_stack(&body.stack)?;
+    let missing = ServiceRejection::NoSuchService { name: service.to_string() };
+    let spec = body.services.remove(&service).ok_or(missing)?.spec;
+    let key = ServiceKey { stack: stack.clone(), service };
+    let (job, notes) = context.handle.read(move |node| one_off::make_job(node.view(), &key, spec)).await?;
+    let request = Request::Add {
+        service: ServiceKey { stack, service: name },
+        specification: Box::new(job),
+        ack: body.ack,
+        timeout: write_timeout(body.timeout_ms),
+    };
+    let written = context.submit(by, request).await?;
+    Ok(WrittenBody { notes, ..report.add_to(context, by, written).await })
+}
+
+async fn submit_deploy(context: &Context, by: &Requester, prepared: Prepared) -> Result<WrittenBody, Rejection> {
+    let (DeployBody { stack, services, policies, waves, options, ack, timeout_ms, .. }, report) = prepared;
     let stack = deployable_stack(&stack)?;
+    let changed = definitions::find_changed(context, &stack, &services, &policies).await?;
+    let request =
+        Request::Deploy { stack, services, policies, waves, options, ack, timeout: write_timeout(timeout_ms) };
+    let written = context.submit(by, request).await?;
+    Ok(WrittenBody { changed, ..report.add_to(context, by, written).await })
+}
+
+/// A deploy with the services to write, and the findings for its author.
+type Prepared = (DeployBody, Findings);
+
+/// The results of [`prepare`] that matter once the deploy is written.
+struct Findings {
+    data_warnings: Vec<String>,
+    warnings: Vec<String>,
+    notes: Vec<String>,
+    unnamed: Vec<UnnamedVolumesRow>,
+    secrets: Matched,
+}
+
+impl Findings {
+    /// Adds the findings to the result of the write, and stores the secrets that are new to the cluster.
+    async fn add_to(self, context: &Context, by: &Requester, mut written: WrittenBody) -> WrittenBody {
+        written.warnings.splice(..0, self.data_warnings);
+        written.warnings.extend(self.warnings);
+        written.notes = self.notes;
+        for row in self.unnamed {
+            written.notes.extend(row.notes);
+            written.unknown_images.extend((!row.is_image_known).then_some(row.service));
+        }
+        written.warnings.extend(self.secrets.differing.iter().map(secrets::warn_of_difference));
+        secrets::keep_new_values(context, by, self.secrets.new, &mut written).await;
+        written
+    }
+}
+
+/// Gives the services of a deploy their secrets, digests and files, and records the homes of their data. With `only`,
+/// the result has just these services.
+async fn prepare(
+    context: &Context,
+    by: &Requester,
+    mut body: DeployBody,
+    only: Option<&BTreeSet<ServiceName>>,
+) -> Result<Prepared, Rejection> {
+    let stack = deployable_stack(&body.stack)?;
+    let others = match only {
+        Some(only) => take_others(context, &stack, &mut body, only).await?,
+        None => BTreeMap::new(),
+    };
+    let DeployBody { services, paths, policies, pulls, reused_builds, externals, options, .. } = &mut body;
     options.externals = Some(externals.clone());
-    let matched = secrets::insert_values(context, externals, &mut services).await?;
-    Rejection::check(matched.missing.into_iter().map(|key| SecretRejection::NoSuchSecret { key }))?;
-    let mut warnings = digests::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
-    warnings.extend(survey_engines(context, &services).await?);
-    let (decided, unnamed) = decide(context, &stack, services, paths, &options).await?;
-    let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
+    let mut matched = secrets::insert_values(context, take(externals), services).await?;
+    Rejection::check(take(&mut matched.missing).into_iter().map(|key| SecretRejection::NoSuchSecret { key }))?;
+    let mut warnings = digests::pin(context, &stack, services, pulls, reused_builds).await?;
+    warnings.extend(survey_engines(context, services).await?);
+    services.extend(others);
+    let (decided, mut unnamed) = decide(context, &stack, take(services), take(paths), options).await?;
+    let protection_notes = decide_protection(context, &stack, &decided, options).await?;
     let mut notes: Vec<String> = decided.remarks().collect();
     if !decided.homes.is_empty() || !decided.detached.is_empty() || ask::may_have_notes(&stack, &decided.services) {
         // A deploy that the core would refuse must change no homes.
@@ -105,28 +181,56 @@ async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection
         let options = options.clone();
         notes = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??.notes;
     }
-    let data_warnings: Vec<String> = decided.warnings().collect();
-    let Decided { services, homes, detached, .. } = decided;
-    let changed = definitions::find_changed(context, &stack, &services, &policies).await?;
-    record_homes(context, by, homes).await?;
-    for volume in detached {
+    notes.extend(protection_notes);
+    let data_warnings = decided.warnings().collect();
+    record_homes(context, by, decided.homes).await?;
+    for volume in decided.detached {
         context.submit(by, Request::DetachData { volume }).await?;
     }
-    let request =
-        Request::Deploy { stack, services, policies, waves, options, ack, timeout: write_timeout(timeout_ms) };
-    let mut written = context.submit(by, request).await?;
-    written.warnings.splice(..0, data_warnings);
-    written.warnings.extend(warnings);
-    notes.extend(protection_notes);
-    for row in unnamed {
-        notes.extend(row.notes);
-        written.unknown_images.extend((!row.is_image_known).then_some(row.service));
+    *services = decided.services;
+    if let Some(only) = only {
+        services.retain(|name, _| only.contains(name));
+        unnamed.retain(|row| only.iter().any(|name| row.service == format!("{stack}/{name}")));
     }
-    written.notes = notes;
-    written.changed = changed;
-    written.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
-    secrets::keep_new_values(context, by, matched.new, &mut written).await;
-    Ok(written)
+    Ok((body, Findings { data_warnings, warnings, notes, unnamed, secrets: matched }))
+}
+
+/// Reduces a deploy to some services. Returns the others as the stack has them, or else as the project does.
+async fn take_others(
+    context: &Context,
+    stack: &StackName,
+    body: &mut DeployBody,
+    only: &BTreeSet<ServiceName>,
+) -> Result<BTreeMap<ServiceName, Service>, Rejection> {
+    if let Some(name) = only.iter().find(|name| !body.services.contains_key(*name)) {
+        return Err(ServiceRejection::NoSuchService { name: name.to_string() }.into());
+    }
+    if only.is_empty() {
+        return Err(ServiceRejection::NoneNamed.into());
+    }
+    let name = stack.clone();
+    let project = body.services.clone();
+    let options = body.options.clone();
+    context.handle.read(move |node| node.check_replacement(&name, &project, &options)).await??;
+
+    let mut others = take(&mut body.services);
+    body.services = others.extract_if(.., |name, _| only.contains(name)).collect();
+    for (name, deployed) in context.read_storage(Some(stack.clone())).await?.in_force {
+        if !only.contains(&name) {
+            let mut service = Service::clone(&deployed);
+            // A restart of a dependency is no reason to restart its dependents in a deploy.
+            service.spec.restarted_ms = 0;
+            body.options.keep_replicas.remove(&name);
+            others.insert(name, service);
+        }
+    }
+    body.policies.retain(|name, _| only.contains(name));
+    for external in &mut body.externals {
+        external.mounts.retain(|(name, _)| only.contains(name));
+    }
+    body.externals.retain(|external| !external.mounts.is_empty());
+    body.options.keep_others = true;
+    Ok(others)
 }
 
 /// Asks all engines about the services of a deploy, and returns the warnings.
@@ -194,7 +298,7 @@ async fn decide_protection(
     decided: &Decided,
     options: &mut DeployOptions,
 ) -> Result<Vec<String>, Rejection> {
-    options.protect = decided.redirect_levels(std::mem::take(&mut options.protect));
+    options.protect = decided.redirect_levels(take(&mut options.protect));
     let stack = stack.clone();
     let decided = decided.clone();
     let levels = options.protect.clone();

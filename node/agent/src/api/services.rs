@@ -1,19 +1,23 @@
 //! Lists stacks, services and replicas, and changes them without a deploy.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use dunlin_api::{
     AddBody, AddService, DropBody, ExplainReplica, Explained, ListAllocations, ListConflicts, ListLocations,
     ListPastAllocations, ListRollouts, ListServices, ListShippedFiles, ListStacks, OrderRollout, RemoveBody,
     RemoveService, RemoveStack, ResolveBody, ResolveConflict, RestartBody, RestartServices, Restarted, RolloutBody,
-    RolloutWord, ScaleBody, ScaleService, ShippedFileRow, WrittenBody,
+    RolloutWord, ScaleBody, ScaleService, ShippedFileRow, StartBody, StartServices, StopBody, StopServices,
+    WrittenBody,
 };
 use dunlin_core::Node;
-use dunlin_core::contract::{Rejection, Request, RequestRejection, RolloutOrder};
+use dunlin_core::contract::{Power, Rejection, Request, RequestRejection, RolloutOrder};
 use dunlin_core::query::{self, ask};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{Purpose, ServiceKey, ServiceName};
 
 use super::answer::{self, Answer};
-use super::context::write_timeout;
+use super::context::{Context, write_timeout};
 use super::lookup;
 use super::router::{self, ApiCall, Router};
 use crate::run::call::Listing;
@@ -32,6 +36,8 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(remove_service);
     router.add(remove_stack);
     router.add(scale);
+    router.add(stop);
+    router.add(start);
     router.add(restart);
     router.add(list_shipped_files);
     router.add(order_rollout);
@@ -85,6 +91,23 @@ async fn scale(mut call: ApiCall<ScaleService>) -> Result<WrittenBody, Rejection
     let ScaleBody { service, replicas, ack, timeout_ms } = call.read_body().await?;
     let service = call.context.find_service(service).await?;
     call.submit(Request::Scale { service, replicas, ack, timeout: write_timeout(timeout_ms) }).await
+}
+
+async fn stop(mut call: ApiCall<StopServices>) -> Result<WrittenBody, Rejection> {
+    let StopBody { services, grace_ms, ack, timeout_ms } = call.read_body().await?;
+    let services = find_services(&call.context, services).await?;
+    let power = Power::Off { grace: grace_ms.map(|ms| Duration::from_millis(ms.into())) };
+    call.submit(Request::Switch { services, power, ack, timeout: write_timeout(timeout_ms) }).await
+}
+
+async fn start(mut call: ApiCall<StartServices>) -> Result<WrittenBody, Rejection> {
+    let StartBody { services, ack, timeout_ms } = call.read_body().await?;
+    let services = find_services(&call.context, services).await?;
+    call.submit(Request::Switch { services, power: Power::On, ack, timeout: write_timeout(timeout_ms) }).await
+}
+
+async fn find_services(context: &Context, names: Vec<String>) -> Result<BTreeSet<ServiceKey>, Rejection> {
+    context.handle.read(move |node| names.iter().map(|name| lookup::service(node, name)).collect()).await?
 }
 
 async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Rejection> {

@@ -27,7 +27,10 @@ pub(crate) struct ExecRequest {
 impl ExecRequest {
     /// None if the body names no program or no valid allocation id.
     pub(crate) fn new(body: &ExecBody, by: Requester, at: NodeId) -> Option<Self> {
-        let program = body.command.first()?.chars().take(MAX_PROGRAM).collect();
+        let program = match &body.operation {
+            Some(operation) => format!("compose {}", operation.verb()),
+            None => body.command.first()?.chars().take(MAX_PROGRAM).collect(),
+        };
         Some(Self { alloc: AllocId::parse(&body.allocation)?, program, by, at })
     }
 }

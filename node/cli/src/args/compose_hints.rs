@@ -1,37 +1,76 @@
-//! Hints for Docker Compose subcommands that dunlin does not have.
+//! Hints for the subcommands and options of Docker Compose that dunlin lacks, or has only after `compose`.
 
 use clap::Error;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
 
-/// Each missing subcommand, with a hint that names dunlin's equivalent.
-const HINTS: [(&str, &str); 9] = [
-    ("up", "`dunlin deploy` deploys a Compose file"),
-    ("down", "`dunlin rm STACK` stops a stack and keeps its volumes"),
-    ("stop", "`dunlin scale SERVICE=0` stops a service, `dunlin rm STACK` a whole stack"),
-    ("kill", "`dunlin scale SERVICE=0` stops a service, `dunlin rm STACK` a whole stack"),
-    ("start", "`dunlin scale SERVICE=N` starts a service that has no replicas"),
-    ("config", "`dunlin plan` checks a Compose file and shows what a deploy would change"),
-    ("build", "`dunlin deploy --build` builds the images and runs them"),
+/// The words that dunlin knows only after `compose`, or by another name.
+const TOP_LEVEL: [(&str, &str); 8] = [
+    ("kill", "`dunlin compose kill` sends a signal; `dunlin stop` stops services"),
+    ("config", "`dunlin compose config` prints the merged file; `dunlin plan` shows what a deploy would change"),
+    ("build", "`dunlin compose build` builds the images"),
     ("login", "`dunlin registry login HOST` logs all nodes in to a registry"),
-    ("pull", "`dunlin deploy` pulls images on the nodes that need them"),
+    ("pull", "`dunlin compose pull` looks the images up; nodes pull those that they need"),
+    ("images", "`dunlin compose images` lists the images of a project, `dunlin image ls` the stored ones"),
+    ("port", "`dunlin compose port SERVICE PORT` prints the address of a port"),
+    ("stats", "`dunlin compose stats` and `dunlin top` show the use of CPU and memory"),
 ];
 
-/// Adds a hint to clap's error if the unknown subcommand is one of Docker Compose.
-pub(crate) fn add_hint(mut error: Error) -> Error {
-    let instead = match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(typed)) if is_top_level(&error) => HINTS.iter().find(|(word, _)| word == typed),
-        _ => None,
+/// The subcommands and options of Docker Compose that cannot work on a cluster, each with what to do instead.
+const REFUSED: [(&[&str], &str); 14] = [
+    (&["create", "--no-start"], "no container exists before it starts; `dunlin plan` checks a project"),
+    (&["rm"], "`dunlin compose down SERVICE` removes a service"),
+    (&["pause", "unpause"], "`dunlin stop` and `dunlin start` stop and start services"),
+    (&["scale"], "`dunlin scale SERVICE=N` sets the number of replicas"),
+    (&["events"], "`dunlin events` shows the events"),
+    (&["attach"], "`dunlin compose logs -f` shows the output, and `dunlin compose exec` gives a shell"),
+    (&["watch", "--watch"], "files reach the nodes only with `dunlin up`"),
+    (&["--dry-run"], "`dunlin plan` shows what a deploy would change"),
+    (&["--rmi"], "nodes remove unused images by themselves; `dunlin image rm` removes a stored one"),
+    (&["-V", "--renew-anon-volumes"], "a deploy discards no data; `dunlin compose down -v SERVICE` does"),
+    (&["--privileged"], "set `privileged: true` in the file"),
+    (&["--use-aliases"], "the names of a service lead only to its replicas"),
+    (&["--compatibility"], "omit it; the keys under `deploy` always apply"),
+    (&["push", "--push"], "`dunlin up` sends built images to the nodes; `docker push` sends one to a registry"),
+];
+
+/// Prints an error or the help, and exits. Invalid usage of `dunlin compose` exits with 1, as Docker Compose does.
+pub(crate) fn exit_with(error: Error) -> ! {
+    let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let is_compose = is_compose(&words);
+    let error = add_hint(error, is_compose);
+    if !is_compose || !error.use_stderr() {
+        error.exit();
+    }
+    let _ignored = error.print();
+    std::process::exit(1)
+}
+
+/// True if the subcommand is `compose`, or one of its verbs that also work without it.
+fn is_compose(words: &[String]) -> bool {
+    let matches = super::grouped_command().ignore_errors(true).try_get_matches_from(words);
+    matches.is_ok_and(|it| matches!(it.subcommand_name(), Some("compose" | "up" | "down" | "stop" | "start" | "cp")))
+}
+
+/// Adds a hint to clap's error if the unknown subcommand or option is one of Docker Compose.
+fn add_hint(mut error: Error, is_compose: bool) -> Error {
+    let typed = error.get(ContextKind::InvalidSubcommand).or_else(|| error.get(ContextKind::InvalidArg));
+    let Some(ContextValue::String(typed)) = typed else { return error };
+    let instead = if is_compose {
+        REFUSED.iter().find(|(words, _)| words.contains(&typed.as_str())).map(|(_, instead)| *instead)
+    } else {
+        TOP_LEVEL.iter().find(|(word, _)| word == typed && is_top_level(&error)).map(|(_, instead)| *instead)
     };
-    if let Some((_, instead)) = instead {
-        // Drop clap's suggestion: a subcommand with a similar name does something else.
+    if let Some(instead) = instead {
+        // Drop clap's suggestions: a similar name does something else.
         error.remove(ContextKind::SuggestedSubcommand);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(*instead)]));
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(instead)]));
     }
     error
 }
 
-/// True if the unknown subcommand comes directly after `dunlin`, judging by the usage line. `dunlin node stop` gets no
+/// True if the unknown subcommand comes directly after `dunlin`, judging by the usage line. `dunlin node kill` gets no
 /// hint, since it is not about a service.
 fn is_top_level(error: &Error) -> bool {
     let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) else { return false };
@@ -45,17 +84,29 @@ mod tests {
     use super::*;
     use crate::args::Cli;
 
+    fn error_for(line: &str) -> String {
+        let words: Vec<String> = format!("dunlin {line}").split(' ').map(str::to_owned).collect();
+        add_hint(Cli::try_parse_from(&words).expect_err(line), is_compose(&words)).to_string()
+    }
+
     #[test]
-    fn compose_subcommand_is_rejected_with_hint() {
-        let error_for = |words: &str| {
-            let typed = format!("dunlin {words}");
-            add_hint(Cli::try_parse_from(typed.split(' ')).expect_err(words)).to_string()
-        };
-        for (word, instead) in HINTS {
+    fn verb_without_compose_is_rejected_with_hint() {
+        for (word, instead) in TOP_LEVEL {
             let message = error_for(word);
             assert!(message.contains(instead) && !message.contains("similar"), "{message}");
         }
         assert!(error_for("volumes").contains("'volume'"), "other typos get clap's suggestion");
-        assert!(!error_for("node stop n1").contains("dunlin scale"), "only top-level subcommands get a hint");
+        assert!(!error_for("node kill n1").contains("dunlin stop"), "only top-level subcommands get a hint");
+    }
+
+    #[test]
+    fn verb_or_option_that_cannot_work_is_refused_by_name() {
+        for (words, instead) in REFUSED {
+            for word in words {
+                let line = if word.starts_with('-') { format!("up {word}") } else { format!("compose {word}") };
+                let message = error_for(&line);
+                assert!(message.contains(&format!("'{word}'")) && message.contains(instead), "{message}");
+            }
+        }
     }
 }

@@ -19,7 +19,7 @@ use jiff::tz::Offset;
 /// reason goes to standard error, the other replicas continue, and the exit code is not 0.
 ///
 /// Nodes keep the last 10 to 20 MB of a process's output, and as much for each of a container's last two runs.
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 #[command(after_help = "Examples:\n  dunlin logs shop/web\n  dunlin logs -f web.2 db --tail 100\n  \
                         dunlin logs -t --since 10m shop")]
 pub(crate) struct Logs {
@@ -83,12 +83,12 @@ impl Logs {
     }
 }
 
-fn parse_tail(text: &str) -> Result<usize, &'static str> {
+pub(super) fn parse_tail(text: &str) -> Result<usize, &'static str> {
     if text == "all" { Ok(Logs::ALL_LINES) } else { text.parse().map_err(|_| "expected a number of lines, or `all`") }
 }
 
 /// Parses a time into nanoseconds since 1970.
-fn parse_time(text: &str) -> Result<u64, &'static str> {
+pub(super) fn parse_time(text: &str) -> Result<u64, &'static str> {
     let local = Offset::from_seconds(clock::utc_offset_seconds()).unwrap_or(Offset::UTC);
     let nanos = read_time(text, clock::wall_nanos().into(), local);
     let nanos =

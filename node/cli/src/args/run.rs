@@ -67,7 +67,7 @@ pub(crate) struct Run {
     pub(crate) unsupported: UnsupportedOptions,
     /// The program and its arguments [default: the image's command]
     ///
-    /// Unlike `docker compose run`, this takes no service. A program with the name of a service of the current folder's
+    /// Unlike `dunlin compose run`, this takes no service. A program with the name of a service of the current folder's
     /// project must follow `--`.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "CMD")]
     pub(crate) command: Vec<String>,

@@ -131,6 +131,21 @@ pub(super) fn build_images(
     Ok(reused)
 }
 
+/// Builds the images of a project's services in the local engine. A later deploy takes each for one built by hand, and
+/// so prefers it to the build that the stack runs.
+pub(super) fn build_locally(project: &Project, is_quiet: bool) -> Result<(), Failure> {
+    let builder = Builder::find().map_err(|why| Failure::failed(format!("cannot build: {why}")))?.by_hand(is_quiet);
+    let mut run = Run { builder, project, flags: BuildFlags { build: true, no_build: false }, built: BTreeSet::new() };
+    for name in start_order(project) {
+        run.build(name)?;
+        let image = project.builds.get(name).map(|build| &build.image);
+        if let Some(image) = image.filter(|image| Reference::parse(image).names_registry()) {
+            eprintln!("note: `up` takes {image} from its registry if it is there; push it, or give `up` --build");
+        }
+    }
+    Ok(())
+}
+
 /// The stacks that run a stored image of this name, once for each of their services.
 fn find_stacks_running<'a>(stored: &'a [ImageRow], image: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let name = store_name(image).ok();

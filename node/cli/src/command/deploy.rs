@@ -7,12 +7,12 @@ use std::time::Instant;
 use dunlin_api::{DeployBody, DeployStack, ListUnnamedVolumes, LocationRow, WrittenBody, default_timeout_ms};
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
-use dunlin_gossip::model::{StackName, VolumeName};
+use dunlin_gossip::model::{ServiceName, StackName, VolumeName};
 use serde::Serialize;
 
 use super::wait::StackWait;
 use super::{CommandResult, build, image, local_paths, locations, project, secret, volume, write};
-use crate::args::{Deploy, StackSource};
+use crate::args::{BuildFlags, Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
@@ -27,10 +27,7 @@ struct Deployed<'a> {
 
 pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let (stack, mut project) = read_project(&args.source)?;
-    secret::require_values(client, &mut project)?;
-    print_warnings(&mut project);
-    let reused_builds = build::build_images(client, &stack, &mut project, args.builds)?;
-    image::push_local_images(client, &mut project)?;
+    let reused_builds = provide_inputs(client, &stack, &mut project, args.builds)?;
     let started = Instant::now();
     let stack_wait = args.wait.then(|| StackWait::new(&stack, &project));
     let mut body = build_body(stack.clone(), project, &args.source, client, Some(client))?;
@@ -59,6 +56,21 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     waited.map(|()| write::code(&written))
 }
 
+/// Makes sure that the cluster has the secrets and the images of a project's services. Returns the services that got an
+/// earlier build.
+pub(super) fn provide_inputs(
+    client: &Client,
+    stack: &str,
+    project: &mut Project,
+    flags: BuildFlags,
+) -> Result<BTreeSet<ServiceName>, Failure> {
+    secret::require_values(client, project)?;
+    print_warnings(project);
+    let reused_builds = build::build_images(client, stack, project, flags)?;
+    image::push_local_images(client, project)?;
+    Ok(reused_builds)
+}
+
 /// Prints the notes on the `VOLUME` paths of images that the nodes did not have at the time of the deploy.
 fn print_late_notes(client: &Client, stack: &str, written: &WrittenBody) {
     if written.unknown_images.is_empty() {
@@ -78,7 +90,7 @@ pub(super) fn read_project(source: &StackSource) -> Result<(String, Project), Fa
 }
 
 /// Prints the project's warnings that are not printed yet.
-fn print_warnings(project: &mut Project) {
+pub(super) fn print_warnings(project: &mut Project) {
     project.warnings.drain(..).for_each(|warning| eprintln!("warning: {warning}"));
 }
 
@@ -131,7 +143,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::args::{BuildFlags, Durability};
+    use crate::args::Durability;
     use crate::command::tests::agent;
 
     #[test]

@@ -1,13 +1,13 @@
 //! `dunlin exec`: runs a command in a replica on any node, relays its input and output, and returns its exit code.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, Read, Write as _, stdin, stdout};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
-use dunlin_api::session::{ExecBody, Frame};
-use dunlin_api::{AllocationRow, ExecCommand, ListAllocations, RequestBody};
+use dunlin_api::session::{ExecBody, Frame, Size};
+use dunlin_api::{AllocationRow, ExecCommand, ListAllocations, RequestBody, ResponseBody};
 
 use super::CommandResult;
 use super::input::Input;
@@ -23,34 +23,51 @@ use crate::render::terminal::{self, RawMode};
 /// The number of bytes per read from standard input.
 const CHUNK_SIZE: usize = 16 * 1024;
 
+/// An open connection to a command: its output and its input.
+pub(super) type Session = (ResponseBody, RequestBody);
+
 pub(super) fn run(client: &Client, args: &Exec) -> CommandResult {
-    let is_terminal = stdin().is_terminal() && stdout().is_terminal();
-    if args.tty && !is_terminal {
-        let remedy = "omit --tty; --interactive is enough to pass standard input";
-        return Err(Failure::usage("--tty needs a terminal on standard input and output", remedy));
-    }
-    let environment = args.env.iter().map(|pair| parse_env_option(pair, &|key| std::env::var(key).ok()));
+    let terminal = choose_terminal(args.tty, args.no_tty)?;
     let body = ExecBody {
         allocation: choose_allocation(client, &args.what)?,
         command: args.command.clone(),
-        environment: environment.collect::<Result<_, _>>()?,
+        environment: parse_environment(&args.env)?,
         user: args.user.clone(),
         working_dir: args.workdir.clone(),
-        terminal: (is_terminal && !args.no_tty).then(|| terminal::size().unwrap_or_default()),
-    };
-    let (mut answer, writer) = client.open_session(ExecCommand, &body)?;
-    let writer = Arc::new(Mutex::new(writer));
-    let raw = match body.terminal {
-        Some(_) => {
-            let writer = Arc::clone(&writer);
-            let raw = RawMode::enter(move |size| send_frame(&writer, Frame::Size(size)).unwrap_or_default());
-            Some(raw.map_err(|error| Failure::failed(format!("cannot switch the terminal to raw mode: {error}")))?)
-        }
-        None => None,
+        terminal,
+        operation: None,
     };
     // Database restores rely on piped input, as with `docker compose exec`.
-    if args.interactive || is_terminal || !stdin().is_terminal() {
-        let input = Input::open(args.interactive || args.no_tty);
+    let has_input = args.interactive || stdout().is_terminal() || !stdin().is_terminal();
+    let input = has_input.then(|| Input::open(args.interactive || args.no_tty));
+    relay(client.open_session(ExecCommand, &body)?, terminal.is_some(), input).map(ExitCode::from)
+}
+
+/// Parses the values of `--env`.
+pub(super) fn parse_environment(pairs: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+    pairs.iter().map(|pair| parse_env_option(pair, &|key| std::env::var(key).ok())).collect()
+}
+
+/// The size of the terminal that a command gets, by the options `--tty` and `--no-tty`.
+pub(super) fn choose_terminal(is_required: bool, is_refused: bool) -> Result<Option<Size>, Failure> {
+    let is_terminal = stdin().is_terminal() && stdout().is_terminal();
+    if is_required && !is_terminal {
+        let remedy = "omit --tty; --interactive is enough to pass standard input";
+        return Err(Failure::usage("--tty needs a terminal on standard input and output", remedy));
+    }
+    Ok((is_terminal && !is_refused).then(|| terminal::size().unwrap_or_default()))
+}
+
+/// Connects this process to a command until the command exits, and returns its exit code.
+pub(super) fn relay((mut answer, writer): Session, has_terminal: bool, input: Option<Input>) -> Result<u8, Failure> {
+    let writer = Arc::new(Mutex::new(writer));
+    let raw = has_terminal.then(|| {
+        let writer = Arc::clone(&writer);
+        RawMode::enter(move |size| send_frame(&writer, Frame::Size(size)).unwrap_or_default())
+    });
+    let raw = raw.transpose();
+    let raw = raw.map_err(|error| Failure::failed(format!("cannot switch the terminal to raw mode: {error}")))?;
+    if let Some(input) = input {
         thread::spawn(move || forward_input(input, &writer));
     } else {
         // Signal the end of input. The send fails if the command has already exited.
@@ -62,7 +79,7 @@ pub(super) fn run(client: &Client, args: &Exec) -> CommandResult {
     if !why.is_empty() {
         Failure::failed(why).print();
     }
-    Ok(ExitCode::from(code))
+    Ok(code)
 }
 
 /// Finds the id of the allocation to run in. If the service has several replicas, picks one and prints its name.

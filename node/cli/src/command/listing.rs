@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use dunlin_api::status::PeerSnapshot;
 use dunlin_api::{
     AllocationRow, Endpoint, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks, ListUsage, NoBody,
-    NodeRow, ServiceRow, StackRow, read_lenient,
+    NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
 };
 use dunlin_core::text::cpus;
 use serde::de::DeserializeOwned;
@@ -168,19 +168,24 @@ fn with_transfers(client: &Client, mut rows: Vec<AllocationRow>) -> Vec<Allocati
     rows
 }
 
-/// The bytes of memory that the running allocations use, by id. It lacks those whose node does not answer.
+/// The bytes of memory that the running allocations use, by id.
 fn fetch_memory(client: &Client, rows: &[AllocationRow]) -> BTreeMap<String, u64> {
+    fetch_usage(client, rows).into_iter().map(|(id, sample)| (id, sample.memory_bytes)).collect()
+}
+
+/// The latest samples of the running allocations, by id. It lacks those whose node does not answer.
+pub(super) fn fetch_usage(client: &Client, rows: &[AllocationRow]) -> BTreeMap<String, UsageRow> {
     let running = rows.iter().filter(|row| matches!(row.phase.as_str(), "running" | "healthy" | "unhealthy"));
     let running: BTreeMap<&str, &str> = running.map(|row| (row.id.as_str(), row.node_id.as_str())).collect();
     let nodes: BTreeSet<&str> = running.values().copied().collect();
-    let mut memory = BTreeMap::new();
+    let mut usage = BTreeMap::new();
     for nodes in Vec::from_iter(nodes).chunks(USAGE_NODES) {
         let samples = client.get(ListUsage { nodes: Some(nodes.join(",")) }).unwrap_or_default();
-        memory.extend(samples.into_iter().map(|sample| (sample.allocation, sample.memory_bytes)));
+        usage.extend(samples.into_iter().map(|sample| (sample.allocation.clone(), sample)));
     }
     // A sample outlives its run.
-    memory.retain(|id: &String, _| running.contains_key(id.as_str()));
-    memory
+    usage.retain(|id: &String, _| running.contains_key(id.as_str()));
+    usage
 }
 
 fn print_allocations(

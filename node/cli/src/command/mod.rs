@@ -2,8 +2,10 @@
 
 mod address;
 mod agent;
+mod bare_names;
 mod build;
 mod completions;
+mod compose;
 mod conflicts;
 mod context;
 mod deploy;
@@ -55,6 +57,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use crate::args::compose::Verb;
 use crate::args::{Ca, Cli, Command};
 use crate::failure::Failure;
 
@@ -65,13 +68,14 @@ pub(crate) type CommandResult = Result<ExitCode, Failure>;
 ///
 /// # Errors
 /// The command's [`Failure`], not yet printed.
-pub(crate) fn run(cli: Cli) -> CommandResult {
+pub(crate) fn run(mut cli: Cli) -> CommandResult {
     let data_dir = data_dir(cli.data_dir.clone(), std::env::var_os("DUNLIN_DATA_DIR"));
     let has_remote_option = !cli.remote.agent_addresses.is_empty() || cli.remote.agent_context.is_some();
     let client = match (target::connect(&cli, &data_dir), &cli.command) {
         (Err(failure), Command::Secret(args)) if !has_remote_option => return secret::run(Err(&failure), args, false),
         (client, _) => client?,
     };
+    bare_names::qualify(&client, &mut cli.command);
     match cli.command {
         Command::Demo(args) => crate::demo::run(&args),
         Command::DemoGuard { dir } => crate::demo::guard::run(&dir),
@@ -80,6 +84,12 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Init(args) => init::run(&args, &data_dir),
         Command::Agent(args) => agent::run(&args, &data_dir),
         Command::Deploy(args) => deploy::run(&client, &args),
+        Command::Compose(args) => compose::run(&client, &args.project, &args.verb),
+        Command::Up(it) => compose::run(&client, &it.project, &Verb::Up(it.args)),
+        Command::Down(it) => compose::run(&client, &it.project, &Verb::Down(it.args)),
+        Command::Stop(it) => compose::run(&client, &it.project, &Verb::Stop(it.args)),
+        Command::Start(it) => compose::run(&client, &it.project, &Verb::Start(it.args)),
+        Command::Cp(it) => compose::run(&client, &it.project, &Verb::Cp(it.args)),
         Command::Run(args) => run::run(&client, &args),
         Command::Plan(args) => placement::plan(&client, &args),
         Command::Inspect(args) => inspect::run(&client, &args),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 pub(super) use declared::read_declared_files;
 use dunlin_compose::{
-    Diagnostic, ParseOptions, Project, Proxies, Source, decode_compose, is_reference, normalize_name,
+    Diagnostic, Outline, ParseOptions, Project, Proxies, Source, decode_compose, is_reference, normalize_name,
 };
 use dunlin_gossip::model::{Service, Workload};
 
@@ -26,13 +26,18 @@ const STDIN: &str = "-";
 /// Looks a variable up.
 type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
+/// Reads a file that a project refers to.
+type Reader<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
+
 /// A Compose file, decoded.
+#[derive(Clone)]
 pub(super) struct ComposeFile {
     pub(super) name: String,
     pub(super) text: String,
 }
 
 /// A project that is found and read, but not parsed yet.
+#[derive(Clone)]
 pub(super) struct Input {
     /// In the order of merging.
     pub(super) files: Vec<ComposeFile>,
@@ -53,25 +58,17 @@ pub(super) fn read(
     stack: Option<&String>,
     profiles: &[String],
 ) -> Result<(String, Project), Failure> {
-    let input = Input::load(files, options)?;
-    let variables = |key: &str| match key {
-        "COMPOSE_PROFILES" if !profiles.is_empty() => Some(profiles.join(",")),
-        "COMPOSE_PROJECT_NAME" if stack.is_some() => stack.cloned(),
-        _ => input.variable(key),
-    };
-    let project = input.parse_to_run(&variables)?;
-    Ok((input.stack_name(stack, &project)?, project))
+    Input::load(files, options)?.read_project(stack, profiles)
+}
+
+/// The outline of the current folder's project, if there is one. It prints nothing.
+pub(super) fn outline_here() -> Option<Outline> {
+    Input::load_quietly(&[], &ProjectOptions::default()).ok()?.outline(None, &[])
 }
 
 /// True if the current folder's project has this service, in any profile and even if the project has errors.
 pub(super) fn has_service(name: &str) -> bool {
-    let found = locate::locate(&[], &ProjectOptions::default(), Path::new(""), &environment);
-    let Ok(input) = found.and_then(Input::read) else { return false };
-    let Some((first, rest)) = input.files.split_first() else { return false };
-    let overrides: Vec<String> = rest.iter().map(|file| file.name.clone()).collect();
-    let source = Source { file: &first.name, text: &first.text };
-    let options = ParseOptions { overrides: &overrides, ..ParseOptions::default() };
-    dunlin_compose::service_names(source, options, &|key| input.variable(key), &read_if_present).contains(name)
+    outline_here().is_some_and(|outline| outline.profiles.contains_key(name))
 }
 
 /// Parses a Compose file that dunlin generated itself.
@@ -95,6 +92,11 @@ impl Input {
         Self::read(found)
     }
 
+    /// Reads the files as [`Self::load`] does, and does not say which it has chosen.
+    pub(super) fn load_quietly(paths: &[PathBuf], options: &ProjectOptions) -> Result<Self, Failure> {
+        Self::read(locate::locate(paths, options, Path::new(""), &environment)?)
+    }
+
     fn read(found: locate::Location) -> Result<Self, Failure> {
         let files = found.files.iter().map(|file| read_compose_file(file)).collect::<Result<_, _>>()?;
         Ok(Self { files, folder: found.folder, dotenv: found.variables })
@@ -111,12 +113,59 @@ impl Input {
         environment(key).or_else(|| self.dotenv.get(key).cloned())
     }
 
+    /// Looks up a variable. `stack` and `profiles` override the environment.
+    fn chosen_variable(&self, key: &str, stack: Option<&String>, profiles: &[String]) -> Option<String> {
+        match key {
+            "COMPOSE_PROFILES" if !profiles.is_empty() => Some(profiles.join(",")),
+            "COMPOSE_PROJECT_NAME" if stack.is_some() => stack.cloned(),
+            _ => self.variable(key),
+        }
+    }
+
+    /// The project directory, if a file has one.
+    pub(super) fn folder(&self) -> Option<&Path> {
+        self.folder.as_deref()
+    }
+
+    /// Parses the project for a deploy, and returns it with the stack name.
+    ///
+    /// # Errors
+    /// A usage failure that lists every problem in the files, one per line, or an error of [`Self::stack_name`].
+    pub(super) fn read_project(
+        &self,
+        stack: Option<&String>,
+        profiles: &[String],
+    ) -> Result<(String, Project), Failure> {
+        let project = self.parse_to_run(&|key| self.chosen_variable(key, stack, profiles))?;
+        Ok((self.stack_name(stack, &project)?, project))
+    }
+
+    /// Merges the files without checking them. Returns `None` if they are no YAML.
+    pub(super) fn outline(&self, stack: Option<&String>, profiles: &[String]) -> Option<Outline> {
+        let variables = |key: &str| self.chosen_variable(key, stack, profiles);
+        self.with_parser_input(None, |source, options, reader| {
+            dunlin_compose::outline(source, options, &variables, reader)
+        })?
+    }
+
     /// Parses the project. Files that it refers to are read with this user's permissions.
     ///
     /// # Errors
     /// A usage failure that lists every problem in the files, one per line.
     pub(super) fn parse(&self, variables: Variables<'_>, proxies: Option<&Proxies>) -> Result<Project, Failure> {
-        let (first, rest) = self.files.split_first().ok_or_else(|| Failure::failed("there is no Compose file"))?;
+        let parsed = self.with_parser_input(proxies, |source, options, reader| {
+            dunlin_compose::parse_with(source, options, variables, reader)
+        });
+        parsed.ok_or_else(|| Failure::failed("there is no Compose file"))?.map_err(problems_failure)
+    }
+
+    /// Calls an entry point of the parser. Returns `None` if there is no file.
+    fn with_parser_input<T>(
+        &self,
+        proxies: Option<&Proxies>,
+        parse: impl FnOnce(Source<'_>, ParseOptions<'_>, Reader<'_>) -> T,
+    ) -> Option<T> {
+        let (first, rest) = self.files.split_first()?;
         let over: Vec<String> = rest.iter().map(|file| file.name.clone()).collect();
         let stack = self.folder_name();
         let folder = self.folder.as_ref().map(|folder| folder.display().to_string());
@@ -126,8 +175,7 @@ impl Input {
             Some(file) => Ok(Some(file.text.clone().into_bytes())),
             None => read_if_present(path),
         };
-        let source = Source { file: &first.name, text: &first.text };
-        dunlin_compose::parse_with(source, beside, variables, &reader).map_err(problems_failure)
+        Some(parse(Source { file: &first.name, text: &first.text }, beside, &reader))
     }
 
     /// Parses the project for a real cluster: adds the user's proxy settings and rejects missing required variables.

@@ -1,6 +1,6 @@
 //! `dunlin restart`: restarts the replicas of services as a rollout.
 
-mod edits;
+pub(super) mod edits;
 
 use std::time::Instant;
 

@@ -91,7 +91,7 @@ fn reject_service_name(client: &Client, args: &Run) -> Result<(), Failure> {
     }
     Err(Failure::usage(
         format!("{first} names a service, but `dunlin run` would start the host's program {first}"),
-        format!("for the service, use `dunlin exec {first} CMD`; for the host's program, `dunlin run -- {first}`"),
+        format!("for the service, use `dunlin compose run {first}`; for the host's program, `dunlin run -- {first}`"),
     ))
 }
 
@@ -105,7 +105,7 @@ fn is_deployed(client: &Client, name: &str) -> Result<bool, Failure> {
 }
 
 /// Generates a name that is very likely unused. The cluster rejects a duplicate.
-fn unused_name() -> String {
+pub(super) fn unused_name() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mixed = now.as_nanos() ^ (u128::from(std::process::id()) << 20);
     format!("{UNNAMED_RUN}{:08x}", mixed & 0xffff_ffff)
@@ -174,7 +174,7 @@ pub(super) fn parse_env_option(
 }
 
 /// Escapes `$` so that the Compose parser does not interpolate the text.
-fn verbatim(text: &str) -> Value {
+pub(super) fn verbatim(text: &str) -> Value {
     Value::String(text.replace('$', "$$"))
 }
 

@@ -30,6 +30,8 @@ pub(super) struct StackWait {
     /// The `monitor` period of each service: how long it can still fail once it is ready. Zero if failures do not
     /// count.
     services: BTreeMap<String, Duration>,
+    /// True if an unhealthy replica ends the wait.
+    fails_when_unhealthy: bool,
 }
 
 /// A condition that is not met yet.
@@ -59,10 +61,15 @@ impl StackWait {
             update.map_or(Duration::ZERO, |update| update.monitor)
         };
         let services = project.services.keys().map(|name| (format!("{stack}/{name}"), monitor(name))).collect();
-        Self { stack: stack.to_owned(), services }
+        Self { stack: stack.to_owned(), services, fails_when_unhealthy: false }
     }
 
-    /// Creates one wait per stack for the services of a restart.
+    /// Makes the wait fail as soon as a replica is unhealthy, as Docker Compose's does.
+    pub(super) fn failing_when_unhealthy(self) -> Self {
+        Self { fails_when_unhealthy: true, ..self }
+    }
+
+    /// Creates one wait per stack for services that a write has changed.
     ///
     /// # Errors
     /// The agent does not return the services' rollouts.
@@ -74,7 +81,9 @@ impl StackWait {
             let monitor = rollouts.get(service).map_or(0, |row| row.monitor_ms);
             stacks.entry(stack).or_default().insert(service.clone(), Duration::from_millis(monitor));
         }
-        Ok(stacks.into_iter().map(|(stack, services)| Self { stack: stack.to_owned(), services }).collect())
+        let wait =
+            |(stack, services): (&str, _)| Self { stack: stack.to_owned(), services, fails_when_unhealthy: false };
+        Ok(stacks.into_iter().map(wait).collect())
     }
 
     /// Waits until every replica is ready at the new revision, the `monitor` period is over, and every job is complete.
@@ -181,6 +190,10 @@ impl StackWait {
         let is_ignored = |row: &&AllocationRow| lasting.get(&row.service).is_some_and(|it| it.monitor_ms == 0);
         if let Some(row) = replicas.iter().filter(is_ignored).find(|row| row.phase == "failed") {
             let what = format!("{} has failed and will not restart: {}", row.replica, cell(&row.detail));
+            return Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", row.replica)));
+        }
+        if let Some(row) = replicas.iter().find(|row| self.fails_when_unhealthy && row.phase == "unhealthy") {
+            let what = format!("{} is unhealthy: {}", row.replica, cell(&row.detail));
             return Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", row.replica)));
         }
         Ok(Progress { open, monitor: longest, replicas })

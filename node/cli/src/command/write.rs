@@ -42,18 +42,23 @@ pub(super) fn report(written: &WrittenBody, what: &str, json: bool) -> CommandRe
     if json {
         render::json(written)?;
     } else {
-        for warning in &written.warnings {
-            eprintln!("warning: {warning}");
-        }
-        for note in &written.notes {
-            eprintln!("note: {note}");
-        }
-        for change in &written.changed {
-            eprintln!("changed {}", super::inspect::describe_change(change));
-        }
+        print_remarks(written);
         render::print_line(&format!("{what}; {}", describe_durability(written)))?;
     }
     Ok(code(written))
+}
+
+/// Prints the warnings, notes and changes of a write on standard error.
+pub(super) fn print_remarks(written: &WrittenBody) {
+    for warning in &written.warnings {
+        eprintln!("warning: {warning}");
+    }
+    for note in &written.notes {
+        eprintln!("note: {note}");
+    }
+    for change in &written.changed {
+        eprintln!("changed {}", super::inspect::describe_change(change));
+    }
 }
 
 /// Says how many nodes have stored a write. It names them only if they are too few: names read as where a stack runs.

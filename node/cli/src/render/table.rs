@@ -40,6 +40,14 @@ impl Table {
             eprintln!("{when_empty}");
             return Ok(());
         }
+        self.print_with_head()
+    }
+
+    /// Prints the table, and its headings even if it has no rows.
+    ///
+    /// # Errors
+    /// If standard output is closed.
+    pub(crate) fn print_with_head(&self) -> Result<(), Failure> {
         for line in self.lines(terminal_width()) {
             super::print_line(&line)?;
         }

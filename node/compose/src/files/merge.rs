@@ -191,7 +191,7 @@ pub(super) fn overlay(mut base: Vec<Entry>, over: Vec<Entry>) -> Vec<Entry> {
 }
 
 /// Converts a mapping or a list of `NAME=value` to mapping entries. Returns `None` if the value is malformed.
-pub(super) fn pairs(value: &Node) -> Option<Vec<Entry>> {
+pub(crate) fn pairs(value: &Node) -> Option<Vec<Entry>> {
     let of_text = |item: &Node| {
         let Kind::Scalar(scalar) = &item.kind else { return None };
         let text = scalar.text.as_str();

@@ -25,6 +25,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
+pub(crate) use merge::pairs;
 pub use proxy::Proxies;
 
 use self::binds::PathUses;

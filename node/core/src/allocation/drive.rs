@@ -386,7 +386,11 @@ impl Node {
 
     pub(crate) fn send_stop(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
-        let stop = own.stop_policy();
+        let mut stop = own.stop_policy();
+        let ordered = self.view.stop_of(&own.record.replica.service).and_then(|stopped| stopped.grace);
+        if let Some(grace) = ordered.filter(|_| !own.overtaken) {
+            stop.grace = grace;
+        }
         own.resend = (!planted(Bug::StopSentOnce)).then_some(now + stop.grace + RESEND);
         own.lingers = false;
         out.push(Output::Driver(DriverCommand::Stop { alloc: id, stop }));

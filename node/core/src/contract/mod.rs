@@ -9,6 +9,7 @@ mod event;
 mod input;
 mod moves;
 mod notify;
+mod operation;
 mod output;
 mod problem_reason;
 mod rejection;
@@ -29,6 +30,7 @@ pub use event::{
 pub use input::{CurrentRecord, FloatingReport, Input, NodeConfig, PathReport, RouteReport};
 pub use moves::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
 pub use notify::{Delivery, DeliveryError, NotifyCommand, NotifyReport, Reach, Sighting};
+pub use operation::{ATTACHED_LABEL, ContainerImage, Operation, PathKind, PathStatus, ProcessList, RUN_OF_LABEL};
 pub use output::{Output, Outputs};
 pub use problem_reason::ProblemReason;
 pub use rejection::{
@@ -37,7 +39,7 @@ pub use rejection::{
     StackRejection, TokenRejection, VolumeRejection,
 };
 pub use request::{
-    Ack, Admission, DeployOptions, OrderEdit, Promotion, Reply, Request, RequestId, RolloutOrder, SealedEdit,
+    Ack, Admission, DeployOptions, OrderEdit, Power, Promotion, Reply, Request, RequestId, RolloutOrder, SealedEdit,
     UNNAMED_RUN, Written,
 };
 pub use wait::WaitReason;

@@ -79,6 +79,21 @@ pub struct DeployOptions {
     /// The external values that the services mount. The agent sets it. Without it, a deploy begins no history.
     #[serde(skip)]
     pub externals: Option<Vec<crate::secrets::ExternalUse>>,
+    /// Leave the stack's other services alone, instead of removing them. The agent sets it.
+    #[serde(skip)]
+    pub keep_others: bool,
+}
+
+/// An operator's order to stop or start services.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Power {
+    /// Stop all replicas, and remember their number.
+    Off {
+        /// The time until SIGKILL, instead of each service's own.
+        grace: Option<Duration>,
+    },
+    /// Give stopped services their replicas back.
+    On,
 }
 
 /// An operator's wish to make a copy the data.
@@ -114,7 +129,7 @@ impl DeployOptions {
 /// A request to a node.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Deploys a stack, and removes its services that the deploy does not name.
+    /// Deploys a stack. It removes the services that it does not name, unless the options keep them.
     Deploy {
         /// The stack's name.
         stack: StackName,
@@ -166,6 +181,17 @@ pub enum Request {
     Restart {
         /// The services. Either all restart or none does.
         services: BTreeSet<ServiceKey>,
+        /// How many nodes must store the write before the reply.
+        ack: Ack,
+        /// How long to wait for them before replying with the copies so far.
+        timeout: Duration,
+    },
+    /// Stops or starts services. Those that are in that state already stay as they are.
+    Switch {
+        /// The services.
+        services: BTreeSet<ServiceKey>,
+        /// The state to put them in.
+        power: Power,
         /// How many nodes must store the write before the reply.
         ack: Ack,
         /// How long to wait for them before replying with the copies so far.

@@ -114,6 +114,7 @@ pub(super) fn allocation_row(
         return AllocationRow { restarts: record.map_or(0, |r| r.restarts), ..finished_row(node, end) };
     }
     let reservation = if alloc.holds_resources() { alloc.reservation } else { Resources::default() };
+    let refusal = refused_update(node, at, alloc);
     let row = AllocationRow {
         id: id.to_string(),
         replica: replica_text(node.view(), &alloc.replica),
@@ -142,6 +143,7 @@ pub(super) fn allocation_row(
             detail: exit.detail.clone(),
         }),
         cannot_move: leaves.as_ref().is_some_and(|leaving| leaving.is_stuck),
+        update_refused: refusal.is_some(),
         since_ms: record.as_ref().map_or(0, |r| r.since.0),
         ended_ms: end.map(|end| end.at.0),
         exit_code: end.and_then(|end| end.code),
@@ -151,7 +153,7 @@ pub(super) fn allocation_row(
             .filter(|detail| !detail.is_empty())
             .or_else(|| super::problems::network::describe_reach(node, at, alloc))
             .or_else(|| leaves.map(|leaving| leaving.text))
-            .or_else(|| refused_update(node, at, alloc))
+            .or(refusal)
             .or_else(|| waits_for_old(node, at, alloc))
             .or_else(|| super::network::lacks_address(view, at, alloc))
             .unwrap_or_else(|| why_not_updated(node, at, alloc)),
@@ -205,6 +207,7 @@ fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
         restarts: 0,
         last_exit: None,
         cannot_move: false,
+        update_refused: false,
         since_ms: end.began.0,
         ended_ms: Some(end.at.0),
         exit_code: end.code,
@@ -234,6 +237,7 @@ pub(super) fn waiting_row(node: &Node, Waiting { replica, force, reason }: &Wait
         restarts: 0,
         last_exit: None,
         cannot_move: false,
+        update_refused: false,
         since_ms: 0,
         ended_ms: None,
         exit_code: None,

@@ -66,6 +66,7 @@ use waves::{wave_row, wave_text};
 
 pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};
 use crate::contract::ProblemReason;
+use crate::contract::RUN_OF_LABEL;
 use crate::engine::Node;
 use crate::images;
 use crate::text::{node_name, register_text, token_text};
@@ -165,7 +166,11 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
     let updated = live.iter().filter(|a| a.revision == force.revision).count();
     let cron = force.service.mode.cron();
     let done = done(node, key, force, wanted).filter(|_| cron.is_none());
-    let state = if let Some(done) = done {
+    let spec = &force.service.spec;
+    let stopped = view.stop_of(key).map(|stopped| stopped.mode);
+    let state = if stopped.is_some() {
+        "stopped"
+    } else if let Some(done) = done {
         done
     } else if wait.is_unclaimed {
         "waiting"
@@ -182,7 +187,7 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
     };
     ServiceRow {
         service: key.to_string(),
-        kind: force.service.mode.kind().as_str().into(),
+        kind: stopped.unwrap_or(force.service.mode).kind().as_str().into(),
         revision: force.revision.to_string(),
         replicas_wanted: wanted,
         running: live.len(),
@@ -196,8 +201,16 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
         state: state.into(),
         waiting: wait.why,
         schedule: cron.map(runs::schedule),
-        next_run_ms: view.next_run(key).map(|at| at.saturating_mul(1_000)).filter(|_| state != "suspended"),
+        next_run_ms: view
+            .next_run(key)
+            .map(|at| at.saturating_mul(1_000))
+            .filter(|_| force.service.mode.count() != Some(0)),
         runs: cron.map(|cron| runs::runs(view, key, cron)).unwrap_or_default(),
+        stopped_replicas: stopped.map(|mode| mode.count().unwrap_or(1)),
+        depends_on: spec.depends_on.iter().map(|first| first.service.to_string()).collect(),
+        run_of: spec.labels.get(RUN_OF_LABEL).cloned(),
+        health_checked: spec.health.is_some(),
+        container_name: spec.cased_container_name.as_ref().or(spec.networks.container_name.as_ref()).cloned(),
     }
 }
 

@@ -89,7 +89,7 @@ pub struct ServiceRow {
     pub digest: Option<String>,
     /// For a service: `ready`, `starting`, `waiting` (replicas without an owner) or `updating`. For a job: `running`,
     /// `waiting`, `complete` or `failed`. For a cron service: `scheduled`, `running`, `waiting` or `suspended` (no
-    /// replicas).
+    /// replicas). `stopped` for each kind.
     pub state: String,
     /// Why replicas wait: each reason and on how many nodes.
     pub waiting: Vec<String>,
@@ -99,6 +99,21 @@ pub struct ServiceRow {
     pub next_run_ms: Option<u64>,
     /// Its active runs and the last ended ones, newest first.
     pub runs: Vec<RunRow>,
+    /// If an operator has stopped it, the number of replicas that a start restores; 1 for a global service.
+    #[serde(default)]
+    pub stopped_replicas: Option<u32>,
+    /// The services of its stack that start before it, without the stack's name.
+    #[serde(default)]
+    pub depends_on: Vec<String>,
+    /// For a job of `dunlin compose run`, the service that it runs, without the stack's name.
+    #[serde(default)]
+    pub run_of: Option<String>,
+    /// True if it has a health check.
+    #[serde(default)]
+    pub health_checked: bool,
+    /// Its `container_name`.
+    #[serde(default)]
+    pub container_name: Option<String>,
 }
 
 /// A run of a cron service.
@@ -159,6 +174,9 @@ pub struct AllocationRow {
     pub last_exit: Option<ExitRow>,
     /// True if it must leave its node, and no other node can take it until an operator changes something.
     pub cannot_move: bool,
+    /// True if it keeps an old revision because its node cannot start the new one.
+    #[serde(default)]
+    pub update_refused: bool,
     /// When it was claimed (milliseconds since 1970).
     pub since_ms: u64,
     /// When a finished slot of a job ended (milliseconds since 1970).

@@ -160,7 +160,7 @@ impl Node {
     pub(crate) fn merge_before(&mut self, request: &Request, now: Instant, wall: Wall) {
         let keys: Vec<ServiceKey> = match request {
             Request::Scale { service, .. } | Request::Rollout { service, .. } => Vec::from([service.clone()]),
-            Request::Restart { services, .. } => services.iter().cloned().collect(),
+            Request::Restart { services, .. } | Request::Switch { services, .. } => services.iter().cloned().collect(),
             Request::Deploy { stack, services, .. } => {
                 let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
                 services.keys().map(key).collect()

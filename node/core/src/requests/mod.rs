@@ -8,11 +8,13 @@ pub mod copies;
 pub(crate) mod merge;
 pub(crate) mod moves;
 pub(crate) mod newer_fields;
-pub(crate) mod one_service;
+pub mod one_off;
 pub(crate) mod origin;
 pub(crate) mod resolve_conflict;
 pub(crate) mod scale;
 mod sealed;
+pub(crate) mod some_services;
+mod stops;
 pub(crate) mod validate;
 pub(crate) mod volumes;
 
@@ -95,8 +97,6 @@ impl Node {
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
                 let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
-                let mut batch = self.with_virtual_addresses(batch, wall);
-                batch.extend(copies::record_levels(&self.view, &stack, &options.protect));
                 let asked = WriteRequest { externals: options.externals, ..asked(warnings) };
                 self.write(asked, batch, policy(ack, timeout), now, wall)
             }
@@ -114,6 +114,9 @@ impl Node {
             Request::Restart { services, ack, timeout } => {
                 let (batch, warnings) = self.rollout_editor().restart_all(&services, wall)?;
                 self.edit(asked(warnings), batch, policy(ack, timeout), now, wall)
+            }
+            Request::Switch { services, power, ack, timeout } => {
+                self.edit(quiet, stops::plan(self.snapshot(), &services, power, wall)?, policy(ack, timeout), now, wall)
             }
             Request::Rollout { service, order, ack, timeout } => {
                 let batch = self.rollout_editor().order_rollout(&service, &order, wall)?;
@@ -296,7 +299,38 @@ impl Node {
         named(&self.view, DOWN, absent.map(|(node, _)| node))
     }
 
+    /// The batch of a deploy, and warnings for its author.
     fn plan_deploy(
+        &self,
+        stack: &StackName,
+        services: BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, RolloutPolicy>,
+        waves: Option<Waves>,
+        options: &DeployOptions,
+        wall: Wall,
+    ) -> Result<(Batch, Vec<String>), Reply> {
+        let mut others = self.snapshot().manifest(stack).services;
+        others.retain(|name, _| options.keep_others && !services.contains_key(name));
+        let mut levels = options.protect.clone();
+        let mut dependencies = services.values().flat_map(|service| &service.spec.depends_on);
+        let lacks_dependency = options.keep_others && dependencies.any(|first| !services.contains_key(&first.service));
+        let (batch, warnings) = if others.is_empty() && !lacks_dependency {
+            self.plan_whole_stack(stack, services, policies, waves, options, wall)?
+        } else if waves.is_some() {
+            return Err(StackRejection::PartialWaves { stack: stack.clone() }.into());
+        } else {
+            // The other services may have stated the levels that this deploy lacks.
+            for (volume, level) in history::stated_levels(&self.view, stack) {
+                levels.entry(volume).or_insert(level);
+            }
+            self.plan_update(stack, services, policies, options, wall)?
+        };
+        let mut batch = stops::end_stops(self.snapshot(), self.with_virtual_addresses(batch, wall));
+        batch.extend(copies::record_levels(&self.view, stack, &levels));
+        Ok((batch, warnings))
+    }
+
+    fn plan_whole_stack(
         &self,
         stack: &StackName,
         services: BTreeMap<ServiceName, Service>,
@@ -386,7 +420,7 @@ impl Node {
         batch.push((RecordId::stack(stack), None));
         batch.extend(staged);
         batch.extend(self.forget_origin(stack));
-        Ok(batch)
+        Ok(stops::end_stops(self.snapshot(), batch))
     }
 
     fn admit(&mut self, id: RequestId, entry: &RosterEntry, now: Instant, wall: Wall) -> Result<(), Reply> {

@@ -18,7 +18,7 @@ use crate::contract::{DeployOptions, Reply, ServiceRejection, StackRejection};
 use crate::engine::Node;
 use crate::requests::contradictions::find_contradictions;
 use crate::requests::merge::specification;
-use crate::requests::validate;
+use crate::requests::{stops, validate};
 use crate::snapshot::Batch;
 use crate::storage::implicit;
 
@@ -32,6 +32,9 @@ impl Node {
     ) -> Result<(Batch, Vec<String>), Reply> {
         self.view.services().get(key).ok_or_else(|| unknown(key))?;
         self.rollout_editor().refuse_during_wave(&key.stack, "deploy with --activate")?;
+        if stops::mode_without_stop(self.snapshot(), key).is_some_and(|mode| mode.is_global()) {
+            return Err(ServiceRejection::ScalesGlobal { key: key.clone() }.into());
+        }
         // The last write counts, even if it is not on disk yet or was rolled back.
         let state = self.gossip.state();
         let register = RecordId::service(key);
@@ -50,6 +53,7 @@ impl Node {
             manifest.rollouts.insert(key.service.clone(), stamp);
         }
         batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
+        let batch = stops::end_stops(self.snapshot(), batch);
         Ok((batch, warning.into_iter().chain(implicit::warn_of_scaling(&self.view, key, replicas)).collect()))
     }
 
@@ -62,7 +66,7 @@ impl Node {
     ) -> (BTreeMap<ServiceName, Service>, Vec<String>) {
         options.keep_counts(&mut services, |name| {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-            Some(self.gossip.state().upcoming_value(&RecordId::service(&key))?.read_as::<Service>()?.mode)
+            stops::mode_without_stop(self.snapshot(), &key)
         });
         let is_off = |name: &&ServiceName| services.get(*name).is_some_and(|kept| kept.mode == Mode::Replicated(0));
         let warn = |name| format!("{stack}/{name} stays at 0 replicas; `dunlin scale {stack}/{name}=1` starts it");

@@ -80,6 +80,19 @@ impl<'a> RolloutEditor<'a> {
         records
     }
 
+    /// The batch that deploys one service's new value and begins its rollout.
+    pub(crate) fn deploy_one(
+        self,
+        key: &ServiceKey,
+        payload: Vec<u8>,
+        policy: RolloutPolicy,
+        stamp: Hlc,
+        manifest: &mut StackManifest,
+    ) -> Batch {
+        let begun = self.begin_rollout(key, policy, self.target(key, &payload), stamp, false);
+        self.switch_revision(key, payload, begun, stamp, manifest)
+    }
+
     /// Deletes a service's rollout, kept revisions and failures.
     pub(crate) fn forget_rollouts(self, key: &ServiceKey, batch: &mut Batch) {
         if self.latest_rollout(key).is_some() {

@@ -70,7 +70,7 @@ impl Cluster {
         let mut in_force = BTreeMap::new();
         let mut runs_on = BTreeMap::new();
         for (key, force) in stack.into_iter().flat_map(|stack| view.services_of(stack)) {
-            in_force.insert(key.service.clone(), Arc::clone(&force.service));
+            in_force.insert(key.service.clone(), view.without_stop(key, &force.service));
             let mut current = view.of_service(key).filter(|(.., alloc)| alloc.revision == force.revision);
             if let Some((node, ..)) = current.find(|(.., alloc)| alloc.ready_once || alloc.endpoint.is_some()) {
                 runs_on.insert(key.service.clone(), node);

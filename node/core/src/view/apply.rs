@@ -114,13 +114,14 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 26] = [
+const LOADED: [Kind; 27] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
     Kind::FINISH,
     Kind::ROLLOUT,
     Kind::ORIGIN,
+    Kind::STOPPED,
     Kind::SERVICE,
     Kind::STACK,
     Kind::STAGED,
@@ -260,6 +261,7 @@ impl View {
             | DesiredKind::RestingSubnet
             | DesiredKind::FloatingAddress => self.apply_network(state, id),
             DesiredKind::Origin => self.apply_origin(id, record),
+            DesiredKind::Stopped => self.apply_stop(id, record),
             DesiredKind::Provenance => Change::Nothing,
             DesiredKind::Voters | DesiredKind::RegistryLogin | DesiredKind::Secret => Change::Nothing,
             DesiredKind::NotifyTarget | DesiredKind::NotifyStatus | DesiredKind::Incident => Change::Nothing,

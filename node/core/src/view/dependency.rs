@@ -89,7 +89,10 @@ impl View {
     pub(crate) fn is_dependency_met(&self, stack: &StackName, dependency: &Dependency) -> bool {
         let first = ServiceKey { stack: stack.clone(), service: dependency.service.clone() };
         let force = self.services.get(&first).filter(|force| force.service.mode.count() != Some(0));
-        let Some(force) = force else { return true };
+        // A stopped job has not done its work.
+        let Some(force) = force else {
+            return dependency.until != StartCondition::Finished || self.stop_of(&first).is_none();
+        };
         if dependency.until == StartCondition::Finished {
             return self.is_job_complete(&first, force);
         }

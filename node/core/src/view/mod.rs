@@ -24,6 +24,7 @@ mod peers;
 mod refusal;
 mod rollout;
 mod settle;
+mod stops;
 mod volume;
 mod wave;
 
@@ -89,6 +90,7 @@ pub struct View {
     together: BTreeSet<ServiceKey>,
     /// The node whose host has each stack's Compose file.
     origins: BTreeMap<StackName, NodeId>,
+    stops: stops::Stops,
     moves: BTreeMap<MoveId, MoveOrder>,
     pub(crate) copies: copies::Copies,
     /// Services with `depends_on` whose revision in force has no known claim yet. True once they may start.
@@ -142,6 +144,7 @@ impl View {
             with_peers: BTreeSet::new(),
             together: BTreeSet::new(),
             origins: BTreeMap::new(),
+            stops: stops::Stops::default(),
             moves: BTreeMap::new(),
             copies: copies::Copies::default(),
             dependents: BTreeMap::new(),

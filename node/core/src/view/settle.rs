@@ -123,7 +123,9 @@ impl View {
             self.note_network_service(change);
         }
         for ServiceChange { service, before } in &changes {
-            self.update_dependent(service, before.as_ref().map(|before| before.revision));
+            // A stopped service waits for its dependencies again, as a new one does.
+            let is_started = self.note_start(service, before.as_ref());
+            self.update_dependent(service, before.as_ref().filter(|_| !is_started).map(|before| before.revision));
         }
         if changes.is_empty() { Change::Nothing } else { Change::Services(changes) }
     }

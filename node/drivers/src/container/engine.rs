@@ -57,6 +57,7 @@ use pulls::Pulls;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::attach::WaitingClients;
 use super::bridge;
 use super::calls::{call, describe_error, status, text};
 use super::freezes::Freezes;
@@ -102,6 +103,7 @@ pub(crate) struct Engine {
     /// Limits the number of concurrent health checks inside containers.
     pub(crate) checks: Semaphore,
     pub(crate) networks: Networks,
+    pub(super) clients: WaitingClients,
 }
 
 /// The result of the last ping.
@@ -193,6 +195,7 @@ impl Engine {
             freezes: Freezes::default(),
             checks,
             networks: Networks::default(),
+            clients: WaitingClients::default(),
         }
     }
 

@@ -38,7 +38,7 @@ const START_CHECK_DELAY: Duration = Duration::from_millis(200);
 const KILLED: i64 = 137;
 /// The detach keys. Docker cannot turn detaching off, and delays the sequence's first key (Ctrl-P by default) until the
 /// next key arrives. Nobody types this sequence, and few programs use its first key.
-const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-_,ctrl-],ctrl-@,ctrl-],ctrl-_,ctrl-@";
+pub(super) const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-_,ctrl-],ctrl-@,ctrl-],ctrl-_,ctrl-@";
 pub(crate) const ENGINE_UNAVAILABLE: &str = "the container engine does not answer";
 
 /// A command's output stream.
@@ -94,7 +94,7 @@ impl Engine {
     }
 
     /// The id of an allocation's running container.
-    async fn running_container(&self, alloc: AllocId) -> Result<Option<String>, String> {
+    pub(super) async fn running_container(&self, alloc: AllocId) -> Result<Option<String>, String> {
         let found = self.list(Some(alloc)).await.map_err(|failure| match failure {
             StartFailure::Other(text) => text,
             StartFailure::NoDriver | StartFailure::PortTaken(..) => HostFault::EngineDown.to_string(),
@@ -281,7 +281,7 @@ async fn forward_output(
     }
 }
 
-fn frame(piece: LogOutput) -> ExecOutput {
+pub(super) fn frame(piece: LogOutput) -> ExecOutput {
     match piece {
         LogOutput::StdErr { message } => ExecOutput::Stderr(message.into()),
         LogOutput::StdOut { message } | LogOutput::StdIn { message } | LogOutput::Console { message } => {

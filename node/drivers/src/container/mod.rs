@@ -2,6 +2,7 @@
 
 pub(crate) mod adopt;
 pub(crate) mod arrivals;
+pub(crate) mod attach;
 pub(crate) mod bridge;
 pub(crate) mod calls;
 pub(crate) mod configs;
@@ -18,6 +19,7 @@ mod marks;
 pub(crate) mod moves;
 pub(crate) mod network;
 pub(crate) mod offers;
+mod operations;
 pub(crate) mod options;
 pub(crate) mod peers;
 pub(crate) mod report;

@@ -300,7 +300,8 @@ impl ContainerTask {
     ) -> Result<bool, StartFailure> {
         let engine = Arc::clone(&self.engine);
         // While the engine created the container, its claim may have been lost or its lease extended.
-        if self.await_or_cancel(std::future::ready(()), spec.attempt, lease, commands).await.is_none() {
+        let connected = self.await_or_cancel(engine.connect_client(id, spec), spec.attempt, lease, commands).await;
+        if connected.transpose()? != Some(true) {
             return Ok(false);
         }
         if lease.is_none() {

@@ -20,6 +20,10 @@ pub(super) struct Builder {
     options: BTreeSet<String>,
     /// True if `DOCKER_BUILDKIT=1` must be set. Clients before version 23 use BuildKit only then.
     asks_for_buildkit: bool,
+    /// True if images get the label of a deploy's build.
+    is_for_deploy: bool,
+    /// True if the builder prints nothing unless it fails.
+    is_quiet: bool,
 }
 
 /// One run of `docker build`. It has no `Debug`, since it holds secrets.
@@ -63,7 +67,12 @@ impl Builder {
 
     fn from_help(help: &str, asks_for_buildkit: bool) -> Self {
         let options = help.split_whitespace().filter(|word| word.starts_with("--")).map(str::to_owned).collect();
-        Self { options, asks_for_buildkit }
+        Self { options, asks_for_buildkit, is_for_deploy: true, is_quiet: false }
+    }
+
+    /// A builder whose images are like those of `docker build`.
+    pub(super) fn by_hand(self, is_quiet: bool) -> Self {
+        Self { is_for_deploy: false, is_quiet, ..self }
     }
 
     fn has(&self, option: &str) -> bool {
@@ -112,6 +121,7 @@ impl Builder {
     ) -> Result<Invocation, (String, &'static str)> {
         let mut run = Invocation::default();
         let mut options = plain_options(build);
+        options.retain(|(.., value)| self.is_for_deploy || !value.starts_with(BUILT_LABEL));
         for (name, context) in &build.additional_contexts {
             options.push(("additional_contexts", "--build-context", format!("{name}={}", location(context, all)?)));
         }
@@ -146,7 +156,12 @@ impl Builder {
             ));
         }
         run.arguments.extend(options.iter().map(|(_, option, value)| format!("{option}={value}")));
-        let switches = [("--no-cache", build.no_cache), ("--pull", build.pull), ("--load", self.has("--load"))];
+        let switches = [
+            ("--no-cache", build.no_cache),
+            ("--pull", build.pull),
+            ("--load", self.has("--load")),
+            ("--quiet", self.is_quiet),
+        ];
         run.arguments.extend(switches.iter().filter(|(_, is_on)| *is_on).map(|(option, _)| (*option).to_owned()));
         run.arguments.extend(self.dockerfile(build)?.map(|file| format!("--file={file}")));
         run.arguments.extend(["--".to_owned(), location(&build.context, all)?]);

@@ -1,12 +1,11 @@
 //! Finds the local files from which the current folder's project takes its configs and secrets.
 
 use std::cell::RefCell;
-use std::path::Path;
 
 use dunlin_compose::{ParseOptions, Source};
 use dunlin_gossip::model::Content;
 
-use super::{Input, environment, locate, read_if_present};
+use super::{Input, read_if_present};
 use crate::args::ProjectOptions;
 
 /// A config or secret of one service.
@@ -22,8 +21,7 @@ pub(in crate::command) struct DeclaredFile {
 
 /// The configs and secrets that come from files. It prints nothing, and finds none without a valid project.
 pub(in crate::command) fn read_declared_files() -> Vec<DeclaredFile> {
-    let found = locate::locate(&[], &ProjectOptions::default(), Path::new(""), &environment);
-    found.and_then(Input::read).ok().and_then(|input| list(&input)).unwrap_or_default()
+    Input::load_quietly(&[], &ProjectOptions::default()).ok().and_then(|input| list(&input)).unwrap_or_default()
 }
 
 fn list(input: &Input) -> Option<Vec<DeclaredFile>> {

@@ -18,7 +18,7 @@ use crate::failure::{Failure, Kind};
 ///
 /// # Errors
 /// A file or folder has other content on this machine, and has changed since the deploy.
-pub(super) fn refuse_edited(client: &Client, names: &[String]) -> Result<(), Failure> {
+pub(in crate::command) fn refuse_edited(client: &Client, names: &[String]) -> Result<(), Failure> {
     // An older agent has no such route, and the restart itself reports a wrong name.
     let rows = client.get(ListShippedFiles { of: Some(names.join(",")) }).unwrap_or_default();
     let mut edited = Vec::new();

@@ -3,7 +3,6 @@
 //! `dunlin exec` leaves a thread reading standard input until the process exits. Here that thread would swallow the
 //! first key after the shell, so the caller's thread polls instead.
 
-use std::collections::BTreeMap;
 use std::io::stdin;
 use std::os::fd::AsFd as _;
 
@@ -32,10 +31,8 @@ pub(super) fn run(client: &Client, allocation: &str, replica: &str) -> Result<()
     let body = ExecBody {
         allocation: allocation.to_owned(),
         command: SHELL.map(str::to_owned).to_vec(),
-        environment: BTreeMap::new(),
-        user: None,
-        working_dir: None,
         terminal: Some(size),
+        ..ExecBody::default()
     };
     let (mut output, mut input) = client.open_session(ExecCommand, &body)?;
     let greeting = format!("Shell in {}. Type exit to return to dunlin top.\r\n", to_plain_text(replica.as_bytes()));

@@ -97,6 +97,12 @@ rejections! {
                 error("stack {stack} has a deploy in its first wave, which would undo this")
                 remedy("wait for the wave to end, or {instead}"),
         }
+        /// A deploy in waves leaves out services of its stack.
+        "partial-waves" (BadRequest) {
+            PartialWaves { stack: StackName } =>
+                error("x-dunlin.waves needs a deploy of all services of stack {stack}")
+                remedy("deploy the whole stack with `dunlin deploy`"),
+        }
         /// The stack does not exist.
         "no-such-stack" (NotFound) {
             NoSuchStack { stack: StackName } => error("there is no stack {stack}") remedy("`dunlin stacks` lists them"),

@@ -35,6 +35,7 @@ mod rollouts;
 mod secrets;
 mod spare_images;
 mod stand_ins;
+mod stops;
 mod together;
 mod tokens;
 mod ttl;

@@ -7,7 +7,7 @@ use dunlin_gossip::model::{Image, Logging, Workload};
 use super::names::compose_labels;
 use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, image_env, start_failure};
 use crate::container::calls::{status, text};
-use crate::container::{bridge, logging, options};
+use crate::container::{attach, bridge, logging, options};
 use crate::keeper::record;
 
 impl Engine {
@@ -104,6 +104,11 @@ impl Engine {
             ..ContainerCreateBody::default()
         };
         options::set(&image.options, &spec.replica.service.stack, &self.host, &mut body);
+        if attach::is_awaited(spec) {
+            body.open_stdin = Some(true);
+            // The end of the client's input then reaches the process.
+            body.stdin_once = Some(true);
+        }
         body
     }
 }

@@ -1,6 +1,6 @@
-//! Adds or removes one service without deploying its whole stack. `dunlin run` uses this.
+//! Adds, updates or removes some services without deploying their whole stack, for `dunlin run` and `dunlin up`.
 //!
-//! Both operations also write the manifest. Two concurrent ones write two manifests of the same deploy, and the
+//! All operations also write the manifest. Two concurrent ones write two manifests of the same deploy, and the
 //! services that either adds are in force ([`merged`](crate::view::merged)).
 
 use alloc::collections::BTreeMap;
@@ -9,15 +9,15 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::limits::MAX_SERVICES;
-use dunlin_gossip::model::{Job, Mode, Service, ServiceKey, ServiceName, StackManifest, StackName};
+use dunlin_gossip::model::{Job, Mode, RolloutPolicy, Service, ServiceKey, ServiceName, StackManifest, StackName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{Reply, ServiceRejection, StackRejection, UNNAMED_RUN};
+use crate::contract::{DeployOptions, Reply, ServiceRejection, StackRejection, UNNAMED_RUN};
 use crate::engine::Node;
 use crate::forecast;
 use crate::lease;
-use crate::requests::{cluster_ports, validate};
+use crate::requests::{cluster_ports, stops, validate};
 use crate::snapshot::Batch;
 
 /// How many ended, unnamed runs a stack keeps, so that users can see their results. The number is a guess.
@@ -35,8 +35,7 @@ impl Node {
     ) -> Result<(Batch, Vec<String>), Reply> {
         let stack = &key.stack;
         self.rollout_editor().refuse_during_wave(stack, ANOTHER_STACK)?;
-        let mut all: BTreeMap<ServiceName, Service> =
-            self.view.held(stack).map(|(key, service, _)| (key.service.clone(), (**service).clone())).collect_map();
+        let mut all = self.copy_services(stack);
         // Names in DNS are compared without regard to case.
         let held = all.keys().find(|held| held.as_str().eq_ignore_ascii_case(key.service.as_str()));
         let upcoming = self.gossip.state().upcoming_value(&RecordId::service(key)).map(|_| &key.service);
@@ -73,6 +72,58 @@ impl Node {
         Ok((batch, warnings))
     }
 
+    /// The batch that deploys some services of a stack and leaves the others alone, and warnings for its author.
+    pub(super) fn plan_update(
+        &self,
+        stack: &StackName,
+        services: BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, RolloutPolicy>,
+        options: &DeployOptions,
+        wall: Wall,
+    ) -> Result<(Batch, Vec<String>), Reply> {
+        let editor = self.rollout_editor();
+        editor.refuse_during_wave(stack, "deploy the whole stack")?;
+        let (mut services, idle) = self.keep_replicas(stack, services, options);
+        let mut all = self.copy_services(stack);
+        let is_twin = |held: &&ServiceName| {
+            services.keys().any(|name| name != *held && name.as_str().eq_ignore_ascii_case(held.as_str()))
+        };
+        if let Some(twin) = all.keys().find(is_twin) {
+            let key = ServiceKey { stack: stack.clone(), service: twin.clone() };
+            return Err(ServiceRejection::Exists { key }.into());
+        }
+        all.extend(services.clone());
+        cluster_ports::resolve(&self.view, stack, &mut all);
+        for (name, service) in &mut services {
+            *service = all.get(name).unwrap_or(service).clone();
+        }
+        let view = self.view.clone().with_origin(stack, options);
+        let mut warnings = forecast::plan(&view, &self.voters().voters, stack, &all, policies)?.warnings;
+        lease::admit::check(stack, &all)?;
+        validate::naming(stack, &services)?;
+        // After `up --no-deps`, a dependency may not be deployed. It holds nothing up.
+        let has_dependencies =
+            |service: &Service| service.spec.depends_on.iter().all(|it| all.contains_key(&it.service));
+        validate::order(stack, &all, |name| services.get(name).is_some_and(has_dependencies))?;
+        warnings.extend(self.voters_warning(&services));
+        warnings.extend(idle);
+
+        let stamp = self.snapshot().stamp(wall);
+        let mut manifest = self.snapshot().manifest(stack);
+        let mut batch = self.record_origin(stack, options);
+        for (name, service) in self.begin_jobs(stack, &editor.keep_restart_times(stack, &services), stamp) {
+            let policy = policies.get(&name).copied().unwrap_or_default();
+            let key = ServiceKey { stack: stack.clone(), service: name };
+            batch.extend(editor.deploy_one(&key, codec::encode(&service), policy, stamp, &mut manifest));
+        }
+        batch.push((RecordId::stack(stack), Some(codec::encode(&manifest))));
+        Ok((batch, warnings))
+    }
+
+    fn copy_services(&self, stack: &StackName) -> BTreeMap<ServiceName, Service> {
+        self.view.held(stack).map(|(key, service, _)| (key.service.clone(), (**service).clone())).collect_map()
+    }
+
     /// The batch that removes a service.
     pub(crate) fn plan_drop(&self, key: &ServiceKey) -> Result<Batch, Reply> {
         let stack = &key.stack;
@@ -88,7 +139,7 @@ impl Node {
         if is_last {
             batch.extend(self.forget_origin(stack));
         }
-        Ok(batch)
+        Ok(stops::end_stops(self.snapshot(), batch))
     }
 
     /// Deletes a service and its rollout records. Returns true if the manifest named it.

@@ -1,0 +1,214 @@
+//! Waits until containers have started, which is when `up -d`, `start` and `restart` return under Docker Compose.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use dunlin_api::{AllocationRow, RolloutRow, ServiceRow, Topic, WrittenBody};
+
+use super::foreground;
+use super::stack::Stack;
+use crate::args::compose::Readiness;
+use crate::command::wait::StackWait;
+use crate::command::watch::{TICK, Watch};
+use crate::command::{image, last_lines, rollout};
+use crate::failure::{Failure, Kind};
+
+/// How long a wait lasts without `--wait-timeout`. A guess: it covers the pull of a large image.
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long an obstacle must last to end the wait. A guess: the cluster tries the other nodes meanwhile.
+pub(super) const PATIENCE: Duration = Duration::from_secs(8);
+/// The interval between two reports of what is missing.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
+/// A dependency that has been restarted so often and is not ready counts as failed.
+const MAX_RESTARTS: u32 = 3;
+
+/// The state of one service.
+#[derive(PartialEq, Eq, Debug)]
+enum Startup {
+    Done,
+    /// It is on its way, for the reason in the text.
+    Pending(String),
+    /// It does not start unless something changes.
+    Blocked(String),
+}
+
+/// Waits for the services of a write, until they have started or, with `--wait`, are ready.
+pub(super) fn wait(
+    stack: &Stack<'_>,
+    services: &[String],
+    written: &WrittenBody,
+    readiness: &Readiness,
+    shows_pulls: bool,
+) -> Result<(), Failure> {
+    let started = Instant::now();
+    let within =
+        readiness.wait_timeout.filter(|seconds| *seconds > 0).map(|seconds| Duration::from_secs(seconds.into()));
+    let within = within.unwrap_or(DEFAULT_TIMEOUT);
+    wait_until_started(stack, services, written.hlc, within, shows_pulls)
+        .inspect_err(|_| last_lines::show_services(stack.client, services.iter().cloned().collect()))?;
+    if readiness.wait {
+        for stack_wait in StackWait::for_restart(stack.client, written.hlc, services)? {
+            stack_wait.failing_when_unhealthy().wait(stack.client, written, started, within)?;
+        }
+    }
+    Ok(())
+}
+
+fn wait_until_started(
+    stack: &Stack<'_>,
+    keys: &[String],
+    hlc: u64,
+    within: Duration,
+    shows_pulls: bool,
+) -> Result<(), Failure> {
+    let prefix = stack.key("");
+    let mut watch = Watch::new(stack.client, &[Topic::Services, Topic::Rollouts, Topic::Allocations], Some(hlc))
+        .with_filter(move |row| row["service"].as_str().is_none_or(|service| service.starts_with(&prefix)));
+    let started = Instant::now();
+    let mut unblocked_at = started;
+    let mut reported = (started, String::new());
+    while !foreground::is_interrupted() {
+        let services: Vec<ServiceRow> = watch.rows(Topic::Services)?;
+        let rollouts: Vec<RolloutRow> = watch.rows(Topic::Rollouts)?;
+        let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
+        rows.retain(|row| row.service.starts_with(&stack.key("")));
+        let mut pending = Vec::new();
+        let mut blocked = Vec::new();
+        for key in keys {
+            let service = services.iter().find(|row| row.service == *key);
+            let state = match service.zip(rollouts.iter().find(|row| row.service == *key)) {
+                Some((service, rollout)) => judge(service, rollout, &rows),
+                None => Startup::Pending("it is not in force yet".to_owned()),
+            };
+            match state {
+                Startup::Done => {}
+                Startup::Pending(why) => pending.push(format!("{key}: {why}")),
+                Startup::Blocked(why) => blocked.push(format!("{key} does not start: {why}")),
+            }
+        }
+        if blocked.is_empty() {
+            if pending.is_empty() {
+                let held = rollouts.iter().filter(|row| keys.contains(&row.service) && is_held(row));
+                held.for_each(|row| eprintln!("warning: {}; see `dunlin rollout status`", rollout::line(row)));
+                return Ok(());
+            }
+            unblocked_at = Instant::now();
+        }
+        let remedy = format!("`dunlin ps {}` shows more; the cluster keeps trying", stack.name);
+        if unblocked_at.elapsed() > PATIENCE {
+            return Err(Failure::new(Kind::Failed, blocked.join("\n"), remedy));
+        }
+        if started.elapsed() > within {
+            return Err(Failure::new(
+                Kind::TimedOut,
+                format!("not started in time: {}", [blocked, pending].concat().join("; ")),
+                remedy,
+            ));
+        }
+        if reported.0.elapsed() > REPORT_INTERVAL && !pending.is_empty() {
+            let transfers = if shows_pulls { image::fetch_transfers(stack.client) } else { Vec::new() };
+            pending.extend(transfers.iter().filter(|row| row.replica.starts_with(&stack.key(""))).map(image::describe));
+            let line = pending.join("; ");
+            if line != reported.1 {
+                stack.report(&format!("waiting for {line}"));
+            }
+            reported = (Instant::now(), line);
+        }
+        watch.wait(TICK)?;
+    }
+    Ok(())
+}
+
+/// True if a rollout waits for an operator.
+fn is_held(rollout: &RolloutRow) -> bool {
+    matches!(rollout.state.as_str(), "canary" | "paused") && rollout.updated < rollout.replicas
+}
+
+/// Judges a service by the rows of its stack.
+fn judge(service: &ServiceRow, rollout: &RolloutRow, rows: &[AllocationRow]) -> Startup {
+    if rollout::has_failed(rollout) {
+        return Startup::Blocked(format!("its update is {}: {}", rollout.state, rollout.detail));
+    }
+    let own: Vec<&AllocationRow> = rows.iter().filter(|row| row.service == service.service).collect();
+    let current = own.iter().filter(|row| row.revision == rollout.asked && has_started(row));
+    let count = current.map(|row| &row.replica).collect::<BTreeSet<_>>().len();
+    let wanted = if service.kind.ends_with("job") { service.replicas_wanted.min(1) } else { service.replicas_wanted };
+    let has_surplus = own.iter().any(|row| row.phase == "stopping") || (service.kind == "service" && count > wanted);
+    if service.kind == "cron" || is_held(rollout) || (count >= wanted && !has_surplus) {
+        return Startup::Done;
+    }
+    if let Some(why) = own.iter().find_map(|row| find_obstacle(row, service, rows)) {
+        return Startup::Blocked(why);
+    }
+    // The update waits for a new container that does not become ready.
+    if let Some(row) = own.iter().find(|row| row.revision == rollout.asked && is_failing(row)) {
+        return Startup::Blocked(format!("{}: {}", row.replica, row.detail));
+    }
+    let detail = own.iter().map(|row| &row.detail).find(|detail| !detail.is_empty());
+    Startup::Pending(detail.cloned().unwrap_or_else(|| format!("{count} of {wanted} started")))
+}
+
+pub(super) fn has_started(row: &AllocationRow) -> bool {
+    match row.phase.as_str() {
+        "running" | "healthy" | "unhealthy" | "exited" | "failed" => true,
+        "pending" | "starting" => row.restarts > 0,
+        _ => false,
+    }
+}
+
+fn is_failing(row: &AllocationRow) -> bool {
+    matches!(row.phase.as_str(), "unhealthy" | "failed") || (row.restarts >= MAX_RESTARTS && !row.ready)
+}
+
+/// Why a replica will not get a node, or its new version, as things are. `rows` are those of its stack.
+pub(super) fn find_obstacle(row: &AllocationRow, service: &ServiceRow, rows: &[AllocationRow]) -> Option<String> {
+    let is_dependency =
+        |other: &&AllocationRow| service.depends_on.iter().any(|name| other.service.rsplit('/').next() == Some(name));
+    match row.reason.as_deref() {
+        // A container that stops may have the room or the port.
+        Some("no-node-fits") if rows.iter().all(|row| row.phase != "stopping") => Some(row.detail.clone()),
+        Some("dependency") => {
+            let failing = rows.iter().filter(is_dependency).find(|row| is_failing(row))?;
+            Some(format!(
+                "its dependency {} is {}: {}",
+                failing.replica,
+                crate::render::replica::state(failing),
+                failing.detail
+            ))
+        }
+        _ => row.update_refused.then(|| row.detail.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_api::read_lenient;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn judge_web(rows: Value) -> Startup {
+        let service = json!({"service": "s/web", "kind": "service", "replicas_wanted": 1, "depends_on": ["db"]});
+        let rollout = json!({"state": "updating", "asked": "new"});
+        judge(&read_lenient(&service), &read_lenient(&rollout), &read_lenient::<Vec<AllocationRow>>(&rows))
+    }
+
+    fn web(phase: &str, revision: &str) -> Value {
+        json!({"service": "s/web", "replica": "s/web.1", "phase": phase, "revision": revision})
+    }
+
+    #[test]
+    fn service_has_started_once_only_the_new_revision_runs() {
+        assert!(matches!(judge_web(json!([web("healthy", "old")])), Startup::Pending(_)));
+        assert!(matches!(judge_web(json!([web("stopping", "old"), web("running", "new")])), Startup::Pending(_)));
+        assert_eq!(judge_web(json!([web("running", "new")])), Startup::Done);
+    }
+
+    #[test]
+    fn dependent_is_blocked_only_by_a_dependency_that_fails() {
+        let waiting = json!({"service": "s/web", "phase": "waiting", "reason": "dependency"});
+        let with_db = |phase: &str| judge_web(json!([waiting, {"service": "s/db", "phase": phase}]));
+        assert!(matches!(with_db("running"), Startup::Pending(_)));
+        assert!(matches!(with_db("unhealthy"), Startup::Blocked(_)));
+    }
+}

@@ -1,0 +1,68 @@
+//! Turns a service into the job of `dunlin compose run`.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{
+    Constraint, ContainerOption, DataOwner, Job, Mode, Mount, MountSource, Prefer, RestartCondition, Service,
+    ServiceKey, ServiceSpec, Slot, Volume, VolumeName, Workload,
+};
+
+use crate::contract::RUN_OF_LABEL;
+use crate::storage::mounts::mounts_implicitly;
+use crate::storage::normalize;
+use crate::view::View;
+
+/// The job that runs a service's container once, and the notes for its author.
+///
+/// The job gets the unnamed volumes of the first replica only while the service is stopped. Under Docker Compose it
+/// never gets them, so a habitual `run db` must not start a second server on the files of the first.
+#[must_use]
+pub fn make_job(view: &View, key: &ServiceKey, mut spec: ServiceSpec) -> (Service, Vec<String>) {
+    let mut notes = Vec::new();
+    for (target, volume) in find_unnamed_volumes(view, key, &spec) {
+        if view.stop_of(key).is_some() {
+            notes.push(format!("{target} has the data of {key}: volume {volume}"));
+            mount_volume(&mut spec, target, &volume);
+        } else {
+            notes.push(format!("{target} is a new volume; to get the data of {key} there, stop it first"));
+        }
+    }
+    spec.labels.insert(RUN_OF_LABEL.to_string(), key.service.to_string());
+    spec.restart.condition = RestartCondition::None;
+    spec.health = None;
+    spec.prefer = Prefer::Ready;
+    // The service's names and addresses lead to its replicas only.
+    spec.cased_container_name = None;
+    spec.networks.container_name = None;
+    for attachment in &mut spec.networks.attachments {
+        attachment.aliases.clear();
+        attachment.fixed_address = None;
+    }
+    (Service { mode: Mode::Job(Job { backoff_limit: 0, ..Job::default() }), spec }, notes)
+}
+
+/// The unnamed volumes with data that the first replica would mount, each with its path in the container.
+fn find_unnamed_volumes<'a>(view: &'a View, key: &'a ServiceKey, spec: &ServiceSpec) -> Vec<(&'a str, VolumeName)> {
+    let owners = view.volume_owners(key, Slot::Number(1)).take_while(|(slot, _)| *slot == Slot::Number(1));
+    let found = owners.filter_map(|(_, owner)| match owner {
+        DataOwner::Volume { target, .. } if mounts_implicitly(spec, owner) => {
+            Some((target.as_str(), view.current_data(owner)?.0.clone()))
+        }
+        DataOwner::Volume { .. } | DataOwner::File { .. } => None,
+    });
+    found.collect()
+}
+
+fn mount_volume(spec: &mut ServiceSpec, target: &str, volume: &VolumeName) {
+    let mut mounts: Vec<Mount> = spec.workload.mounts().to_vec();
+    let Workload::Docker(image) = &mut spec.workload else { return };
+    mounts.retain(|mount| normalize(&mount.target) != target);
+    let source = MountSource::Volume(Volume { name: Some(volume.0.clone()), external: true, ..Volume::default() });
+    mounts.push(Mount { target: target.to_string(), read_only: false, source });
+    image.options.retain(|option| !matches!(option, ContainerOption::Mounts(_)));
+    // The subpaths of mounts are applied after the mounts.
+    image.options.insert(0, ContainerOption::Mounts(mounts));
+    spec.constraints.push(Constraint::on_volume(&volume.0));
+}
