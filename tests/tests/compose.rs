@@ -116,8 +116,12 @@ fn run_repairs_the_unnamed_volume_of_a_stopped_database_on_another_host() {
     let repair = "busybox stty size >/dev/null && echo repaired >/data/rows";
     let line = format!("{} run --rm db sh -c '{repair}'", shell.program);
     shell.expect(&format!("script --quiet --return --command \"stty rows 24 cols 80; {line}\" screen >&2"), "");
+    shell.expect("compose run -d --name slow db sleep 9999", "shop/slow\n");
+    let why = shell.expect("dunlin start", "? 1\n");
+    assert!(why.contains("shop/slow still uses the data"), "{why}");
+    shell.expect("dunlin down slow", "");
     shell.expect("dunlin start && compose exec -T db busybox head -1 /data/rows", "repaired\n");
-    shell.expect("dunlin down -v && dunlin volume ls --json | jq length", "0\n");
+    shell.expect("dunlin down && dunlin down -v && dunlin volume ls --json | jq length", "0\n");
 }
 
 #[test]

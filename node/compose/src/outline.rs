@@ -26,6 +26,8 @@ pub struct Outline {
     pub profiles: BTreeMap<String, Vec<String>>,
     /// The services without profiles, and those with an active one.
     pub active: BTreeSet<String>,
+    /// False if a file could not be read or merged, so that services may be missing.
+    pub is_complete: bool,
     /// One Compose file with the active services, its variables expanded, and the common keys in their long forms. It
     /// has no content of a secret.
     pub document: Value,
@@ -39,7 +41,8 @@ pub fn outline(
     variables: Variables<'_>,
     reader: files::Reader<'_>,
 ) -> Option<Outline> {
-    let merged = files::read(source, options, variables, reader, &mut Log::new(source.file))?;
+    let mut log = Log::new(source.file);
+    let merged = files::read(source, options, variables, reader, &mut log)?;
     let services = merged.root.get("services").map_or(&[][..], Node::entries);
     let list_profiles = |service: &Entry| {
         let names = service.value.get("profiles").map_or(&[][..], items);
@@ -58,6 +61,7 @@ pub fn outline(
     Some(Outline {
         profiles: services.iter().chain(&merged.inactive_entries).map(list_profiles).collect(),
         active: services.iter().map(|service| service.key.clone()).collect(),
+        is_complete: log.is_clean(),
         stack: merged.stack,
         document: Value::Object(document),
     })

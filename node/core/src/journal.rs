@@ -185,6 +185,7 @@ impl Journal {
             | Change::Group { .. }
             | Change::Protection
             | Change::OldData
+            | Change::Stop(_)
             | Change::Succession { .. }
             | Change::Volume { .. }
             | Change::VirtualAddress { .. }

@@ -159,6 +159,7 @@ impl DesiredKind {
             | Self::NodeOrders
             | Self::Rollout
             | Self::Revision
+            | Self::Stopped
             | Self::Failure => true,
             Self::Wave
             | Self::Voters
@@ -166,7 +167,6 @@ impl DesiredKind {
             | Self::Volume
             | Self::Origin
             | Self::Provenance
-            | Self::Stopped
             | Self::NetworkPools
             | Self::VirtualAddress
             | Self::RestingSubnet

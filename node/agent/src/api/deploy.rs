@@ -96,7 +96,7 @@ async fn deploy_services(mut call: ApiCall<DeployServices>) -> Result<WrittenBod
 async fn run_service(mut call: ApiCall<RunService>) -> Result<WrittenBody, Rejection> {
     let RunServiceBody { service, name, project } = call.read_body().await?;
     let ApiCall { context, by, .. } = &call;
-    let (mut body, report) = prepare(context, by, project, Some(&[service.clone()].into())).await?;
+    let Prepared { mut body, findings } = prepare(context, by, project, Some(&[service.clone()].into())).await?;
     let stack = deployable_stack(&body.stack)?;
     let missing = ServiceRejection::NoSuchService { name: service.to_string() };
     let spec = body.services.remove(&service).ok_or(missing)?.spec;
@@ -109,21 +109,25 @@ async fn run_service(mut call: ApiCall<RunService>) -> Result<WrittenBody, Rejec
         timeout: write_timeout(body.timeout_ms),
     };
     let written = context.submit(by, request).await?;
-    Ok(WrittenBody { notes, ..report.add_to(context, by, written).await })
+    Ok(WrittenBody { notes, ..findings.add_to(context, by, written).await })
 }
 
 async fn submit_deploy(context: &Context, by: &Requester, prepared: Prepared) -> Result<WrittenBody, Rejection> {
-    let (DeployBody { stack, services, policies, waves, options, ack, timeout_ms, .. }, report) = prepared;
+    let Prepared { body, findings } = prepared;
+    let DeployBody { stack, services, policies, waves, options, ack, timeout_ms, .. } = body;
     let stack = deployable_stack(&stack)?;
     let changed = definitions::find_changed(context, &stack, &services, &policies).await?;
     let request =
         Request::Deploy { stack, services, policies, waves, options, ack, timeout: write_timeout(timeout_ms) };
     let written = context.submit(by, request).await?;
-    Ok(WrittenBody { changed, ..report.add_to(context, by, written).await })
+    Ok(WrittenBody { changed, ..findings.add_to(context, by, written).await })
 }
 
-/// A deploy with the services to write, and the findings for its author.
-type Prepared = (DeployBody, Findings);
+/// A deploy that is ready to be written.
+struct Prepared {
+    body: DeployBody,
+    findings: Findings,
+}
 
 /// The results of [`prepare`] that matter once the deploy is written.
 struct Findings {
@@ -192,7 +196,7 @@ async fn prepare(
         services.retain(|name, _| only.contains(name));
         unnamed.retain(|row| only.iter().any(|name| row.service == format!("{stack}/{name}")));
     }
-    Ok((body, Findings { data_warnings, warnings, notes, unnamed, secrets: matched }))
+    Ok(Prepared { body, findings: Findings { data_warnings, warnings, notes, unnamed, secrets: matched } })
 }
 
 /// Reduces a deploy to some services. Returns the others as the stack has them, or else as the project does.

@@ -38,7 +38,7 @@ pub(crate) struct ProjectChoice {
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Vec<PathBuf>,
     /// Set the stack name [default: $COMPOSE_PROJECT_NAME, else `name:` in the file, else the directory name]
-    #[arg(short, long, value_name = "NAME")]
+    #[arg(short, long, alias = "stack", value_name = "NAME")]
     pub(crate) project_name: Option<String>,
     /// Enable the services with this profile, or `*` for all (repeatable) [default: $COMPOSE_PROFILES]
     #[arg(long, value_name = "PROFILE")]
@@ -161,6 +161,12 @@ pub(crate) struct Up {
     /// Set the number of replicas of a service (repeatable)
     #[arg(long, value_name = "SERVICE=N")]
     pub(crate) scale: Vec<String>,
+    /// Deploy although the stack of this name seems to belong to another project
+    #[arg(long)]
+    pub(crate) replace: bool,
+    /// Let services stop using the data in this volume, directory or file, as for `dunlin deploy` (repeatable)
+    #[arg(long, value_name = "VOLUME")]
+    pub(crate) switch_data: Vec<String>,
     #[command(flatten)]
     pub(crate) attached: Attached,
 }
@@ -169,10 +175,10 @@ pub(crate) struct Up {
 #[derive(Debug, Args)]
 #[group(conflicts_with_all = ["detach", "wait"])]
 pub(crate) struct Attached {
-    /// Stop all services once a container exits; none is restarted
+    /// Stop all services once a container exits
     #[arg(long)]
     pub(crate) abort_on_container_exit: bool,
-    /// Stop all services once a container fails; none is restarted
+    /// Stop all services once a container fails
     #[arg(long)]
     pub(crate) abort_on_container_failure: bool,
     /// Exit with the code of this service; implies --abort-on-container-exit
@@ -195,7 +201,7 @@ pub(crate) struct Attached {
     pub(crate) no_color: bool,
 }
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 pub(crate) struct Readiness {
     /// Return once the containers are ready, as `dunlin deploy --wait` does
     #[arg(long)]

@@ -59,7 +59,8 @@ pub(super) fn choose_terminal(is_required: bool, is_refused: bool) -> Result<Opt
 }
 
 /// Connects this process to a command until the command exits, and returns its exit code.
-pub(super) fn relay((mut answer, writer): Session, has_terminal: bool, input: Option<Input>) -> Result<u8, Failure> {
+pub(super) fn relay(session: Session, has_terminal: bool, input: Option<Input>) -> Result<u8, Failure> {
+    let (mut answer, writer) = session;
     let writer = Arc::new(Mutex::new(writer));
     let raw = has_terminal.then(|| {
         let writer = Arc::clone(&writer);

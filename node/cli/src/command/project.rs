@@ -45,6 +45,7 @@ pub(super) struct Input {
     folder: Option<PathBuf>,
     /// The variables of its `.env` files.
     dotenv: BTreeMap<String, String>,
+    notice: Option<String>,
 }
 
 /// Finds, reads and parses a project, and returns it with the stack name. `stack` and `profiles` override the
@@ -85,27 +86,29 @@ impl Input {
     /// # Errors
     /// There is no Compose file, or a file cannot be read.
     pub(super) fn load(paths: &[PathBuf], options: &ProjectOptions) -> Result<Self, Failure> {
-        let found = locate::locate(paths, options, Path::new(""), &environment)?;
-        if let Some(notice) = &found.notice {
-            eprintln!("{notice}");
-        }
-        Self::read(found)
+        let input = Self::load_quietly(paths, options)?;
+        input.print_notice();
+        Ok(input)
     }
 
     /// Reads the files as [`Self::load`] does, and does not say which it has chosen.
     pub(super) fn load_quietly(paths: &[PathBuf], options: &ProjectOptions) -> Result<Self, Failure> {
-        Self::read(locate::locate(paths, options, Path::new(""), &environment)?)
+        let found = locate::locate(paths, options, Path::new(""), &environment)?;
+        let files = found.files.iter().map(|file| read_compose_file(file)).collect::<Result<_, _>>()?;
+        Ok(Self { files, folder: found.folder, dotenv: found.variables, notice: found.notice })
     }
 
-    fn read(found: locate::Location) -> Result<Self, Failure> {
-        let files = found.files.iter().map(|file| read_compose_file(file)).collect::<Result<_, _>>()?;
-        Ok(Self { files, folder: found.folder, dotenv: found.variables })
+    /// Says which files were chosen, unless that is obvious.
+    pub(super) fn print_notice(&self) {
+        if let Some(notice) = &self.notice {
+            eprintln!("{notice}");
+        }
     }
 
     /// A project of one text, without a folder or `.env`.
     pub(super) fn from_text(name: &str, text: &str) -> Self {
         let files = vec![ComposeFile { name: name.to_owned(), text: text.to_owned() }];
-        Self { files, folder: None, dotenv: BTreeMap::new() }
+        Self { files, folder: None, dotenv: BTreeMap::new(), notice: None }
     }
 
     /// Looks up a variable in the environment, then in `.env`.

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
-use dunlin_gossip::model::{AllocId, NodeHeader, Phase, RefusalReason, RestartCondition};
+use dunlin_gossip::model::{AllocId, NodeHeader, Phase, RefusalReason, RestartCondition, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::RecordId;
 
@@ -394,6 +394,21 @@ impl Node {
         own.resend = (!planted(Bug::StopSentOnce)).then_some(now + stop.grace + RESEND);
         own.lingers = false;
         out.push(Output::Driver(DriverCommand::Stop { alloc: id, stop }));
+    }
+
+    /// Repeats the stop commands of a service whose stop has a grace period of its own. The driver keeps the earlier end.
+    pub(crate) fn hasten_stops(&mut self, service: &ServiceKey, now: Instant, out: &mut Outputs) {
+        if self.view.stop_of(service).is_none_or(|stopped| stopped.grace.is_none()) {
+            return;
+        }
+        let is_stopping = |own: &OwnAllocation| {
+            own.record.replica.service == *service && own.record.phase == Phase::Stopping && !own.lingers
+        };
+        let stopping: Vec<AllocId> =
+            self.owned.map.iter().filter(|(_, own)| is_stopping(own)).map(|(id, _)| *id).collect();
+        for id in stopping {
+            self.send_stop(id, now, out);
+        }
     }
 
     /// Gives an allocation up permanently. It leaves DNS at once, and gets its stop command when cached answers have

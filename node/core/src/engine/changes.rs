@@ -80,6 +80,10 @@ impl Node {
                 self.scheduler.mark(replica);
                 self.scheduler.sweep(now);
             }
+            Change::Stop(service) => {
+                self.release_dependents(Some(&service));
+                self.hasten_stops(&service, now, out);
+            }
             Change::Token(token) => self.on_token(id, token, now),
             Change::Finish(replica) => self.on_finish(&replica, now),
             Change::Wave(stack, by) => self.on_wave(&stack, by),

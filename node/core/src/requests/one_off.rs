@@ -9,7 +9,7 @@ use dunlin_gossip::model::{
     ServiceKey, ServiceSpec, Slot, Volume, VolumeName, Workload,
 };
 
-use crate::contract::RUN_OF_LABEL;
+use crate::contract::{ATTACHED_LABEL, RUN_OF_LABEL};
 use crate::storage::mounts::mounts_implicitly;
 use crate::storage::normalize;
 use crate::view::View;
@@ -21,8 +21,9 @@ use crate::view::View;
 #[must_use]
 pub fn make_job(view: &View, key: &ServiceKey, mut spec: ServiceSpec) -> (Service, Vec<String>) {
     let mut notes = Vec::new();
+    let is_stopped = view.stop_of(key).is_some() && view.of_service(key).all(|(.., alloc)| !alloc.holds_resources());
     for (target, volume) in find_unnamed_volumes(view, key, &spec) {
-        if view.stop_of(key).is_some() {
+        if is_stopped {
             notes.push(format!("{target} has the data of {key}: volume {volume}"));
             mount_volume(&mut spec, target, &volume);
         } else {
@@ -30,6 +31,9 @@ pub fn make_job(view: &View, key: &ServiceKey, mut spec: ServiceSpec) -> (Servic
         }
     }
     spec.labels.insert(RUN_OF_LABEL.to_string(), key.service.to_string());
+    if spec.labels.contains_key(ATTACHED_LABEL) {
+        spec.constraints.push(dunlin_placement::attach_constraint());
+    }
     spec.restart.condition = RestartCondition::None;
     spec.health = None;
     spec.prefer = Prefer::Ready;

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{Job, Mode, RolloutPolicy, Service, ServiceKey, Servic
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{DeployOptions, Reply, ServiceRejection, StackRejection, UNNAMED_RUN};
+use crate::contract::{DeployOptions, RUN_OF_LABEL, Reply, ServiceRejection, StackRejection, UNNAMED_RUN};
 use crate::engine::Node;
 use crate::forecast;
 use crate::lease;
@@ -154,7 +154,8 @@ impl Node {
     /// can still read its result.
     fn old_runs(&self, stack: &StackName) -> Vec<ServiceKey> {
         let ended = self.view.held(stack).filter_map(|(key, service, _)| {
-            let is_run = is_unnamed(&key.service) && matches!(service.mode, Mode::Job(Job { completions: 1, .. }));
+            let is_run =
+                is_unnamed(&key.service, service) && matches!(service.mode, Mode::Job(Job { completions: 1, .. }));
             let finish = self.view.finished(key).next().filter(|_| is_run)?;
             Some((finish.at, key))
         });
@@ -165,7 +166,9 @@ impl Node {
     }
 }
 
-fn is_unnamed(service: &ServiceName) -> bool {
-    let digits = service.as_str().strip_prefix(UNNAMED_RUN);
-    digits.is_some_and(|digits| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
+/// True if dunlin has chosen a job's name. `dunlin compose run` puts the name of the service first.
+fn is_unnamed(name: &ServiceName, job: &Service) -> bool {
+    let split = name.as_str().rsplit_once(UNNAMED_RUN);
+    let digits = split.filter(|(prefix, _)| prefix.is_empty() || job.spec.labels.contains_key(RUN_OF_LABEL));
+    digits.is_some_and(|(_, digits)| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

@@ -27,8 +27,7 @@ pub(super) fn plan(
     }
     let editor = RolloutEditor::new(cluster);
     let stamp = cluster.stamp(wall);
-    let mut stops = Batch::new();
-    let mut values = Batch::new();
+    let mut batch = Batch::new();
     let mut manifests = BTreeMap::new();
     for key in services {
         editor.refuse_during_wave(&key.stack, "deploy with --activate")?;
@@ -40,31 +39,28 @@ pub(super) fn plan(
         let mode = match (power, stopped) {
             (Power::Off { grace }, _) => {
                 let mode = stopped.map_or(current, |stopped| stopped.mode);
-                stops.push((RecordId::stopped(key), Some(codec::encode(&Stopped { mode, grace }))));
+                batch.push((RecordId::stopped(key), Some(codec::encode(&Stopped { mode, grace }))));
                 current.with_count(0).unwrap_or(Mode::Replicated(0))
             }
             (Power::On, None) => continue,
             (Power::On, Some(stopped)) => {
-                stops.push((RecordId::stopped(key), None));
+                batch.push((RecordId::stopped(key), None));
                 resume(stopped.mode, current, stamp)
             }
         };
         // Encoding the specification again could give other bytes, and so another revision.
         let mut payload = codec::encode(&mode);
         payload.extend_from_slice(specification(&held).unwrap_or_default());
-        values.push((RecordId::service(key), Some(payload)));
+        batch.push((RecordId::service(key), Some(payload)));
         manifest.services.insert(key.service.clone(), stamp);
         if let Some(rollout) = mode.count().and_then(|count| editor.scale_rollout(key, count, stamp)) {
-            values.extend(rollout);
+            batch.extend(rollout);
             manifest.rollouts.insert(key.service.clone(), stamp);
         }
     }
-    // Nodes apply the records in this order. So they know the grace period when they stop a replica, and put all
-    // services in force together, which keeps the order of `depends_on`.
     let manifests = manifests.into_iter();
-    stops.extend(manifests.map(|(stack, manifest)| (RecordId::stack(stack), Some(codec::encode(&manifest)))));
-    stops.extend(values);
-    Ok(stops)
+    batch.extend(manifests.map(|(stack, manifest)| (RecordId::stack(stack), Some(codec::encode(&manifest)))));
+    Ok(batch)
 }
 
 /// The mode with which a stopped service starts. `current` has the effect of restarts and rollbacks since the stop.
@@ -95,10 +91,6 @@ pub(super) fn mode_without_stop(cluster: Snapshot<'_>, key: &ServiceKey) -> Opti
 pub(super) fn end_stops(cluster: Snapshot<'_>, mut batch: Batch) -> Batch {
     let written = batch.iter().filter(|(id, _)| id.kind == Kind::SERVICE).filter_map(|(id, _)| service_key(&id.key));
     let stopped: Vec<ServiceKey> = written.filter(|key| latest_stop(cluster, key).is_some()).collect();
-    if !stopped.is_empty() {
-        // With the manifest first, nodes put all services in force together, which keeps the order of `depends_on`.
-        batch.sort_by_key(|(id, _)| id.kind != Kind::STACK);
-        batch.extend(stopped.iter().map(|key| (RecordId::stopped(key), None)));
-    }
+    batch.extend(stopped.iter().map(|key| (RecordId::stopped(key), None)));
     batch
 }

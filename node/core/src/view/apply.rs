@@ -64,6 +64,8 @@ pub(crate) enum Change {
     Finish(ReplicaKey),
     /// A stack's wave started, or a node reported its verdict.
     Wave(StackName, Option<NodeId>),
+    /// The record of a service's stop was added, changed or removed.
+    Stop(ServiceKey),
     /// A join token was added or removed.
     Token(TokenId),
     /// A node's orders changed.

@@ -76,6 +76,14 @@ impl View {
         released
     }
 
+    /// Lets the services that wait for a job wait again. Its scaling to 0 arrives before the record of its stop.
+    pub(super) fn hold_dependents_of_job(&mut self, job: &ServiceKey) {
+        let is_job = self.services.get(job).is_some_and(|force| force.service.mode.job().is_some());
+        let held: Vec<ServiceKey> =
+            self.dependents.keys().filter(|service| is_job && self.depends_on(service, job)).cloned().collect();
+        self.dependents.extend(held.into_iter().map(|service| (service, false)));
+    }
+
     pub(crate) fn depends_on(&self, service: &ServiceKey, first: &ServiceKey) -> bool {
         let is_after = |force: &InForce| {
             let mut after = force.service.spec.depends_on.iter();

@@ -11,7 +11,7 @@ use super::{Change, InForce, View, service_key};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stops {
     records: BTreeMap<ServiceKey, Stopped>,
-    /// The services that were stopped and have not got replicas since. A start may delete the record first.
+    /// The services that were stopped and have not got replicas since. The deletion of the record may arrive first.
     unstarted: BTreeSet<ServiceKey>,
 }
 
@@ -35,13 +35,14 @@ impl View {
         match record.and_then(Record::read_as) {
             Some(stopped) => {
                 self.stops.records.insert(key.clone(), stopped);
-                self.stops.unstarted.insert(key);
+                self.stops.unstarted.insert(key.clone());
+                self.hold_dependents_of_job(&key);
             }
             None => {
                 self.stops.records.remove(&key);
             }
         }
-        Change::Nothing
+        Change::Stop(key)
     }
 
     /// Notes a change of a service. Returns true if it ends a stop.

@@ -31,9 +31,7 @@ pub(super) fn run(stack: &Stack<'_>, args: &Config) -> Result<(), Failure> {
     } else if args.images {
         join_lines(project.services.values().filter_map(|service| Some(&service.spec.workload.image()?.image)))
     } else if args.volumes {
-        join_lines(list_used(&document, "volumes", |mount| {
-            mount["source"].as_str().or_else(|| mount.as_str()?.split(':').next())
-        }))
+        join_lines(list_used(&document, "volumes", source_of))
     } else if args.networks {
         let mut names = list_used(&document, "networks", Value::as_str);
         names.extend(project.services.values().any(has_default_network).then_some(NetworkRef::DEFAULT_KEY));
@@ -49,6 +47,11 @@ pub(super) fn run(stack: &Stack<'_>, args: &Config) -> Result<(), Failure> {
         }
         None => render::print(text.as_bytes()),
     }
+}
+
+/// The source of an item of a service's `volumes`, in its long or short form.
+pub(super) fn source_of(mount: &Value) -> Option<&str> {
+    mount["source"].as_str().or_else(|| mount.as_str()?.split(':').next())
 }
 
 fn join_lines(lines: impl IntoIterator<Item = impl ToString>) -> String {

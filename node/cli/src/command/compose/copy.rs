@@ -81,6 +81,12 @@ fn download(client: &Client, container: &Container, source: &str, args: &Cp) -> 
 /// Unpacks the archive of `source` beside its destination, and moves it there once it is whole.
 fn unpack(archive: impl Read, source: &str, kind: PathKind, destination: &str, keeps_owners: bool) -> io::Result<()> {
     let mut target = PathBuf::from(destination);
+    if let Ok(found) = target.metadata() {
+        if !found.is_dir() && !found.is_file() {
+            return Err(io::Error::other("the destination is neither a file nor a folder; `-` prints a tar archive"));
+        }
+        target = target.canonicalize()?;
+    }
     let is_folder = target.is_dir();
     let folder = if is_folder { target.clone() } else { target.parent().unwrap_or(&target).join(".") };
     if !folder.is_dir() || (!is_folder && kind == PathKind::Other && destination.ends_with('/')) {
@@ -223,6 +229,15 @@ mod tests {
         fs::write(dir.path().join("sub/page"), "old").expect("a file");
         assert!(unpack_to(&site_as(".")[..3 * 512 + 1], "/site/.", dir.path()).is_err());
         assert_eq!(fs::read_to_string(dir.path().join("sub/page")).expect("a file"), "old");
+    }
+
+    #[test]
+    fn special_file_is_not_replaced() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let pipe = dir.path().join("pipe");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
+        let refused = unpack_to(&site_as("site"), "/site", &pipe).expect_err("it is a pipe");
+        assert!(refused.to_string().contains("neither a file nor a folder"), "{refused}");
     }
 
     #[test]

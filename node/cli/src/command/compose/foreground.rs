@@ -16,6 +16,7 @@ use crate::args::compose::{Ansi, Attached};
 use crate::command::watch::{TICK, Watch};
 use crate::command::{CommandResult, logs};
 use crate::failure::Failure;
+use crate::render;
 
 /// The exit code after Ctrl-C.
 pub(super) const INTERRUPTED: u8 = 130;
@@ -62,6 +63,7 @@ pub(super) fn run(
     args: &Attached,
     wait_for_start: impl FnOnce() -> Result<(), Failure>,
 ) -> CommandResult {
+    let started_ms = render::now_ms();
     on_interrupt(|| IS_INTERRUPTED.store(true, Ordering::Relaxed))?;
     follow_logs(stack, keys, args);
     wait_for_start()?;
@@ -72,13 +74,18 @@ pub(super) fn run(
         }
         let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
         rows.retain(|row| keys.contains(&row.service));
-        if let Some(code) = find_abort(stack, &rows, args) {
+        if let Some(code) = find_abort(stack, &rows, args, started_ms) {
             thread::sleep(LAST_OUTPUT);
             break code;
         }
         if rows.iter().all(|row| exit_code(row).is_some()) {
             thread::sleep(LAST_OUTPUT);
-            return Ok(ExitCode::SUCCESS);
+            return match &args.exit_code_from {
+                Some(name) if rows.iter().all(|row| row.service != stack.key(name)) => {
+                    Err(Failure::failed(format!("{name} was stopped or removed before it exited")))
+                }
+                Some(_) | None => Ok(ExitCode::SUCCESS),
+            };
         }
         watch.wait(TICK)?;
     };
@@ -107,7 +114,11 @@ fn follow_logs(stack: &Stack<'_>, keys: &[String], args: &Attached) {
 }
 
 /// The exit code of the command, if an exit of a container ends it.
-fn find_abort(stack: &Stack<'_>, rows: &[AllocationRow], args: &Attached) -> Option<u8> {
+fn find_abort(stack: &Stack<'_>, rows: &[AllocationRow], args: &Attached, since_ms: u64) -> Option<u8> {
+    // A container with a restart policy runs again at once.
+    let exit_code = |row: &AllocationRow| {
+        exit_code(row).or_else(|| Some(row.last_exit.as_ref().filter(|exit| exit.at_ms >= since_ms)?.code.unwrap_or(1)))
+    };
     let counts = |code: &i32| *code != 0 || !args.abort_on_container_failure;
     // A job that others wait for is meant to exit.
     let is_step = |row: &AllocationRow| row.ended_ms.is_some() && row.phase == "exited";

@@ -6,6 +6,7 @@
 mod config;
 mod containers;
 mod copy;
+mod down;
 mod foreground;
 mod format;
 mod images;
@@ -52,7 +53,7 @@ fn dispatch(client: &Client, choice: &ProjectChoice, verb: &Verb) -> CommandResu
         Verb::Run(args) => return run::run(&open(args.words.get(..1).unwrap_or_default())?, args),
         Verb::Exec(args) => return run_inside(&open(args.words.get(..1).unwrap_or_default())?, args),
         Verb::Logs(args) => return show_logs(&open(&args.services.names)?, args),
-        Verb::Down(args) => power::down(&open(&args.stop.services.names)?, args),
+        Verb::Down(args) => down::run(&open(&args.stop.services.names)?, args),
         Verb::Stop(args) => power::stop(&open(&args.services.names)?, args.timeout),
         Verb::Start(args) => power::start(&open(&args.services.names)?, &args.readiness),
         Verb::Restart(args) => power::restart(&open(&args.stop.services.names)?, args),
@@ -91,7 +92,9 @@ fn run_inside(stack: &Stack<'_>, args: &compose::Exec) -> CommandResult {
 /// Shows the last output of stopped containers, and then that of the others.
 fn show_logs(stack: &Stack<'_>, args: &compose::Logs) -> CommandResult {
     let mut all = containers::list(stack)?;
-    all.retain(|container| container.has_index(args.index) && !container.is_one_off());
+    let is_named =
+        |container: &containers::Container| stack.named.iter().any(|it| it == stack::short_name(&container.service));
+    all.retain(|container| container.has_index(args.index) && (!container.is_one_off() || is_named(container)));
     let (stopped, others): (Vec<_>, Vec<_>) = all.iter().partition(|container| container.allocation.is_none());
     let mut logs = Logs {
         tail: args.tail,

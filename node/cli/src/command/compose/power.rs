@@ -1,21 +1,20 @@
-//! The verbs that stop and start deployed services: `stop`, `start`, `restart`, `kill` and `down`.
+//! The verbs that stop and start deployed services: `stop`, `start`, `restart` and `kill`.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use dunlin_api::session::Operation;
 use dunlin_api::{
-    Ack, AllocationRow, DropBody, ListVolumes, RemoveBody, RemoveService, RemoveStack, RestartBody, RestartServices,
-    ServiceRow, StartBody, StartServices, StopBody, StopServices, Topic, VolumeRow, WrittenBody,
+    Ack, AllocationRow, ListVolumes, RestartBody, RestartServices, ServiceRow, StartBody, StartServices, StopBody,
+    StopServices, Topic, WrittenBody,
 };
-use dunlin_gossip::model::VolumeName;
 
-use super::stack::{Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, origin, short_name};
-use super::{containers, operation, startup};
-use crate::args::compose::{Down, Readiness, Restart};
+use super::stack::{Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, is_over, origin, short_name};
+use super::startup::{self, Goal};
+use super::{containers, operation};
+use crate::args::compose::{Readiness, Restart};
 use crate::command::output::has_ended;
 use crate::command::restart::edits;
-use crate::command::volume;
 use crate::command::watch::{TICK, Watch};
 use crate::failure::{Failure, Kind};
 
@@ -42,10 +41,9 @@ pub(super) fn kill(stack: &Stack<'_>, signal: &str) -> Result<(), Failure> {
 
 pub(super) fn start(stack: &Stack<'_>, readiness: &Readiness) -> Result<(), Failure> {
     let mut services = without_one_offs(stack, stack.fetch_active()?);
-    let is_deployed = |name: &&String| services.iter().any(|row| short_name(row) == *name);
-    if let Some(name) =
-        stack.named.iter().find(|name| !is_deployed(name)).or(services.is_empty().then_some(&stack.name))
-    {
+    let absent = stack.named.iter().find(|name| services.iter().all(|row| short_name(row) != *name));
+    if absent.is_some() || services.is_empty() {
+        let name = absent.unwrap_or(&stack.name);
         return Err(Failure::new(Kind::Failed, format!("{name} has no container to start"), "dunlin up -d"));
     }
     let all = stack.fetch_services()?;
@@ -55,7 +53,7 @@ pub(super) fn start(stack: &Stack<'_>, readiness: &Readiness) -> Result<(), Fail
         services.push(first.clone());
     }
     let written = resume(stack, &services)?;
-    startup::wait(stack, &keys_of(&services), &written, readiness, true)
+    startup::wait(stack, &keys_of(&services), &written, Goal { readiness, ..Goal::STARTED })
 }
 
 pub(super) fn restart(stack: &Stack<'_>, args: &Restart) -> Result<(), Failure> {
@@ -76,67 +74,9 @@ pub(super) fn restart(stack: &Stack<'_>, args: &Restart) -> Result<(), Failure> 
     let is_stopped =
         |row: &&ServiceRow| row.stopped_replicas.is_some() || (args.stop.timeout.is_some() && !is_over(row));
     let (stopped, running): (Vec<_>, Vec<_>) = services.iter().partition(is_stopped);
-    let written = send_start(stack, keys_of(stopped))?.and(send_restart(stack, keys_of(running))?);
-    startup::wait(stack, &keys_of(&services), &written, &Readiness::default(), true)
-}
-
-pub(super) fn down(stack: &Stack<'_>, args: &Down) -> Result<(), Failure> {
-    let mut services = stack.fetch_active()?;
-    let orphans = stack.fetch_orphans()?;
-    if args.remove_orphans {
-        services.retain(|row| !keys_of(&orphans).contains(&row.service));
-        services.extend(orphans);
-    }
-    stop_in_order(stack, services.clone(), args.stop.timeout)?;
-    // Some programs write to an unnamed volume only as they stop, so the list is complete only now.
-    let mut volumes = if args.volumes { stack.client.get(ListVolumes)? } else { Vec::new() };
-    let mut left = stack.fetch_services()?;
-    left.retain(|row| !services.iter().any(|removed| removed.service == row.service));
-    if left.is_empty() && !services.is_empty() {
-        let body = RemoveBody { stack: stack.name.clone(), ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
-        confirm(stack.client.send(RemoveStack, &body, WRITE_TIMEOUT)?)?;
-        stack.report(&format!("removed stack {}", stack.name));
-    } else {
-        remove(stack, &services)?;
-        if stack.named.is_empty() && !left.is_empty() {
-            let remedy = "--profile and --remove-orphans include them";
-            eprintln!("warning: still deployed: {}; {remedy}", keys_of(&left).join(", "));
-        }
-    }
-    volumes.retain(|volume| is_removed_with(stack, volume, &services));
-    let names: Vec<_> = volumes.iter().map(|row| (VolumeName(row.volume.clone()), row.node.clone())).collect();
-    volume::remove_all(&names, WRITE_TIMEOUT, |name| volume::remove(stack.client, name, false))?;
-    volumes.iter().for_each(volume::note_history);
-    Ok(())
-}
-
-/// True if `down --volumes` deletes a volume. Folders stay, and so do volumes that the file no longer declares.
-fn is_removed_with(stack: &Stack<'_>, volume: &VolumeRow, removed: &[ServiceRow]) -> bool {
-    let outline = stack.files().ok().map(|files| &files.outline);
-    let is_declared = outline.is_none_or(|outline| {
-        let mut declared = outline.document["volumes"].as_object().into_iter().flatten();
-        declared.any(|(key, it)| {
-            let name = it["name"].as_str().map_or_else(|| format!("{}_{key}", stack.name), str::to_owned);
-            name == volume.volume && matches!(it["external"], serde_json::Value::Null | serde_json::Value::Bool(false))
-        })
-    });
-    let is_removed = |key: &String| removed.iter().any(|row| row.service == *key);
-    // An unnamed volume without a service is one that a `down` has left, and Docker Compose no longer knows those.
-    let is_mounted = !volume.mounted_by.is_empty();
-    volume.stack.as_ref() == Some(&stack.name)
-        && !VolumeName(volume.volume.clone()).is_folder()
-        && volume.mounted_by.iter().all(is_removed)
-        && if volume.created_for.is_some() { is_mounted } else { is_declared && (is_mounted || stack.named.is_empty()) }
-}
-
-/// Removes services one by one.
-pub(super) fn remove(stack: &Stack<'_>, services: &[ServiceRow]) -> Result<(), Failure> {
-    for row in services {
-        let body = DropBody { service: row.service.clone(), ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
-        confirm(stack.client.send(RemoveService, &body, WRITE_TIMEOUT)?)?;
-        stack.report(&format!("removed {}", row.service));
-    }
-    Ok(())
+    let written = send_start(stack, keys_of(stopped))?.and(send_restart(stack, keys_of(running.iter().copied()))?);
+    startup::wait(stack, &keys_of(running), &written, Goal { is_update: true, ..Goal::STARTED })?;
+    startup::wait(stack, &keys_of(&services), &written, Goal::STARTED)
 }
 
 /// Starts those of these services that are stopped or have exited. A finished job runs again only if it is named.
@@ -159,10 +99,25 @@ pub(super) fn list_ended(stack: &Stack<'_>, services: &[ServiceRow]) -> Result<V
     Ok(keys_of(services.iter().filter(|row| !is_job(row)).filter(has_ended)))
 }
 
+/// Refuses to start a service while a container of `run` has its unnamed volumes.
+pub(super) fn refuse_during_repair(stack: &Stack<'_>, keys: &[String]) -> Result<(), Failure> {
+    let mut runs = stack.fetch_services()?;
+    runs.retain(|row| row.run_of.is_some() && row.replicas_wanted > 0 && !is_over(row));
+    for run in runs.iter().filter(|row| keys.contains(&stack.key(origin(row)))) {
+        let volumes = stack.client.get(ListVolumes)?;
+        if volumes.iter().any(|volume| volume.created_for.is_some() && volume.mounted_by.contains(&run.service)) {
+            let what = format!("{} still uses the data of {}", run.service, origin(run));
+            return Err(Failure::new(Kind::Failed, what, format!("end it first: dunlin rm {}", run.service)));
+        }
+    }
+    Ok(())
+}
+
 fn send_start(stack: &Stack<'_>, services: Vec<String>) -> Result<WrittenBody, Failure> {
     if services.is_empty() {
         return Ok(WrittenBody::default());
     }
+    refuse_during_repair(stack, &services)?;
     let body = StartBody { services, ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
     let written = confirm(stack.client.send(StartServices, &body, WRITE_TIMEOUT)?)?;
     stack.report(&format!("starting {}", body.services.join(", ")));
@@ -234,11 +189,6 @@ fn is_needed_by(row: &ServiceRow, others: &[ServiceRow]) -> bool {
 
 pub(super) fn is_job(row: &ServiceRow) -> bool {
     matches!(row.kind.as_str(), "job" | "global-job" | "cron")
-}
-
-/// True for a job that has finished.
-fn is_over(row: &ServiceRow) -> bool {
-    matches!(row.state.as_str(), "complete" | "failed")
 }
 
 pub(super) fn keys_of<'a>(services: impl IntoIterator<Item = &'a ServiceRow>) -> Vec<String> {

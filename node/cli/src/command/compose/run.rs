@@ -8,16 +8,19 @@ use std::process::{ExitCode, exit};
 use std::time::Instant;
 
 use dunlin_api::session::{ExecBody, Operation, Size};
-use dunlin_api::{Ack, AllocationRow, DropBody, ExecCommand, RemoveService, RunService, RunServiceBody, Topic};
+use dunlin_api::{
+    Ack, AllocationRow, DropBody, ExecCommand, PullPolicy, RemoveService, RunService, RunServiceBody, Topic,
+};
 use dunlin_core::contract::ATTACHED_LABEL;
 use dunlin_gossip::model::{HostIps, ServiceName, ServiceSpec};
 use serde_json::{Value, json};
 
 use super::containers::exit_code;
 use super::stack::{Selection, Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, no_such_service, short_name};
-use super::{foreground, startup, up};
-use crate::args::BuildFlags;
-use crate::args::compose::{Readiness, Run};
+use super::startup::{self, Goal};
+use super::{foreground, up};
+use crate::args::compose::Run;
+use crate::args::{BuildFlags, StackSource};
 use crate::client::Client;
 use crate::command::CommandResult;
 use crate::command::exec::{self, Session};
@@ -40,6 +43,7 @@ pub(super) fn command_of(words: &[String]) -> &[String] {
 
 pub(super) fn run(stack: &Stack<'_>, args: &Run) -> CommandResult {
     let terminal = if args.detach { None } else { exec::choose_terminal(args.session.tty, args.session.no_tty)? };
+    stack.files()?.input.print_notice();
     let body = prepare(stack, args, terminal.is_some())?;
     if !args.no_deps {
         start_dependencies(stack, &body.service)?;
@@ -47,7 +51,7 @@ pub(super) fn run(stack: &Stack<'_>, args: &Run) -> CommandResult {
     let job = stack.key(&body.name);
     let written = confirm(stack.client.send(RunService, &body, WRITE_TIMEOUT)?)?;
     if args.detach {
-        startup::wait(stack, std::slice::from_ref(&job), &written, &Readiness::default(), true)?;
+        startup::wait(stack, std::slice::from_ref(&job), &written, Goal::STARTED)?;
         return render::print_line(&job).map(|()| ExitCode::SUCCESS);
     }
     let client = stack.client.clone();
@@ -86,11 +90,14 @@ fn prepare(stack: &Stack<'_>, args: &Run, has_terminal: bool) -> Result<RunServi
     // A deploy prints them. They would bury the command's output.
     selection.project.warnings.retain(|warning| selection.project.externals.contains_key(&warning.key));
     selection.project.policies.clear();
+    // A newer image under the same tag could convert the service's data to a format that the service cannot read.
+    selection.project.pulls.insert(service.clone(), PullPolicy::Missing);
     if let Some(service) = selection.project.services.get_mut(&service) {
         service.mode = service.mode.with_count(1).unwrap_or(service.mode);
         adapt(&mut service.spec, args);
     }
-    let mut project = stack.prepare(selection, BuildFlags { build: args.build, no_build: false })?;
+    let mut project =
+        stack.prepare(selection, BuildFlags { build: args.build, no_build: false }, &StackSource::default())?;
     project.options.keep_replicas.remove(&service);
     Ok(RunServiceBody { service, name, project })
 }
@@ -153,7 +160,6 @@ fn rebase(mount: &str, folder: Option<&Path>) -> Result<String, Failure> {
 
 /// Applies the options that no Compose key stands for.
 fn adapt(spec: &mut ServiceSpec, args: &Run) {
-    spec.health = None;
     if !args.detach {
         spec.labels.insert(ATTACHED_LABEL.to_owned(), "true".to_owned());
     }
@@ -176,8 +182,8 @@ fn start_dependencies(stack: &Stack<'_>, service: &ServiceName) -> Result<(), Fa
     let keys: Vec<String> = selection.chosen.iter().map(|name| stack.key(name)).collect();
     let mut deployed = stack.fetch_services()?;
     deployed.retain(|row| selection.chosen.iter().any(|name| name.as_str() == short_name(row)));
-    let written = up::start_or_deploy(stack, selection, &deployed, BuildFlags::default())?;
-    startup::wait(stack, &keys, &written, &Readiness::default(), true)
+    let written = up::start_or_deploy(stack, selection, &deployed, BuildFlags::default(), &StackSource::default())?;
+    startup::wait(stack, &keys, &written, Goal::STARTED)
 }
 
 /// Connects to the job's container, and returns once that has started. A node may fail to start it, and another try.
@@ -185,7 +191,8 @@ fn connect(stack: &Stack<'_>, watch: &mut Watch, job: &str, terminal: Option<Siz
     let mut services = stack.fetch_services()?;
     let service = services.extract_if(.., |row| row.service == job).next().unwrap_or_default();
     let mut session: Option<(String, Session)> = None;
-    let mut unblocked_at = Instant::now();
+    let started = Instant::now();
+    let mut unblocked_at = started;
     let mut reported = String::new();
     loop {
         let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
@@ -205,6 +212,9 @@ fn connect(stack: &Stack<'_>, watch: &mut Watch, job: &str, terminal: Option<Siz
                 Ok(opened) => session = Some((row.id.clone(), opened)),
                 Err(failure) => obstacle = Some(failure.message().to_owned()),
             }
+        }
+        if started.elapsed() > startup::DEFAULT_TIMEOUT {
+            return Err(Failure::failed(format!("the container has not started in time: {}", row.detail)));
         }
         match obstacle {
             Some(why) if unblocked_at.elapsed() > startup::PATIENCE => {

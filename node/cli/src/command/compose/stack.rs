@@ -77,6 +77,13 @@ impl<'a> Stack<'a> {
         self.files.as_ref().map_err(Failure::clone)
     }
 
+    /// The outline that limits the verbs which act on deployed services. As under Docker Compose, `-p` without `-f`
+    /// means the whole stack: the current folder may have another project.
+    pub(super) fn scope(&self) -> Option<&Outline> {
+        let is_named = self.choice.project_name.is_some() && self.choice.file.is_empty();
+        self.files.as_ref().ok().filter(|_| !is_named).map(|files| &files.outline)
+    }
+
     /// The name of a service in the cluster.
     pub(super) fn key(&self, service: impl std::fmt::Display) -> String {
         format!("{}/{service}", self.name)
@@ -113,17 +120,22 @@ impl<'a> Stack<'a> {
     /// The services of [`Self::fetch_named`]. Without names, it leaves out those that are not active in the file.
     pub(super) fn fetch_active(&self) -> Result<Vec<ServiceRow>, Failure> {
         let mut rows = self.fetch_named()?;
-        if let Some(files) = self.files.as_ref().ok().filter(|_| self.named.is_empty()) {
-            rows.retain(|row| files.outline.active.contains(origin(row)));
+        if let Some(outline) = self.scope().filter(|_| self.named.is_empty()) {
+            if !outline.is_complete {
+                eprintln!(
+                    "warning: the Compose files have errors, so services may be missed; see `dunlin compose config`"
+                );
+            }
+            rows.retain(|row| outline.active.contains(origin(row)));
         }
         Ok(rows)
     }
 
-    /// The deployed services that the file has in no profile.
+    /// The deployed services that the file has in no profile, and the one-off jobs that have ended.
     pub(super) fn fetch_orphans(&self) -> Result<Vec<ServiceRow>, Failure> {
         let Ok(files) = &self.files else { return Ok(Vec::new()) };
         let mut rows = self.fetch_services()?;
-        rows.retain(|row| !files.outline.profiles.contains_key(origin(row)));
+        rows.retain(|row| !files.outline.profiles.contains_key(origin(row)) || (row.run_of.is_some() && is_over(row)));
         Ok(rows)
     }
 
@@ -143,9 +155,9 @@ impl<'a> Stack<'a> {
         }
         let mut chosen = BTreeSet::new();
         while let Some(name) = open.pop() {
-            if let Some(service) =
-                project.services.get(name).filter(|_| chosen.insert(name.clone()) && with_dependencies)
-            {
+            let Some(service) = project.services.get(name) else { continue };
+            let is_new = chosen.insert(name.clone());
+            if is_new && with_dependencies {
                 open.extend(service.spec.depends_on.iter().map(|first| &first.service));
                 open.extend(service.spec.workload.peers().map(|(peer, _)| peer));
             }
@@ -154,14 +166,18 @@ impl<'a> Stack<'a> {
     }
 
     /// Builds and pushes what the chosen services need, and returns the whole project as a request.
-    pub(super) fn prepare(&self, selection: Selection, flags: BuildFlags) -> Result<DeployBody, Failure> {
+    pub(super) fn prepare(
+        &self,
+        selection: Selection,
+        flags: BuildFlags,
+        source: &StackSource,
+    ) -> Result<DeployBody, Failure> {
         let Selection { mut project, chosen } = selection;
         let others: Vec<_> = project.services.extract_if(.., |name, _| !chosen.contains(name)).collect();
         project.externals.retain(|_, external| external.mounts.iter().any(|(name, _)| chosen.contains(name)));
         let reused_builds = deploy::provide_inputs(self.client, &self.name, &mut project, flags)?;
         project.services.extend(others);
-        let source = StackSource::default();
-        let body = deploy::build_body(self.name.clone(), project, &source, self.client, Some(self.client))?;
+        let body = deploy::build_body(self.name.clone(), project, source, self.client, Some(self.client))?;
         Ok(DeployBody { reused_builds, timeout_ms: WRITE_TIMEOUT_MS, ..body })
     }
 }
@@ -198,6 +214,11 @@ pub(super) fn short_name(row: &ServiceRow) -> &str {
 /// The name in the Compose file from which a service or a one-off job comes.
 pub(super) fn origin(row: &ServiceRow) -> &str {
     row.run_of.as_deref().unwrap_or_else(|| short_name(row))
+}
+
+/// True for a job that has finished.
+pub(super) fn is_over(row: &ServiceRow) -> bool {
+    matches!(row.state.as_str(), "complete" | "failed")
 }
 
 /// Prints the remarks of a write, and fails if it is on too few nodes.

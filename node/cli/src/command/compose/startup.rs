@@ -32,19 +32,34 @@ enum Startup {
     Blocked(String),
 }
 
+/// The state that a command waits for.
+#[derive(Clone, Copy)]
+pub(super) struct Goal<'a> {
+    pub(super) readiness: &'a Readiness,
+    /// True if the services must reach the revisions that were deployed last. Otherwise an earlier rollback is no fault.
+    pub(super) is_update: bool,
+    pub(super) shows_pulls: bool,
+}
+
+impl Goal<'_> {
+    /// All containers have started, at whichever revision is in force.
+    pub(super) const STARTED: Self =
+        Self { readiness: &Readiness { wait: false, wait_timeout: None }, is_update: false, shows_pulls: true };
+}
+
 /// Waits for the services of a write, until they have started or, with `--wait`, are ready.
 pub(super) fn wait(
     stack: &Stack<'_>,
     services: &[String],
     written: &WrittenBody,
-    readiness: &Readiness,
-    shows_pulls: bool,
+    goal: Goal<'_>,
 ) -> Result<(), Failure> {
+    let readiness = goal.readiness;
     let started = Instant::now();
     let within =
         readiness.wait_timeout.filter(|seconds| *seconds > 0).map(|seconds| Duration::from_secs(seconds.into()));
     let within = within.unwrap_or(DEFAULT_TIMEOUT);
-    wait_until_started(stack, services, written.hlc, within, shows_pulls)
+    wait_until_started(stack, services, written.hlc, within, goal)
         .inspect_err(|_| last_lines::show_services(stack.client, services.iter().cloned().collect()))?;
     if readiness.wait {
         for stack_wait in StackWait::for_restart(stack.client, written.hlc, services)? {
@@ -59,7 +74,7 @@ fn wait_until_started(
     keys: &[String],
     hlc: u64,
     within: Duration,
-    shows_pulls: bool,
+    goal: Goal<'_>,
 ) -> Result<(), Failure> {
     let prefix = stack.key("");
     let mut watch = Watch::new(stack.client, &[Topic::Services, Topic::Rollouts, Topic::Allocations], Some(hlc))
@@ -77,8 +92,8 @@ fn wait_until_started(
         for key in keys {
             let service = services.iter().find(|row| row.service == *key);
             let state = match service.zip(rollouts.iter().find(|row| row.service == *key)) {
-                Some((service, rollout)) => judge(service, rollout, &rows),
-                None => Startup::Pending("it is not in force yet".to_owned()),
+                Some((service, rollout)) => judge(service, rollout, &rows, goal.is_update),
+                None => Startup::Pending("this node does not have it yet".to_owned()),
             };
             match state {
                 Startup::Done => {}
@@ -106,7 +121,7 @@ fn wait_until_started(
             ));
         }
         if reported.0.elapsed() > REPORT_INTERVAL && !pending.is_empty() {
-            let transfers = if shows_pulls { image::fetch_transfers(stack.client) } else { Vec::new() };
+            let transfers = if goal.shows_pulls { image::fetch_transfers(stack.client) } else { Vec::new() };
             pending.extend(transfers.iter().filter(|row| row.replica.starts_with(&stack.key(""))).map(image::describe));
             let line = pending.join("; ");
             if line != reported.1 {
@@ -125,12 +140,13 @@ fn is_held(rollout: &RolloutRow) -> bool {
 }
 
 /// Judges a service by the rows of its stack.
-fn judge(service: &ServiceRow, rollout: &RolloutRow, rows: &[AllocationRow]) -> Startup {
-    if rollout::has_failed(rollout) {
+fn judge(service: &ServiceRow, rollout: &RolloutRow, rows: &[AllocationRow], is_update: bool) -> Startup {
+    if is_update && rollout::has_failed(rollout) {
         return Startup::Blocked(format!("its update is {}: {}", rollout.state, rollout.detail));
     }
+    let revision = if is_update { &rollout.asked } else { &rollout.revision };
     let own: Vec<&AllocationRow> = rows.iter().filter(|row| row.service == service.service).collect();
-    let current = own.iter().filter(|row| row.revision == rollout.asked && has_started(row));
+    let current = own.iter().filter(|row| row.revision == *revision && has_started(row));
     let count = current.map(|row| &row.replica).collect::<BTreeSet<_>>().len();
     let wanted = if service.kind.ends_with("job") { service.replicas_wanted.min(1) } else { service.replicas_wanted };
     let has_surplus = own.iter().any(|row| row.phase == "stopping") || (service.kind == "service" && count > wanted);
@@ -141,7 +157,7 @@ fn judge(service: &ServiceRow, rollout: &RolloutRow, rows: &[AllocationRow]) -> 
         return Startup::Blocked(why);
     }
     // The update waits for a new container that does not become ready.
-    if let Some(row) = own.iter().find(|row| row.revision == rollout.asked && is_failing(row)) {
+    if let Some(row) = own.iter().find(|row| row.revision == *revision && is_failing(row)) {
         return Startup::Blocked(format!("{}: {}", row.replica, row.detail));
     }
     let detail = own.iter().map(|row| &row.detail).find(|detail| !detail.is_empty());
@@ -190,7 +206,7 @@ mod tests {
     fn judge_web(rows: Value) -> Startup {
         let service = json!({"service": "s/web", "kind": "service", "replicas_wanted": 1, "depends_on": ["db"]});
         let rollout = json!({"state": "updating", "asked": "new"});
-        judge(&read_lenient(&service), &read_lenient(&rollout), &read_lenient::<Vec<AllocationRow>>(&rows))
+        judge(&read_lenient(&service), &read_lenient(&rollout), &read_lenient::<Vec<AllocationRow>>(&rows), true)
     }
 
     fn web(phase: &str, revision: &str) -> Value {
@@ -202,6 +218,15 @@ mod tests {
         assert!(matches!(judge_web(json!([web("healthy", "old")])), Startup::Pending(_)));
         assert!(matches!(judge_web(json!([web("stopping", "old"), web("running", "new")])), Startup::Pending(_)));
         assert_eq!(judge_web(json!([web("running", "new")])), Startup::Done);
+    }
+
+    #[test]
+    fn earlier_rollback_fails_only_an_update() {
+        let service = read_lenient(&json!({"service": "s/web", "kind": "service", "replicas_wanted": 1}));
+        let rollout = read_lenient(&json!({"state": "rolled-back", "asked": "new", "revision": "old"}));
+        let rows = [read_lenient(&web("running", "old"))];
+        assert_eq!(judge(&service, &rollout, &rows, false), Startup::Done);
+        assert!(matches!(judge(&service, &rollout, &rows, true), Startup::Blocked(_)));
     }
 
     #[test]

@@ -2,27 +2,36 @@
 
 use std::process::ExitCode;
 
-use dunlin_api::{DeployServices, DeployServicesBody, PullPolicy, ServiceRow, WrittenBody};
+use dunlin_api::{
+    Ack, DeployServices, DeployServicesBody, PullPolicy, ScaleBody, ScaleService, ServiceRow, WrittenBody,
+};
+use dunlin_compose::Outline;
 use dunlin_gossip::model::{ContainerOption, RestartCondition, Workload};
 
-use super::stack::{Selection, Stack, WRITE_TIMEOUT, confirm, no_such_service, short_name};
-use super::{foreground, power, startup};
-use crate::args::BuildFlags;
+use super::stack::{Selection, Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, no_such_service, short_name};
+use super::startup::{self, Goal};
+use super::{down, foreground, power};
 use crate::args::compose::{Progress, PullWhen, Up};
+use crate::args::{BuildFlags, StackSource};
 use crate::command::{CommandResult, locations};
 use crate::failure::Failure;
 
 pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
+    let files = stack.files()?;
+    files.input.print_notice();
     let mut selection = stack.select(!args.no_deps)?;
-    apply_options(&mut selection, args)?;
+    apply_options(&mut selection, &files.outline, args)?;
     let keys: Vec<String> = selection.chosen.iter().map(|name| stack.key(name)).collect();
+    power::refuse_during_repair(stack, &keys)?;
     let mut before = stack.fetch_services()?;
     before.retain(|row| keys.contains(&row.service));
+    let source = StackSource { replace: args.replace, switch_data: args.switch_data.clone(), ..StackSource::default() };
     let written = if args.no_recreate {
-        start_or_deploy(stack, selection, &before, args.builds)?
+        let written = start_or_deploy(stack, selection, &before, args.builds, &source)?;
+        scale(stack, &args.scale)?.unwrap_or(written)
     } else {
         let ended = power::list_ended(stack, &before)?;
-        let written = deploy(stack, selection, args.builds)?;
+        let written = deploy(stack, selection, args.builds, &source)?;
         let is_forced = |row: &ServiceRow| {
             let is_named = stack.named.is_empty() || stack.named.iter().any(|name| name == short_name(row));
             args.force_recreate && is_named && row.kind != "cron" && row.stopped_replicas.is_none()
@@ -35,11 +44,12 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
     };
     let orphans = stack.fetch_orphans()?;
     if args.remove_orphans {
-        power::remove(stack, &orphans)?;
+        down::remove(stack, &orphans)?;
     } else if !orphans.is_empty() {
         eprintln!("warning: not in the file: {}; --remove-orphans removes them", power::keys_of(&orphans).join(", "));
     }
-    let wait = || startup::wait(stack, &keys, &written, &args.readiness, !args.quiet_pull);
+    let goal = Goal { readiness: &args.readiness, is_update: !args.no_recreate, shows_pulls: !args.quiet_pull };
+    let wait = || startup::wait(stack, &keys, &written, goal);
     if !args.detach && !args.readiness.wait {
         return foreground::run(stack, &keys, &args.attached, wait);
     }
@@ -51,7 +61,25 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn apply_options(Selection { project, chosen }: &mut Selection, args: &Up) -> Result<(), Failure> {
+/// Parses a value of `--scale`.
+fn parse_scale(pair: &str) -> Result<(&str, u32), Failure> {
+    let parsed = pair.split_once('=').and_then(|(name, count)| Some((name, count.parse().ok()?)));
+    parsed.ok_or_else(|| Failure::usage(format!("--scale {pair}"), "write SERVICE=N"))
+}
+
+/// Applies `--scale` to deployed services, and returns the last write.
+fn scale(stack: &Stack<'_>, pairs: &[String]) -> Result<Option<WrittenBody>, Failure> {
+    let mut last = None;
+    for pair in pairs {
+        let (name, replicas) = parse_scale(pair)?;
+        let body = ScaleBody { service: stack.key(name), replicas, ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
+        last = Some(confirm(stack.client.send(ScaleService, &body, WRITE_TIMEOUT)?)?);
+    }
+    Ok(last)
+}
+
+fn apply_options(selection: &mut Selection, outline: &Outline, args: &Up) -> Result<(), Failure> {
+    let Selection { project, chosen } = selection;
     let attached = &args.attached;
     let mut named = attached.attach.iter().chain(&attached.no_attach).chain(&attached.exit_code_from);
     if let Some(name) = named.find(|name| chosen.iter().all(|chosen| chosen.as_str() != *name)) {
@@ -60,15 +88,16 @@ fn apply_options(Selection { project, chosen }: &mut Selection, args: &Up) -> Re
     // Unlike a deploy, `up` returns a scaled service to the file's number.
     project.without_count.clear();
     for pair in &args.scale {
-        let parsed = pair.split_once('=').and_then(|(name, count)| Some((name, count.parse().ok()?)));
-        let (name, count) = parsed.ok_or_else(|| Failure::usage(format!("--scale {pair}"), "write SERVICE=N"))?;
+        let (name, count) = parse_scale(pair)?;
         let found = project.services.iter_mut().find(|(it, _)| it.as_str() == name && chosen.contains(*it));
         let (_, service) = found.ok_or_else(|| no_such_service(name))?;
         let scaled = service.mode.with_count(count);
         service.mode = scaled.ok_or_else(|| Failure::failed(format!("{name} is global, and cannot be scaled")))?;
     }
     for (name, service) in &mut project.services {
-        if foreground::aborts(attached) {
+        // By default dunlin restarts a service that exits, which would run a test or a migration a second time.
+        let stated = &outline.document["services"][name.as_str()];
+        if foreground::aborts(attached) && stated["restart"].is_null() && stated["deploy"]["restart_policy"].is_null() {
             service.spec.restart.condition = RestartCondition::None;
         }
         let (Some(when), Workload::Docker(image)) = (args.pull, &mut service.spec.workload) else { continue };
@@ -88,14 +117,20 @@ pub(super) fn start_or_deploy(
     mut selection: Selection,
     deployed: &[ServiceRow],
     flags: BuildFlags,
+    source: &StackSource,
 ) -> Result<WrittenBody, Failure> {
     selection.chosen.retain(|name| deployed.iter().all(|row| short_name(row) != name.as_str()));
     let resumed = power::resume(stack, deployed)?;
-    if selection.chosen.is_empty() { Ok(resumed) } else { deploy(stack, selection, flags) }
+    if selection.chosen.is_empty() { Ok(resumed) } else { deploy(stack, selection, flags, source) }
 }
 
-fn deploy(stack: &Stack<'_>, selection: Selection, flags: BuildFlags) -> Result<WrittenBody, Failure> {
+fn deploy(
+    stack: &Stack<'_>,
+    selection: Selection,
+    flags: BuildFlags,
+    source: &StackSource,
+) -> Result<WrittenBody, Failure> {
     let only = selection.chosen.clone();
-    let body = DeployServicesBody { only, project: stack.prepare(selection, flags)? };
+    let body = DeployServicesBody { only, project: stack.prepare(selection, flags, source)? };
     confirm(stack.client.send(DeployServices, &body, WRITE_TIMEOUT)?)
 }

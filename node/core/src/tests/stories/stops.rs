@@ -102,6 +102,20 @@ fn grace_period_of_a_stop_replaces_that_of_the_service_once() {
 }
 
 #[test]
+fn second_stop_shortens_the_grace_period_of_the_first() {
+    let mut cluster = Cluster::new(1);
+    written(&cluster.deploy(0, &[("web", service(1))]));
+    cluster.until("it runs", 20, |cluster| cluster.is_up("web", 1));
+    cluster.hosts[0].ignores_stops = true;
+    switch(&mut cluster, &["web"], Power::Off { grace: Some(Duration::from_secs(1_800)) });
+    cluster.run(Duration::from_secs(30));
+    cluster.hosts[0].ignores_stops = false;
+    switch(&mut cluster, &["web"], Power::Off { grace: Some(Duration::ZERO) });
+    cluster.until("it is killed", 5, |cluster| count_running(cluster) == 0);
+    assert_eq!(cluster.hosts[0].grace_periods, [Duration::ZERO]);
+}
+
+#[test]
 fn started_service_waits_for_its_dependency_again() {
     // The dependent's record sorts first.
     let shop = [("app", after("db", StartCondition::Healthy)), ("db", db())];
