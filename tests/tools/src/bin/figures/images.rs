@@ -53,7 +53,7 @@ fn build_on_base(host: &Host, folder: &Path) {
     host.docker(&["build", "-t", "large:1", &folder.display().to_string()]).expect("docker build");
 }
 
-fn agent_pid(host: &Host) -> u32 {
+pub(crate) fn agent_pid(host: &Host) -> u32 {
     let agent = host.processes().into_iter().find(|(_, line)| line.contains(" agent "));
     agent.expect("the agent").0.as_raw().cast_unsigned()
 }

@@ -13,6 +13,7 @@ mod fresh;
 mod idle;
 mod images;
 mod ingress;
+mod logs;
 mod network;
 mod report;
 mod stateless;
@@ -30,7 +31,7 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 22] = [
+const NAMES: [&str; 23] = [
     "deploy",
     "agent",
     "idle",
@@ -53,6 +54,7 @@ const NAMES: [&str; 22] = [
     "endurance",
     "images",
     "viewers",
+    "logs",
 ];
 
 /// Measures with the image of real servers, for a number of runs.
@@ -116,6 +118,9 @@ fn measure(options: &Options) -> Vec<Figure> {
     }
     if is_wanted("viewers") {
         figures.extend(viewers::figures());
+    }
+    if is_wanted("logs") && hosts::can_run("figures of logs") {
+        figures.extend(logs::figures(options.runs));
     }
     if is_wanted("network") && hosts::can_run("figures of the service network") {
         figures.extend(network::figures(options.runs));
