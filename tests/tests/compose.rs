@@ -135,6 +135,12 @@ fn failures_end_with_1_and_a_bare_name_means_the_project_of_the_folder() {
     shell.expect("dunlin scale web=2 >&2 && dunlin services --json | jq .[].replicas_wanted", "1\n2\n");
     shell.expect("cd / && dunlin scale web=2", "? 2\n");
 
+    // The client gets SIGINT once the command is ready for it.
+    let script = r#"trap "echo handled; exit 5" INT; echo ready; while :; do sleep 0.1; done"#;
+    let client =
+        format!("coproc {{ exec {} run --rm web sh -c '{script}'; }}; exec 3<&$COPROC; id=$COPROC_PID", shell.program);
+    shell.expect(&format!("{client}; read -r <&3; until dunlin ps | grep -q 'run-.* running'; do :; done; kill -INT $id; cat <&3; wait $id"), "handled\n? 5\n");
+
     let why = shell.expect("compose run --rm web no-such-program-at-all", "? 127\n");
     assert!(why.contains("no-such-program-at-all"), "{why}");
     shell.expect("sed -i 's/init: true/init: false/' compose.yaml", "");
@@ -142,6 +148,26 @@ fn failures_end_with_1_and_a_bare_name_means_the_project_of_the_folder() {
     assert!(why.contains("no-such-program-at-all"), "{why}");
     shell.expect("compose ps -a --services", "web\n");
 
+    let crashing = "services: {c: {image: busybox, command: [sh, -c, 'exit 3'], healthcheck: {test: 'exit 1'}}}";
+    let why = shell.expect(&format!("echo \"{crashing}\" | dunlin up -f - -p crash --wait"), "? 1\n");
+    assert!(why.contains("crash/c.1 is restarting"), "{why}");
+
     let why = shell.expect("sed -i 's/busybox/absent, pull_policy: never/' compose.yaml && dunlin up -d", "? 1\n");
     assert!(why.contains("absent"), "{why}");
+}
+
+#[test]
+fn down_keeps_a_volume_that_was_made_by_hand_and_up_repeats_a_named_job() {
+    const PROJECT: &str = "name: shop\nvolumes: {old: {name: old}, own: {}}\nservices:\n  \
+        count: {image: busybox, command: [sh, -c, 'echo >>/old/runs'], volumes: [old:/old, own:/own], \
+        deploy: {mode: replicated-job}}\n";
+    let Some(hosts) = start_cluster("down_keeps_a_volume_that_was_made_by_hand_and_up_repeats_a_named_job", 1) else {
+        return;
+    };
+    let shell = Shell::of_dunlin(&hosts, PROJECT);
+    shell.expect("docker run --rm --network none -v old:/old busybox touch /old/runs", "");
+    shell.expect("dunlin up --exit-code-from count && dunlin up --wait count", "");
+    let note = shell.expect("dunlin down -v && docker volume ls -q", "old\n");
+    assert!(note.contains("volume old stays"), "{note}");
+    shell.expect("docker run --rm --network none -v old:/old busybox cat /old/runs | wc -l", "2\n");
 }

@@ -13,6 +13,7 @@ mod failure;
 mod manual;
 mod remote;
 mod render;
+mod signals;
 
 use std::process::ExitCode;
 

@@ -41,7 +41,8 @@ pub fn inspect(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
     };
     let tree = read_tree(path, &metadata);
     let identity = format!("{}:{}:{}", record::boot_id().unwrap_or_default(), metadata.dev(), metadata.ino());
-    let finding = Finding { kind, identity, digest: tree.as_ref().map(FileTree::digest), is_changing: false };
+    let finding =
+        Finding { kind, identity, digest: tree.as_ref().map(FileTree::digest), is_changing: false, is_foreign: false };
     Ok(Some((finding, tree)))
 }
 

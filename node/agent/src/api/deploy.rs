@@ -99,9 +99,9 @@ async fn run_service(mut call: ApiCall<RunService>) -> Result<WrittenBody, Rejec
     let Prepared { mut body, findings } = prepare(context, by, project, Some(&[service.clone()].into())).await?;
     let stack = deployable_stack(&body.stack)?;
     let missing = ServiceRejection::NoSuchService { name: service.to_string() };
-    let spec = body.services.remove(&service).ok_or(missing)?.spec;
+    let decided = body.services.remove(&service).ok_or(missing)?;
     let key = ServiceKey { stack: stack.clone(), service };
-    let (job, notes) = context.handle.read(move |node| one_off::make_job(node.view(), &key, spec)).await?;
+    let (job, notes) = context.handle.read(move |node| one_off::make_job(node.view(), &key, decided)).await?;
     let request = Request::Add {
         service: ServiceKey { stack, service: name },
         specification: Box::new(job),

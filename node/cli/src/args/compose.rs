@@ -141,6 +141,8 @@ pub(crate) struct Up {
     #[command(flatten)]
     pub(crate) builds: BuildFlags,
     /// Set when the registry is asked for an image [default: each service's `pull_policy`]
+    ///
+    /// `never` is part of a service's definition, so it works only as `pull_policy` in the file.
     #[arg(long, value_name = "WHEN")]
     pub(crate) pull: Option<PullWhen>,
     /// Do not report images on their way to the nodes
@@ -215,7 +217,6 @@ pub(crate) struct Readiness {
 pub(crate) enum PullWhen {
     Always,
     Missing,
-    Never,
 }
 
 #[derive(Debug, Args)]

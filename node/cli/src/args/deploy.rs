@@ -58,7 +58,7 @@ pub(crate) struct Deploy {
     pub(crate) builds: BuildFlags,
     /// Wait until all replicas are ready at the new revision and all jobs are complete
     ///
-    /// A replica without a health check must also have run for 5 s, or for `DUNLIN_MIN_UPTIME`. Each restart is
+    /// Each replica must also have run for 5 s, or for `DUNLIN_MIN_UPTIME`. Each restart is
     /// reported, and a failure prints the last output of the replicas.
     ///
     /// Then waits for the `monitor` period of `update_config`, which --timeout does not include. It does so even if the

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Component, Path, PathBuf};
 use std::process::ExitCode;
 
-use dunlin_api::{ChangedService, Endpoint as _, ExportStack, ExportedStack, PlanDeploy, ReadStoredFiles};
+use dunlin_api::{Endpoint as _, ExportStack, ExportedStack, PlanDeploy, Planned, ReadStoredFiles};
 use dunlin_gossip::model::{EntryKind, FileTree};
 use dunlin_images::files::{PackedEntry, PackedKind, unpack_layer};
 
@@ -37,10 +37,12 @@ pub(super) fn run(client: &Client, args: &Export) -> CommandResult {
         Failure::new(Kind::Failed, format!("the export to {folder} is incomplete: {error}"), "empty it, and try again")
     })?;
     let remedy = format!("the project is in {folder}; look at these before you deploy it");
-    let changed = plan_deploy(client, stack, to).map_err(|failure| {
+    let Planned { changed, warnings, .. } = plan_deploy(client, stack, to).map_err(|failure| {
         Failure::new(Kind::Failed, format!("the export could not be checked:\n{}", failure.message()), &remedy)
     })?;
     if !changed.is_empty() {
+        // The cause may be on this machine, such as an old copy of a secret.
+        warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         let lines: String = changed.iter().map(|it| format!("\n  {}: {}", it.service, it.fields.join(", "))).collect();
         return Err(Failure::new(Kind::Failed, format!("the export differs from what runs:{lines}"), remedy));
     }
@@ -48,14 +50,14 @@ pub(super) fn run(client: &Client, args: &Export) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads the project as a deploy does, and returns the services that the deploy would change.
-fn plan_deploy(client: &Client, stack: &str, folder: &Path) -> Result<Vec<ChangedService>, Failure> {
+/// Reads the project as a deploy does, and returns what the deploy would do.
+fn plan_deploy(client: &Client, stack: &str, folder: &Path) -> Result<Planned, Failure> {
     let file = vec![folder.join(COMPOSE_FILE)];
     let source = StackSource { file, stack: Some(stack.to_owned()), ..StackSource::default() };
     let (stack, mut project) = deploy::read_project(&source)?;
     project.warnings.clear();
     let body = deploy::build_body(stack, project, &source, client, None)?;
-    Ok(client.send(PlanDeploy, &body, placement::TIMEOUT)?.changed)
+    client.send(PlanDeploy, &body, placement::TIMEOUT)
 }
 
 fn write_project(client: &Client, exported: &ExportedStack, to: &Path) -> io::Result<()> {

@@ -94,6 +94,7 @@ fn print_services(rows: Vec<ServiceRow>) -> Result<(), Failure> {
         let (kind, done, updated) = match row.kind.as_str() {
             "cron" => (format!("cron, {}", row.state), row.ready, cell("")),
             "job" | "global-job" => (format!("{}, {}", row.kind, row.state), row.succeeded, cell("")),
+            kind if row.stopped_replicas.is_some() => (format!("{kind}, stopped"), row.ready, cell("")),
             kind => (cell(kind), row.ready, row.updated.to_string()),
         };
         table.row(vec![

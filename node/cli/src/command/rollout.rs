@@ -202,7 +202,7 @@ fn print_revisions(revisions: Vec<RevisionRow>, history: &[HistoryRow]) -> Resul
         table.row(vec![
             cell(&row.revision),
             cell(&row.state),
-            age(row.at_ms),
+            age(known.deployed.as_ref().map_or(row.at_ms, |deployed| deployed.at_ms)),
             runs(row),
             cell(&deployed),
             cell(&changed),

@@ -16,10 +16,13 @@ use super::watch::{TICK, Watch};
 use super::{image, last_lines, rollout};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
+use crate::render::replica;
 use crate::render::table::cell;
 
 /// The polling interval for image transfers. Each poll queries other nodes.
 const IMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A replica that has been restarted so often and is down again counts as failing.
+const MAX_RESTARTS: u32 = 3;
 /// The most image transfers that one line describes.
 const MAX_TRANSFERS: usize = 3;
 
@@ -30,8 +33,8 @@ pub(super) struct StackWait {
     /// The `monitor` period of each service: how long it can still fail once it is ready. Zero if failures do not
     /// count.
     services: BTreeMap<String, Duration>,
-    /// True if an unhealthy replica ends the wait.
-    fails_when_unhealthy: bool,
+    /// True if a replica that [is failing](is_failing) ends the wait.
+    gives_up_early: bool,
 }
 
 /// A condition that is not met yet.
@@ -61,12 +64,12 @@ impl StackWait {
             update.map_or(Duration::ZERO, |update| update.monitor)
         };
         let services = project.services.keys().map(|name| (format!("{stack}/{name}"), monitor(name))).collect();
-        Self { stack: stack.to_owned(), services, fails_when_unhealthy: false }
+        Self { stack: stack.to_owned(), services, gives_up_early: false }
     }
 
-    /// Makes the wait fail as soon as a replica is unhealthy, as Docker Compose's does.
-    pub(super) fn failing_when_unhealthy(self) -> Self {
-        Self { fails_when_unhealthy: true, ..self }
+    /// Makes the wait fail as soon as a replica is unhealthy or keeps crashing, as Docker Compose's does.
+    pub(super) fn giving_up_early(self) -> Self {
+        Self { gives_up_early: true, ..self }
     }
 
     /// Creates one wait per stack for services that a write has changed.
@@ -81,13 +84,12 @@ impl StackWait {
             let monitor = rollouts.get(service).map_or(0, |row| row.monitor_ms);
             stacks.entry(stack).or_default().insert(service.clone(), Duration::from_millis(monitor));
         }
-        let wait =
-            |(stack, services): (&str, _)| Self { stack: stack.to_owned(), services, fails_when_unhealthy: false };
+        let wait = |(stack, services): (&str, _)| Self { stack: stack.to_owned(), services, gives_up_early: false };
         Ok(stacks.into_iter().map(wait).collect())
     }
 
     /// Waits until every replica is ready at the new revision, the `monitor` period is over, and every job is complete.
-    /// A replica without a health check must also [keep running](uptime). After a failure, prints the last output.
+    /// Each replica must also [keep running](uptime). After a failure, prints the last output.
     ///
     /// # Errors
     /// A job or rollout failed or was rolled back, another write superseded this one, or the timeout expired.
@@ -192,8 +194,8 @@ impl StackWait {
             let what = format!("{} has failed and will not restart: {}", row.replica, cell(&row.detail));
             return Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", row.replica)));
         }
-        if let Some(row) = replicas.iter().find(|row| self.fails_when_unhealthy && row.phase == "unhealthy") {
-            let what = format!("{} is unhealthy: {}", row.replica, cell(&row.detail));
+        if let Some(row) = replicas.iter().find(|row| self.gives_up_early && is_failing(row)) {
+            let what = format!("{} is {}: {}", row.replica, replica::state(row), cell(&row.detail));
             return Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", row.replica)));
         }
         Ok(Progress { open, monitor: longest, replicas })
@@ -215,6 +217,13 @@ impl StackWait {
         let commands = commands.into_iter().map(|command| format!("dunlin {command} {} shows why", self.stack));
         commands.collect::<Vec<_>>().join("; ")
     }
+}
+
+/// True if a replica is unhealthy, has failed, or is down again after several restarts.
+pub(super) fn is_failing(row: &AllocationRow) -> bool {
+    let is_down = matches!(row.phase.as_str(), "pending" | "starting")
+        && row.last_exit.as_ref().is_some_and(|exit| exit.code.is_some());
+    matches!(row.phase.as_str(), "unhealthy" | "failed") || (is_down && row.restarts >= MAX_RESTARTS)
 }
 
 fn rollouts_by_service(watch: &mut Watch) -> Result<BTreeMap<String, RolloutRow>, Failure> {

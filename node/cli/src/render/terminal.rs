@@ -1,12 +1,13 @@
 //! The terminal on standard input: its size, and raw mode for `dunlin exec`.
 
-use std::io::stdin;
-use std::process::{Command, Stdio, exit};
-use std::thread;
+use std::io::{self, stdin};
+use std::process::{Command, Stdio};
 
 use dunlin_api::session::Size;
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::Signal;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+
+use crate::signals::{exit_by, on_signals};
 
 /// The terminal's size, or `None` if `stty` cannot report it.
 pub(crate) fn size() -> Option<Size> {
@@ -26,31 +27,23 @@ pub(crate) struct RawMode {
 
 impl RawMode {
     /// Enters raw mode and calls `resized` whenever the terminal's size changes.
-    ///
-    /// Call this before spawning other threads, or they would receive the signals that it waits for.
-    pub(crate) fn enter(resized: impl Fn(Size) + Send + 'static) -> nix::Result<Self> {
+    pub(crate) fn enter(resized: impl Fn(Size) + Clone + Send + 'static) -> io::Result<Self> {
         let before = tcgetattr(stdin())?;
-        let mut signals = SigSet::empty();
-        for signal in [Signal::SIGWINCH, Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM] {
-            signals.add(signal);
-        }
-        signals.thread_block()?;
+        let saved = before.clone();
+        let signals = [Signal::SIGWINCH, Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
+        on_signals(&signals, move |signal| {
+            if signal != Signal::SIGWINCH {
+                restore(&saved);
+                exit_by(signal);
+            }
+            if let Some(size) = size() {
+                resized(size);
+            }
+        })?;
         let mut raw = before.clone();
         cfmakeraw(&mut raw);
         tcsetattr(stdin(), SetArg::TCSANOW, &raw)?;
-        let own = Self { before: before.clone() };
-        thread::spawn(move || {
-            while let Ok(signal) = signals.wait() {
-                if signal != Signal::SIGWINCH {
-                    restore(&before);
-                    exit(128 + signal as i32);
-                }
-                if let Some(size) = size() {
-                    resized(size);
-                }
-            }
-        });
-        Ok(own)
+        Ok(Self { before })
     }
 }
 

@@ -43,7 +43,7 @@ impl HttpRequest {
     }
 }
 
-/// The request for a delivery in the cluster with this name.
+/// The request for a delivery in the cluster with this id.
 #[must_use]
 pub fn render(cluster: &str, delivery: &Delivery) -> HttpRequest {
     let mut incidents: Vec<&(u64, Incident)> = delivery.incidents.iter().collect();
@@ -91,7 +91,7 @@ pub fn render(cluster: &str, delivery: &Delivery) -> HttpRequest {
     }
 }
 
-/// `dunlin prod: 2 problems, 1 resolved`
+/// `dunlin 3f9a61c2: 2 problems, 1 resolved`, with the beginning of the cluster's id.
 fn title(cluster: &str, delivery: &Delivery) -> String {
     let resolved = delivery.incidents.iter().filter(|(_, incident)| incident.ended.is_some()).count();
     let open = delivery.incidents.len() - resolved;
@@ -102,7 +102,7 @@ fn title(cluster: &str, delivery: &Delivery) -> String {
         (0, _) => format!("{} resolved", problems(resolved)),
         (_, _) => format!("{}, {resolved} resolved", problems(open)),
     };
-    format!("dunlin {cluster}: {summary}")
+    format!("dunlin {cluster:.8}: {summary}")
 }
 
 /// The line before the incidents, if the reader needs one.

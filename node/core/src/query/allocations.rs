@@ -140,7 +140,10 @@ pub(super) fn allocation_row(
             at_ms: exit.at.0,
             code: exit_code_in(&exit.detail),
             repeated_success: exit.kind == ExitKind::RepeatedSuccess,
-            detail: exit.detail.clone(),
+            detail: match exit.kind {
+                ExitKind::Unobserved => alloc::format!("{}, as after a reboot of its host", exit.detail),
+                ExitKind::Success | ExitKind::Failure | ExitKind::RepeatedSuccess => exit.detail.clone(),
+            },
         }),
         cannot_move: leaves.as_ref().is_some_and(|leaving| leaving.is_stuck),
         update_refused: refusal.is_some(),

@@ -108,7 +108,25 @@ pub(super) fn failing_targets(node: &Node) -> Vec<ProblemRow> {
 pub fn sightings(node: &Node, wall: Wall) -> Vec<Sighting> {
     // `restarted` only recalls a crash that is over, and that crash was a problem of its own.
     let current = problems(node, wall).into_iter().filter(|row| row.reason != ProblemReason::Restarted.code());
-    current.map(to_sighting).collect()
+    let mut all = Vec::new();
+    for row in current {
+        let other_states = list_other_states(&row);
+        let sighting = to_sighting(row);
+        all.extend(other_states.into_iter().map(|key| Sighting { key, is_certain: false, ..sighting.clone() }));
+        all.push(sighting);
+    }
+    all
+}
+
+/// The keys of the problems into which this one turns and back. Their incidents stay open while it lasts, because a
+/// service that goes from unhealthy to crashed is not mended.
+fn list_other_states(row: &ProblemRow) -> Vec<u64> {
+    let codes =
+        [ProblemReason::Unhealthy, ProblemReason::Crashed, ProblemReason::CrashLoop].map(|reason| reason.code());
+    let Some(subject) = row.key.strip_prefix(&row.reason).filter(|_| codes.contains(&&*row.reason)) else {
+        return Vec::new();
+    };
+    codes.iter().filter(|code| **code != row.reason).map(|code| hash64(format!("{code}{subject}").as_bytes())).collect()
 }
 
 fn to_sighting(row: ProblemRow) -> Sighting {

@@ -19,9 +19,15 @@ use crate::view::View;
 /// The job gets the unnamed volumes of the first replica only while the service is stopped. Under Docker Compose it
 /// never gets them, so a habitual `run db` must not start a second server on the files of the first.
 #[must_use]
-pub fn make_job(view: &View, key: &ServiceKey, mut spec: ServiceSpec) -> (Service, Vec<String>) {
+pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Vec<String>) {
+    let mut spec = service.spec;
+    if service.mode.is_global() {
+        // Each node has its own volumes, which must not get a home.
+        spec.constraints.retain(|constraint| constraint.data().is_none());
+    }
+    let has_replicas = view.services().get(key).is_some_and(|force| force.service.mode.count() != Some(0));
     let mut notes = Vec::new();
-    let is_stopped = view.stop_of(key).is_some() && view.of_service(key).all(|(.., alloc)| !alloc.holds_resources());
+    let is_stopped = !has_replicas && view.of_service(key).all(|(.., alloc)| !alloc.holds_resources());
     for (target, volume) in find_unnamed_volumes(view, key, &spec) {
         if is_stopped {
             notes.push(format!("{target} has the data of {key}: volume {volume}"));

@@ -128,6 +128,9 @@ pub struct Finding {
     pub digest: Option<u64>,
     /// True if the files keep changing. A node checks this only for [`Occasion::NewHome`].
     pub is_changing: bool,
+    /// True for a volume that no Compose project has created. No stack deletes it.
+    #[serde(default)]
+    pub is_foreign: bool,
 }
 
 impl Finding {

@@ -157,7 +157,7 @@ impl Deploy {
         }
         notes.extend(notes::about_paths(&Rules::new(&self, cluster, survey), &treatments, &services));
         notes.extend(notes::about_found(&found, cluster, survey));
-        let homes = self.found_homes(&services, found);
+        let homes = self.found_homes(&services, found, survey);
         let (running, in_the_way) = notes::about_compose(&self.stack, &homes, cluster, survey);
         notes.extend(running);
         obstacles.extend(in_the_way);
@@ -197,12 +197,15 @@ impl Deploy {
         &self,
         services: &BTreeMap<ServiceName, Service>,
         found: BTreeMap<VolumeName, Option<NodeId>>,
+        survey: &Survey,
     ) -> Vec<FoundHome> {
         let specs = services.values().map(|service| &service.spec);
         let external: BTreeSet<VolumeName> = specs.flat_map(|spec| spec.external_volumes(&self.stack)).collect_set();
         let home = |(volume, node): (VolumeName, Option<NodeId>)| {
-            let stack = (!external.contains(&volume)).then(|| self.stack.clone());
-            Some(FoundHome { volume, node: node?, stack })
+            let node = node?;
+            let finding = survey.get(&node).and_then(|report| report.findings.get(&volume)?.as_ref());
+            let is_own = !external.contains(&volume) && finding.is_none_or(|finding| !finding.is_foreign);
+            Some(FoundHome { volume, node, stack: is_own.then(|| self.stack.clone()) })
         };
         found.into_iter().filter_map(home).collect()
     }

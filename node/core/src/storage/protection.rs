@@ -90,7 +90,7 @@ impl Decided {
         if let Some(default) = default.filter(|_| !unasked.is_empty()) {
             let limit = default.size_limit.map(|bytes| format!(" (up to {} GB each)", bytes / 1_000_000_000));
             notes.push(format!(
-                "another host keeps a copy of {}{}; `x-dunlin: {{protect: off}}` prevents that",
+                "another host keeps a copy of {}{}; `x-dunlin: {{protect: off}}` on a volume prevents that",
                 listed(unasked),
                 limit.unwrap_or_default()
             ));

@@ -46,7 +46,7 @@ fn tree(kind: Kind, content: &[u8]) -> FileTree {
 /// A finding on machine `n`. Machine 0 is a laptop outside the cluster.
 fn finding(n: u8, kind: Kind, content: &[u8]) -> Finding {
     let digest = (content.len() <= MAX_SPEC).then(|| tree(kind, content).digest());
-    Finding { kind, identity: format!("machine {n}"), digest, is_changing: false }
+    Finding { kind, identity: format!("machine {n}"), digest, is_changing: false, is_foreign: false }
 }
 
 struct World {

@@ -149,7 +149,8 @@ fn inspect_volume(listed: &[Volume], engine: &str, name: &VolumeName, watch: boo
     // A plugin or a device keeps the data elsewhere, so that the volume says nothing about this node.
     let kind = if is_local(volume) && !paths::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
     let identity = format!("{engine}:{}", volume.mountpoint);
-    Some(Finding { kind, identity, digest: None, is_changing: watch && paths::is_changing(&folder) })
+    let is_foreign = !volume.labels.contains_key(PROJECT);
+    Some(Finding { kind, identity, digest: None, is_changing: watch && paths::is_changing(&folder), is_foreign })
 }
 
 async fn running(docker: &Docker) -> Vec<ContainerSummary> {

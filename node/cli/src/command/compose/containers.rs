@@ -74,6 +74,13 @@ pub(super) fn find_running(stack: &Stack<'_>, index: Option<u32>) -> Result<Cont
     Ok(list_running(stack, index)?.swap_remove(0))
 }
 
+/// Warns of the containers that a verb leaves out because they have no node, or their node is down.
+pub(super) fn warn_of_absent(all: &[Container]) {
+    for container in all.iter().filter(|container| matches!(container.state(), "created" | "dead")) {
+        eprintln!("warning: {} is left out: {}", container.name(), container.status());
+    }
+}
+
 /// The exit code of an allocation that has ended.
 pub(super) fn exit_code(row: &AllocationRow) -> Option<i32> {
     match row.phase.as_str() {
@@ -151,10 +158,11 @@ impl Container {
 
     fn status(&self) -> String {
         let Some(row) = &self.allocation else { return "Exited (stopped)".to_owned() };
+        let age = render::age(row.last_exit.as_ref().map_or(row.since_ms, |exit| exit.at_ms));
         match (self.state(), self.health()) {
-            ("running", "") => format!("Up {}", render::age(row.since_ms)),
-            ("running", "starting") => format!("Up {} (health: starting)", render::age(row.since_ms)),
-            ("running", health) => format!("Up {} ({health})", render::age(row.since_ms)),
+            ("running", "") => format!("Up {age}"),
+            ("running", "starting") => format!("Up {age} (health: starting)"),
+            ("running", health) => format!("Up {age} ({health})"),
             ("exited", _) => format!("Exited ({})", exit_code(row).unwrap_or_default()),
             ("restarting", _) => format!("Restarting ({})", row.detail),
             ("removing", _) => "Stopping".to_owned(),

@@ -30,6 +30,9 @@ pub(super) fn run(client: &Client, choice: &ProjectChoice, args: &Cp) -> Result<
             if args.source == STREAM && all.len() > 1 {
                 return Err(Failure::usage("standard input can go to only one container", "choose it with --index N"));
             }
+            if args.index.is_none() {
+                containers::warn_of_absent(&containers::list(&stack)?);
+            }
             for container in all {
                 upload(client, &container, path, args)?;
                 stack.report(&format!("copied {} to {}:{path}", args.source, container.name()));
@@ -141,11 +144,12 @@ fn upload(client: &Client, container: &Container, destination: &str, args: &Cp) 
     let failure = |why: &dyn std::fmt::Display| {
         Failure::failed(format!("cannot copy {} to {}:{destination}: {why}", args.source, container.name()))
     };
+    let unreadable = |error| Failure::failed(format!("cannot read {} on this machine: {error}", args.source));
     let mut source = PathBuf::from(&args.source);
     if args.follow_link && args.source != STREAM {
-        source = source.canonicalize().map_err(|error| failure(&error))?;
+        source = source.canonicalize().map_err(unreadable)?;
     }
-    let is_folder = args.source == STREAM || source.symlink_metadata().map_err(|error| failure(&error))?.is_dir();
+    let is_folder = args.source == STREAM || source.symlink_metadata().map_err(unreadable)?.is_dir();
     let (path, kind) = stat(client, container, destination, true)?;
     let path = Path::new("/").join(path);
     let (folder, name) = match kind {

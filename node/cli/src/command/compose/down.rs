@@ -50,7 +50,17 @@ pub(super) fn run(stack: &Stack<'_>, args: &Down) -> Result<(), Failure> {
         }
     }
     let scope = VolumeScope { stack: &stack.name, named: &stack.named, outline: stack.scope(), removed: &removed };
-    volumes.retain(|volume| scope.covers(volume));
+    for kept in volumes.extract_if(.., |volume| !scope.covers(volume)) {
+        if !kept.volume.starts_with('/') && kept.mounted_by.iter().any(|key| removed.contains(key)) {
+            eprintln!("note: volume {} stays; `dunlin volume rm` deletes it", kept.volume);
+        }
+    }
+    for row in services.iter().filter(|row| args.volumes && row.kind.starts_with("global")) {
+        eprintln!(
+            "note: {} is global, so its named volumes stay; `docker volume rm` on each host deletes them",
+            row.service
+        );
+    }
     let names: Vec<_> = volumes.iter().map(|row| (VolumeName(row.volume.clone()), row.node.clone())).collect();
     volume::remove_all(&names, WRITE_TIMEOUT, |name| volume::remove(stack.client, name, false))?;
     volumes.iter().for_each(volume::note_history);
@@ -82,12 +92,11 @@ impl VolumeScope<'_> {
         if !is_own || volume.mounted_by.iter().any(|key| !self.removed.contains(key)) {
             return false;
         }
-        let was_mounted = !volume.mounted_by.is_empty();
         match (&volume.created_for, self.outline) {
             // The next `up` would mount an unnamed volume again, even if an earlier `down` has removed its service.
-            (Some(owner), _) => was_mounted || service_of(owner).is_some_and(|service| self.covers_service(service)),
+            (Some(owner), _) => service_of(owner).is_some_and(|service| self.covers_service(service)),
             (None, Some(outline)) => self.is_mounted_in(&outline.document, &volume.volume),
-            (None, None) => was_mounted || self.named.is_empty(),
+            (None, None) => !volume.mounted_by.is_empty() || self.named.is_empty(),
         }
     }
 
@@ -133,11 +142,13 @@ mod tests {
         let mut rows =
             ["shop_data", "shop_backups", "shop_foreign", "shop_old", "own-name", "/srv/shop"].map(row).to_vec();
         rows.extend(["db", "tool"].map(unnamed));
+        rows.push(VolumeRow { mounted_by: vec!["shop/orphan".into()], ..unnamed("orphan") });
         rows.push(VolumeRow { mounted_by: vec!["shop/tool".into()], ..row("shop_shared") });
         rows.push(VolumeRow { stack: Some("blog".into()), ..row("blog_data") });
         let outline = Input::from_text("c.yaml", FILE).outline(None, &[]).filter(|_| has_file);
         let named: Vec<String> = named.iter().map(ToString::to_string).collect();
-        let scope = VolumeScope { stack: "shop", named: &named, outline: outline.as_ref(), removed: &[] };
+        let scope =
+            VolumeScope { stack: "shop", named: &named, outline: outline.as_ref(), removed: &["shop/orphan".into()] };
         rows.into_iter().filter(|row| scope.covers(row)).map(|row| row.volume).collect()
     }
 

@@ -1,12 +1,12 @@
 //! `up` without `--detach`: follows the output of services, and stops them at Ctrl-C or at the exit of a container.
 
-use std::process::{ExitCode, exit};
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use dunlin_api::{AllocationRow, Topic};
-use tokio::signal::unix::{SignalKind, signal};
+use nix::sys::signal::Signal;
 
 use super::containers::exit_code;
 use super::power;
@@ -17,33 +17,24 @@ use crate::command::watch::{TICK, Watch};
 use crate::command::{CommandResult, logs};
 use crate::failure::Failure;
 use crate::render;
+use crate::signals::{exit_by, on_signals};
 
 /// The exit code after Ctrl-C.
-pub(super) const INTERRUPTED: u8 = 130;
+const INTERRUPTED: u8 = 130;
 /// How long the last output of a container that has exited may still be on its way. A guess.
 const LAST_OUTPUT: Duration = Duration::from_secs(1);
 
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Makes the first SIGINT or SIGTERM call `then` on another thread. The second one ends the process.
-pub(super) fn on_interrupt(then: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
-    let failure = |error| Failure::failed(format!("cannot handle Ctrl-C: {error}"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(failure)?;
-    let listen = |kind| runtime.block_on(async { signal(kind) }).map_err(failure);
-    let mut interrupts = listen(SignalKind::interrupt())?;
-    let mut terminations = listen(SignalKind::terminate())?;
-    thread::spawn(move || {
-        let mut wait = || {
-            runtime.block_on(async {
-                tokio::select! { _ = interrupts.recv() => {}, _ = terminations.recv() => {} }
-            })
-        };
-        wait();
-        thread::spawn(then);
-        wait();
-        exit(INTERRUPTED.into());
-    });
-    Ok(())
+/// Calls `handle` for each SIGINT and SIGTERM.
+pub(super) fn on_interrupt(handle: impl Fn(Signal) + Clone + Send + 'static) -> Result<(), Failure> {
+    let handled = on_signals(&[Signal::SIGINT, Signal::SIGTERM], handle);
+    handled.map_err(|error| Failure::failed(format!("cannot handle Ctrl-C: {error}")))
+}
+
+/// Notes that the user wants to end the command. Returns true if that is the first time.
+pub(super) fn note_interrupt() -> bool {
+    !IS_INTERRUPTED.swap(true, Ordering::Relaxed)
 }
 
 /// True once the user has ended a foreground `up`.
@@ -64,12 +55,17 @@ pub(super) fn run(
     wait_for_start: impl FnOnce() -> Result<(), Failure>,
 ) -> CommandResult {
     let started_ms = render::now_ms();
-    on_interrupt(|| IS_INTERRUPTED.store(true, Ordering::Relaxed))?;
+    on_interrupt(|signal| {
+        if !note_interrupt() {
+            exit_by(signal);
+        }
+    })?;
     follow_logs(stack, keys, args);
     wait_for_start()?;
     let mut watch = Watch::new(stack.client, &[Topic::Allocations], None);
     let code = loop {
         if is_interrupted() {
+            stack.report("stopping; a second Ctrl-C leaves the rest running");
             break INTERRUPTED;
         }
         let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
@@ -89,7 +85,6 @@ pub(super) fn run(
         }
         watch.wait(TICK)?;
     };
-    stack.report("stopping; a second Ctrl-C leaves the rest running");
     let mut services = stack.fetch_services()?;
     services.retain(|row| keys.contains(&row.service));
     power::stop_in_order(stack, services, None)?;

@@ -95,6 +95,9 @@ fn show_logs(stack: &Stack<'_>, args: &compose::Logs) -> CommandResult {
     let is_named =
         |container: &containers::Container| stack.named.iter().any(|it| it == stack::short_name(&container.service));
     all.retain(|container| container.has_index(args.index) && (!container.is_one_off() || is_named(container)));
+    if !args.follow {
+        containers::warn_of_absent(&all);
+    }
     let (stopped, others): (Vec<_>, Vec<_>) = all.iter().partition(|container| container.allocation.is_none());
     let mut logs = Logs {
         tail: args.tail,

@@ -4,21 +4,22 @@
 
 use std::fmt::Write as _;
 use std::path::Path;
-use std::process::{ExitCode, exit};
+use std::process::ExitCode;
 use std::time::Instant;
 
 use dunlin_api::session::{ExecBody, Operation, Size};
 use dunlin_api::{
-    Ack, AllocationRow, DropBody, ExecCommand, PullPolicy, RemoveService, RunService, RunServiceBody, Topic,
+    Ack, AllocationRow, DropBody, ExecCommand, PullPolicy, RemoveService, RunService, RunServiceBody, ServiceRow, Topic,
 };
 use dunlin_core::contract::ATTACHED_LABEL;
 use dunlin_gossip::model::{HostIps, ServiceName, ServiceSpec};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::containers::exit_code;
+use super::containers::{self, exit_code};
 use super::stack::{Selection, Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, no_such_service, short_name};
 use super::startup::{self, Goal};
-use super::{foreground, up};
+use super::{foreground, operation, up};
 use crate::args::compose::Run;
 use crate::args::{BuildFlags, StackSource};
 use crate::client::Client;
@@ -31,6 +32,7 @@ use crate::command::run::{unused_name, verbatim};
 use crate::command::watch::{TICK, Watch};
 use crate::failure::{Failure, Kind};
 use crate::render;
+use crate::signals::exit_by;
 
 /// The command among the arguments `SERVICE [--] CMD...`.
 pub(super) fn command_of(words: &[String]) -> &[String] {
@@ -56,9 +58,12 @@ pub(super) fn run(stack: &Stack<'_>, args: &Run) -> CommandResult {
     }
     let client = stack.client.clone();
     let key = job.clone();
-    foreground::on_interrupt(move || {
-        remove(&client, &key);
-        exit(foreground::INTERRUPTED.into());
+    foreground::on_interrupt(move |signal| {
+        // The command decides about the first signal, and this process goes on to print its output and its exit code.
+        if !foreground::note_interrupt() || forward(&client, &key, signal).is_err() {
+            remove(&client, &key);
+            exit_by(signal);
+        }
     })?;
     let mut watch = Watch::new(stack.client, &[Topic::Allocations], Some(written.hlc));
     let session = connect(stack, &mut watch, &job, terminal).inspect_err(|_| remove(stack.client, &job))?;
@@ -85,6 +90,7 @@ fn prepare(stack: &Stack<'_>, args: &Run, has_terminal: bool) -> Result<RunServi
 
     let mut input = stack.files()?.input.clone();
     let text = write_override(&service, args, has_terminal, input.folder())?;
+    let text = text + &declare_volumes(&args.volume, &stack.files()?.outline.document);
     input.files.push(ComposeFile { name: "(command line)".to_owned(), text });
     let mut selection = stack.select_in(&input, false)?;
     // A deploy prints them. They would bury the command's output.
@@ -137,6 +143,14 @@ fn write_override(
         let _infallible = writeln!(text, "    {key}: {tag}{}", to_flow(value));
     }
     Ok(text)
+}
+
+/// Declares the named volumes of `--volume` that the project lacks. As under Docker Compose, they get no prefix.
+fn declare_volumes(mounts: &[String], document: &Value) -> String {
+    let sources = mounts.iter().filter_map(|mount| Some(mount.split_once(':')?.0));
+    let new = sources.filter(|name| !name.starts_with(['.', '/', '~']) && document["volumes"].get(name).is_none());
+    let declared: Value = new.map(|name| (name, json!({"name": verbatim(name)}))).collect();
+    if declared == json!({}) { String::new() } else { format!("volumes: {}\n", to_flow(&declared)) }
 }
 
 /// Formats a value as JSON that YAML reads alike: YAML refuses or folds some characters that JSON leaves unescaped.
@@ -246,6 +260,13 @@ fn wait_for_exit(watch: &mut Watch, job: &str) -> Result<u8, Failure> {
             Some(_) | None => return Err(Failure::failed(format!("{job} has no exit code: {}", row.detail))),
         };
     }
+}
+
+/// Sends a signal to a job's container.
+fn forward(client: &Client, job: &str, signal: Signal) -> Result<(), Failure> {
+    let all = containers::of_services(client, &[ServiceRow { service: job.to_owned(), ..ServiceRow::default() }])?;
+    let container = all.iter().find(|it| it.is_running()).ok_or_else(|| Failure::failed("it does not run"))?;
+    operation::call(client, container, Operation::Signal(signal.as_str().to_owned())).map(drop)
 }
 
 /// Removes a job. A failure is only a warning, because the command's own result matters more.

@@ -8,7 +8,7 @@ use dunlin_api::{AllocationRow, RolloutRow, ServiceRow, Topic, WrittenBody};
 use super::foreground;
 use super::stack::Stack;
 use crate::args::compose::Readiness;
-use crate::command::wait::StackWait;
+use crate::command::wait::{StackWait, is_failing};
 use crate::command::watch::{TICK, Watch};
 use crate::command::{image, last_lines, rollout};
 use crate::failure::{Failure, Kind};
@@ -19,8 +19,6 @@ pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) const PATIENCE: Duration = Duration::from_secs(8);
 /// The interval between two reports of what is missing.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
-/// A dependency that has been restarted so often and is not ready counts as failed.
-const MAX_RESTARTS: u32 = 3;
 
 /// The state of one service.
 #[derive(PartialEq, Eq, Debug)]
@@ -63,7 +61,7 @@ pub(super) fn wait(
         .inspect_err(|_| last_lines::show_services(stack.client, services.iter().cloned().collect()))?;
     if readiness.wait {
         for stack_wait in StackWait::for_restart(stack.client, written.hlc, services)? {
-            stack_wait.failing_when_unhealthy().wait(stack.client, written, started, within)?;
+            stack_wait.giving_up_early().wait(stack.client, written, started, within)?;
         }
     }
     Ok(())
@@ -170,10 +168,6 @@ pub(super) fn has_started(row: &AllocationRow) -> bool {
         "pending" | "starting" => row.restarts > 0,
         _ => false,
     }
-}
-
-fn is_failing(row: &AllocationRow) -> bool {
-    matches!(row.phase.as_str(), "unhealthy" | "failed") || (row.restarts >= MAX_RESTARTS && !row.ready)
 }
 
 /// Why a replica will not get a node, or its new version, as things are. `rows` are those of its stack.

@@ -6,7 +6,7 @@ use dunlin_api::{
     Ack, DeployServices, DeployServicesBody, PullPolicy, ScaleBody, ScaleService, ServiceRow, WrittenBody,
 };
 use dunlin_compose::Outline;
-use dunlin_gossip::model::{ContainerOption, RestartCondition, Workload};
+use dunlin_gossip::model::RestartCondition;
 
 use super::stack::{Selection, Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, no_such_service, short_name};
 use super::startup::{self, Goal};
@@ -32,12 +32,17 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
     } else {
         let ended = power::list_ended(stack, &before)?;
         let written = deploy(stack, selection, args.builds, &source)?;
+        // The result of an earlier run must not pass for a new one.
+        let is_asked_for = |row: &ServiceRow| {
+            let mut named = stack.named.iter().chain(&args.attached.exit_code_from);
+            row.state == "complete" && named.any(|name| name == short_name(row))
+        };
         let is_forced = |row: &ServiceRow| {
             let is_named = stack.named.is_empty() || stack.named.iter().any(|name| name == short_name(row));
             args.force_recreate && is_named && row.kind != "cron" && row.stopped_replicas.is_none()
         };
         before.retain(|row| written.revisions.get(&row.service) == Some(&row.revision));
-        before.retain(|row| is_forced(row) || ended.contains(&row.service));
+        before.retain(|row| is_forced(row) || is_asked_for(row) || ended.contains(&row.service));
         let restarted = power::send_restart(stack, power::keys_of(&before))?;
         let revisions = written.revisions.clone().into_iter().chain(restarted.revisions.clone()).collect();
         WrittenBody { revisions, ..written.and(restarted) }
@@ -100,11 +105,7 @@ fn apply_options(selection: &mut Selection, outline: &Outline, args: &Up) -> Res
         if foreground::aborts(attached) && stated["restart"].is_null() && stated["deploy"]["restart_policy"].is_null() {
             service.spec.restart.condition = RestartCondition::None;
         }
-        let (Some(when), Workload::Docker(image)) = (args.pull, &mut service.spec.workload) else { continue };
-        if image.may_pull() == (when == PullWhen::Never) {
-            image.options.retain(|option| *option != ContainerOption::NeverPull);
-            image.options.extend((when == PullWhen::Never).then_some(ContainerOption::NeverPull));
-        }
+        let Some(when) = args.pull else { continue };
         let policy = if when == PullWhen::Always { PullPolicy::Always } else { PullPolicy::Missing };
         project.pulls.insert(name.clone(), policy);
     }

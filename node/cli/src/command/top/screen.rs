@@ -4,6 +4,7 @@ use std::io::{self, BufWriter, Stdout, stdout};
 use std::process::exit;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use nix::sys::signal::Signal;
 use ratatui::backend::CrosstermBackend;
 use ratatui::crossterm::cursor::Show;
 use ratatui::crossterm::execute;
@@ -11,7 +12,8 @@ use ratatui::crossterm::style::{Attribute, SetAttribute};
 use ratatui::crossterm::terminal::{EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode};
 use ratatui::layout::Rect;
 use ratatui::{Frame, Terminal};
-use tokio::signal::unix::{SignalKind, signal};
+
+use crate::signals::{exit_by, on_signals};
 
 /// The exit code of a Rust program that panics.
 const PANIC_EXIT_CODE: i32 = 101;
@@ -82,21 +84,11 @@ fn restore() {
     let _ignored = (disable_raw_mode(), show_normal());
 }
 
-/// Handles the signals that end a program on a thread of their own, since the main thread may be blocked. It uses
-/// handlers and not a signal mask, which would miss threads that run already and would be inherited by `ssh`.
+/// Handles the signals that end a program on a thread of their own, since the main thread may be blocked.
 fn exit_on_signals() -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()] {
-        let _in_runtime = runtime.enter();
-        let mut signals = signal(kind)?;
-        runtime.spawn(async move {
-            if signals.recv().await.is_some() {
-                let _no_more_frames = stdout().lock();
-                restore();
-                exit(128 + kind.as_raw_value());
-            }
-        });
-    }
-    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
-    Ok(())
+    on_signals(&[Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM], |signal| {
+        let _no_more_frames = stdout().lock();
+        restore();
+        exit_by(signal);
+    })
 }

@@ -1,4 +1,4 @@
-//! Watches replicas without a health check for some seconds, because they count as ready after only one.
+//! Watches replicas for some seconds, because they can be ready after one and crash after two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const MAX_PERIOD: Duration = Duration::from_secs(3_600);
 /// A replica whose last exit is older than this has been running for a while: the longest backoff is a minute.
 const SETTLED: Duration = Duration::from_secs(300);
 
-/// The period for which a replica without a health check must run.
+/// The period for which a replica must run.
 pub(super) fn period() -> Duration {
     let Some(text) = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty()) else { return DEFAULT_PERIOD };
     parse_duration(&text, Dialect::Dunlin).filter(|period| *period <= MAX_PERIOD).unwrap_or_else(|| {
@@ -33,7 +33,7 @@ pub(super) struct Uptimes {
     period: Duration,
     /// The time of the write that the command waits for.
     written: Wall,
-    /// For each ready allocation: its number of restarts, and when it will have run for the period.
+    /// For each running allocation: its number of restarts, and when it will have run for the period.
     runs: BTreeMap<String, (u32, Instant)>,
     is_first_look: bool,
     /// The services and causes of the exits that were reported.
@@ -50,8 +50,7 @@ impl Uptimes {
         let before = std::mem::take(&mut self.runs);
         let is_first_look = std::mem::take(&mut self.is_first_look);
         let mut young = BTreeSet::new();
-        // A replica with a health check is `healthy` when it is ready.
-        for row in rows.iter().filter(|row| row.ready && row.phase == "running") {
+        for row in rows.iter().filter(|row| matches!(row.phase.as_str(), "running" | "healthy")) {
             let old_at = match before.get(&row.id) {
                 Some((restarts, old_at)) if *restarts == row.restarts => *old_at,
                 _ if is_first_look && self.ran_before_write(row) => now,
@@ -117,9 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn replica_that_is_healthy_or_has_run_long_enough_is_not_watched() {
+    fn only_a_replica_that_has_run_long_enough_is_not_watched() {
         let is_young = |row| !Uptimes::new(DEFAULT_PERIOD, WRITTEN).find_young(&[row], Instant::now()).is_empty();
-        assert!(!is_young(AllocationRow { phase: "healthy".to_owned(), ..running(WRITTEN.0) }));
+        assert!(is_young(AllocationRow { phase: "healthy".to_owned(), ..running(WRITTEN.0) }));
         assert!(!is_young(running(WRITTEN.0 - 5_000)));
         assert!(!is_young(restarted(0, 3)));
         assert!(is_young(restarted(WRITTEN.0 - 60_000, 3)), "it may have just left its backoff");

@@ -16,6 +16,7 @@ use super::{ProblemRow, count_of};
 use crate::allocation::ending::{describe_past_wait, exit_code_in, is_lease_stop};
 use crate::contract::{ProblemReason, WaitReason};
 use crate::engine::Node;
+use crate::journal::Crashes;
 use crate::query::allocations::Waiting;
 use crate::text::{self, RESTART_SHOWN, RUN_ONCE_HINT, node_name, replica_text};
 use crate::view::InForce;
@@ -92,7 +93,7 @@ fn of_allocation<'a>(
     }
     let written = || node.gossip().state().value(&RecordId::allocation(at, id)).map(|record| record.hlc().wall());
     let is_down = !alloc.ready && alloc.restarts > 0 && !alloc.detail.is_empty() && !is_lease_stop(&alloc.detail);
-    let crashes = node.journal.crashes(id).filter(|crashes| is_down || wall < crashes.last.plus(CRASH_SHOWN));
+    let crashes = node.journal.crashes(id).filter(|crashes| is_down || wall < crashes.last.plus(shown_for(crashes)));
     // Without a journal entry, the crashes happened before this agent started.
     let count = crashes.map_or(if is_down { alloc.restarts } else { 0 }, |crashes| crashes.count);
     let (reason, since, why) = match alloc.phase {
@@ -101,6 +102,8 @@ fn of_allocation<'a>(
         }
         Phase::Failed | Phase::Exited | Phase::Stopping => return None,
         Phase::Unhealthy if count < 2 => (ProblemReason::Unhealthy, written(), &alloc.detail),
+        // A reboot restarts every replica, and is no fault of theirs.
+        _ if count == 1 && alloc.ready && crashes.is_some_and(|crashes| is_from_reboot(alloc, crashes)) => return None,
         _ if count > 0 => {
             let is_loop = count > 1 || (!alloc.ready_once && alloc.restarts > 1);
             let since = if alloc.ready_once { crashes.map(|c| c.first).or_else(written) } else { Some(alloc.since) };
@@ -112,13 +115,24 @@ fn of_allocation<'a>(
             (ProblemReason::SlowStart, Some(alloc.since), &alloc.detail)
         }
         _ => {
-            // A reboot restarts every replica, and is no fault of theirs.
             let exit = alloc.last_exit.as_ref().filter(|exit| exit.kind != ExitKind::Unobserved)?;
             let is_recent = wall < exit.at.plus(RESTART_SHOWN) && force.service.mode.job().is_none();
             (ProblemReason::Restarted, Some(is_recent.then_some(exit.at)?), &exit.detail)
         }
     };
     Some(Case { reason, replica: &alloc.replica, since, source: Source::Allocation(at, id, alloc, why) })
+}
+
+/// How long a series of crashes stays listed after its last one. A slow loop must not end between two crashes.
+fn shown_for(crashes: &Crashes) -> Duration {
+    let length = Duration::from_millis(crashes.last.0.saturating_sub(crashes.first.0));
+    let mean_gap = length.checked_div(crashes.count.saturating_sub(1)).unwrap_or_default();
+    CRASH_SHOWN.max(2 * mean_gap)
+}
+
+/// True if a replica's last run ended while its agent was away, and not because its engine failed.
+fn is_from_reboot(alloc: &Allocation, crashes: &Crashes) -> bool {
+    alloc.last_exit.as_ref().is_some_and(|exit| exit.kind == ExitKind::Unobserved && exit.detail == crashes.detail)
 }
 
 /// The failed slots of a job. For a cron service only the last run with results counts, so a success clears them.

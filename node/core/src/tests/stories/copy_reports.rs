@@ -226,7 +226,7 @@ fn deploy_notes(cluster: &Cluster, db: Service, levels: &[(&str, ProtectionLevel
 fn deploy_names_the_default_standby_and_uncopied_paths_once() {
     let db = mounting(&["data"], &["/srv/logs", "/run/db"]);
     let expected = [
-        "another host keeps a copy of data (up to 20 GB each); `x-dunlin: {protect: off}` prevents that",
+        "another host keeps a copy of data (up to 20 GB each); `x-dunlin: {protect: off}` on a volume prevents that",
         "/srv/logs gets no second copy: each host has its own, so it has no home",
     ];
     assert_eq!(deploy_notes(&with_engines(2), db.clone(), &[]), expected);

@@ -104,6 +104,47 @@ fn single_crash_and_its_end_are_told_once() {
     assert_eq!(row(&cluster, 0).open, 0);
 }
 
+/// The signs of all beginnings and ends that the target gets while a replica crashes eight times with this gap.
+fn signs_during_crashes(gap: Duration) -> String {
+    let mut cluster = start(3);
+    for host in &mut cluster.hosts {
+        host.node.as_mut().expect("it runs").keep_journal();
+    }
+    repair(&mut cluster, 0);
+    for _ in 0..8 {
+        cluster.until("it is up", 90, |cluster| cluster.is_up("web", 1));
+        let (_, n) = cluster.placed("web")[0];
+        let alloc = *cluster.hosts[n].running.keys().next().expect("it runs");
+        cluster.exit(n, alloc, Exit::Code(3));
+        cluster.run(gap);
+    }
+    messages(&cluster).concat().matches(['+', '-']).collect()
+}
+
+#[test]
+fn slow_crash_loop_is_not_resolved_between_its_crashes() {
+    // The first crash is over before the second one shows that it is a loop.
+    assert_eq!(signs_during_crashes(Duration::from_secs(150)), "+-+");
+}
+
+#[test]
+fn crash_that_turns_into_a_loop_is_not_resolved() {
+    assert_eq!(signs_during_crashes(Duration::from_secs(50)), "++");
+}
+
+#[test]
+fn reboot_of_a_host_is_no_crash_of_its_replicas() {
+    let mut cluster = start(1);
+    repair(&mut cluster, 0);
+    cluster.until("it is up", 5, |cluster| cluster.is_up("web", 1));
+    cluster.kill(0);
+    cluster.boot(0);
+    cluster.hosts[0].node.as_mut().expect("it runs").keep_journal();
+    cluster.run(2 * LONG);
+    assert_eq!(cluster.ps(0)[0].restarts, 1);
+    assert_eq!(messages(&cluster), [""; 0]);
+}
+
 #[test]
 fn short_problem_and_short_recovery_are_not_told() {
     let mut cluster = start(3);
