@@ -154,7 +154,7 @@ fn run_refuses_the_name_of_a_service_and_warns_of_unread_input() {
         let refused = run(&[service, "hello"], Stdio::null());
         let message = text(&refused.stderr);
         assert_eq!(refused.status.code(), Some(2), "{message}");
-        assert!(message.contains(&format!("`dunlin exec {service} CMD`")), "{message}");
+        assert!(message.contains(&format!("`dunlin compose run {service}`")), "{message}");
         assert!(message.contains(&format!("`dunlin run -- {service}`")), "{message}");
     }
     let on_host = run(&["--", "echo", "hello"], Stdio::null());
