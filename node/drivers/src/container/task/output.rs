@@ -23,7 +23,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(10);
 const READ_PAUSE: Duration = Duration::from_millis(1);
 /// A read with this many lines may have found the socket full, which blocks the engine. Linux holds about 280 writes.
 const FULL_READ: usize = 200;
-/// How long reads make no pause after such a read.
+/// A piece of this size may have more behind it. The HTTP client hands over no larger ones.
+const FULL_PIECE: usize = 8_192;
+/// How long reads make no pause after a full read or piece.
 const RUSH: Duration = Duration::from_millis(10);
 /// The number of lines of each run that are saved when its container is removed.
 const SAVED_LINES: usize = 1_000;
@@ -143,7 +145,7 @@ async fn send_run(engine: &Engine, id: &str, query: LogQuery, sink: &mut Sink) -
         if sink.should_flush() || now >= flush_at {
             sink.flush().await?;
         }
-        if count >= FULL_READ {
+        if count >= FULL_READ || received.is_some_and(|piece| piece.len() >= FULL_PIECE) {
             rush_until = now + RUSH;
         } else if now >= rush_until {
             sleep_until(now + READ_PAUSE).await;
