@@ -96,8 +96,8 @@ fn everyday_commands_give_the_recorded_results_under_docker_compose() {
 
 #[test]
 fn run_repairs_the_unnamed_volume_of_a_stopped_database_on_another_host() {
-    const DATABASE: &str = "name: shop\nservices:\n  db:\n    image: busybox\n    init: true\n    volumes: [/data]\n    \
-        command: [sh, -c, 'echo rows >>/data/rows; exec sleep 9999']\n    \
+    const DATABASE: &str = "name: shop\nservices:\n  db:\n    image: busybox\n    init: true\n    \
+        volumes: [/data]\n    command: [sh, -c, 'echo rows >>/data/rows; exec sleep 9999']\n    \
         deploy: {placement: {constraints: [node.hostname==h2]}}\n";
     let Some(hosts) = start_cluster("run_repairs_the_unnamed_volume_of_a_stopped_database_on_another_host", 2) else {
         return;
@@ -112,10 +112,13 @@ fn run_repairs_the_unnamed_volume_of_a_stopped_database_on_another_host() {
     assert!(note.contains("stop it first"), "{note}");
 
     shell.expect("cd / && dunlin stop shop/db", "");
-    // Only a terminal has a size.
-    let repair = "busybox stty size >/dev/null && echo repaired >/data/rows";
-    let line = format!("{} run --rm db sh -c '{repair}'", shell.program);
-    shell.expect(&format!("script --quiet --return --command \"stty rows 24 cols 80; {line}\" screen >&2"), "");
+    // The command goes on only once its terminal has followed a change of size.
+    let repair =
+        r#"echo ready; until [ "$(busybox stty size)" = "30 90" ]; do sleep 0.1; done; echo repaired >/data/rows"#;
+    let resize = "(until grep -qs ready screen; do sleep 0.1; done; stty -F /dev/tty rows 30 cols 90) &";
+    let session = format!("stty rows 24 cols 80\n{resize}\n{} run --rm db sh -c '{repair}'", shell.program);
+    fs::write(shell.folder.path().join("session"), session).expect("a file");
+    shell.expect("timeout 120 script --quiet --flush --return --command 'sh session' screen >&2", "");
     shell.expect("compose run -d --name slow db sleep 9999", "shop/slow\n");
     let why = shell.expect("dunlin start", "? 1\n");
     assert!(why.contains("shop/slow still uses the data"), "{why}");
@@ -139,7 +142,7 @@ fn failures_end_with_1_and_a_bare_name_means_the_project_of_the_folder() {
     let script = r#"trap "echo handled; exit 5" INT; echo ready; while :; do sleep 0.1; done"#;
     let client =
         format!("coproc {{ exec {} run --rm web sh -c '{script}'; }}; exec 3<&$COPROC; id=$COPROC_PID", shell.program);
-    shell.expect(&format!("{client}; read -r <&3; until dunlin ps | grep -q 'run-.* running'; do :; done; kill -INT $id; cat <&3; wait $id"), "handled\n? 5\n");
+    shell.expect(&format!("{client}; read -r <&3; kill -INT $id; cat <&3; wait $id"), "handled\n? 5\n");
 
     let why = shell.expect("compose run --rm web no-such-program-at-all", "? 127\n");
     assert!(why.contains("no-such-program-at-all"), "{why}");
@@ -170,4 +173,7 @@ fn down_keeps_a_volume_that_was_made_by_hand_and_up_repeats_a_named_job() {
     let note = shell.expect("dunlin down -v && docker volume ls -q", "old\n");
     assert!(note.contains("volume old stays"), "{note}");
     shell.expect("docker run --rm --network none -v old:/old busybox cat /old/runs | wc -l", "2\n");
+
+    shell.expect("sed -i 's/replicated-job/global/; s/old:.old, //' compose.yaml && compose run --rm count echo", "\n");
+    shell.expect("dunlin volume ls --json | jq -r .[].volume", "old\n");
 }

@@ -198,7 +198,8 @@ mod tests {
         let web = "{image: i, command: echo 'a b', environment: [A=1.10, SET, UNSET], depends_on: [db], \
                    ports: ['[::1]:80:8080/udp', 90, 1-2:3-4], volumes: ['./a:/a:ro', 'b:/b:z']}";
         let document = read(&alloc::format!("services: {{web: {web}}}")).document;
-        let bind = json!({"create_host_path": true});
+        let options = json!({"create_host_path": true});
+        let bind = json!({"type": "bind", "source": "/shop/a", "target": "/a", "read_only": true, "bind": options});
         let expected = json!({
             "image": "i",
             "command": ["echo", "a b"],
@@ -209,7 +210,7 @@ mod tests {
                 {"mode": "ingress", "target": 90, "protocol": "tcp"},
                 "1-2:3-4",
             ],
-            "volumes": [{"type": "bind", "source": "/shop/a", "target": "/a", "read_only": true, "bind": bind}, "b:/b:z"],
+            "volumes": [bind, "b:/b:z"],
         });
         assert_eq!(document["services"]["web"], expected);
     }

@@ -68,6 +68,10 @@ pub(super) fn relay(session: Session, has_terminal: bool, input: Option<Input>) 
     });
     let raw = raw.transpose();
     let raw = raw.map_err(|error| Failure::failed(format!("cannot switch the terminal to raw mode: {error}")))?;
+    // The size may have changed while the command was starting.
+    if let Some(size) = raw.as_ref().and_then(|_| terminal::size()) {
+        let _ignored = send_frame(&writer, Frame::Size(size));
+    }
     if let Some(input) = input {
         thread::spawn(move || forward_input(input, &writer));
     } else {

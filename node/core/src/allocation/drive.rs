@@ -396,7 +396,7 @@ impl Node {
         out.push(Output::Driver(DriverCommand::Stop { alloc: id, stop }));
     }
 
-    /// Repeats the stop commands of a service whose stop has a grace period of its own. The driver keeps the earlier end.
+    /// Repeats the stop commands of a service whose stop has its own grace period. The driver keeps the earlier end.
     pub(crate) fn hasten_stops(&mut self, service: &ServiceKey, now: Instant, out: &mut Outputs) {
         if self.view.stop_of(service).is_none_or(|stopped| stopped.grace.is_none()) {
             return;

@@ -34,7 +34,7 @@ enum Startup {
 #[derive(Clone, Copy)]
 pub(super) struct Goal<'a> {
     pub(super) readiness: &'a Readiness,
-    /// True if the services must reach the revisions that were deployed last. Otherwise an earlier rollback is no fault.
+    /// True if the services must reach their latest revisions. Otherwise an earlier rollback is no fault.
     pub(super) is_update: bool,
     pub(super) shows_pulls: bool,
 }
