@@ -116,6 +116,14 @@ pub fn span(seconds: u64) -> String {
 pub const RESTART_SHOWN: Duration = Duration::from_secs(24 * 3_600);
 /// The advice for a service that has exited with code 0 twice in a row.
 pub const RUN_ONCE_HINT: &str = "to run it only once, add `restart: \"no\"`";
+/// The name of the state between two runs, and of the problem of replicas that are often in it.
+pub const RESTARTING: &str = "restarting";
+
+/// The name of a problem with this code.
+#[must_use]
+pub fn problem_name(code: &str) -> &str {
+    if code == "crash-loop" { RESTARTING } else { code }
+}
 
 /// Describes the restarts of a replica: `restarted 2 times, last at 2026-01-31T03:00:00Z: exited with code 1`.
 #[must_use]

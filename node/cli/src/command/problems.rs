@@ -1,13 +1,13 @@
 //! `dunlin problems`: lists what is wrong in the cluster.
 
 use dunlin_api::{ListProblems, ProblemRow};
+use dunlin_core::text::problem_name;
 
 use super::CommandResult;
 use super::listing::{fetch, show};
 use crate::args::Listing;
 use crate::client::Client;
 use crate::render::age;
-use crate::render::replica::problem_name;
 use crate::render::table::{Table, cell};
 
 pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {

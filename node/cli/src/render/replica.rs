@@ -1,20 +1,12 @@
 //! The words for the state of a replica, which all views share.
 
 use dunlin_api::AllocationRow;
-use dunlin_core::text::{RESTART_SHOWN, RUN_ONCE_HINT, restarts};
+use dunlin_core::text::{RESTART_SHOWN, RESTARTING, RUN_ONCE_HINT, restarts};
 use dunlin_gossip::time::Wall;
-
-/// The name of the state between two runs, and of the problem of replicas that are often in it.
-const RESTARTING: &str = "restarting";
 
 /// A replica's phase, or `restarting` between two runs.
 pub(crate) fn state(row: &AllocationRow) -> &str {
     if row.restarts > 0 && matches!(row.phase.as_str(), "pending" | "starting") { RESTARTING } else { &row.phase }
-}
-
-/// The name of a problem with this code.
-pub(crate) fn problem_name(code: &str) -> &str {
-    if code == "crash-loop" { RESTARTING } else { code }
 }
 
 /// A replica's detail. For a day after a restart, it has the time and the cause unless there is more urgent news.

@@ -13,7 +13,7 @@ use dunlin_gossip::wire::codec;
 use serde_json::{Value, json};
 
 use crate::contract::Delivery;
-use crate::text::span;
+use crate::text::{problem_name, span};
 
 /// The most bytes of text for ntfy, which turns a body of more than 4,096 bytes into an attachment, and for Slack,
 /// which may split a text of more than 4,000 bytes into several messages.
@@ -130,7 +130,7 @@ fn line(incident: &Incident) -> String {
     };
     let lasted = span(ended.0.saturating_sub(incident.began.0) / 1_000);
     if incident.is_announced {
-        format!("resolved after {lasted}: {subject}: {}", problem.reason)
+        format!("resolved after {lasted}: {subject}: {}", problem_name(&problem.reason))
     } else {
         format!("resolved after {lasted}, and not reported before: {subject}: {}", problem.text)
     }
@@ -222,7 +222,7 @@ mod tests {
     fn ntfy_gets_open_problems_first_and_a_high_priority_only_for_them() {
         let ended = Incident { ended: Some(Wall(300_000)), is_announced: true, ..incident("old") };
         let mixed = request(NotifyFormat::Ntfy, vec![ended.clone(), incident("new")]);
-        let text = "error: service shop/web: new\nresolved after 5m: service shop/web: crash-loop";
+        let text = "error: service shop/web: new\nresolved after 5m: service shop/web: restarting";
         assert_eq!(mixed.body.as_deref(), Some(text));
         assert!(mixed.headers.contains(&("x-title", "dunlin prod: 1 problem, 1 resolved".into())));
         assert!(mixed.headers.contains(&("x-priority", "high".into())));

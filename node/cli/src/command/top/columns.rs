@@ -1,7 +1,7 @@
 //! The columns of each list, and the cells of one row.
 
 use dunlin_api::{AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, VolumeRow};
-use dunlin_core::text::cpus;
+use dunlin_core::text::{cpus, problem_name};
 
 use super::cluster::{Cluster, Subject};
 use super::list::{Item, Tab};
@@ -77,7 +77,7 @@ pub(super) fn cells(topic: Tab, item: &Item, cluster: &Cluster, clock: &Clock) -
 fn problem(row: &ProblemRow, clock: &Clock) -> Vec<Cell> {
     let subject = Tone::of_state(&row.severity).cell(&row.subject);
     let since = plain(clock.age(row.since_ms.unwrap_or(0)));
-    vec![state(&row.severity), subject, since, plain(replica::problem_name(&row.reason)), plain(&row.text)]
+    vec![state(&row.severity), subject, since, plain(problem_name(&row.reason)), plain(&row.text)]
 }
 
 fn stack(row: &StackRow, cluster: &Cluster) -> Vec<Cell> {

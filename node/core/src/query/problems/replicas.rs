@@ -246,10 +246,10 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
     }
 }
 
-/// Says how many replicas have a problem: `2 of 3 replicas keep crashing`.
+/// Says how many replicas have a problem: `2 of 3 replicas keep restarting`.
 fn describe(reason: &ProblemReason, count: usize, wanted: usize) -> String {
     let (one, many) = match reason {
-        ProblemReason::CrashLoop => ("keeps crashing", "keep crashing"),
+        ProblemReason::CrashLoop => ("keeps restarting", "keep restarting"),
         ProblemReason::Crashed => ("has crashed", "have crashed"),
         ProblemReason::Unhealthy => ("is unhealthy", "are unhealthy"),
         ProblemReason::StartFailed => ("cannot start", "cannot start"),
