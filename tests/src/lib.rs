@@ -3,6 +3,7 @@
 pub mod cluster;
 pub mod env;
 pub mod hosts;
+pub mod https;
 pub mod large;
 pub mod netns;
 pub mod parity;

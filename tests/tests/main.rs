@@ -14,6 +14,7 @@ mod docker;
 mod exec;
 mod export;
 mod fixtures;
+mod https;
 mod image_cache;
 mod images;
 mod install;

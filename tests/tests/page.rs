@@ -1,6 +1,6 @@
 //! Tests `dunlin ui` on real agents: its guards over plain HTTP, and the page in Chromium.
 
-mod browser;
+pub(crate) mod browser;
 mod http;
 
 use std::io::{BufRead as _, BufReader};

@@ -17,8 +17,16 @@ const MAX_FUNCTION: usize = 100;
 const LONGER: &[(&str, &str, usize)] = &[];
 
 /// Packages that may do no I/O, by folder.
-const PURE: [&str; 7] =
-    ["gossip/core", "dns/names", "node/network/plan", "node/placement", "node/core", "node/compose", "node/docker"];
+const PURE: [&str; 8] = [
+    "gossip/core",
+    "node/http/routes",
+    "dns/names",
+    "node/network/plan",
+    "node/placement",
+    "node/core",
+    "node/compose",
+    "node/docker",
+];
 
 /// Crates that must not be in a pure package's dependency tree: runtimes, sockets, entropy.
 const FORBIDDEN: [&str; 6] = ["tokio", "mio", "socket2", "quinn", "getrandom", "hickory-proto"];
@@ -174,7 +182,7 @@ fn core_does_not_import_query() {
 
 #[test]
 fn subsystems_do_not_import_the_node() {
-    let folders = ["claims/", "rollout/", "storage/", "notify/", "forecast/", "view/", "contract/"];
+    let folders = ["claims/", "rollout/", "storage/", "notify/", "http/", "forecast/", "view/", "contract/"];
     let is_subsystem = |file: &str| folders.iter().any(|folder| file.starts_with(folder));
     let mut found = core_lines_with("Node", is_subsystem);
     found.retain(|line| line.contains("use crate::") || line.contains("crate::Node") || line.contains("engine::Node"));

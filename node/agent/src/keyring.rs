@@ -1,4 +1,4 @@
-//! The keys that seal registry logins, secrets and notification URLs, and their change after `ca rotate`.
+//! The keys that seal registry logins, secrets, notification URLs and certificates, and their change after `ca rotate`.
 //!
 //! The key is derived from the certificate authority (CA). A node keeps the keys of its earlier CAs in memory until it
 //! restarts, so it can use all values during a rotation.
@@ -64,6 +64,7 @@ impl Agent {
         keyring.earlier.push(std::mem::replace(&mut keyring.current, VaultKey::new(authority)));
         keyring.since = clock::now();
         self.logins.mark_stale();
+        self.network.mark_stale();
     }
 
     /// Reseals with the current key all values that an earlier CA's key has sealed. A write that is refused now is
@@ -71,6 +72,7 @@ impl Agent {
     pub(crate) fn reseal_values(&mut self) {
         self.reseal_logins();
         self.reseal_notify_targets();
+        self.reseal_certificates();
         // The secrets come last, because their batch may use up the node's write allowance.
         self.reseal_secrets();
     }

@@ -15,6 +15,7 @@ mod docker;
 mod engines;
 mod error;
 mod exec;
+mod http;
 pub mod identity;
 mod images;
 mod keyring;

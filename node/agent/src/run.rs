@@ -220,7 +220,7 @@ impl Agent {
                 continue;
             }
             // Set the map before publishing names. With a zone and no map, DNS would give containers host addresses.
-            if let Some(map) = self.network.publish(&self.node) {
+            if let Some(map) = self.network.publish(&self.node, &self.keyring) {
                 self.names.set_network(map);
             }
             self.names.publish(self.node.has_come_up());

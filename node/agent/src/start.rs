@@ -209,6 +209,7 @@ async fn agent(
     let releases =
         tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.images), Arc::clone(&agent.drivers)));
     let sockets = tokio::spawn(crate::docker::serve(&agent, handle.clone(), settings));
+    let https = tokio::spawn(crate::http::maintain(&agent, handle.clone()));
     let mirrors = tokio::spawn(agent.copier().maintain());
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
@@ -227,7 +228,7 @@ async fn agent(
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }
-    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, mirrors] {
+    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, https, mirrors] {
         task.abort();
     }
     api.stop();

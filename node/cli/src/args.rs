@@ -13,6 +13,7 @@ mod deploy;
 mod dns;
 mod exec;
 mod groups;
+mod http;
 mod image;
 mod install;
 mod logs;
@@ -47,6 +48,7 @@ pub(crate) use deploy::{BuildFlags, Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
 pub(crate) use groups::grouped_command;
+pub(crate) use http::{Cert, CertAcme, CertDns, CertDnsAdd, Named, Route, RouteLogs, Toggle};
 pub(crate) use image::Image;
 pub(crate) use install::{Generate, Install, Uninstall};
 pub(crate) use logs::Logs;
@@ -313,6 +315,12 @@ pub(crate) enum Command {
     /// Manage floating addresses: addresses that a live node always holds
     #[command(subcommand)]
     Address(Address),
+    /// Show the host names that lead to services, and their requests
+    #[command(subcommand)]
+    Route(Route),
+    /// Manage the HTTPS certificates of routes
+    #[command(subcommand)]
+    Cert(Cert),
     /// Manage the service network: Compose networks, members, subnets
     #[command(subcommand)]
     Network(Network),
@@ -416,6 +424,12 @@ pub(crate) enum Command {
     /// Internal: pass on connections to cluster ports and mounted sockets
     #[command(hide = true)]
     Proxy {
+        /// The directory for the proxy's socket, lock and log
+        directory: PathBuf,
+    },
+    /// Internal: serve the HTTP routes
+    #[command(hide = true)]
+    HttpProxy {
         /// The directory for the proxy's socket, lock and log
         directory: PathBuf,
     },

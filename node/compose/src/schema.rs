@@ -305,6 +305,7 @@ pub(crate) const DUNLIN: Table = Table {
         ("dns_ttl", Used),
         ("docker", Used),
         ("healthcheck", Used),
+        ("http", Used),
         ("job", Used),
         ("max_skew", Used),
         ("partition", Used),

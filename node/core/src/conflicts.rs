@@ -106,6 +106,11 @@ impl Subject {
             DesiredKind::RegistryLogin | DesiredKind::Secret | DesiredKind::NotifyTarget => None,
             // Both sides of a partition write them, and the next sender merges them.
             DesiredKind::NotifyStatus | DesiredKind::Incident => None,
+            // The view merges them.
+            DesiredKind::RouteSettings
+            | DesiredKind::Credential
+            | DesiredKind::SiteCertificate
+            | DesiredKind::CertificateOrder => None,
             // The later write wins.
             DesiredKind::FloatingAddress | DesiredKind::Protection | DesiredKind::OldData => None,
             // The service's own register decides whether it runs.

@@ -289,6 +289,7 @@ impl Node {
                 self.on_host(*header, now);
                 self.shed(now, out);
             }
+            Input::RoutePorts(id, ports) => self.set_route_ports(id, ports, now),
             Input::Routes(report) => self.network.set_routes(*report),
             Input::Paths(report) => self.on_paths(*report),
             Input::Floating(report) => self.on_floating(*report),

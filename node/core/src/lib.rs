@@ -11,7 +11,7 @@
 //!    then resolve to it.
 //!
 //! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`claims`], `allocation`, `rollout`,
-//! [`requests`], `nodes`, [`jobs`], [`storage`], [`lease`], `network`, [`notify`], `boot`,
+//! [`requests`], `nodes`, [`jobs`], [`storage`], [`lease`], `network`, [`http`], [`notify`], `boot`,
 //! `forecast`, [`query`].
 //!
 //! This crate must never read a clock or use a file, a socket or a process. Two nodes that hold the same records must
@@ -35,6 +35,7 @@ pub mod engines;
 mod event_log;
 mod forecast;
 pub mod history;
+pub mod http;
 pub mod images;
 pub mod jobs;
 mod journal;

@@ -5,6 +5,7 @@
 pub mod clock;
 pub mod floating;
 pub mod gpus;
+pub mod hook;
 pub mod open_files;
 pub mod sockets;
 pub mod space;

@@ -16,14 +16,13 @@ pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const ESCAPE: &str = "\u{e00c}";
 pub(crate) const TAB: &str = "\u{e004}";
 
-/// Chromium's sandbox does not work for root. The browser can reach nothing but loopback.
-const ARGUMENTS: [&str; 7] = [
+/// Chromium's sandbox does not work for root.
+const ARGUMENTS: [&str; 6] = [
     "--headless",
     "--no-sandbox",
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--no-proxy-server",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     "--window-size=1280,900",
 ];
 
@@ -39,10 +38,18 @@ pub(crate) struct Browser {
 impl Browser {
     /// Returns `None` if chromedriver is not installed.
     pub(crate) fn start() -> Option<Self> {
+        Self::start_with("", None)
+    }
+
+    /// The browser reaches only loopback and the names of `rules`. It trusts the certificates in the folder `home`.
+    pub(crate) fn start_with(rules: &str, home: Option<&std::path::Path>) -> Option<Self> {
+        let rules = format!("--host-resolver-rules={rules}MAP * ~NOTFOUND, EXCLUDE 127.0.0.1");
+        let arguments = [&ARGUMENTS[..], &[&rules]].concat();
         let profile = TempDir::with_prefix("chromium-").expect("a folder");
         let log = profile.path().join("driver.log");
         let mut command = Command::new("chromedriver");
         command.arg("--port=0").env("TMPDIR", profile.path()).process_group(0).stderr(Stdio::null());
+        command.envs(home.map(|home| ("HOME", home)));
         let driver = command.stdout(std::fs::File::create(&log).expect("a log")).spawn().ok()?;
         let mut browser = Self { driver, port: 0, session: "/session".to_owned(), _profile: profile };
         browser.port = until("chromedriver's port", TIMEOUT, || {
@@ -50,7 +57,7 @@ impl Browser {
             let port = said.split_once("successfully on port ").and_then(|(_, rest)| rest.split_once('.'));
             port.and_then(|(port, _)| port.parse().ok()).ok_or_else(|| said.clone())
         });
-        let wanted = json!({"goog:chromeOptions": {"args": ARGUMENTS}, "goog:loggingPrefs": {"browser": "SEVERE"}});
+        let wanted = json!({"goog:chromeOptions": {"args": arguments}, "goog:loggingPrefs": {"browser": "SEVERE"}});
         let session = browser.post("", &json!({"capabilities": {"alwaysMatch": wanted}})).expect("a session");
         browser.session = format!("/session/{}", session["sessionId"].as_str().expect("an id"));
         Some(browser)

@@ -227,6 +227,8 @@ pub struct Allocation {
     pub routed: Vec<Port>,
     /// The latest exit that was a failure or led to a restart. Unlike `detail`, it stays when the next run is ready.
     pub last_exit: Option<Box<LastExit>>,
+    /// The ports of its routes. `None` if it has no routes, or its node has not looked yet.
+    pub route_ports: Option<Box<super::RoutePorts>>,
 }
 
 impl Allocation {
@@ -253,6 +255,7 @@ impl Allocation {
             must_move: false,
             routed: Vec::new(),
             last_exit: None,
+            route_ports: None,
         }
     }
 
@@ -283,6 +286,7 @@ impl Allocation {
             && (self.ready, self.ready_once) == (other.ready, other.ready_once)
             && self.endpoint == other.endpoint
             && self.last_exit == other.last_exit
+            && self.route_ports == other.route_ports
     }
 }
 

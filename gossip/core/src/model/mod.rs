@@ -13,6 +13,7 @@ mod dependency;
 mod device;
 mod engine;
 mod host_fault;
+mod http;
 mod ingress;
 mod job;
 mod listening;
@@ -56,6 +57,10 @@ pub use device::{
 };
 pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
 pub use host_fault::{HostFault, HostFaults};
+pub use http::{
+    CertificateOrder, Credential, CredentialPurpose, Issuer, OpenOrder, OrderFailure, OrderFault, RoutePorts,
+    RouteSettings, SiteCertificate,
+};
 pub use ingress::{
     ClusterPort, DockerView, FloatingAddress, FloatingStatus, InterfaceAddress, NodeIngress, Port, PublishScope,
     TakenPort, is_public, is_shared,

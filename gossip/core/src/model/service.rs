@@ -122,6 +122,8 @@ pub struct ServiceSpec {
     /// `container_name` as written, if `networks` lacks that spelling: it has upper-case letters, or is the service's
     /// own name.
     pub cased_container_name: Option<String>,
+    /// The items of `x-dunlin.http`, each as JSON. A node refuses a route with a key that it does not know.
+    pub http: Vec<String>,
 }
 
 impl ServiceSpec {
@@ -162,6 +164,7 @@ impl ServiceSpec {
             cluster_ports: Vec::new(),
             docker_view: DockerView::default(),
             cased_container_name: None,
+            http: Vec::new(),
         }
     }
 }

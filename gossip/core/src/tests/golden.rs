@@ -700,6 +700,9 @@ fn cluster_ports_and_floating_addresses_keep_their_bytes() {
     extends(&hello(), &[], |s| s.cluster_ports = vec![cluster_port], "eeeeef01030401010203");
     extends(&hello(), &[], |s| s.docker_view = DockerView::Cluster, "eeeeef01040102");
     extends(&hello(), &[], |s| s.cased_container_name = Some("A".into()), "eeeeef010503010141");
+    extends(&hello(), &[], |s| s.http = vec!["A".into()], "eeeeef010603010141");
+    let ports = RoutePorts { of_image: vec![80], closed: vec![81] };
+    extends(&claim(), &[], |a| a.route_ports = Some(Box::new(ports.clone())), "eeeeef0105050101500151");
     let port = Port { protocol: Protocol::Udp, number: 53 };
     extends(&claim(), &[], |a| a.routed = vec![port], "eeeeef010303010135");
 

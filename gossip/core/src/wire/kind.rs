@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::{Class, DeclaredVersion, RecordId, codec};
 use crate::id::NodeId;
 use crate::model::{
-    Accepted, AddressClaim, AllocId, Allocation, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, Incident,
-    MoveId, MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, PoolChoice,
-    Promised, Protection, Provenance, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry,
-    Service, ServiceKey, SlotResult, StackManifest, StackName, Stopped, StoredSecret, Succession, Token, TokenId,
-    Verdict, VolumeName, VoterList, Wave,
+    Accepted, AddressClaim, AllocId, Allocation, CertificateOrder, Credential, DataGroup, Epoch, Failure,
+    FloatingAddress, GroupId, Home, Incident, MoveId, MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget,
+    OldData, OldDataId, Origin, PoolChoice, Promised, Protection, Provenance, Refusal, RegistryLogin, Removal,
+    ReplicaKey, RevisionId, Rollout, RosterEntry, RouteSettings, Service, ServiceKey, SiteCertificate, SlotResult,
+    StackManifest, StackName, Stopped, StoredSecret, Succession, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -35,7 +35,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 134 to 255.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 138 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -98,6 +98,14 @@ declare_kinds! {
         /// Who deployed a revision, and which external values it has.
         PROVENANCE = 133, Provenance(Provenance),
             provenance(key: &ServiceKey, revision: RevisionId) => format!("{key}/{revision}");
+        /// The settings of all HTTP routes.
+        ROUTE_SETTINGS = 134, RouteSettings(RouteSettings), route_settings() => "routes";
+        /// A secret with which the cluster gets certificates.
+        CREDENTIAL = 135, Credential(Credential), credential(key: &str) => key;
+        /// A certificate for routes. The key is its first name, after `own/` if an operator has added it.
+        SITE_CERTIFICATE = 136, SiteCertificate(SiteCertificate), site_certificate(key: &str) => key;
+        /// The work on one name's certificate.
+        CERTIFICATE_ORDER = 137, CertificateOrder(CertificateOrder), certificate_order(name: &str) => name;
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -180,6 +188,10 @@ impl DesiredKind {
             | Self::NotifyStatus
             | Self::Incident
             | Self::Secret
+            | Self::RouteSettings
+            | Self::Credential
+            | Self::SiteCertificate
+            | Self::CertificateOrder
             | Self::RegistryLogin => false,
         }
     }
@@ -197,8 +209,8 @@ mod tests {
     use crate::hlc::Hlc;
     use crate::id::hex;
     use crate::model::{
-        Arming, Concern, CopyState, Fate, Mode, MoveKind, MoveState, MovedData, NotifyFailure, NotifyFormat,
-        ProblemSummary, Sealed, Term,
+        Arming, Concern, CopyState, CredentialPurpose, Fate, Issuer, Mode, MoveKind, MoveState, MovedData,
+        NotifyFailure, NotifyFormat, OpenOrder, OrderFailure, OrderFault, ProblemSummary, Sealed, Term,
     };
     use crate::time::Duration;
 
@@ -295,6 +307,47 @@ mod tests {
         let failure = NotifyFailure { since: Wall(8), attempts: 3, node: NodeId([2; 16]), error: "a".into(), pause };
         let status = NotifyStatus { sender: NodeId([1; 16]), delivered: Some(Wall(7)), failure: Some(failure) };
         assert_eq!(codec::encode(&status), [&[1; 16][..], &[1, 7, 1, 8, 3], &[2; 16], &[1, b'a', 4, 0]].concat());
+    }
+
+    #[test]
+    fn bytes_of_the_records_about_https_stay_the_same() {
+        let a = || "a".into();
+        let sealed = || Sealed { authority: 9, bytes: [2].into() };
+        assert_eq!(hex(&codec::encode(&RouteSettings { reads_labels: true, trusted: [a()].into() })), "01010161");
+        let purposes = [
+            CredentialPurpose::Server { directory: a() },
+            CredentialPurpose::Account { directory: a(), thumbprint: "b".into() },
+            CredentialPurpose::Zone { zone: a(), provider: "b".into(), uses_wildcards: true },
+            CredentialPurpose::PrivateCa { certificate: a() },
+        ];
+        let encoded = purposes.map(|purpose| codec::encode(&Credential { since: Wall(7), purpose, secret: sealed() }));
+        let expected = ["07000161090102", "070101610162090102", "07020161016201090102", "07030161090102"];
+        assert_eq!(encoded.map(|bytes| hex(&bytes)), expected);
+
+        assert_eq!(codec::encode(&[Issuer::Operator, Issuer::PrivateCa(Wall(7))]), [0, 1, 7]);
+        let certificate = SiteCertificate {
+            since: Wall(7),
+            issuer: Issuer::Acme(a()),
+            names: ["b".into()].into(),
+            not_after: Wall(8),
+            chain: "c".into(),
+            key: sealed(),
+        };
+        assert_eq!(hex(&codec::encode(&certificate)), "07020161010162080163090102");
+
+        let cause = OrderFault::Refused;
+        let failure =
+            OrderFailure { since: Wall(5), count: 4, cause, detail: a(), retry_at: Wall(7), awaits_name: true };
+        let order = CertificateOrder {
+            node: None,
+            attempts: [Wall(1)].into(),
+            signings: [Wall(2)].into(),
+            open: Some(OpenOrder { account: a(), url: "b".into(), key: sealed() }),
+            renew_at: Some(Wall(3)),
+            ask_at: None,
+            failure: Some(failure),
+        };
+        assert_eq!(hex(&codec::encode(&order)), "000101010201016101620901020103000105040601610701");
     }
 
     fn members() -> MovedData {

@@ -17,6 +17,7 @@ use crate::identity::setup;
 use crate::relay;
 use crate::run::call::Listing;
 use crate::status::doctor::{self, LoopChecks};
+use crate::status::metrics::http;
 
 pub(super) fn add_routes(router: &mut Router) {
     router.add_listing::<ListProblems>(|node| query::problems(node, clock::wall()));
@@ -28,7 +29,10 @@ pub(super) fn add_routes(router: &mut Router) {
 }
 
 async fn metrics(call: ApiCall<GetMetrics>) -> Result<Answer, Rejection> {
-    Ok(answer::full_answer("text/plain; version=0.0.4", call.context.handle.list(Listing::Metrics).await?))
+    let folder = crate::network::http_folder(&call.context.settings.data_dir);
+    let of_proxy = tokio::task::spawn_blocking(move || http::text(&dunlin_http_proxy::read_statistics(&folder)));
+    let text = [call.context.handle.list(Listing::Metrics).await?, of_proxy.await.unwrap_or_default().into()].concat();
+    Ok(answer::full_answer("text/plain; version=0.0.4", text.into()))
 }
 
 async fn run_checks(call: ApiCall<RunChecks>) -> Result<Vec<CheckRow>, Rejection> {

@@ -18,6 +18,7 @@ mod digests;
 mod events;
 mod exec;
 mod health;
+mod http;
 mod images;
 mod logs;
 mod lookup;
@@ -101,6 +102,7 @@ fn router() -> Router {
     notify::add_routes(&mut router);
     registries::add_routes(&mut router);
     secrets::add_routes(&mut router);
+    http::add_routes(&mut router);
     services::add_routes(&mut router);
     trust::add_routes(&mut router);
     unnamed::add_routes(&mut router);

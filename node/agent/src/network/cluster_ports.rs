@@ -1,4 +1,4 @@
-//! This host's cluster ports: reads what the plan needs to know about the host, and keeps the proxy in step.
+//! This host's cluster ports: reads what the plan needs to know about the host, and keeps both proxies in step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,12 +8,15 @@ use dunlin_drivers::{NameTag, PublishOn, Publisher, listen_address};
 use dunlin_firewall::{LocalFacts, marks};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeIngress, Port, TakenPort};
+use dunlin_http_proxy::Supervisor;
 use dunlin_ingress::proxy::{self, Proxy, Route};
+use dunlin_network::http::{HTTP, plan_table};
 use dunlin_network::{IngressPlan, NetworkMap, OpenPort};
 
 use super::footprint;
 use super::interfaces::Interfaces;
 use super::listeners::Listeners;
+use super::worker::Wanted;
 use crate::settings::Settings;
 
 // The tunnel recognises the firewall's packets by their port.
@@ -35,12 +38,14 @@ pub(super) struct ClusterPorts {
     proxied: Option<Vec<Route>>,
     /// The proxy's port for each route, by name. A route keeps its port while another fails.
     proxy_ports: BTreeMap<String, u16>,
+    http: Supervisor,
 }
 
 impl ClusterPorts {
     /// Reads the interfaces of the node at address `own`. This changes nothing on the host.
     pub(super) fn new(settings: &Settings, me: NodeId, own: IpAddr, tag: NameTag) -> Self {
         let command = vec![settings.keeper.clone().into(), "proxy".into()];
+        let http_command = vec![settings.keeper.clone().into(), "http-proxy".into()];
         let mut ports = Self {
             me,
             tag,
@@ -53,6 +58,7 @@ impl ClusterPorts {
             proxy: Proxy::new(footprint::proxy_folder(&settings.data_dir), command, marks::CLUSTER_PORT),
             proxied: None,
             proxy_ports: BTreeMap::new(),
+            http: Supervisor::new(footprint::http_folder(&settings.data_dir), http_command, Some(marks::CLUSTER_PORT)),
         };
         ports.read_interfaces(&BTreeSet::new());
         ports
@@ -104,8 +110,23 @@ impl ClusterPorts {
             .collect()
     }
 
+    /// Updates both proxies, also if one of them fails.
+    pub(super) fn update_proxies(&mut self, wanted: &Wanted, plan: &IngressPlan) -> Result<(), proxy::Error> {
+        let published = wanted.map.ingress.ports.keys().map(|port| port.number).collect();
+        let http = self.http.apply(plan_table(&wanted.map, self.me), &wanted.keys, published);
+        self.update_proxy(plan)?;
+        Ok(http?)
+    }
+
+    /// Lets the HTTP proxies end to which the rules no longer lead.
+    pub(super) fn retire_http_proxies(&self) {
+        if let Err(error) = self.http.retire_others() {
+            tracing::warn!(%error, "cannot end an earlier HTTP proxy");
+        }
+    }
+
     /// Gives the proxy the ports of a plan that have clients at `localhost` or over IPv6.
-    pub(super) fn update_proxy(&mut self, plan: &IngressPlan) -> Result<(), proxy::Error> {
+    fn update_proxy(&mut self, plan: &IngressPlan) -> Result<(), proxy::Error> {
         let needs_proxy = |open: &&OpenPort| {
             !open.backends.is_empty() && open.addresses.iter().any(|address| address.is_ipv6() || address.is_loopback())
         };
@@ -126,19 +147,26 @@ impl ClusterPorts {
     }
 
     /// Replaces a proxy that has died or hangs. Returns true if it did; the new one needs the plan.
-    pub(super) fn repair_proxy(&mut self) -> Result<bool, proxy::Error> {
+    pub(super) fn repair_proxies(&mut self) -> Result<bool, proxy::Error> {
         let is_new = self.proxy.repair()?;
         if is_new {
             self.proxy_ports.clear();
             self.proxied = None;
         }
-        Ok(is_new)
+        Ok(is_new || self.http.is_lost())
+    }
+
+    fn find_proxy_port(&self, open: &OpenPort) -> Option<u16> {
+        if open.is_http_proxy {
+            self.http.ports().map(|ports| if open.port == HTTP { ports.http } else { ports.https })
+        } else {
+            self.proxy_ports.get(&route_name(open)).copied()
+        }
     }
 
     /// The facts that the firewall needs besides the plan.
     pub(super) fn local_facts(&self, plan: &IngressPlan) -> LocalFacts {
-        let proxy_port =
-            |open: &OpenPort| Some(((open.port, open.service.clone()), *self.proxy_ports.get(&route_name(open))?));
+        let proxy_port = |open: &OpenPort| Some(((open.port, open.service.clone()), self.find_proxy_port(open)?));
         let own_dns: Vec<IpAddr> = self.listeners.own_dns().collect();
         let is_dns = |address: &IpAddr| {
             own_dns.iter().any(|own| own == address || own.is_unspecified() && own.is_ipv4() == address.is_ipv4())

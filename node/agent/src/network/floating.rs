@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use dunlin_core::contract::FloatingReport;
@@ -14,13 +15,16 @@ use tokio::sync::mpsc;
 
 use super::{Network, NetworkError, Obstacle, Report};
 
-/// The main loop's queue of reports.
-struct Reports(mpsc::Sender<Report>);
+/// The parts of the agent that the elections talk to.
+struct AgentSide {
+    reports: mpsc::Sender<Report>,
+    http_folder: PathBuf,
+}
 
-impl Observer for Reports {
+impl Observer for AgentSide {
     fn report(&self, statuses: &BTreeMap<IpAddr, FloatingStatus>, changes: &[(IpAddr, Change)]) -> bool {
         let report = FloatingReport { statuses: statuses.clone(), changes: changes.to_vec() };
-        self.0.try_send(Report::Floating(report)).is_ok()
+        self.reports.try_send(Report::Floating(report)).is_ok()
     }
 
     fn forget_flows_from(&self, pools: Pools, entry: Ipv4Addr) {
@@ -35,15 +39,23 @@ impl Observer for Reports {
         }
     }
 
+    fn finish_requests_to(&self, addresses: Vec<IpAddr>) {
+        dunlin_http_proxy::quiesce(&self.http_folder, addresses);
+    }
+
     fn report_crash(&self) {
         // The loop may be waiting for this thread's end, so the report must not block.
-        let _addresses_expire = self.0.try_send(Report::Crashed);
+        let _addresses_expire = self.reports.try_send(Report::Crashed);
     }
 }
 
 /// Starts the thread of the elections.
-pub(super) fn start(me: NodeId, reports: mpsc::Sender<Report>) -> Result<Elections, NetworkError> {
-    let started = Elections::start(me, Reports(reports));
+pub(super) fn start(
+    me: NodeId,
+    reports: mpsc::Sender<Report>,
+    http_folder: PathBuf,
+) -> Result<Elections, NetworkError> {
+    let started = Elections::start(me, AgentSide { reports, http_folder });
     started.map_err(|source| NetworkError::Required(Obstacle::System { action: "start a thread", source }))
 }
 

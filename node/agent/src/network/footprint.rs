@@ -91,6 +91,11 @@ pub(super) fn proxy_folder(data: &Path) -> PathBuf {
     folder(data).join("proxy")
 }
 
+/// The folder of the HTTP proxy's processes and its access log.
+pub(crate) fn http_folder(data: &Path) -> PathBuf {
+    folder(data).join("http")
+}
+
 /// The file of the tunnel's private key. It is in the folder of the node's other keys, so a backup of that folder
 /// includes it.
 pub(super) fn key_file(data: &Path) -> PathBuf {

@@ -23,6 +23,7 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,12 +36,13 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NetworkFaults, NodeIngress, NodeNetwork};
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
+pub use dunlin_http_proxy::run as run_http_proxy;
 pub use dunlin_ingress::proxy::run as run_proxy;
 use dunlin_network::{NetworkMap, Reachability};
 pub use dunlin_tunnel::run as run_tunnel;
 use engine_watch::EngineWatch;
 use footprint::Footprint;
-pub(crate) use footprint::{MTU, forget_key};
+pub(crate) use footprint::{MTU, forget_key, http_folder};
 pub(crate) use removal::has_network;
 pub(crate) use removal::remove_for_good;
 pub use removal::{RemovalError, remove_network};
@@ -51,6 +53,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 pub(crate) use worker::Report;
 use worker::{Wanted, WorkerStatus};
+
+use crate::http::sealing::OpenedKeys;
+use crate::keyring::Keyring;
 
 /// After building a map, the loop waits this many times the build time before it builds the next. So building maps
 /// takes at most 10% of the loop's time.
@@ -71,6 +76,7 @@ pub(crate) struct Network {
     reported: PathReport,
     report_at: Instant,
     lacks_engine_rules: Arc<AtomicBool>,
+    http_folder: PathBuf,
 }
 
 /// The main loop's state and channels for a running worker.
@@ -82,6 +88,7 @@ struct Active {
     worker: JoinHandle<()>,
     publisher: watch::Sender<Option<Arc<NetworkMap>>>,
     reachability: Reachability,
+    keys: OpenedKeys,
     elections: dunlin_ingress::floating::Elections,
     reports: mpsc::Sender<Report>,
     /// True if the core's map has changed since the worker got it.
@@ -104,6 +111,10 @@ impl Network {
         self.active.as_ref().ok().map(|active| active.status.borrow().ingress.clone())
     }
 
+    pub(crate) fn http_folder(&self) -> PathBuf {
+        self.http_folder.clone()
+    }
+
     /// Notes that the core's map has changed.
     pub(crate) fn mark_stale(&mut self) {
         if let Ok(active) = &mut self.active {
@@ -121,7 +132,7 @@ impl Network {
     /// Passes the core's map to the worker at the end of a loop iteration, if the map has changed and the pause is
     /// over. Returns the map only if it is this agent's first. The previous agent's rules stay in effect until the
     /// worker has applied that map.
-    pub(crate) fn publish(&mut self, node: &Node) -> Option<Arc<NetworkMap>> {
+    pub(crate) fn publish(&mut self, node: &Node, keyring: &Keyring) -> Option<Arc<NetworkMap>> {
         let active = self.active.as_mut().ok()?;
         // Until the node has come up, its map may lack replicas whose connections the existing rules still carry.
         if !node.has_come_up() {
@@ -143,8 +154,12 @@ impl Network {
         let mut map = node.network_map()?;
         active.reachability.correct(&mut map, node.view().me(), began);
         let map = Arc::new(map);
-        let wanted =
-            Wanted { boots: read_boots(node, &map), has_broken_path: node.has_broken_path(), map: Arc::clone(&map) };
+        let wanted = Wanted {
+            boots: read_boots(node, &map),
+            has_broken_path: node.has_broken_path(),
+            map: Arc::clone(&map),
+            keys: Arc::new(active.keys.refresh(node.view(), keyring)),
+        };
         let before = active.wanted.send_replace(Some(wanted));
         let ended = clock::now();
         active.publish_at = ended + (ended.since(began) * PAUSE).min(LONGEST_PAUSE);

@@ -68,6 +68,7 @@ pub(super) async fn remove(footprint: Footprint, data: &Path) -> Result<(), Remo
     let data = data.to_owned();
     let removal = tokio::task::spawn_blocking(move || {
         dunlin_ingress::proxy::remove(&footprint::proxy_folder(&data))?;
+        dunlin_http_proxy::remove(&footprint::http_folder(&data))?;
         // Without this node's device, the addresses are those of an agent with another data directory.
         if nix::net::if_::if_nametoindex(footprint.tag.device().as_str()).is_ok() {
             dunlin_ingress::floating::remove_all()?;

@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dunlin_core::contract::{NodeEvent, PathReport};
@@ -23,6 +23,7 @@ use super::footprint::{self, Footprint, MTU};
 use super::settings::{NetworkMode, load_pool};
 use super::worker::{Report, Worker};
 use super::{Active, Network, removal};
+use crate::http::sealing::OpenedKeys;
 use crate::settings::{Settings, WorkloadDns};
 
 /// The capacity of the queue of reports from the worker to the main loop.
@@ -133,7 +134,7 @@ impl Network {
                         (NetworkMode::Auto | NetworkMode::Off, None) => {}
                     }
                     tracing::info!("no service network: {obstacle}");
-                    return Ok((Self::new(Err(obstacle), applied), queue));
+                    return Ok((Self::new(Err(obstacle), applied, data), queue));
                 }
             };
         tracing::info!(
@@ -154,7 +155,8 @@ impl Network {
             worker: tokio::spawn(worker.run(maps)),
             publisher,
             reachability: Reachability::default(),
-            elections: super::floating::start(me, reports.clone())?,
+            keys: OpenedKeys::default(),
+            elections: super::floating::start(me, reports.clone(), footprint::http_folder(data))?,
             reports,
             is_stale: true,
             publish_at: clock::now(),
@@ -162,16 +164,17 @@ impl Network {
             follows_0_2_0,
             _lock: lock,
         };
-        Ok((Self::new(Ok(active), applied), queue))
+        Ok((Self::new(Ok(active), applied, data), queue))
     }
 
-    fn new(active: Result<Active, Obstacle>, applied: AppliedMap) -> Self {
+    fn new(active: Result<Active, Obstacle>, applied: AppliedMap, data: &Path) -> Self {
         Self {
             active,
             applied,
             reported: PathReport::default(),
             report_at: clock::now(),
             lacks_engine_rules: Arc::default(),
+            http_folder: footprint::http_folder(data),
         }
     }
 }

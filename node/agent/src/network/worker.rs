@@ -31,6 +31,8 @@ pub(super) struct Wanted {
     pub(super) boots: BTreeMap<NodeId, u64>,
     /// True if any two hosts do not reach each other directly.
     pub(super) has_broken_path: bool,
+    /// The certificates of the HTTP routes.
+    pub(super) keys: Arc<dunlin_http_proxy::Keys>,
 }
 
 /// A part of the network that the worker maintains.
@@ -215,7 +217,7 @@ impl Worker {
         }
         parts.retain(|part| {
             let outcome = match part {
-                Part::Proxy => self.ports.update_proxy(&plan.ingress).map_err(|error| error.to_string()),
+                Part::Proxy => self.ports.update_proxies(wanted, &plan.ingress).map_err(|error| error.to_string()),
                 Part::Firewall => {
                     self.firewall.set_local_facts(self.ports.local_facts(&plan.ingress));
                     self.firewall.apply(plan).map_err(|error| error.to_string())
@@ -260,7 +262,7 @@ impl Worker {
         let tunnel = self.tunnel.tick();
         self.tunnel_error = tunnel.as_ref().err().map(ToString::to_string);
         self.record_repairs(Part::Tunnel, tunnel);
-        let proxy = self.ports.repair_proxy();
+        let proxy = self.ports.repair_proxies();
         let has_new_proxy = matches!(proxy, Ok(true));
         self.record_repairs(
             Part::Proxy,
@@ -269,6 +271,9 @@ impl Worker {
         match self.wanted.clone().filter(|wanted| self.ports.survey(&wanted.map) || has_new_proxy) {
             Some(wanted) => self.follow(wanted),
             None => self.apply_pending(),
+        }
+        if self.wanted.is_some() && self.pending.is_none() {
+            self.ports.retire_http_proxies();
         }
         self.publish_ingress();
         self.ticks = self.ticks.wrapping_add(1);

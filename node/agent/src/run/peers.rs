@@ -12,6 +12,7 @@ use dunlin_peer::Router;
 use super::Agent;
 use super::exec_events::ExecRequest;
 use super::samples;
+use crate::http::requests;
 use crate::storage::copies::peers as copies;
 use crate::storage::survey;
 use crate::{docker, engines, images, relay, upgrade};
@@ -84,6 +85,7 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     });
     router.answer(&copies::MISSING_PATHS, |_, paths| copies::list_missing(paths));
     router.answer(&copies::PROGRESS, |agent, id| ready(agent.move_progress(id)));
+    router.answer(&requests::ACCESS_LOG, |agent, lines| requests::read_own(agent.network.http_folder(), lines));
     router
 });
 
@@ -137,6 +139,14 @@ mod tests {
             r#""user":null,"working_dir":null,"terminal":{"columns":80,"rows":24}}}}"#,
         );
         golden.check(&relay::EXEC, exec);
+        golden.check_query(
+            &requests::ACCESS_LOG,
+            r#"{"access-log":{"name":null,"after_us":1,"tail":2}}"#,
+            concat!(
+                r#"[{"at_us":1,"status":200,"duration_us":2,"bytes":3,"client":"a","method":"b","scheme":"c","#,
+                r#""host":"d","path":"e","service":"f","replica":"g"}]"#
+            ),
+        );
         golden.check_query(&relay::ROUND_TRIPS, r#""round-trips""#, r#"{"1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f":250}"#);
 
         // Since 0.2.0.

@@ -1,8 +1,10 @@
 //! Renders [`StatusSnapshot`] for `/metrics` in the Prometheus text format (0.0.4). It needs no library: a table and a
 //! loop are enough.
 //!
-//! Label values are members, floating addresses, groups of data or fixed words, so the number of series is bounded. A
-//! test compares the table with the reference page.
+//! Label values are members, floating addresses, groups of data, routes or fixed words, so the number of series is
+//! bounded. A test compares the table with the reference page.
+
+pub(crate) mod http;
 
 use std::fmt::Write as _;
 
@@ -136,8 +138,15 @@ type Sample = (String, String);
 
 /// Renders all metrics.
 pub(crate) fn text(measured: &Measured) -> String {
+    render(
+        FAMILIES,
+        |family| if family == "problems" { count_problems(&measured.problems) } else { samples(family, measured) },
+    )
+}
+
+fn render(families: &[(&str, Kind, &str)], samples: impl Fn(&str) -> Vec<Sample>) -> String {
     let mut out = String::new();
-    for (name, kind, help) in FAMILIES {
+    for (name, kind, help) in families {
         let kind = match kind {
             Counter => "counter",
             Gauge => "gauge",
@@ -145,9 +154,7 @@ pub(crate) fn text(measured: &Measured) -> String {
         };
         // Writing to a string does not fail.
         let _infallible = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        let family = name.strip_prefix("dunlin_").unwrap_or(name);
-        let samples = if family == "problems" { count_problems(&measured.problems) } else { samples(family, measured) };
-        for (labels, value) in samples {
+        for (labels, value) in samples(name.strip_prefix("dunlin_").unwrap_or(name)) {
             let _infallible = writeln!(out, "{name}{labels} {value}");
         }
     }
@@ -452,9 +459,9 @@ mod tests {
         let page = include_str!("../../../../docs/src/reference/metrics.md");
         let documented: BTreeSet<&str> =
             page.split('`').skip(1).step_by(2).filter(|word| word.starts_with("dunlin_")).collect();
-        let served: BTreeSet<&str> = FAMILIES.iter().map(|(name, ..)| *name).collect();
+        let served: BTreeSet<&str> = FAMILIES.iter().chain(http::FAMILIES).map(|(name, ..)| *name).collect();
         assert_eq!(documented, served);
-        for (name, kind, _) in FAMILIES {
+        for (name, kind, _) in FAMILIES.iter().chain(http::FAMILIES) {
             assert_eq!(name.ends_with("_total"), *kind == Counter, "{name}");
             assert!(page.contains(&format!("| `{name}` |")), "{name} has no line of its own");
         }

@@ -32,22 +32,22 @@ function progress(service) {
   return h('span.meter', bar(done / wanted, stateOf(service)[0]), `${number(done)}/${number(wanted)}`);
 }
 
-/** The published ports of a service, with the addresses at which they are open. */
-function portsOf({ service, ports }) {
-  if (!ports.length) return [];
-  return poll('/v1/locations', LOCATIONS_MS).value?.find((row) => row.service === service)?.ports ?? [];
+/** The routes and the published ports of a service, with the addresses at which they are open. */
+function locate({ service }) {
+  return { ports: [], routes: [], ...poll('/v1/locations', LOCATIONS_MS).value?.find((row) => row.service === service) };
 }
 
 /** The URLs of a service, or null while no port is open. Those of web servers are links. */
 function urls(service) {
   const link = (url) => (/^https?:/.test(url) ? h('a', { href: url, target: '_blank', rel: 'noreferrer' }, url) : url);
-  const all = portsOf(service).filter(({ url }) => url).map(({ url }, index) => [index > 0 && ', ', link(url)]);
+  const { routes, ports } = locate(service);
+  const all = [...routes, ...ports].filter(({ url }) => url).map(({ url }, index) => [index > 0 && ', ', link(url)]);
   return all.length ? all : null;
 }
 
 /** The addresses at which a service's cluster ports are open. */
 function openAt(service) {
-  const ports = portsOf(service).filter((port) => port.cluster_port);
+  const ports = locate(service).ports.filter((port) => port.cluster_port);
   const all = ports.flatMap(({ floating, open }) =>
     [...floating, ...open.map(({ node, addresses }) => `${addresses.join(', ')} (${node})`)]);
   return all.join(', ') + (ports.some((port) => port.open_on_more) ? ' and more' : '');
@@ -97,7 +97,7 @@ export function serviceView({ name }) {
       ['Open at', openAt(service)],
       ['Runs', h('code', service.workload)],
     ]),
-    [...new Set(portsOf(service).flatMap((port) => port.notes))].map((text) => note(`${capitalize(text)}.`)),
+    [...new Set(locate(service).ports.flatMap((port) => port.notes))].map((text) => note(`${capitalize(text)}.`)),
     problemList(problemsOf(name)),
     rollout?.from && rollout.state !== 'done' && section('Rollout', rolloutCard(rollout)),
     section('Replicas', filterBox('Filter replicas'), replicaTable(replicas)),

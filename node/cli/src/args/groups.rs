@@ -14,7 +14,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Observe",
         &["ps", "logs", "top", "ui", "problems", "events", "stacks", "services", "inspect", "explain", "notify"],
     ),
-    ("Data, images and network", &["volume", "secret", "image", "registry", "address", "network", "dns"]),
+    (
+        "Data, images and network",
+        &["volume", "secret", "image", "registry", "address", "route", "cert", "network", "dns"],
+    ),
     ("Set up hosts", &["install", "uninstall", "upgrade", "init", "agent", "token", "ca", "context", "completions"]),
     ("Manage the cluster", &["nodes", "node", "status", "doctor", "conflicts"]),
     ("Try things out", &["demo", "whatif", "sim", "hello"]),

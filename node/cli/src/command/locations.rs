@@ -36,7 +36,7 @@ pub(super) fn print_table(rows: &[LocationRow]) -> Result<(), Failure> {
         return Ok(());
     }
     let has_data = rows.iter().any(|row| !row.data.is_empty());
-    let has_ports = rows.iter().any(|row| !row.ports.is_empty());
+    let has_ports = rows.iter().any(|row| !row.ports.is_empty() || !row.routes.is_empty());
     let shown = [true, true, true, has_data, has_ports];
     let head = ["SERVICE", "READY", "HOSTS", "DATA", "URL"].into_iter().zip(shown).filter(|(_, is_shown)| *is_shown);
     let mut table = Table::new(&head.map(|(name, _)| name).collect::<Vec<_>>());
@@ -73,12 +73,13 @@ pub(super) fn describe_urls(row: &LocationRow) -> String {
         let host = port.open.first().filter(|_| is_local && port.open.len() == 1);
         Some(host.map_or_else(|| url.clone(), |host| format!("{url} (on {})", host.node)))
     });
-    join(&urls.collect::<Vec<_>>(), " ")
+    join(&row.routes.iter().map(|route| route.url.clone()).chain(urls).collect::<Vec<_>>(), " ")
 }
 
-/// The limitations of a service's ports, without repetitions.
+/// The limitations of a service's ports and routes, without repetitions.
 pub(super) fn notes(row: &LocationRow) -> BTreeSet<&str> {
-    row.ports.iter().flat_map(|port| &port.notes).map(String::as_str).collect()
+    let of_routes = row.routes.iter().map(|route| &route.detail).filter(|detail| !detail.is_empty());
+    row.ports.iter().flat_map(|port| &port.notes).chain(of_routes).map(String::as_str).collect()
 }
 
 fn print_notes(row: &LocationRow) {
@@ -87,13 +88,14 @@ fn print_notes(row: &LocationRow) {
     }
 }
 
-/// Prints the URLs of those of these services that have cluster ports. They go to standard error, so that standard
-/// output stays one table.
+/// Prints the URLs of those of these services that have cluster ports or routes. They go to standard error, so that
+/// standard output stays one table.
 pub(super) fn print_urls(client: &Client, services: &BTreeSet<&str>) {
     let stacks: BTreeSet<&str> = services.iter().filter_map(|service| Some(service.split_once('/')?.0)).collect();
     let stack = stacks.first().filter(|_| stacks.len() == 1).map(|stack| (*stack).to_owned());
     let mut rows = client.get(ListLocations { stack }).unwrap_or_default();
-    rows.retain(|row| services.contains(row.service.as_str()) && row.ports.iter().any(|port| port.cluster_port));
+    rows.retain(|row| services.contains(row.service.as_str()));
+    rows.retain(|row| !row.routes.is_empty() || row.ports.iter().any(|port| port.cluster_port));
     let width = rows.iter().map(|row| row.service.len()).max().unwrap_or(0);
     if !rows.is_empty() {
         eprintln!();

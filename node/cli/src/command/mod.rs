@@ -4,6 +4,7 @@ mod address;
 mod agent;
 mod bare_names;
 mod build;
+mod cert;
 mod completions;
 mod compose;
 mod conflicts;
@@ -37,6 +38,7 @@ pub(crate) mod project;
 mod registry;
 mod restart;
 mod rollout;
+mod route;
 mod run;
 mod secret;
 mod sim;
@@ -120,6 +122,8 @@ pub(crate) fn run(mut cli: Cli) -> CommandResult {
         Command::Volume(args) => volume::run(&client, &args),
         Command::Address(args) => address::run(&client, &args),
         Command::Registry(args) => registry::run(&client, &args),
+        Command::Route(args) => route::run(&client, &args),
+        Command::Cert(args) => cert::run(&client, &args),
         Command::Secret(args) => secret::run(Ok(&client), &args, has_remote_option),
         Command::Context(args) => context::run(&args),
         Command::Relay => match crate::remote::relay::run(&target::relay_socket(&data_dir)) {
@@ -134,17 +138,17 @@ pub(crate) fn run(mut cli: Cli) -> CommandResult {
         Command::Sim(args) => sim::run(&client, &args),
         Command::Hello => hello::run(),
         Command::Keep { arguments } => Ok(exit(dunlin_drivers::keeper::main(arguments))),
-        Command::Tunnel { directory } => match dunlin_agent::network::run_tunnel(&directory) {
-            Ok(()) => Ok(ExitCode::SUCCESS),
-            Err(error) => Err(Failure::failed(error.to_string())),
-        },
-        Command::Proxy { directory } => match dunlin_agent::network::run_proxy(&directory) {
-            Ok(()) => Ok(ExitCode::SUCCESS),
-            Err(error) => Err(Failure::failed(error.to_string())),
-        },
+        Command::Tunnel { directory } => to_result(dunlin_agent::network::run_tunnel(&directory)),
+        Command::Proxy { directory } => to_result(dunlin_agent::network::run_proxy(&directory)),
+        Command::HttpProxy { directory } => to_result(dunlin_agent::network::run_http_proxy(&directory)),
         Command::Generate(what) => generate::run(&what),
         Command::Completions { shell } => completions::run(shell),
     }
+}
+
+/// The result of a command that starts a background process.
+fn to_result(started: Result<(), impl ToString>) -> CommandResult {
+    started.map(|()| ExitCode::SUCCESS).map_err(|error| Failure::failed(error.to_string()))
 }
 
 fn exit(code: i32) -> ExitCode {

@@ -100,6 +100,7 @@ fn is_local(command: &Command) -> bool {
         | Command::Hello
         | Command::Tunnel { .. }
         | Command::Proxy { .. }
+        | Command::HttpProxy { .. }
         | Command::Keep { .. }
         | Command::Relay => true,
         _ => false,

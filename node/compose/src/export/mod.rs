@@ -154,6 +154,7 @@ fn write_service(definition: &Definition<'_>, project: &mut Project<'_>) -> Mapp
     out.set_unless("stop_signal", &spec.stop.signal[..], &default.stop.signal[..]);
     out.set_unless("stop_grace_period", duration(spec.stop.grace), duration(default.stop.grace));
     out.put("x-dunlin.cache", spec.caches.clone());
+    out.put("x-dunlin.http", spec.http.iter().filter_map(|route| route.parse::<Value>().ok()).collect::<Value>());
     if let Some(check) = &spec.health {
         write_health(check, &mut out);
     }
@@ -187,6 +188,7 @@ fn write_labels(spec: &ServiceSpec, out: &mut Mapping) {
     let mut labels = spec.labels.clone();
     out.put("x-dunlin.pinned_from", labels.remove(WRITTEN_LABEL));
     out.put("expose", labels.remove(EXPOSE_LABEL).map(|ports| ports.split(',').collect::<Value>()));
+    out.put("x-ports", labels.remove(dunlin_routes::X_PORTS_LABEL).map(|ports| ports.split(',').collect::<Value>()));
     let is_together = labels.remove(TOGETHER).is_some();
     out.set_unless("x-dunlin.rebalance", is_together || !spec.placing.stays, true);
     out.put("labels", json!(labels));

@@ -75,7 +75,7 @@ pub(crate) fn set_docker_views(written: &Value<'_>, services: &mut Services, log
     let has_client = services.values().any(|(service, _)| service.spec.docker_view != DockerView::Host);
     for (name, entry) in &named {
         if let Some(((service, _), expose)) = services.get_mut(name).zip(entry.value.get("expose"))
-            && (has_client || has_routes(&service.spec))
+            && (has_client || has_routes(&service.spec) || !service.spec.http.is_empty())
         {
             service.spec.labels.extend(list_exposed(expose).map(|ports| (EXPOSE_LABEL.to_string(), ports)));
         }

@@ -14,6 +14,7 @@ mod files;
 mod gpus;
 mod health;
 mod hooks;
+mod http;
 mod job;
 mod labels;
 mod limits;

@@ -18,7 +18,7 @@ use super::placement::RulePlaces;
 use super::ports::{Port, PortContext, Span, address_constraints, expose, host_ips, ports, service_range};
 use super::publish::cluster_ports;
 use super::volumes::{self, Declarations};
-use super::{deploy, dns_ttl, environment, health, job, labels, limits, placement, rollout, schedule, workload};
+use super::{deploy, dns_ttl, environment, health, http, job, labels, limits, placement, rollout, schedule, workload};
 use crate::diagnostic::Log;
 use crate::interpolate::Variables;
 use crate::schema::{self, Fields};
@@ -85,6 +85,8 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));
     let mut labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
     labels.extend(dunlin_fields.as_ref().and_then(|f| workload::pinned_label(f, workload.as_ref()?, log)));
+    labels.extend(http::read_x_ports(member.value.node));
+    let routes = dunlin_fields.as_ref().and_then(|f| f.get("http"));
     let constraints = deploy.constraints.into_iter().chain(more).chain(on_volume).chain(address_constraints(&ports));
     let constraints = places.note_constraints(constraints);
     let depends_on = order.depends_on(member.name);
@@ -114,6 +116,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
         networks: networks.of_service(member.name, &fields, deploy_fields.as_ref(), log),
         caches,
         cased_container_name: cased_container_name(member.name, &fields),
+        http: routes.map(|v| http::read_routes(v, log)).unwrap_or_default(),
         ..ServiceSpec::bare(workload?)
     };
     if !fits_in_record(&spec, member, log) {
@@ -123,6 +126,9 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     let mut service = Service { mode: deploy.mode, spec };
     service.spec.cluster_ports =
         cluster_ports(&service, &ports, dunlin_fields.as_ref().and_then(|f| f.get("publish")), log);
+    if let Some(at) = routes.filter(|_| service.mode.job().is_some()) {
+        at.error(log, "a job cannot have routes", "remove 'http', or let the service run all the time");
+    }
     check_majority(dunlin_fields.as_ref(), &service, &rollout, log);
     check_start_first(deploy_fields.as_ref(), &service, &ports, &rollout, log);
     Some(ParsedService { service, has_count: deploy.has_count, ports, rollout, places })
@@ -314,6 +320,6 @@ fn size(spec: &ServiceSpec) -> usize {
     // Each dependency has a name, plus up to 14 bytes for its condition and revision.
     let awaited: usize = spec.depends_on.iter().map(|next| next.service.as_str().len() + 14).sum();
     let placement = constraints + affinities + devices + of_nodes;
-    let extensions = codec::encode(&spec.networks).len() + list(&spec.caches);
+    let extensions = codec::encode(&spec.networks).len() + list(&spec.caches) + list(&spec.http);
     workload + probe + environment + ports + placement + labels + awaited + extensions
 }

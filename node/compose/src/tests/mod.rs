@@ -12,6 +12,7 @@ mod engine;
 mod export;
 mod files;
 mod hostile;
+mod http;
 mod jobs;
 mod legacy;
 mod lenient;

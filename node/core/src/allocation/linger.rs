@@ -30,7 +30,8 @@ impl Node {
         let specs = own.spec().into_iter().chain(force.map(|force| &force.service.spec));
         let naming = specs.map(|spec| spec.naming).max_by_key(|naming| naming.ttl).unwrap_or_default();
         let most = if self.scheduler.draining().is_overdue() { OVERDUE_LINGER } else { Duration::MAX };
-        let least = if own.record.routed.is_empty() { Duration::ZERO } else { RULES_DELAY };
+        let is_routed = !own.record.routed.is_empty() || own.record.route_ports.is_some();
+        let least = if is_routed { RULES_DELAY } else { Duration::ZERO };
         dunlin_names::stop_delay(naming).max(least).min(most) + self.propagation_delay()
     }
 

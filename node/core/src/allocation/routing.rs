@@ -1,8 +1,9 @@
 //! Decides before each start which ports of an allocation the firewall routes, and which the engine binds.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{AllocId, Port, PublishedPort, Reach};
+use dunlin_gossip::model::{AllocId, Port, PublishedPort, Reach, RoutePorts};
 use dunlin_gossip::time::Instant;
 use dunlin_placement::ports::{host_ports, routed_ports};
 
@@ -81,6 +82,14 @@ impl Node {
             self.set_routed(id, Vec::new(), now);
         }
         can_bind
+    }
+
+    /// Publishes the agent's findings about the ports of an allocation's HTTP routes.
+    pub(crate) fn set_route_ports(&mut self, id: AllocId, ports: Box<RoutePorts>, now: Instant) {
+        if let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.record.route_ports.as_ref() != Some(&ports)) {
+            own.record.route_ports = Some(ports);
+            self.on_own_changed(id, now, true);
+        }
     }
 
     fn set_routed(&mut self, id: AllocId, routed: Vec<Port>, now: Instant) {

@@ -58,6 +58,8 @@ pub enum Input {
     Host(Box<NodeHeader>),
     /// The host's routes, at the start and at each change. The node claims no subnet or pool before the first report.
     Routes(Box<RouteReport>),
+    /// The agent's findings about the ports of an allocation's HTTP routes.
+    RoutePorts(dunlin_gossip::model::AllocId, Box<dunlin_gossip::model::RoutePorts>),
     /// The state of the host's network, at each change.
     Paths(Box<PathReport>),
     /// The state of the floating addresses on this host, at each change.

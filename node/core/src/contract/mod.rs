@@ -35,8 +35,8 @@ pub use output::{Output, Outputs};
 pub use problem_reason::ProblemReason;
 pub use rejection::{
     AddressRejection, AgentRejection, ImageRejection, Message, NetworkRejection, NodeRejection, NotifyRejection,
-    RegistryRejection, Rejection, RejectionCode, RejectionKind, RequestRejection, SecretRejection, ServiceRejection,
-    StackRejection, TokenRejection, VolumeRejection,
+    RegistryRejection, Rejection, RejectionCode, RejectionKind, RequestRejection, RouteRejection, SecretRejection,
+    ServiceRejection, StackRejection, TokenRejection, VolumeRejection,
 };
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Power, Promotion, Reply, Request, RequestId, RolloutOrder, SealedEdit,

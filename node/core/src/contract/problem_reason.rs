@@ -47,6 +47,18 @@ coded_enum! {
         "unhealthy" => Unhealthy,
         /// No node can take some replicas, or a dependency of theirs has failed.
         "unplaced" => Unplaced,
+        /// An HTTP route is not served, for example because dunlin lacks one of its middlewares.
+        "route-refused" => RouteRefused,
+        /// A ready replica accepts no connection at the port of its route.
+        "route-unreachable" => RouteUnreachable,
+        /// A name has no certificate, because DNS does not lead the CA to the cluster.
+        "dns-elsewhere" => DnsElsewhere,
+        /// A name has no certificate, because the CA does not reach its port 80.
+        "http-port-closed" => HttpPortClosed,
+        /// A name has no certificate for another reason.
+        "certificate-missing" => CertificateMissing,
+        /// The certificate of a route has expired.
+        "certificate-expired" => CertificateExpired,
         /// A rollout has stopped after failures.
         "rollout-failed" => RolloutFailed,
         /// A deploy has stopped in its first wave.
@@ -57,6 +69,12 @@ coded_enum! {
         "hosts-relayed" => HostsRelayed,
         /// Another program listens on a published port, so that port stays closed on its host.
         "port-taken" => PortTaken,
+        /// A service publishes port 80 or 443, which HTTP routes need.
+        "route-port-taken" => RoutePortTaken,
+        /// The certificate of a route expires within 7 days.
+        "certificate-expiring" => CertificateExpiring,
+        /// A certificate is still valid, but its renewal fails.
+        "renewal-failed" => RenewalFailed,
         /// A floating address leads to no replica, although a service with a fixed port runs.
         "address-unserved" => AddressUnserved,
         /// A new revision has failed, and the service returns or has returned to the previous one.

@@ -18,6 +18,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::Rejection;
+use crate::http::edits::HttpEdit;
 use crate::secrets::SecretKey;
 
 /// The prefix of the names that `dunlin run` generates, followed by eight hexadecimal digits. A stack keeps the last
@@ -379,6 +380,8 @@ pub enum SealedEdit {
     StoreSecrets(Vec<(SecretKey, StoredSecret)>),
     /// Removes the value of an external secret or config.
     RemoveSecret(SecretKey),
+    /// Changes the records about HTTP routes and certificates.
+    Http(Box<HttpEdit>),
 }
 
 /// A change of a node's orders.

@@ -88,6 +88,7 @@ pub fn plan(
     for (key, service) in &new {
         after.suppose(key, service.clone().map(|service| as_deployed(view, key, service)));
     }
+    warnings.extend(crate::http::routes::check_deploy(view, &after, stack)?);
     let update = |key: &ServiceKey| policies.get(&key.service).map(|policy| policy.update).unwrap_or_default();
     let ExistingClaims { keep, mut changes, before, beside, mut old } =
         classify_claims(view, &mut after, new.keys(), update);

@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Move;
+use crate::http::routes;
 use crate::network::open_ports::{OpenPorts, ServicePort, header_of, live_headers};
 use crate::text::{listed, node_name, replica_text};
 use crate::view::View;
@@ -183,7 +184,36 @@ pub(super) fn predict(
             }
         }
     }
+    urls.extend(predict_routes(view, &open_after, gone, interrupted, moves));
     (urls, addresses)
+}
+
+/// dunlin does not know where a name points. It assumes a floating address if there is one, and else the lost node.
+fn predict_routes(
+    view: &View,
+    open_after: &OpenPorts<'_>,
+    gone: &BTreeSet<NodeId>,
+    interrupted: &BTreeSet<ServiceKey>,
+    moves: &[Move],
+) -> Vec<UrlChange> {
+    let has_entry = !open_after.owners.is_empty() || gone.iter().all(|node| open_after.view.is_up(*node));
+    let placed = moves.iter().filter(|change| !change.lacks_place());
+    let placed: BTreeSet<&str> = placed.filter_map(|change| Some(change.replica.rsplit_once('.')?.0)).collect();
+    let mut urls = Vec::new();
+    for joined in routes::resolve(view).into_iter().filter(|joined| joined.refusal.is_none()) {
+        let needed = joined.auth_servers.iter().map(|(_, server)| *server).chain([joined.service]);
+        let lost: Vec<String> = needed.filter(|key| interrupted.contains(*key)).map(ToString::to_string).collect();
+        if !has_entry || !lost.is_empty() {
+            let returns = has_entry && lost.iter().all(|service| placed.contains(service.as_str()));
+            urls.push(UrlChange {
+                service: joined.service.to_string(),
+                url: joined.route.url(),
+                returns,
+                instead: None,
+            });
+        }
+    }
+    urls
 }
 
 /// The addresses of the `old` port that people use, each with whether the `new` port is open there.

@@ -5,10 +5,14 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Mode, NodeHeader, Port, Protocol, Reach, Service, ServiceKey, ServiceSpec, is_public};
+use dunlin_gossip::model::{
+    Mode, NodeHeader, Port, Protocol, PublishScope, Reach, Service, ServiceKey, ServiceSpec, is_public,
+};
+use dunlin_network::http::{HTTP, HTTPS, HttpMap};
 use dunlin_network::{IngressMap, Publication, VXLAN_PORT};
 
 use super::floating;
+use crate::http::upstreams;
 use crate::view::View;
 
 /// Builds the map for these services, which are the deployed ones and the removed ones that still run.
@@ -19,7 +23,13 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
             ranked.entry(port).or_default().push(publication);
         }
     }
-    let mut map = IngressMap::default();
+    let mut map = IngressMap { http: upstreams::build_map(view), ..IngressMap::default() };
+    if let Some(proxy) = publish_proxy(&map.http) {
+        for port in [HTTP, HTTPS] {
+            // A service has rank 0 only if it had the port before the first route.
+            ranked.entry(port).or_default().push((0, proxy.clone()));
+        }
+    }
     for (port, mut publications) in ranked {
         // The sort is stable, so the service's name decides between equal ranks.
         publications.sort_by_key(|(rank, _)| *rank);
@@ -40,6 +50,19 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
     map
 }
 
+/// The HTTP proxy's use of its ports, while there are routes. A route with a public name asks for public addresses.
+fn publish_proxy(http: &HttpMap) -> Option<Publication> {
+    let is_public = http.routes.iter().map(|mapped| !mapped.is_refused && mapped.route.faces_internet()).max()?;
+    Some(Publication {
+        service: ServiceKey::parse("dunlin/http-proxy")?,
+        scope: if is_public { PublishScope::Public } else { PublishScope::Private },
+        host_ips: Vec::new(),
+        prefers_own_host: false,
+        targets: BTreeMap::new(),
+        is_http_proxy: true,
+    })
+}
+
 /// The cluster ports of a service, each with its rank. A port that the revision in force has dropped stays open while a
 /// replica of another revision has it.
 fn publications(view: &View, key: &ServiceKey) -> BTreeMap<Port, (u32, Publication)> {
@@ -53,6 +76,7 @@ fn publications(view: &View, key: &ServiceKey) -> BTreeMap<Port, (u32, Publicati
                     host_ips: service.spec.host_ips.of(&spec.name).to_vec(),
                     prefers_own_host: service.mode == Mode::Global,
                     targets: BTreeMap::new(),
+                    is_http_proxy: false,
                 };
                 (cluster.rank, publication)
             });

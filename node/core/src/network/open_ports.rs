@@ -21,7 +21,7 @@ use crate::view::View;
 
 /// The parts of a view that all ports need.
 pub(crate) struct OpenPorts<'a> {
-    view: &'a View,
+    pub(crate) view: &'a View,
     /// `None` if the cluster has no service network, or nothing uses cluster ports.
     map: Option<NetworkMap>,
     /// The live owner of each floating address that has one.

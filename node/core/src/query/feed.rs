@@ -44,6 +44,8 @@ enum Subject {
     Data,
     /// The problems of notification targets.
     Targets,
+    /// The problems of HTTP routes and certificates.
+    Routes,
 }
 
 /// A row with its topic and key.
@@ -94,7 +96,7 @@ impl Feed {
         self.stale.extend(view.waves().map(|(stack, _)| Subject::Stack(stack.clone())));
         self.stale.extend(touched.services.into_iter().map(Subject::Service));
         if touched.registers {
-            self.stale.extend([Subject::Conflicts, Subject::Data, Subject::Targets]);
+            self.stale.extend([Subject::Conflicts, Subject::Data, Subject::Targets, Subject::Routes]);
         }
         self.stale.extend((touched.registers || !touched.redefined.is_empty()).then_some(Subject::Ports));
         for service in &touched.redefined {
@@ -117,6 +119,8 @@ impl Feed {
 
     /// Marks the services that wait, update, crash or run on a schedule, and the stacks that are in their first wave.
     pub fn mark_unsettled(&mut self, node: &Node) {
+        // Certificates expire although no record changes.
+        self.stale.extend((!node.view().http().is_unused()).then_some(Subject::Routes));
         self.stale.extend(self.unsettled.iter().cloned().map(Subject::Service));
         self.stale.extend(node.view().waves().map(|(stack, _)| Subject::Stack(stack.clone())));
     }
@@ -171,6 +175,7 @@ impl Feed {
                 }
                 Subject::Data => problems::of_data(node).map(problem_entry).collect(),
                 Subject::Targets => super::notify::failing_targets(node).into_iter().map(problem_entry).collect(),
+                Subject::Routes => super::routes::problems(node, wall).into_iter().map(problem_entry).collect(),
                 Subject::Networks => super::network_problems(node).into_iter().map(problem_entry).collect(),
             };
             self.replace(subject, entries);

@@ -1,6 +1,6 @@
 //! Says where each service is: its hosts, its data, and the addresses at which its ports are open.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::allocations::waiting_replicas;
-use super::count_replicas;
+use super::{RouteRow, count_replicas};
 use crate::contract::WaitReason;
 use crate::engine::Node;
 use crate::forecast::misses::home_name;
@@ -44,6 +44,8 @@ pub struct LocationRow {
     pub data: Vec<DataRow>,
     /// Its published ports.
     pub ports: Vec<PortRow>,
+    /// Its HTTP routes that the proxies have.
+    pub routes: Vec<RouteRow>,
 }
 
 /// A volume, folder or file of a service.
@@ -96,7 +98,12 @@ pub fn locations(node: &Node, stack: Option<&StackName>) -> Vec<LocationRow> {
     let claimable = waiting.iter().filter(|waiting| waiting.reason == WaitReason::Claimable);
     let placing: BTreeSet<&ServiceKey> = claimable.map(|waiting| &waiting.replica.service).collect();
     let open = OpenPorts::new(view);
-    services().map(|(key, force)| location_row(node, &open, key, force, placing.contains(key))).collect()
+    let mut routes: BTreeMap<String, Vec<RouteRow>> = BTreeMap::new();
+    for route in super::routes(node, node.gossip().state().clock().wall()).into_iter().filter(RouteRow::is_active) {
+        routes.entry(route.service.clone()).or_default().push(route);
+    }
+    let rows = services().map(|(key, force)| location_row(node, &open, key, force, placing.contains(key)));
+    rows.map(|row| LocationRow { routes: routes.remove(&row.service).unwrap_or_default(), ..row }).collect()
 }
 
 fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, force: &InForce, placing: bool) -> LocationRow {
@@ -126,6 +133,7 @@ fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, force: &InF
         placing,
         data: data.collect(),
         ports: open.of(key, spec).map(|port| port_row(view, key, &port)).collect(),
+        routes: Vec::new(),
     }
 }
 
@@ -203,7 +211,7 @@ pub fn own_ports(node: &Node) -> OwnPorts {
     let me = node.view().me();
     let Some((map, header)) = node.network_map().zip(header_of(node.view(), me)) else { return OwnPorts::default() };
     let plan = IngressPlan::new(&map, me, &header.taken_ports.iter().map(listener).collect());
-    let unserved = plan.ports.iter().filter(|open| open.backends.is_empty());
+    let unserved = plan.ports.iter().filter(|open| open.backends.is_empty() && !open.is_http_proxy);
     let unserved: Vec<String> = unserved.map(|open| format!("{} of {}", open.port, open.service)).collect();
     let taken: BTreeSet<_> = header.taken_ports.iter().map(|taken| taken.port).collect();
     OwnPorts { served: plan.ports.len() - unserved.len(), unserved, taken: taken.len() }

@@ -8,6 +8,7 @@ mod addresses;
 mod allocations;
 pub mod ask;
 mod behind;
+mod certificates;
 mod cluster;
 mod conflict_list;
 mod directories;
@@ -22,6 +23,7 @@ mod notify;
 mod ports;
 mod problems;
 mod rollouts;
+mod routes;
 mod rows;
 mod runs;
 pub mod trust;
@@ -34,6 +36,7 @@ use alloc::vec::Vec;
 
 pub use addresses::{AddressPortRow, AddressRow, addresses};
 pub use allocations::{allocations, allocations_of};
+pub use certificates::{CertificateRow, certificates};
 pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};
 pub use conflict_list::{conflict_named, conflicts};
 pub use directories::is_directory_needed;
@@ -57,6 +60,7 @@ pub use problems::network::network_problems;
 pub use problems::ports::port_problems;
 pub use problems::{ProblemRow, problems};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
+pub use routes::{RouteRow, routes};
 pub use rows::{
     AllocationRow, ExitRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow,
     WaveNodeRow, WaveRow,

@@ -10,8 +10,10 @@ use core::net::IpAddr;
 use dunlin_gossip::model::{
     ClusterPort, Port, PortSpec, PublishScope, Service, ServiceKey, ServiceName, ServiceSpec, StackName,
 };
+use dunlin_network::http::{HTTP, HTTPS};
 use dunlin_placement::ports::{cluster_ports_constraint, is_cluster_port};
 
+use crate::http::routes;
 use crate::network::Namespace;
 use crate::view::View;
 
@@ -61,8 +63,11 @@ pub fn resolve(view: &View, stack: &StackName, services: &mut BTreeMap<ServiceNa
             }
         }
     }
+    let has_routes = routes::declared(view).any(|(key, it)| key.stack != *stack && routes::counts(view, it.source));
     for (port, claim, cluster) in new {
-        cluster.rank = ranks.rivals(port, &claim).map(|rival| rival.rank.saturating_add(1)).max().unwrap_or(0);
+        // The HTTP proxy keeps its ports for the routes of other stacks.
+        let first = u32::from(has_routes && [HTTP, HTTPS].contains(&port));
+        cluster.rank = ranks.rivals(port, &claim).map(|rival| rival.rank.saturating_add(1)).max().unwrap_or(first);
         ranks.add(port, PortClaim { rank: cluster.rank, ..claim });
     }
 }

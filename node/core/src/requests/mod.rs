@@ -184,7 +184,7 @@ impl Node {
                 self.write(quiet, floating::remove(&self.view, address, force)?, DEFAULT_ACK, now, wall)
             }
             Request::Sealed(edit) => {
-                self.write(quiet, sealed::plan(self.gossip.state(), edit)?, DEFAULT_ACK, now, wall)
+                self.write(quiet, sealed::plan(self.snapshot(), edit, wall)?, DEFAULT_ACK, now, wall)
             }
             Request::Leave => self.leave(id, now),
         }

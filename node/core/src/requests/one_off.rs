@@ -45,6 +45,7 @@ pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Ve
     spec.prefer = Prefer::Ready;
     // The service's names and addresses lead to its replicas only.
     spec.cased_container_name = None;
+    spec.http.clear();
     spec.networks.container_name = None;
     for attachment in &mut spec.networks.attachments {
         attachment.aliases.clear();

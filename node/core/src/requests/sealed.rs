@@ -1,13 +1,14 @@
-//! Turns the edits of registry logins, notification targets and secrets into writes.
+//! Turns the edits of registry logins, notification targets, secrets and certificates into writes.
 
-use dunlin_gossip::state::State;
+use dunlin_gossip::time::Wall;
 
 use crate::contract::{Rejection, SealedEdit};
 use crate::notify::targets;
-use crate::snapshot::Batch;
-use crate::{registries, secrets};
+use crate::snapshot::{Batch, Snapshot};
+use crate::{http, registries, secrets};
 
-pub(super) fn plan(state: &State, edit: SealedEdit) -> Result<Batch, Rejection> {
+pub(super) fn plan(cluster: Snapshot<'_>, edit: SealedEdit, wall: Wall) -> Result<Batch, Rejection> {
+    let state = cluster.gossip.state();
     Ok(match edit {
         SealedEdit::SetRegistryLogin { registry, login } => registries::set_login(state, &registry, login.as_ref())?,
         SealedEdit::AddNotifyTarget { name, target } => targets::add(state, &name, target)?,
@@ -16,5 +17,6 @@ pub(super) fn plan(state: &State, edit: SealedEdit) -> Result<Batch, Rejection> 
         SealedEdit::AddSecrets(values) => secrets::add(state, &values)?,
         SealedEdit::StoreSecrets(values) => secrets::store(state, &values)?,
         SealedEdit::RemoveSecret(key) => secrets::remove(state, key)?,
+        SealedEdit::Http(edit) => http::edits::plan(cluster, *edit, wall)?,
     })
 }

@@ -116,7 +116,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 27] = [
+const LOADED: [Kind; 31] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -141,6 +141,10 @@ const LOADED: [Kind; 27] = [
     Kind::VIRTUAL_ADDRESS,
     Kind::RESTING_SUBNET,
     Kind::FLOATING_ADDRESS,
+    Kind::ROUTE_SETTINGS,
+    Kind::CREDENTIAL,
+    Kind::SITE_CERTIFICATE,
+    Kind::CERTIFICATE_ORDER,
     Kind::ALLOCATION,
     Kind::REFUSAL,
     Kind::REMOVAL,
@@ -262,6 +266,10 @@ impl View {
             | DesiredKind::VirtualAddress
             | DesiredKind::RestingSubnet
             | DesiredKind::FloatingAddress => self.apply_network(state, id),
+            DesiredKind::RouteSettings
+            | DesiredKind::Credential
+            | DesiredKind::SiteCertificate
+            | DesiredKind::CertificateOrder => self.apply_http(state, id),
             DesiredKind::Origin => self.apply_origin(id, record),
             DesiredKind::Stopped => self.apply_stop(id, record),
             DesiredKind::Provenance => Change::Nothing,
@@ -369,6 +377,7 @@ impl View {
 
     /// Updates the indexes of placement rules, volumes and peers after a service changed or was removed.
     pub(super) fn update_indexes(&mut self, service: &ServiceKey) {
+        self.index_routes(service);
         let spec = self.services.get(service).map(|force| &force.service.spec);
         if spec
             .is_some_and(|spec| placement::has_hard_rules(&spec.placing) || spec.data(&service.stack).next().is_some())

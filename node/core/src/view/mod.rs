@@ -11,6 +11,7 @@ mod damage;
 mod dependency;
 mod faults;
 pub(crate) mod groups;
+mod http;
 pub(crate) mod implicit;
 mod in_force;
 mod job;
@@ -45,6 +46,8 @@ use dunlin_gossip::model::{
 use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_placement::{Candidate, WorkloadMix, rank};
+pub use http::HttpRecords;
+pub(crate) use http::merge_orders;
 pub use in_force::InForce;
 pub use job::Tally;
 pub(crate) use manifest::merged;
@@ -114,6 +117,7 @@ pub struct View {
     volumes: BTreeMap<VolumeName, Home>,
     implicit: implicit::Index,
     addressing: network::Addressing,
+    http: HttpRecords,
     stamps: BTreeSet<Hlc>,
     pub(crate) skip: Skip,
     /// Registers whose record on disk is damaged and not yet replaced, each with that record's stamp.
@@ -162,6 +166,7 @@ impl View {
             volumes: BTreeMap::new(),
             implicit: BTreeMap::new(),
             addressing: network::Addressing::default(),
+            http: HttpRecords::default(),
             stamps: BTreeSet::new(),
             skip: Skip::default(),
             damaged: BTreeMap::new(),

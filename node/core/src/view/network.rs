@@ -161,7 +161,9 @@ impl View {
     /// Handles an allocation being added, changed or removed.
     pub(super) fn note_network_allocation(&mut self, before: Option<&Allocation>, after: Option<&Allocation>) {
         let shown = |alloc: &Allocation| Some((readiness(alloc)?, alloc.address));
-        let has_other_ports = before.zip(after).is_some_and(|(before, after)| before.routed != after.routed);
+        let has_other_ports = before
+            .zip(after)
+            .is_some_and(|(before, after)| before.routed != after.routed || before.route_ports != after.route_ports);
         self.addressing.map_version += u64::from(has_other_ports || before.and_then(shown) != after.and_then(shown));
         if let Some(ended) = before.filter(|_| after.is_none() && !self.addressing.removed.is_empty())
             && !self.replicas.contains_key(&ended.replica.service)

@@ -35,6 +35,8 @@ pub trait Observer: Send + 'static {
     fn forget_flows_from(&self, pools: Pools, entry: Ipv4Addr);
     /// Prepares the tracked connections to a floating address for entering at another host.
     fn release_flows_to(&self, address: IpAddr);
+    /// Waits a few seconds at most until the HTTP proxy has no request at addresses that this host is about to offer.
+    fn finish_requests_to(&self, addresses: Vec<IpAddr>);
     /// Learns that the thread has panicked.
     fn report_crash(&self);
 }

@@ -13,11 +13,12 @@ use dunlin_gossip::model::FloatingStatus;
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 use dunlin_host::floating::{AssignedAddress, list_assigned};
+use dunlin_host::hook::HookRun;
 use dunlin_network::Pools;
 use dunlin_network::floating::{Change, Effect, Election, FloatingPlan, Input, Mac, ReleaseReason};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::hook::{HookRun, Owner};
+use super::hook::{self, Owner};
 use super::link::Link;
 use super::{Mailbox, Observer, frames, kernel};
 
@@ -129,6 +130,13 @@ impl<'a> Runner<'a> {
             plan.is_translated = self.translated.contains(&plan.address);
             plan.has_stale_rules = has_stale_rules;
         }
+        let leaving =
+            plans.iter().filter(|plan| self.seats.get(&plan.address).is_some_and(|seat| seat.will_offer(plan)));
+        let leaving: Vec<IpAddr> = leaving.map(|plan| plan.address).collect();
+        if !leaving.is_empty() {
+            // The kernel answers for the addresses meanwhile.
+            self.host.observer.finish_requests_to(leaving);
+        }
         let is_first = self.known.replace(map.ingress.ownership.addresses.keys().copied().collect()).is_none();
         if is_first || plans != self.plans {
             self.plans = plans;
@@ -232,6 +240,13 @@ impl Seat {
         Ok(seat)
     }
 
+    /// True if this host owns the address on the wire, and hands it to another one under the `next` plan.
+    fn will_offer(&self, next: &FloatingPlan) -> bool {
+        let is_leaving = |plan: &FloatingPlan| plan.me.is_drained && plan.has_successor();
+        let is_owner = matches!(self.election.status(), Some(FloatingStatus::Owner | FloatingStatus::HookFailed(_)));
+        is_owner && self.link.is_some() && is_leaving(next) && !is_leaving(&self.plan)
+    }
+
     fn follow(&mut self, plan: &FloatingPlan, host: &mut Host<'_>) {
         if self.plan != *plan {
             self.plan.clone_from(plan);
@@ -292,13 +307,15 @@ impl Seat {
                 }
                 Effect::Ask { target, to } => self.send(|mac, own| frames::question(mac, own, address, target, to)),
                 Effect::Announce { is_offer } => self.send(|mac, _| frames::announcement(mac, address, is_offer)),
-                Effect::RunHook(program) => match HookRun::start(&program, address, &host.owner) {
-                    Ok(run) => self.hook = Some(run),
-                    Err(error) => {
-                        let failed = Input::HookEnded(Err(format!("cannot run {program}: {error}")));
-                        self.election.handle(clock::now(), failed, &mut further);
+                Effect::RunHook(program) => {
+                    match HookRun::start(hook::build_command(&program, address, &host.owner), hook::TIMEOUT) {
+                        Ok(run) => self.hook = Some(run),
+                        Err(error) => {
+                            let failed = Input::HookEnded(Err(format!("cannot run {program}: {error}")));
+                            self.election.handle(clock::now(), failed, &mut further);
+                        }
                     }
-                },
+                }
                 Effect::Report(change) => host.changes.push((address, change)),
             }
             queue.extend(further);

@@ -64,6 +64,8 @@ struct Log {
 }
 
 impl Observer for Log {
+    fn finish_requests_to(&self, _: Vec<IpAddr>) {}
+
     fn report(&self, statuses: &BTreeMap<IpAddr, FloatingStatus>, changes: &[(IpAddr, Change)]) -> bool {
         self.changes.lock().unwrap().extend(changes.iter().map(|(_, change)| *change));
         *self.status.lock().unwrap() = statuses.values().next().cloned();

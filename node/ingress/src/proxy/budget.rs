@@ -11,7 +11,7 @@ const MAX_CONNECTIONS: usize = 16_384;
 /// The size of the buffer for each direction of a connection.
 pub(super) const BUFFER: usize = 16 * 1024;
 /// The pause after a failed `accept`. Without free descriptors, it would fail again at once.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What clients may still take.
 #[derive(Debug)]

@@ -21,6 +21,8 @@ mod tests;
 mod udp;
 mod unix;
 
+pub use budget::ACCEPT_PAUSE;
 pub use client::{Error, Proxy, remove};
 pub use control::{Route, SocketRoute};
-pub use process::run;
+pub use process::{bind_outside, run};
+pub use tcp::{BACKLOG, KEEPALIVE, find_original_address};

@@ -212,7 +212,7 @@ impl Process {
 }
 
 /// Binds sockets until one gets a port that is not to be avoided. The others stay open meanwhile, so no port repeats.
-fn bind_outside(kind: Type, avoided: &BTreeSet<u16>) -> io::Result<(Socket, u16)> {
+pub fn bind_outside(kind: Type, avoided: &BTreeSet<u16>) -> io::Result<(Socket, u16)> {
     let mut rejected = Vec::new();
     loop {
         match bind_wildcard(kind)? {

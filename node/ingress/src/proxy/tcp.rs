@@ -14,13 +14,13 @@ use super::budget::{ACCEPT_PAUSE, BUFFER, Budget, Permit};
 use super::process::{Backends, Task};
 
 /// The length of the queue of connections that wait for `accept`. It is the kernel's default limit.
-const BACKLOG: i32 = 4_096;
+pub const BACKLOG: i32 = 4_096;
 /// After this time, a client tries the next backend.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of the last backend. It leaves time to repeat a lost SYN three times.
 const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Ends an idle connection two minutes after its client or backend has vanished.
-const KEEPALIVE: TcpKeepalive =
+pub const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10)).with_retries(6);
 
 /// Accepts connections on a bound socket. They go on after the returned task has ended.
@@ -33,7 +33,7 @@ pub(super) fn listen(socket: Socket, backends: Rc<Backends>, budget: Rc<Budget>)
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            match budget.admit(&client).filter(|_| is_translated(&client)) {
+            match budget.admit(&client).filter(|_| find_original_address(&client).is_some()) {
                 Some(permit) => {
                     tokio::task::spawn_local(serve(client, Rc::clone(&backends), permit));
                 }
@@ -43,15 +43,15 @@ pub(super) fn listen(socket: Socket, backends: Rc<Backends>, budget: Rc<Budget>)
     }))
 }
 
-/// True if the firewall has redirected this connection. A client that dials the proxy's own port could otherwise
-/// reach a service at an address where its port is closed, in a moment when the firewall has no rules.
-fn is_translated(client: &TcpStream) -> bool {
-    let Ok(local) = client.local_addr() else { return false };
+/// The address that a client has dialled, if the firewall has redirected it. A client that dials the proxy's own port
+/// could otherwise reach a service at an address where its port is closed, in a moment when the firewall has no rules.
+pub fn find_original_address(client: &TcpStream) -> Option<std::net::IpAddr> {
+    let local = client.local_addr().ok()?;
     let address = local.ip().to_canonical();
     let socket = SockRef::from(client);
     let original = if address.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
-    let original = original.ok().and_then(|original| original.as_socket());
-    original.is_some_and(|original| original.ip() != address || original.port() != local.port())
+    let original = original.ok()?.as_socket()?;
+    (original.ip() != address || original.port() != local.port()).then_some(original.ip())
 }
 
 async fn serve(mut client: TcpStream, backends: Rc<Backends>, permit: Permit) {

@@ -113,7 +113,7 @@ impl Judge<'_> {
     }
 
     fn leads_to(&self, open: &OpenPort, flow: &Flow) -> bool {
-        if flow.target.is_ipv6() || flow.target.is_loopback() {
+        if open.is_proxied_at(flow.target) {
             return self.facts.proxy_port(open) == flow.server_port;
         }
         open.backends.iter().any(|backend| flow.server == *backend.ip() && flow.server_port == Some(backend.port()))

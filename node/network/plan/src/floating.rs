@@ -165,6 +165,12 @@ impl FloatingPlan {
         addresses.iter().filter_map(plan).collect()
     }
 
+    /// True if another node could take the address.
+    #[must_use]
+    pub fn has_successor(&self) -> bool {
+        self.others().any(|other| !other.is_down && !other.is_drained)
+    }
+
     fn others(&self) -> impl Iterator<Item = &Candidate> {
         self.candidates.iter().filter(|candidate| candidate.node != self.me.node)
     }

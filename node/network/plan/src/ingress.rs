@@ -15,6 +15,7 @@ use dunlin_gossip::model::{
 use ipnet::Ipv4Net;
 
 use crate::floating::Ownership;
+use crate::http::{self, HttpMap};
 use crate::map::{Host, NetworkMap, Readiness, Service};
 
 /// The UDP port of every host's VXLAN device. Its packets travel inside the tunnel.
@@ -40,6 +41,8 @@ pub struct IngressMap {
     pub ports: BTreeMap<Port, Vec<Publication>>,
     /// The numbers of `ports` that a host has given to its agent, to a process or to a binding in the engine.
     pub bound: BTreeSet<(NodeId, Port)>,
+    /// The HTTP routes. While there are any, the proxy publishes ports 80 and 443.
+    pub http: HttpMap,
 }
 
 impl IngressMap {
@@ -73,6 +76,8 @@ pub struct Publication {
     pub prefers_own_host: bool,
     /// The allocations that have the port, each with the number inside its container.
     pub targets: BTreeMap<AllocId, u16>,
+    /// True if each host's HTTP proxy gets the clients. `service` is then only a name.
+    pub is_http_proxy: bool,
 }
 
 impl Publication {
@@ -142,9 +147,17 @@ pub struct OpenPort {
     pub is_open_to_containers: bool,
     /// The containers that get new connections, sorted. If the list is empty, connections are refused.
     pub backends: Vec<SocketAddrV4>,
+    /// True if this host's HTTP proxy gets all clients, instead of `backends`.
+    pub is_http_proxy: bool,
 }
 
 impl OpenPort {
+    /// True if the clients of this address go to a process of the host, and not straight to a container.
+    #[must_use]
+    pub const fn is_proxied_at(&self, address: IpAddr) -> bool {
+        self.is_http_proxy || address.is_ipv6() || address.is_loopback()
+    }
+
     /// The backend of each bucket of clients. All hosts with the same backends choose alike, and the loss of one
     /// backend moves only its own buckets. A connection therefore survives a change of the host that it enters at.
     #[must_use]
@@ -172,6 +185,7 @@ impl IngressPlan {
             let targets = survey.publications.iter().flat_map(|publication| planner.own_targets(publication));
             plan.targets.extend(targets.map(|target| (port.protocol, target)));
         }
+        plan.targets.extend(http::list_own_targets(map, me).map(|target| (Protocol::Tcp, target)));
         if !map.ingress.ports.is_empty() {
             plan.vxlan_peers = planner.vxlan_peers();
             plan.node_addresses = node_addresses(map);
@@ -188,6 +202,7 @@ impl IngressPlan {
                 addresses: self.floating.clone(),
                 is_open_to_containers: false,
                 backends: planner.backends(publication),
+                is_http_proxy: publication.is_http_proxy,
             };
             let holder = |address| planner.map.ingress.holder_of_floating(address, survey.publications);
             open.addresses.retain(|address| holder(*address) == Some(publication));

@@ -12,6 +12,7 @@ extern crate alloc;
 mod address_book;
 mod claims;
 pub mod floating;
+pub mod http;
 mod ingress;
 mod map;
 mod names;

@@ -29,6 +29,7 @@ record!(Allocation {
         2 => must_move,
         3 => routed,
         4 => last_exit,
+        5 => route_ports,
     }
 });
 

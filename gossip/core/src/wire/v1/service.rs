@@ -49,6 +49,7 @@ record!(ServiceSpec {
         3 => cluster_ports,
         4 => docker_view,
         5 => cased_container_name,
+        6 => http,
     }
 });
 

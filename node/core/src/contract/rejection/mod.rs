@@ -11,6 +11,7 @@ mod node;
 mod notify;
 mod registry;
 mod request;
+mod route;
 mod secret;
 mod service;
 mod stack;
@@ -30,6 +31,7 @@ pub use node::NodeRejection;
 pub use notify::NotifyRejection;
 pub use registry::RegistryRejection;
 pub use request::RequestRejection;
+pub use route::RouteRejection;
 pub use secret::SecretRejection;
 pub use service::ServiceRejection;
 pub use stack::StackRejection;
@@ -102,6 +104,8 @@ rejection_subjects! {
     Registry(RegistryRejection),
     /// An external secret or config.
     Secret(SecretRejection),
+    /// An HTTP route or a certificate.
+    Route(RouteRejection),
     /// A receiver of notifications.
     Notify(NotifyRejection),
     /// A floating address.

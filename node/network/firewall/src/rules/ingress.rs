@@ -28,7 +28,7 @@ const AFTER_NAT: &str = "type filter hook postrouting priority 200";
 /// The facts about a host that the rules of cluster ports need besides the plan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LocalFacts {
-    /// The proxy's listening port for each cluster port that has a backend.
+    /// The listening port of the proxy for each cluster port that has a backend, and those of the HTTP proxy.
     pub proxy_ports: BTreeMap<(Port, ServiceKey), u16>,
     /// The addresses at which the agent's DNS server has port 53.
     pub dns: BTreeSet<IpAddr>,
@@ -123,10 +123,11 @@ impl Builder<'_> {
             self.contents.add_chain(&to_replica, mark_and_translate(choose_replica(open)));
             self.contents.add_chain(&to_proxy, mark_and_translate(redirect));
             for address in &open.addresses {
-                let chain = if address.is_ipv6() || address.is_loopback() { &to_proxy } else { &to_replica };
+                let chain = if open.is_proxied_at(*address) { &to_proxy } else { &to_replica };
                 by_address[usize::from(address.is_ipv6())].push(format!("{address} . {key} : goto {chain}"));
             }
-            for_containers.extend(open.is_open_to_containers.then(|| format!("{key} : goto {to_replica}")));
+            let chain = if open.is_http_proxy { &to_proxy } else { &to_replica };
+            for_containers.extend(open.is_open_to_containers.then(|| format!("{key} : goto {chain}")));
         }
         let [ipv4, ipv6] = by_address;
         self.contents.add_set("ports", "type ipv4_addr . inet_proto . inet_service : verdict", ipv4);

@@ -27,6 +27,7 @@ fn service() -> ServiceKey {
 /// Opens a port at these addresses of both hosts, for port 8000 of these containers.
 fn publish(lab: &mut Lab, protocol: Protocol, number: u16, addresses: &[&str], backends: &[&str]) {
     let open = OpenPort {
+        is_http_proxy: false,
         port: Port { protocol, number },
         service: service(),
         addresses: addresses.iter().map(|address| address.parse().expect("an address")).collect(),

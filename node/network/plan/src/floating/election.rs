@@ -358,9 +358,8 @@ impl Election {
     /// An owner whose hook has succeeded once has the clients, so it keeps the address whatever later runs do.
     fn on_hook_ended(&mut self, result: Result<(), String>, now: Instant, out: &mut Vec<Effect>) {
         self.hook.finish(result, now);
-        let has_successor = self.plan.others().any(|other| !other.is_down && !other.is_drained);
         let is_routed = matches!(self.arbiter, Arbiter::Routed(_));
-        let may_give_up = is_routed && self.is_unconfirmed && !self.has_given_up && has_successor;
+        let may_give_up = is_routed && self.is_unconfirmed && !self.has_given_up && self.plan.has_successor();
         match self.hook.status() {
             FloatingStatus::Owner => {
                 self.is_unconfirmed = false;

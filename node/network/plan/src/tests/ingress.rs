@@ -65,7 +65,14 @@ impl Cluster {
         self.0.services.insert(key(name), service);
         let all = self.0.ingress.ports.entry(tcp(port)).or_default();
         let scope = PublishScope::Subnet;
-        all.push(Publication { service: key(name), scope, host_ips: Vec::new(), prefers_own_host: false, targets });
+        all.push(Publication {
+            service: key(name),
+            is_http_proxy: false,
+            scope,
+            host_ips: Vec::new(),
+            prefers_own_host: false,
+            targets,
+        });
         all.last_mut().unwrap()
     }
 

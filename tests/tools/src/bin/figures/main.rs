@@ -10,6 +10,7 @@ mod disturb;
 mod dns;
 mod failover;
 mod fresh;
+mod https;
 mod idle;
 mod images;
 mod ingress;
@@ -31,7 +32,7 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 23] = [
+const NAMES: [&str; 25] = [
     "deploy",
     "agent",
     "idle",
@@ -41,6 +42,8 @@ const NAMES: [&str; 23] = [
     "cut",
     "network",
     "ingress",
+    "proxy",
+    "routes",
     "copy",
     "postgres",
     "drain",
@@ -127,6 +130,12 @@ fn measure(options: &Options) -> Vec<Figure> {
     }
     if is_wanted("ingress") && site::can_run("figures of ingress") {
         figures.extend(ingress::figures(few));
+    }
+    if is_wanted("proxy") && dunlin_tests::https::can_run("figures of the proxy", &https::PEERS.map(|(name, _)| name)) {
+        figures.extend(https::measure_cost(few));
+    }
+    if is_wanted("routes") && dunlin_tests::https::can_run("figures of routes", &[]) {
+        figures.extend(https::measure_changes(options.runs));
     }
     if is_wanted("copy") && site::can_run("figures of first copies") {
         figures.extend(data::measure_first_copies(few));

@@ -1,6 +1,8 @@
 //! Cluster ports: their ranks, the replicas that share a node, and which ports the engine binds.
 
+mod certificates;
 mod locations;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

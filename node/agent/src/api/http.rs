@@ -1,0 +1,127 @@
+//! The API's routes under `/v1/routes`, `/v1/certificates` and `/v1/acme`: HTTPS by name.
+
+use std::net::{IpAddr, SocketAddr};
+
+use dunlin_api::{
+    AcmeBody, AddCertificate, AddZone, AddedCertificate, GetHttpSettings, HttpSettings, ListCertificates, ListRequests,
+    ListRoutes, RemoveCertificate, RemoveZone, RenewCertificate, Requests, SetAcmeServer, SetRouteSettings,
+    WrittenBody, ZoneBody, ZoneRow,
+};
+use dunlin_certs::acme::Server;
+use dunlin_certs::dns::{Provider, Zone};
+use dunlin_certs::x509::{MAX_PEM, Pair};
+use dunlin_core::contract::{Rejection, Request, RouteRejection};
+use dunlin_core::http::edits::HttpEdit;
+use dunlin_core::http::needs::own_key;
+use dunlin_core::{Node, query};
+use dunlin_gossip::model::{CredentialPurpose, Issuer};
+use dunlin_host::clock;
+use dunlin_routes::HostName;
+
+use super::context::Context;
+use super::router::{ApiCall, Router};
+use crate::http::{requests, sealing, to_request};
+
+pub(super) fn add_routes(router: &mut Router) {
+    router.add_listing::<ListRoutes>(|node| query::routes(node, clock::wall()));
+    router.add_listing::<GetHttpSettings>(read_settings);
+    router.add(set_route_settings);
+    router.add(list_requests);
+    router.add_listing::<ListCertificates>(|node| query::certificates(node, clock::wall()));
+    router.add(add_certificate);
+    router.add(remove_certificate);
+    router.add(renew);
+    router.add(set_server);
+    router.add(add_zone);
+    router.add(remove_zone);
+}
+
+fn invalid(why: impl ToString) -> RouteRejection {
+    RouteRejection::InvalidSetting { why: why.to_string() }
+}
+
+fn parse_name(text: &str) -> Result<String, RouteRejection> {
+    HostName::parse(text).map(|name| name.to_string()).ok_or(RouteRejection::InvalidName)
+}
+
+fn read_settings(node: &Node) -> HttpSettings {
+    let records = node.view().http();
+    let zones = records.credentials.values().filter_map(|credential| match credential.purpose.clone() {
+        CredentialPurpose::Zone { zone, provider, uses_wildcards } => {
+            Some(ZoneRow { zone, provider, wildcard: uses_wildcards })
+        }
+        _ => None,
+    });
+    HttpSettings {
+        labels: records.settings.reads_labels,
+        trusted: records.settings.trusted.clone(),
+        directory: records.directory().to_owned(),
+        zones: zones.collect(),
+        private_ca: records.private_ca().map(|(_, certificate)| certificate.to_owned()),
+    }
+}
+
+async fn set_route_settings(mut call: ApiCall<SetRouteSettings>) -> Result<WrittenBody, Rejection> {
+    let body = call.read_body().await?;
+    call.submit(to_request(HttpEdit::SetRouteSettings { reads_labels: body.labels, trusted: body.trusted })).await
+}
+
+async fn list_requests(mut call: ApiCall<ListRequests>) -> Result<Requests, Rejection> {
+    let body = call.read_body().await?;
+    Ok(call.context.agent.run(|agent| requests::gather(agent, body)).await?.await)
+}
+
+async fn add_certificate(mut call: ApiCall<AddCertificate>) -> Result<AddedCertificate, Rejection> {
+    let body = call.read_body().await?;
+    let pair = Pair { chain: body.chain.0, key: body.key.0 };
+    let checked = pair.check(clock::wall()).map_err(invalid)?;
+    let register = own_key(checked.names.first().map_or("", HostName::as_str));
+    let key = call.context.agent.run(move |agent| agent.keyring.seal_key(&register, &pair.key)).await?;
+    let certificate =
+        sealing::to_record(checked, Issuer::Operator, key.ok_or_else(|| invalid("the key is too large"))?);
+    let names = certificate.names.clone();
+    Ok(AddedCertificate { names, written: call.submit(to_request(HttpEdit::AddCertificate(certificate))).await? })
+}
+
+async fn remove_certificate(call: ApiCall<RemoveCertificate>) -> Result<WrittenBody, Rejection> {
+    call.submit(to_request(HttpEdit::RemoveCertificate(parse_name(&call.params.id)?))).await
+}
+
+async fn renew(call: ApiCall<RenewCertificate>) -> Result<WrittenBody, Rejection> {
+    call.submit(to_request(HttpEdit::Renew(parse_name(&call.params.id)?))).await
+}
+
+/// The request that stores settings as the secret of a credential.
+async fn seal(
+    context: &Context,
+    purpose: CredentialPurpose,
+    settings: &impl serde::Serialize,
+) -> Result<Request, Rejection> {
+    let secret = serde_json::to_string(settings).ok().filter(|text| text.len() <= MAX_PEM);
+    let sealed = context.agent.run(move |agent| agent.keyring.seal_credential(purpose, &secret?)).await?;
+    let credential = sealed.ok_or_else(|| invalid(format!("the settings may have {} KiB", MAX_PEM >> 10)))?;
+    Ok(to_request(HttpEdit::SetCredential(credential)))
+}
+
+async fn set_server(mut call: ApiCall<SetAcmeServer>) -> Result<WrittenBody, Rejection> {
+    let AcmeBody { directory, email, root, binding } = call.read_body().await?;
+    let server = Server { directory: directory.clone(), email, root, binding: binding.map(|(id, key)| (id, key.0)) };
+    let request = seal(&call.context, CredentialPurpose::Server { directory }, &server).await?;
+    tokio::task::spawn_blocking(move || server.check()).await.map_err(invalid)?.map_err(invalid)?;
+    call.submit(request).await
+}
+
+async fn add_zone(mut call: ApiCall<AddZone>) -> Result<WrittenBody, Rejection> {
+    let ZoneBody { row, target, secret, resolver } = call.read_body().await?;
+    let zone = parse_name(row.zone.trim_start_matches("*."))?;
+    let provider = Provider::new(&row.provider, target, secret.map(|secret| secret.0)).map_err(invalid)?;
+    let resolver =
+        resolver.map(|text| text.parse().or_else(|_| text.parse::<IpAddr>().map(|it| SocketAddr::new(it, 53))));
+    let resolver = resolver.transpose().map_err(|_| invalid("the resolver must be an address, such as 1.1.1.1"))?;
+    let purpose = CredentialPurpose::Zone { zone, provider: row.provider, uses_wildcards: row.wildcard };
+    call.submit(seal(&call.context, purpose, &Zone { provider, resolver }).await?).await
+}
+
+async fn remove_zone(call: ApiCall<RemoveZone>) -> Result<WrittenBody, Rejection> {
+    call.submit(to_request(HttpEdit::RemoveZone(parse_name(&call.params.id)?))).await
+}

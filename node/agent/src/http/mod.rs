@@ -1,0 +1,34 @@
+//! The agent's part in HTTPS by name. The network's worker runs the proxy, together with the other cluster ports.
+//!
+//! | module | job |
+//! |---|---|
+//! | `sealing` | seals and opens the keys of certificates, and the credentials |
+//! | `issuer` | carries out the core's tasks on certificates |
+//! | `ports` | finds the ports of this node's replicas |
+//! | `requests` | gathers the access logs of all nodes |
+
+mod issuer;
+mod ports;
+pub(crate) mod requests;
+pub(crate) mod sealing;
+
+use std::sync::Arc;
+
+use dunlin_core::contract::{Request, SealedEdit};
+use dunlin_core::http::edits::HttpEdit;
+
+use crate::run::Agent;
+use crate::run::call::LoopHandle;
+
+/// The task that keeps certificates and ports up to date until the agent stops.
+pub(crate) fn maintain(agent: &Agent, handle: LoopHandle) -> impl Future<Output = ()> + use<> {
+    let issuing = issuer::run(handle, agent.own_handle.clone(), agent.replicas_version.subscribe());
+    let probing = ports::run(agent.own_handle.clone(), Arc::clone(&agent.drivers), agent.replicas_version.subscribe());
+    async {
+        let _agent_stops = tokio::join!(issuing, probing);
+    }
+}
+
+pub(crate) fn to_request(edit: HttpEdit) -> Request {
+    Request::Sealed(SealedEdit::Http(Box::new(edit)))
+}

@@ -1,0 +1,33 @@
+//! `x-dunlin.http` and `x-ports`.
+
+use dunlin_routes::Declared;
+
+use super::*;
+
+fn urls(body: &str) -> Vec<String> {
+    Declared::read(&image(body).spec).routes.iter().map(|declared| declared.route.url()).collect()
+}
+
+#[test]
+fn short_and_long_forms_give_routes_and_survive_an_export() {
+    assert_eq!(urls("x-dunlin: {http: Shop.example.com}"), ["https://shop.example.com"]);
+    let long = "{host: [b.io, c.io], https: No, max_body: 1m, response_headers: {Server: , X-A: $$1}}";
+    assert_eq!(
+        urls(&format!("expose: [81]\nx-dunlin: {{http: [a.io/api, {long}]}}")),
+        ["https://a.io/api", "http://b.io", "http://c.io"]
+    );
+    assert_eq!(urls("x-ports: ['a.io:80/https', 'b.io:81/http']"), ["https://a.io", "http://b.io"]);
+}
+
+#[test]
+fn wrong_route_is_refused_at_its_key() {
+    check(&[
+        ("x-dunlin: {http: 'https://a.io'}", &["no valid 'host'"]),
+        ("x-dunlin: {http: bücher.de}", &["no valid 'host'"]),
+        ("x-dunlin: {http: {port: 80}}", &["no valid 'host'"]),
+        ("x-dunlin: {http: {host: a.io, port: 0}}", &["http.port: the route"]),
+        ("x-dunlin: {http: {host: a.io, basicauth: a}}", &["http.basicauth"]),
+        ("x-dunlin: {http: {host: a.io, basic_auth: }}", &["no valid 'basic_auth'"]),
+        ("x-dunlin: {http: a.io}\ndeploy: {mode: replicated-job}", &["a job cannot have routes"]),
+    ]);
+}

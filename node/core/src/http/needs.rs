@@ -1,0 +1,178 @@
+//! Decides which certificate each host name needs, and how the cluster gets it.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::model::{Credential, CredentialPurpose, Issuer, SiteCertificate};
+use dunlin_routes::{HostName, Scheme};
+
+use super::routes::resolve;
+use crate::view::{HttpRecords, View};
+
+/// The directory of Let's Encrypt, which is the default CA.
+pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+const SERVER_KEY: &str = "server";
+const PRIVATE_CA_KEY: &str = "private-ca";
+
+/// The key of a credential's register.
+#[must_use]
+pub fn credential_key(purpose: &CredentialPurpose) -> String {
+    match purpose {
+        CredentialPurpose::Server { .. } => SERVER_KEY.to_string(),
+        CredentialPurpose::Account { directory, .. } => account_key(directory),
+        CredentialPurpose::Zone { zone, .. } => zone_key(zone),
+        CredentialPurpose::PrivateCa { .. } => PRIVATE_CA_KEY.to_string(),
+    }
+}
+
+fn account_key(directory: &str) -> String {
+    format!("account/{:016x}", hash64(directory.as_bytes()))
+}
+
+pub(crate) fn zone_key(zone: &str) -> String {
+    format!("zone/{zone}")
+}
+
+/// The key of the register of an operator's certificate with this first name.
+#[must_use]
+pub fn own_key(name: &str) -> String {
+    format!("own/{name}")
+}
+
+impl HttpRecords {
+    /// The operator's choice of an ACME server.
+    #[must_use]
+    pub fn server(&self) -> Option<&Arc<Credential>> {
+        self.credentials.get(SERVER_KEY)
+    }
+
+    /// The directory of the ACME server in use.
+    #[must_use]
+    pub fn directory(&self) -> &str {
+        match self.server().map(|server| &server.purpose) {
+            Some(CredentialPurpose::Server { directory }) => directory,
+            _ => LETS_ENCRYPT,
+        }
+    }
+
+    /// The account at the ACME server in use, with its thumbprint.
+    #[must_use]
+    pub fn account(&self) -> Option<(&Arc<Credential>, &str)> {
+        let account = self.credentials.get(&account_key(self.directory()))?;
+        let CredentialPurpose::Account { thumbprint, .. } = &account.purpose else { return None };
+        Some((account, thumbprint))
+    }
+
+    /// The private CA, with its certificate.
+    #[must_use]
+    pub fn private_ca(&self) -> Option<(&Arc<Credential>, &str)> {
+        let authority = self.credentials.get(PRIVATE_CA_KEY)?;
+        let CredentialPurpose::PrivateCa { certificate } = &authority.purpose else { return None };
+        Some((authority, certificate))
+    }
+
+    /// The access to a zone.
+    #[must_use]
+    pub fn zone(&self, zone: &str) -> Option<&Arc<Credential>> {
+        self.credentials.get(&zone_key(zone))
+    }
+
+    /// The closest zone that has a name, and whether it uses wildcards.
+    fn find_zone(&self, name: &HostName) -> Option<(&str, bool)> {
+        let zones = self.credentials.values().filter_map(|credential| match &credential.purpose {
+            CredentialPurpose::Zone { zone, uses_wildcards, .. } => Some((zone.as_str(), *uses_wildcards)),
+            _ => None,
+        });
+        zones.filter(|(zone, _)| name.is_within(zone)).max_by_key(|(zone, _)| zone.len())
+    }
+}
+
+/// The way to a certificate.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Method {
+    /// An operator has added it.
+    Own,
+    /// The private CA signs it.
+    PrivateCa,
+    /// ACME with the challenge HTTP-01.
+    Http,
+    /// ACME with the challenge DNS-01, through the provider of this zone.
+    Dns(String),
+    /// There is none: the name is a wildcard outside all zones, a single label, or an address.
+    Impossible,
+}
+
+/// A certificate that routes need.
+#[derive(Clone, Debug)]
+pub struct Need {
+    /// The way to it.
+    pub method: Method,
+    /// The host names of these routes.
+    pub hosts: BTreeSet<HostName>,
+}
+
+/// The certificates that the served routes need, by the keys of their registers.
+#[must_use]
+pub fn list(view: &View) -> BTreeMap<String, Need> {
+    let records = view.http();
+    let served = resolve(view).into_iter().filter(|it| it.refusal.is_none() && it.route.scheme != Scheme::Http);
+    let hosts: BTreeSet<(HostName, Scheme)> = served.map(|it| (it.route.host, it.route.scheme)).collect();
+    let own = index_by_name(records, |certificate| certificate.issuer == Issuer::Operator);
+    let mut needs = BTreeMap::new();
+    for (host, scheme) in hosts {
+        let (key, method) = match (find_covering(&own, &host), records.find_zone(&host)) {
+            (Some((key, _)), _) => (key.to_string(), Method::Own),
+            (None, Some((zone, uses_wildcards))) => {
+                let shared = host.wildcard().filter(|_| uses_wildcards && host.as_str() != zone);
+                (shared.as_ref().unwrap_or(&host).to_string(), Method::Dns(zone.to_string()))
+            }
+            (None, None) if host.is_in_private_zone() => (host.to_string(), Method::PrivateCa),
+            (None, None) if host.is_public() && !host.is_wildcard() => (host.to_string(), Method::Http),
+            (None, None) if scheme == Scheme::Both => continue,
+            (None, None) => (host.to_string(), Method::Impossible),
+        };
+        needs.entry(key).or_insert_with(|| Need { method, hosts: BTreeSet::new() }).hosts.insert(host);
+    }
+    needs
+}
+
+/// A certificate with the key of its register.
+pub type Stored<'a> = (&'a str, &'a SiteCertificate);
+
+/// The longest-lived of the selected certificates for each name that they have.
+fn index_by_name(records: &HttpRecords, is_selected: fn(&SiteCertificate) -> bool) -> BTreeMap<&str, Stored<'_>> {
+    let mut index = BTreeMap::new();
+    for (key, certificate) in records.certificates.iter().filter(|(_, certificate)| is_selected(certificate)) {
+        for name in &certificate.names {
+            let best: &mut Stored<'_> = index.entry(name.as_str()).or_insert((key, certificate));
+            if certificate.not_after > best.1.not_after {
+                *best = (key, certificate);
+            }
+        }
+    }
+    index
+}
+
+fn find_covering<'a>(index: &BTreeMap<&str, Stored<'a>>, host: &HostName) -> Option<Stored<'a>> {
+    let by_wildcard = host.wildcard().and_then(|wildcard| index.get(wildcard.as_str()));
+    by_wildcard.into_iter().chain(index.get(host.as_str())).max_by_key(|(_, it)| it.not_after).copied()
+}
+
+/// The certificate that the proxies present for each host name: the one that it needs, or meanwhile any that covers it.
+#[must_use]
+pub fn list_presented(view: &View) -> BTreeMap<HostName, Stored<'_>> {
+    let records = view.http();
+    let all = index_by_name(records, |_| true);
+    let hosts = super::routes::declared(view).filter(|(_, it)| super::routes::counts(view, it.source));
+    let covered = hosts.filter_map(|(_, it)| Some((it.route.host.clone(), find_covering(&all, &it.route.host)?)));
+    let mut presented: BTreeMap<_, _> = covered.collect();
+    for (key, need) in list(view) {
+        if let Some((key, certificate)) = records.certificates.get_key_value(&key) {
+            presented.extend(need.hosts.into_iter().map(|host| (host, (key.as_str(), &**certificate))));
+        }
+    }
+    presented
+}

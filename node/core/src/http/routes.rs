@@ -1,0 +1,265 @@
+//! Joins the routes that services declare into those that the cluster serves.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{ServiceKey, StackName};
+use dunlin_network::http::{HTTP, HTTPS};
+use dunlin_routes::{DeclaredRoute, Definition, HostName, Origin, Refusal, Route, Source};
+
+use crate::contract::RouteRejection;
+use crate::network::open_ports::live_headers;
+use crate::text::listed;
+use crate::view::View;
+
+/// The most middlewares that one router names, with those of its chains.
+const MAX_REFERENCES: usize = 64;
+
+/// A route that counts: it is dunlin's own, or the cluster reads labels.
+#[derive(Debug)]
+pub(crate) struct ClusterRoute<'a> {
+    pub(crate) service: &'a ServiceKey,
+    pub(crate) source: Source,
+    /// The route with all its middlewares.
+    pub(crate) route: Route,
+    pub(crate) refusal: Option<Refusal>,
+    /// The authentication servers that are services of the cluster.
+    pub(crate) auth_servers: Vec<(Origin, &'a ServiceKey)>,
+}
+
+impl ClusterRoute<'_> {
+    /// False if its requests belong to another route.
+    pub(crate) const fn has_requests(&self) -> bool {
+        !matches!(self.refusal, Some(Refusal::NameTaken(_) | Refusal::Duplicate(_)))
+    }
+}
+
+pub(crate) fn counts(view: &View, source: Source) -> bool {
+    source == Source::Dunlin || view.http().settings.reads_labels
+}
+
+/// All declared routes, whether or not they count.
+pub(crate) fn declared(view: &View) -> impl Iterator<Item = (&ServiceKey, &DeclaredRoute)> {
+    view.http().declared.iter().flat_map(|(key, declared)| declared.routes.iter().map(move |route| (key, route)))
+}
+
+/// The routes that count, in the order of their claims.
+///
+/// A deploy cannot take a name. If two stacks have one anyway, after a partition or `route labels on`, dunlin's own key
+/// wins over labels, and then the older service.
+pub(crate) fn resolve(view: &View) -> Vec<ClusterRoute<'_>> {
+    let mut claims: Vec<_> = declared(view).filter(|(_, declared)| counts(view, declared.source)).collect();
+    claims.sort_by_cached_key(|(key, declared)| {
+        let since = view.addressing().addresses.claims().get(*key).map_or(u64::MAX, |claim| claim.since.0);
+        (declared.source != Source::Dunlin, since)
+    });
+    let mut linker = Linker::new(view);
+    let mut owners: BTreeMap<&HostName, &StackName> = BTreeMap::new();
+    let mut holders = BTreeMap::new();
+    let mut routes = Vec::new();
+    for (service, DeclaredRoute { route, source, references, refusal }) in claims {
+        let mut joined =
+            ClusterRoute { service, source: *source, route: route.clone(), refusal: None, auth_servers: Vec::new() };
+        let owner = *owners.entry(&route.host).or_insert(&service.stack);
+        let requests = (&service.stack, &route.host, &route.path, route.scheme, route.priority);
+        let holder = *holders.entry(requests).or_insert(service);
+        joined.refusal = if *owner != service.stack {
+            Some(Refusal::NameTaken(owner.to_string()))
+        } else if holder != service {
+            Some(Refusal::Duplicate(holder.to_string()))
+        } else {
+            refusal.clone().or_else(|| linker.link(&mut joined, references).err())
+        };
+        routes.push(joined);
+    }
+    routes
+}
+
+/// Resolves the names by which a route refers to other services.
+struct Linker<'a> {
+    view: &'a View,
+    definitions: BTreeMap<&'a str, Vec<(&'a ServiceKey, &'a Definition)>>,
+    /// The services that have each name that was asked for.
+    namesakes: BTreeMap<HostName, Vec<&'a ServiceKey>>,
+}
+
+impl<'a> Linker<'a> {
+    fn new(view: &'a View) -> Self {
+        let mut definitions: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (key, declared) in &view.http().declared {
+            for (name, definition) in &declared.definitions {
+                definitions.entry(name.as_str()).or_default().push((key, definition));
+            }
+        }
+        Self { view, definitions, namesakes: BTreeMap::new() }
+    }
+
+    fn link(&mut self, joined: &mut ClusterRoute<'a>, references: &'a [String]) -> Result<(), Refusal> {
+        self.link_auth_servers(joined, joined.service)?;
+        let mut open: Vec<(&ServiceKey, &String)> = references.iter().rev().map(|it| (joined.service, it)).collect();
+        let mut count = 0;
+        while let Some((user, name)) = open.pop() {
+            count += 1;
+            if count + open.len() > MAX_REFERENCES {
+                return Err(Refusal::LongChain(name.clone()));
+            }
+            match self.find_definition(user, name)? {
+                (author, Definition::Chain(names)) => open.extend(names.iter().rev().map(|name| (author, name))),
+                (author, Definition::Steps(steps)) => {
+                    joined.route.middlewares.extend(steps.iter().cloned());
+                    self.link_auth_servers(joined, author)?;
+                }
+                (_, Definition::Refused(refusal)) => return Err(refusal.clone()),
+            }
+        }
+        Ok(())
+    }
+
+    /// The service's own definition wins, then that of its stack. Equally close ones must agree.
+    fn find_definition(&self, user: &ServiceKey, name: &str) -> Result<(&'a ServiceKey, &'a Definition), Refusal> {
+        if let Some((key, declared)) = self.view.http().declared.get_key_value(user)
+            && let Some(own) = declared.definitions.get(name)
+        {
+            return Ok((key, own));
+        }
+        let all = self.definitions.get(name).map_or(&[][..], Vec::as_slice);
+        let is_in_stack = all.iter().any(|(author, _)| author.stack == user.stack);
+        let mut closest = all.iter().filter(|(author, _)| !is_in_stack || author.stack == user.stack);
+        let first = closest.next().ok_or_else(|| Refusal::UndefinedMiddleware(name.to_string()))?;
+        if closest.any(|(_, other)| *other != first.1) {
+            return Err(Refusal::AmbiguousMiddleware(name.to_string()));
+        }
+        Ok(*first)
+    }
+
+    /// Finds the servers that are not linked yet, as a container of `author` would. A name with a dot that no service
+    /// has is a server outside the cluster.
+    fn link_auth_servers(&mut self, joined: &mut ClusterRoute<'a>, author: &ServiceKey) -> Result<(), Refusal> {
+        let view = self.view;
+        for origin in joined.route.auth_servers() {
+            if joined.auth_servers.iter().any(|(linked, _)| linked == origin) {
+                continue;
+            }
+            let name = &origin.host;
+            let namesakes = self.namesakes.entry(name.clone()).or_insert_with(|| list_namesakes(view, name));
+            let is_in_stack = namesakes.iter().any(|key| key.stack == author.stack);
+            let mut closest = namesakes.iter().filter(|key| match is_in_stack {
+                true => key.stack == author.stack,
+                false => is_full_name(key, name) || shares_network(view, key, author),
+            });
+            match (closest.next(), closest.next()) {
+                (Some(only), None) => joined.auth_servers.push((origin.clone(), only)),
+                (None, _) if name.as_str().contains('.') => {}
+                _ => return Err(Refusal::UnknownAuthServer(name.to_string())),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_full_name(key: &ServiceKey, name: &HostName) -> bool {
+    name.as_str().split_once('.').is_some_and(|(service, stack)| {
+        key.service.as_str().eq_ignore_ascii_case(service) && key.stack.as_str().eq_ignore_ascii_case(stack)
+    })
+}
+
+fn list_namesakes<'a>(view: &'a View, name: &HostName) -> Vec<&'a ServiceKey> {
+    let named = view.services().iter().filter(|(key, force)| {
+        let networks = &force.service.spec.networks;
+        let aliases = networks.attachments.iter().flat_map(|it| &it.aliases).chain(&networks.container_name);
+        let mut names = aliases.map(String::as_str).chain([key.service.as_str()]);
+        is_full_name(key, name) || names.any(|own| own.eq_ignore_ascii_case(name.as_str()))
+    });
+    named.map(|(key, _)| key).collect()
+}
+
+fn shares_network(view: &View, one: &ServiceKey, other: &ServiceKey) -> bool {
+    let networks = |key: &ServiceKey| {
+        let service =
+            view.services().get(key).map(|it| dunlin_network::Service::new(&key.stack, &it.service.spec.networks));
+        service.unwrap_or_default().networks
+    };
+    let of_other = networks(other);
+    networks(one).keys().any(|name| of_other.contains_key(name))
+}
+
+/// Says of each route and router that counts and is not served why that is so.
+pub(crate) fn list_refusals<'a>(view: &'a View, routes: &[ClusterRoute<'a>]) -> BTreeSet<(&'a ServiceKey, String)> {
+    let refused = routes.iter().filter_map(|it| Some((it.service, it.route.url(), it.refusal.as_ref()?)));
+    let unusable = view.http().declared.iter().flat_map(|(key, declared)| {
+        let counting = declared.unusable.iter().filter(|(source, ..)| counts(view, *source));
+        counting.map(move |(_, name, refusal)| (key, name.clone(), refusal))
+    });
+    let texts = refused.chain(unusable).map(|(key, name, refusal)| (key, format!("{name} is not served: {refusal}")));
+    let mut refusals: BTreeSet<_> = texts.collect();
+    if !routes.is_empty() && !has_proxy(view) {
+        let text = "its routes are not served: no live node of this version has the service network";
+        refusals.extend(routes.iter().map(|it| (it.service, text.to_string())));
+    }
+    refusals
+}
+
+pub(crate) fn has_proxy(view: &View) -> bool {
+    live_headers(view).any(|(_, header)| header.ingress.is_some())
+}
+
+/// A service that publishes port 80 or 443 on hosts.
+pub(crate) struct Rival<'a> {
+    pub(crate) service: &'a ServiceKey,
+    pub(crate) port: u16,
+    /// True if it had the port before the first route, and so keeps it on all nodes.
+    pub(crate) is_older: bool,
+}
+
+impl core::fmt::Display for Rival<'_> {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        let place = if self.is_older { "on any host" } else { "on its hosts" };
+        write!(f, "publishes port {}, so routes do not get it {place}; replace it with x-dunlin.http", self.port)
+    }
+}
+
+pub(crate) fn list_rivals(view: &View) -> Vec<Rival<'_>> {
+    let mut rivals = Vec::new();
+    for (service, force) in view.services() {
+        let spec = &force.service.spec;
+        for port in spec.ports.iter().filter(|port| spec.host_ips.exclusive(&port.name).is_none()) {
+            let is_same =
+                |it: &dunlin_gossip::model::Port| (it.protocol, Some(it.number)) == (port.protocol, port.published);
+            let Some(taken) = [HTTP, HTTPS].into_iter().find(is_same) else { continue };
+            let is_older = spec.each_cluster_port().any(|(own, cluster, _)| own == taken && cluster.rank == 0);
+            rivals.push(Rival { service, port: taken.number, is_older });
+        }
+    }
+    rivals
+}
+
+/// Checks the routes of a deploy that turns `view` into `after`, and returns its warnings.
+pub(crate) fn check_deploy(view: &View, after: &View, stack: &StackName) -> Result<Vec<String>, RouteRejection> {
+    let before = resolve(view);
+    let routes = resolve(after);
+    let own = || routes.iter().filter(|it| it.service.stack == *stack);
+    let names: BTreeSet<&HostName> = own().map(|it| &it.route.host).collect();
+    let mut owners = before.iter().filter(|it| it.has_requests() && it.service.stack != *stack);
+    if let Some(owner) = owners.find(|it| names.contains(&it.route.host)) {
+        return Err(RouteRejection::NameTaken { name: owner.route.host.to_string(), owner: owner.service.clone() });
+    }
+    // A deploy that removes a shared middleware refuses the routes of other stacks.
+    let known = list_refusals(view, &before);
+    let refusals = list_refusals(after, &routes).into_iter().filter(|it| it.0.stack == *stack || !known.contains(it));
+    let mut warnings: Vec<String> = refusals.map(|(key, text)| format!("{key}: {text}")).collect();
+    if !routes.is_empty() {
+        let rivals = list_rivals(after).into_iter().filter(|rival| !names.is_empty() || rival.service.stack == *stack);
+        warnings.extend(rivals.map(|rival| format!("{} {rival}", rival.service)));
+    }
+    let dormant = |view| -> BTreeSet<String> {
+        let of_stack = declared(view).filter(|(key, it)| key.stack == *stack && !counts(view, it.source));
+        of_stack.map(|(_, it)| it.route.host.to_string()).collect()
+    };
+    let new: Vec<String> = dormant(after).difference(&dormant(view)).cloned().collect();
+    if !new.is_empty() && list_rivals(after).is_empty() {
+        warnings.push(format!("labels name {}; to let dunlin serve that: dunlin route labels on", listed(new)));
+    }
+    Ok(warnings)
+}

@@ -1,0 +1,162 @@
+//! Lists the HTTP routes, and their problems.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::ServiceKey;
+use dunlin_gossip::time::Wall;
+use dunlin_network::http::{HTTP, HTTPS};
+use dunlin_routes::{Route, Scheme, Source};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{ProblemRow, certificates};
+use crate::contract::ProblemReason;
+use crate::engine::Node;
+use crate::http::needs;
+use crate::http::routes::{ClusterRoute, counts, declared, has_proxy, list_refusals, list_rivals, resolve};
+use crate::http::upstreams::find_replicas;
+use crate::text::node_name;
+use crate::view::View;
+
+/// A host name and path that lead to a service.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RouteRow {
+    /// Its URL, or the name of a router that has none.
+    pub url: String,
+    /// `stack/service`.
+    pub service: String,
+    /// Where it is written: `x-dunlin`, `traefik`, `VIRTUAL_HOST` or `x-ports`.
+    pub source: String,
+    /// The ports at which its replicas get its requests.
+    pub ports: Vec<u16>,
+    /// The number of ready replicas that accept connections there.
+    pub ready: usize,
+    /// The kinds of its middlewares, in order.
+    pub middlewares: Vec<String>,
+    /// `serving`, `no-replica`, `no-certificate`, `refused`, or `off` while the cluster does not read labels.
+    pub state: String,
+    /// Why it is not serving; empty if the state says all.
+    pub detail: String,
+}
+
+impl RouteRow {
+    fn new(url: String, service: &ServiceKey, source: Source) -> Self {
+        Self { url, service: service.to_string(), source: source.as_str().into(), ..Self::default() }
+    }
+
+    fn with_state(self, state: &str, detail: impl ToString) -> Self {
+        Self { state: state.into(), detail: detail.to_string(), ..self }
+    }
+
+    /// True if the proxies have the route.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        !matches!(self.state.as_str(), "refused" | "off")
+    }
+}
+
+/// All routes, by host name.
+#[must_use]
+pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
+    let view = node.view();
+    if view.http().declared.is_empty() {
+        return Vec::new();
+    }
+    let now = node.gossip().median_wall(wall);
+    let presented = needs::list_presented(view);
+    let rivals = list_rivals(view);
+    let has_proxy = has_proxy(view);
+    let mut rows = Vec::new();
+    for ClusterRoute { service, source, route, refusal, auth_servers } in resolve(view) {
+        let has_certificate = presented.get(&route.host).is_some_and(|(_, certificate)| now < certificate.not_after);
+        let is_plain = route.scheme == Scheme::Http || route.scheme == Scheme::Both && !has_certificate;
+        let (url, port) = if is_plain { (format!("http://{}", route.name()), HTTP) } else { (route.url(), HTTPS) };
+        let Replicas { ports, ready, fault } = survey_replicas(view, service, &route);
+        let middlewares = route.middlewares.iter().map(|step| step.name().to_string()).collect();
+        let row =
+            RouteRow { ports: ports.into_iter().collect(), ready, middlewares, ..RouteRow::new(url, service, source) };
+        let is_ready = |server| view.of_service(server).any(|(at, _, alloc)| alloc.ready && view.is_up(at));
+        rows.push(if let Some(refusal) = refusal {
+            row.with_state("refused", refusal)
+        } else if let Some(rival) = rivals.iter().find(|rival| rival.is_older && rival.port == port.number) {
+            row.with_state("refused", format!("{} {rival}", rival.service))
+        } else if !has_proxy {
+            row.with_state("refused", "no live node of this version has the service network")
+        } else if ready == 0 && !route.is_redirect() {
+            row.with_state("no-replica", fault.unwrap_or_default())
+        } else if let Some((_, server)) = auth_servers.iter().find(|(_, server)| !is_ready(server)) {
+            row.with_state("no-replica", format!("its login server {server} is not ready"))
+        } else if !is_plain && !has_certificate {
+            row.with_state("no-certificate", "it has no certificate yet; see `dunlin cert ls`")
+        } else {
+            row.with_state("serving", "")
+        });
+    }
+    for (service, dormant) in declared(view).filter(|(_, it)| !counts(view, it.source)) {
+        rows.push(RouteRow::new(dormant.route.url(), service, dormant.source).with_state("off", ""));
+    }
+    for (service, declared) in &view.http().declared {
+        for (source, name, refusal) in declared.unusable.iter().filter(|(source, ..)| counts(view, *source)) {
+            rows.push(RouteRow::new(name.clone(), service, *source).with_state("refused", refusal));
+        }
+    }
+    rows.sort_by(|one, other| one.url.rsplit("://").cmp(other.url.rsplit("://")));
+    rows
+}
+
+#[derive(Default)]
+struct Replicas {
+    ports: BTreeSet<u16>,
+    ready: usize,
+    /// Why a ready replica gets no requests.
+    fault: Option<String>,
+}
+
+fn survey_replicas(view: &View, service: &ServiceKey, route: &Route) -> Replicas {
+    let ports = find_replicas(view, service, route).ports;
+    let mut found = Replicas::default();
+    for (node, id, alloc) in view.of_service(service).filter(|(node, _, alloc)| alloc.ready && view.is_up(*node)) {
+        found.ports.extend(ports.get(&id));
+        match (ports.get(&id), &alloc.route_ports) {
+            (Some(port), Some(reported)) if reported.closed.contains(port) => {
+                let remedy = "set the route's port, and listen on 0.0.0.0";
+                found.fault = Some(format!("port {port} of its replica accepts no connection; {remedy}"));
+            }
+            (Some(_), _) => found.ready += 1,
+            (None, Some(_)) if alloc.address.is_none() => {
+                let name = node_name(view, node);
+                found.fault = Some(format!("its replica on {name} is outside the service network; publish its port"));
+            }
+            (None, _) => {}
+        }
+    }
+    found
+}
+
+/// The problems of routes and certificates.
+pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
+    let view = node.view();
+    if view.http().declared.is_empty() {
+        return Vec::new();
+    }
+    let routes = resolve(view);
+    let mut found: Vec<_> =
+        list_refusals(view, &routes).into_iter().map(|(key, text)| (ProblemReason::RouteRefused, key, text)).collect();
+    for joined in routes.iter().filter(|joined| joined.refusal.is_none() && !joined.route.is_redirect()) {
+        if let Some(fault) = survey_replicas(view, joined.service, &joined.route).fault {
+            found.push((ProblemReason::RouteUnreachable, joined.service, format!("{}: {fault}", joined.route.url())));
+        }
+    }
+    for rival in list_rivals(view).into_iter().filter(|_| !routes.is_empty()) {
+        found.push((ProblemReason::RoutePortTaken, rival.service, rival.to_string()));
+    }
+    let mut rows: BTreeMap<String, ProblemRow> = BTreeMap::new();
+    for (reason, service, text) in found {
+        let row = ProblemRow::new(&reason, "service", service.to_string(), text);
+        rows.entry(row.key.clone()).or_insert_with(|| ProblemRow { remedy: "dunlin route ls".into(), ..row });
+    }
+    rows.into_values().chain(certificates::problems(node, wall)).collect()
+}

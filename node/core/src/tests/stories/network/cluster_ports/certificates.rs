@@ -1,0 +1,145 @@
+//! The orders of certificates: one node at a time, and within the CA's limits whatever happens to the nodes.
+
+use dunlin_gossip::model::{Issuer, OpenOrder, OrderFault, Sealed, SiteCertificate};
+use dunlin_gossip::time::Wall;
+
+use super::routes::{edit, problems, site};
+use super::*;
+use crate::http::edits::HttpEdit;
+use crate::http::needs::LETS_ENCRYPT;
+use crate::http::orders::{Step, Task, list_tasks};
+
+const NAME: &str = "a.example.com";
+const DAY: Duration = Duration::from_hours(24);
+const ORDER: Task = Task::Order { zone: None };
+
+fn start(nodes: usize) -> Cluster {
+    let mut cluster = cluster_opening(nodes, nodes);
+    deploy_and_wait(&mut cluster, site(NAME), 1);
+    cluster
+}
+
+fn now(cluster: &Cluster) -> Wall {
+    cluster.wall().plus(cluster.hosts[0].clock_ahead)
+}
+
+/// The tasks of all running nodes, each with its node.
+fn tasks(cluster: &Cluster) -> Vec<(usize, Task)> {
+    let nodes = cluster.hosts.iter().enumerate().filter_map(|(n, host)| Some((n, host.node.as_ref()?)));
+    let of_node = |node: &crate::Node| list_tasks(node.view(), node.gossip(), now(cluster)).into_values();
+    nodes.flat_map(|(n, node)| of_node(node).map(move |task| (n, task))).collect()
+}
+
+/// Returns true if the node has accepted the step.
+fn report(cluster: &mut Cluster, n: usize, name: &str, step: Step) -> bool {
+    let reply = edit(cluster, n, HttpEdit::Progress(name.to_owned(), step));
+    cluster.run(Duration::from_secs(1));
+    matches!(reply, Reply::Written(_))
+}
+
+fn failure(cause: OrderFault, retry_after: Duration) -> Step {
+    Step::Failed { cause, detail: String::new(), retry_after, awaits_name: false }
+}
+
+/// Orders and gets a certificate for 90 days, unless the limits refuse.
+fn obtain(cluster: &mut Cluster, n: usize, name: &str) -> bool {
+    let certificate = SiteCertificate {
+        since: now(cluster),
+        issuer: Issuer::Acme(LETS_ENCRYPT.to_owned()),
+        names: vec![name.to_owned()],
+        not_after: now(cluster).plus(90 * DAY),
+        chain: now(cluster).0.to_string(),
+        key: Sealed { authority: 1, bytes: Vec::new() },
+    };
+    report(cluster, n, name, Step::Begin) && report(cluster, n, name, Step::Issued(certificate))
+}
+
+#[test]
+fn one_node_orders_and_the_next_gets_its_open_order() {
+    let mut cluster = start(3);
+    assert_eq!(tasks(&cluster), [(0, ORDER)]);
+    let open = OpenOrder { account: "a".into(), url: "b".into(), key: Sealed { authority: 1, bytes: Vec::new() } };
+    assert!(report(&mut cluster, 0, NAME, Step::Opened(open.clone())));
+    cluster.kill(0);
+    cluster.until("the next node", 30, |cluster| tasks(cluster) == [(1, ORDER)]);
+    assert_eq!(cluster.hosts[1].node.as_ref().unwrap().view().http().orders[NAME].open, Some(open));
+}
+
+#[test]
+fn node_that_does_not_reach_the_ca_passes_the_order_on() {
+    let mut cluster = start(3);
+    for n in [0, 1, 2, 0] {
+        cluster.until("its turn", 60, |cluster| tasks(cluster) == [(n, ORDER)]);
+        report(&mut cluster, n, NAME, failure(OrderFault::CaUnreachable, Duration::ZERO));
+    }
+}
+
+#[test]
+fn crashes_and_a_partition_yield_five_attempts_in_an_hour() {
+    let mut cluster = start(3);
+    cluster.cut.extend([(0, 1), (0, 2)]);
+    cluster.run(Duration::from_secs(30));
+    let mut attempts = 0;
+    for round in 0..18 {
+        attempts += usize::from(report(&mut cluster, round % 3, NAME, Step::Begin));
+        restart(&mut cluster, round % 3);
+        cluster.cut.retain(|_| round < 12);
+        cluster.run(Duration::from_secs(40));
+    }
+    assert_eq!(attempts, 5);
+    assert_eq!(view(&cluster).http().orders[NAME].attempts.len(), 5);
+    assert_eq!(problems(&cluster), [format!("certificate-missing:{NAME}")]);
+    skip_hours(&mut cluster, 1);
+    assert_eq!(tasks(&cluster).len(), 1);
+}
+
+#[test]
+fn operator_gets_four_certificates_in_a_week_and_cannot_skip_a_pause_of_the_ca() {
+    let renew = |cluster: &mut Cluster| matches!(edit(cluster, 0, HttpEdit::Renew(NAME.into())), Reply::Written(_));
+    let mut cluster = start(1);
+    assert_eq!((0..9).filter(|_| renew(&mut cluster) && obtain(&mut cluster, 0, NAME)).count(), 4);
+    let mut cluster = start(1);
+    report(&mut cluster, 0, NAME, failure(OrderFault::RateLimited, DAY));
+    assert!(!renew(&mut cluster));
+}
+
+#[test]
+fn many_names_of_one_domain_stay_below_its_weekly_limit() {
+    let names: Vec<String> = (0..55).map(|n| format!("{n}.example.com")).collect();
+    let mut cluster = cluster_opening(1, 1);
+    deploy_and_wait(&mut cluster, site(&names.join(",")), 1);
+    assert_eq!(names.iter().filter(|name| obtain(&mut cluster, 0, name)).count(), 45);
+}
+
+#[test]
+fn late_failure_of_a_cut_off_node_does_not_undo_a_success() {
+    let mut cluster = start(3);
+    cluster.cut.extend([(0, 1), (0, 2)]);
+    cluster.run(Duration::from_secs(30));
+    assert!(obtain(&mut cluster, 1, NAME));
+    assert!(report(&mut cluster, 0, NAME, failure(OrderFault::PortClosed, Duration::ZERO)));
+    cluster.cut.clear();
+    cluster.until("the success", 120, |cluster| view(cluster).http().orders[NAME].failure.is_none());
+    assert!(!report(&mut cluster, 0, NAME, Step::Begin));
+}
+
+#[test]
+fn certificate_is_renewed_at_the_time_of_the_ca_and_its_expiry_is_a_problem() {
+    let mut cluster = start(1);
+    obtain(&mut cluster, 0, NAME);
+    assert_eq!(tasks(&cluster), [(0, Task::AskRenewalTime)]);
+    let renew_at = Some(now(&cluster).plus(DAY / 2));
+    report(&mut cluster, 0, NAME, Step::Asked { renew_at, pause: DAY });
+    assert_eq!(tasks(&cluster), []);
+    skip_hours(&mut cluster, 12);
+    assert_eq!(tasks(&cluster), [(0, ORDER)]);
+    assert_eq!(problems(&cluster), [""; 0]);
+    skip_hours(&mut cluster, 83 * 24);
+    assert_eq!(problems(&cluster), [format!("certificate-expiring:{NAME}")]);
+    skip_hours(&mut cluster, 7 * 24);
+    assert_eq!(problems(&cluster), [format!("certificate-expired:{NAME}")]);
+    written(&cluster.deploy(0, &[("web", containers(1))]));
+    assert_eq!(tasks(&cluster), [(0, Task::Forget)]);
+    report(&mut cluster, 0, NAME, Step::Forget);
+    assert!(view(&cluster).http().is_unused());
+}

@@ -1,0 +1,134 @@
+//! HTTP routes: the owner of a name, shared middlewares, and the replicas that get requests.
+
+use dunlin_gossip::model::RoutePorts;
+use dunlin_network::http::{HTTP, plan_table};
+use dunlin_routes::Entry;
+
+use super::*;
+use crate::contract::SealedEdit;
+use crate::http::edits::HttpEdit;
+use crate::query;
+use crate::tests::stories::refused;
+
+pub(super) fn site(host: &str) -> Service {
+    let mut service = containers(1);
+    service.spec.http = vec![format!(r#"{{"host":"{host}","port":"80"}}"#)];
+    service
+}
+
+fn labelled(labels: &[(&str, &str)]) -> Service {
+    let mut service = containers(1);
+    service.spec.labels.extend(labels.iter().map(|(name, value)| (format!("traefik.http.{name}"), value.to_string())));
+    service
+}
+
+pub(super) fn edit(cluster: &mut Cluster, n: usize, edit: HttpEdit) -> Reply {
+    call(cluster, n, Request::Sealed(SealedEdit::Http(Box::new(edit))))
+}
+
+fn read_labels(cluster: &mut Cluster) {
+    written(&edit(cluster, 0, HttpEdit::SetRouteSettings { reads_labels: Some(true), trusted: None }));
+}
+
+fn entries(cluster: &Cluster, n: usize) -> Vec<Entry> {
+    plan_table(map(cluster, n), id(n)).entries
+}
+
+fn serving_ports(cluster: &Cluster) -> Vec<u16> {
+    let backends = entries(cluster, 0).into_iter().flat_map(|entry| entry.backends);
+    backends.filter(|backend| backend.is_serving).map(|backend| backend.address.port()).collect()
+}
+
+pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
+    let host = &cluster.hosts[0];
+    let rows = query::problems(host.node.as_ref().expect("it runs"), cluster.wall().plus(host.clock_ahead));
+    rows.into_iter().map(|row| row.key).collect()
+}
+
+#[test]
+fn second_stack_with_a_name_is_refused_and_the_first_deploys_again() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_blog(&mut cluster, site("a.io"));
+    assert!(refused(&cluster.deploy(0, &[("web", site("A.IO."))])).1.contains("a.io belongs to blog/"));
+    deploy_blog(&mut cluster, next_version(site("a.io")));
+}
+
+#[test]
+fn name_that_both_sides_of_a_partition_claim_goes_to_the_older_service() {
+    let mut cluster = cluster_opening(2, 2);
+    cluster.cut.insert((0, 1));
+    cluster.run(Duration::from_secs(30));
+    written(&cluster.deploy(1, &[("web", site("a.io"))]));
+    cluster.run(Duration::from_secs(5));
+    deploy_blog(&mut cluster, site("a.io"));
+    cluster.cut.clear();
+    cluster.until("the problem", 120, |cluster| problems(cluster) == [format!("route-refused:{}", blog())]);
+    for n in 0..2 {
+        assert_eq!(Vec::from_iter(entries(&cluster, n).into_iter().map(|entry| entry.service)), ["shop/web"]);
+    }
+}
+
+#[test]
+fn labels_open_no_port_until_they_are_on_and_are_suggested_once() {
+    let mut cluster = cluster_opening(1, 1);
+    let service = labelled(&[("routers.a.rule", "Host(`a.io`)")]);
+    assert!(deploy_blog(&mut cluster, service.clone()).concat().contains("dunlin route labels on"));
+    assert_eq!(deploy_blog(&mut cluster, service), [""; 0]);
+    assert!(map(&cluster, 0).ingress.ports.is_empty());
+    read_labels(&mut cluster);
+    assert_eq!(map(&cluster, 0).ingress.ports[&HTTP][0].scope, PublishScope::Public);
+}
+
+#[test]
+fn route_is_served_only_while_another_stack_defines_its_middleware() {
+    let mut cluster = cluster_opening(1, 1);
+    read_labels(&mut cluster);
+    let guarded = labelled(&[("routers.a.rule", "Host(`a.io`)"), ("routers.a.middlewares", "all@docker")]);
+    assert!(deploy_blog(&mut cluster, guarded).concat().contains("no label defines its middleware all"));
+    let chain = ("middlewares.all.chain.middlewares", "login");
+    written(
+        &cluster.deploy(0, &[("sso", labelled(&[chain, ("middlewares.login.forwardauth.address", "http://sso:9")]))]),
+    );
+    cluster.until("the login server", 20, |it| entries(it, 0)[0].auth_servers.iter().any(|server| server.1.len() == 1));
+    assert!(!entries(&cluster, 0)[0].is_refused);
+    let reply = cluster.deploy(0, &[("sso", labelled(&[chain, ("middlewares.login.chain.middlewares", "all")]))]);
+    assert!(written(&reply).warnings.concat().contains("https://a.io is not served: its middlewares form a loop"));
+    assert!(entries(&cluster, 0)[0].is_refused);
+}
+
+#[test]
+fn replica_of_an_earlier_revision_keeps_its_port_and_gets_no_new_route() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_and_wait(&mut cluster, site("a.io"), 1);
+    cluster.hosts[0].pulling = true;
+    let mut next = containers(1);
+    next.spec.http = vec![r#"{"host":["a.io","b.io"],"port":"81"}"#.to_owned()];
+    written(&cluster.deploy_with(0, &[("web", next)], ordered(UpdateOrder::StartFirst)));
+    assert_eq!(entries(&cluster, 0).len(), 2);
+    assert_eq!(serving_ports(&cluster), [80]);
+}
+
+#[test]
+fn route_without_a_port_waits_for_those_of_the_image() {
+    let mut cluster = cluster_opening(2, 2);
+    let mut service = containers(1);
+    service.spec.http = vec![r#"{"host":"a.lan"}"#.to_owned()];
+    deploy_and_wait(&mut cluster, service, 1);
+    assert_eq!(serving_ports(&cluster), [0_u16; 0]);
+    let (n, alloc) = (0..2).find_map(|n| Some((n, *cluster.hosts[n].running.keys().next()?))).expect("it runs");
+    let ports = RoutePorts { of_image: vec![22, 3000], closed: vec![3000] };
+    cluster.enqueue(n, Duration::ZERO, Input::RoutePorts(alloc, Box::new(ports)));
+    cluster.until("the port", 5, |cluster| serving_ports(cluster) == [3000]);
+    assert_eq!(problems(&cluster), ["route-unreachable:shop/web"]);
+    assert_eq!(map(&cluster, 0).ingress.ports[&HTTP][0].scope, PublishScope::Private);
+}
+
+#[test]
+fn port_80_stays_with_the_older_of_a_service_and_the_routes() {
+    for (first, second, has_proxy_it) in [(web(1), site("a.io"), false), (site("a.io"), web(1), true)] {
+        let mut cluster = cluster_opening(1, 1);
+        deploy_and_wait(&mut cluster, first, 1);
+        assert!(deploy_blog(&mut cluster, second).concat().contains("publishes port 80"));
+        assert_eq!(map(&cluster, 0).ingress.ports[&HTTP][0].is_http_proxy, has_proxy_it);
+    }
+}

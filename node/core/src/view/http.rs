@@ -1,0 +1,112 @@
+//! The records of HTTPS by name, and the routes that each service declares.
+
+use alloc::collections::BTreeMap;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use core::cmp::Reverse;
+
+use dunlin_gossip::model::{
+    CertificateOrder, Credential, CredentialPurpose, RouteSettings, ServiceKey, SiteCertificate,
+};
+use dunlin_gossip::state::State;
+use dunlin_gossip::wire::{Kind, Record, RecordId};
+use dunlin_routes::Declared;
+
+use super::View;
+use super::apply::Change;
+use super::network::values;
+
+/// Everything that a node knows about routes and certificates. The maps have the keys of the registers.
+#[derive(Clone, Debug, Default)]
+pub struct HttpRecords {
+    /// The settings of all routes.
+    pub settings: RouteSettings,
+    /// The secrets with which the cluster gets certificates.
+    pub credentials: BTreeMap<String, Arc<Credential>>,
+    /// The certificates.
+    pub certificates: BTreeMap<String, Arc<SiteCertificate>>,
+    /// The work on each name's certificate.
+    pub orders: BTreeMap<String, Arc<CertificateOrder>>,
+    /// The services in force that state something about routes.
+    pub(crate) declared: BTreeMap<ServiceKey, Arc<Declared>>,
+}
+
+impl HttpRecords {
+    /// True if the cluster has neither routes nor certificates.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        self.declared.is_empty() && self.certificates.is_empty() && self.orders.is_empty()
+    }
+
+    /// Returns `None` if the register cannot be read.
+    fn apply(&mut self, state: &State, id: &RecordId) -> Option<()> {
+        let key = core::str::from_utf8(&id.key).ok()?;
+        let siblings = state.siblings(id);
+        match id.kind {
+            Kind::ROUTE_SETTINGS => {
+                self.settings = state.value(id).map_or_else(|| Some(RouteSettings::default()), Record::read_as)?
+            }
+            Kind::CREDENTIAL => {
+                set(&mut self.credentials, key, values(siblings)?.into_iter().max_by_key(rank_credential))
+            }
+            Kind::SITE_CERTIFICATE => {
+                let all = values::<SiteCertificate>(siblings)?.into_iter();
+                set(&mut self.certificates, key, all.max_by_key(|it| (it.since, it.key.authority)));
+            }
+            _ => set(&mut self.orders, key, merge_orders(siblings)),
+        }
+        Some(())
+    }
+}
+
+fn set<T>(map: &mut BTreeMap<String, Arc<T>>, key: &str, value: Option<T>) {
+    match value {
+        Some(value) => map.insert(key.to_string(), Arc::new(value)),
+        None => map.remove(key),
+    };
+}
+
+/// An operator's later setting wins. Of two CAs or accounts that nodes have made, the earlier is in use already.
+fn rank_credential(credential: &Credential) -> impl Ord + use<> {
+    let is_made_by_node =
+        matches!(credential.purpose, CredentialPurpose::Account { .. } | CredentialPurpose::PrivateCa { .. });
+    (is_made_by_node.then_some(Reverse(credential.since)), credential.since, credential.secret.authority)
+}
+
+/// The value with the latest success wins, and then the latest write. The CA has counted the attempts of all.
+pub(crate) fn merge_orders(siblings: &[Record]) -> Option<CertificateOrder> {
+    let all = || siblings.iter().filter_map(|record| Some((record.read_as::<CertificateOrder>()?, record.hlc())));
+    let (mut merged, _) = all().max_by_key(|(order, hlc)| (order.signings.last().copied(), *hlc))?;
+    for (order, _) in all() {
+        merged.attempts.extend(order.attempts);
+        merged.signings.extend(order.signings);
+    }
+    for times in [&mut merged.attempts, &mut merged.signings] {
+        times.sort_unstable();
+        times.dedup();
+    }
+    Some(merged)
+}
+
+impl View {
+    /// The routes and certificates.
+    #[must_use]
+    pub const fn http(&self) -> &HttpRecords {
+        &self.http
+    }
+
+    pub(super) fn apply_http(&mut self, state: &State, id: &RecordId) -> Change {
+        // The proxy gets its certificates together with the network's map.
+        self.addressing.map_version += u64::from(id.kind != Kind::CERTIFICATE_ORDER);
+        self.http.apply(state, id).map_or(Change::Unreadable, |()| Change::Nothing)
+    }
+
+    /// Reads the routes of a service that has changed. A job has none, also if it has the labels of a server.
+    pub(super) fn index_routes(&mut self, key: &ServiceKey) {
+        let service = self.services.get(key).map(|force| &force.service).filter(|it| it.mode.job().is_none());
+        match service.map(|it| Declared::read(&it.spec)).filter(|declared| *declared != Declared::default()) {
+            Some(declared) => self.http.declared.insert(key.clone(), Arc::new(declared)),
+            None => self.http.declared.remove(key),
+        };
+    }
+}

@@ -1,0 +1,40 @@
+//! Gets certificates for HTTP routes: from an ACME server, from the private CA, or from an operator's files.
+//!
+//! The core decides when. All calls here block.
+
+pub mod acme;
+pub mod dns;
+pub mod reachability;
+#[cfg(test)]
+mod tests;
+pub mod web;
+pub mod x509;
+
+use std::time::Duration;
+
+use dunlin_gossip::model::OrderFault;
+
+/// Why an attempt to get a certificate has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{detail}")]
+pub struct Failure {
+    /// The cause.
+    pub cause: OrderFault,
+    /// The details, for people. They contain no secret.
+    pub detail: String,
+    /// The pause that the CA asks for.
+    pub retry_after: Duration,
+}
+
+impl Failure {
+    /// A failure without a pause of the CA's choice.
+    pub fn new(cause: OrderFault, detail: impl ToString) -> Self {
+        Self { cause, detail: detail.to_string(), retry_after: Duration::ZERO }
+    }
+}
+
+impl From<x509::Error> for Failure {
+    fn from(error: x509::Error) -> Self {
+        Self::new(OrderFault::Refused, error)
+    }
+}

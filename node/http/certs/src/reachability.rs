@@ -1,0 +1,34 @@
+//! Checks from this node whether a name leads to the cluster.
+//!
+//! The result never stops an order: many routers do not let their own network reach their public address.
+
+use std::net::{IpAddr, ToSocketAddrs as _};
+use std::time::Duration;
+
+use dunlin_gossip::model::OrderFault;
+
+use crate::{Failure, web};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const TOKEN: &str = "dunlin-checks-this-name";
+
+/// True if the name answers a challenge for the account with this thumbprint.
+#[must_use]
+pub fn leads_here(name: &str, thumbprint: &str) -> bool {
+    let answer =
+        web::client(TIMEOUT, None, &[]).get(format!("http://{name}/.well-known/acme-challenge/{TOKEN}")).call();
+    let text = answer.and_then(|answer| answer.into_body().into_with_config().limit(1_024).read_to_string());
+    text.is_ok_and(|text| text == format!("{TOKEN}.{thumbprint}"))
+}
+
+/// Adds the name's addresses to a failure of HTTP-01. Returns false if the failure is not about the way to the cluster.
+pub fn add_addresses(failure: &mut Failure, name: &str) -> bool {
+    if !matches!(failure.cause, OrderFault::NoAddress | OrderFault::PointsElsewhere | OrderFault::PortClosed) {
+        return false;
+    }
+    let addresses: Vec<IpAddr> = (name, 80).to_socket_addrs().into_iter().flatten().map(|it| it.ip()).take(4).collect();
+    let texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+    let seen = if texts.is_empty() { "no address".to_owned() } else { texts.join(" and ") };
+    failure.detail = format!("the name has {seen}; {}", failure.detail);
+    true
+}

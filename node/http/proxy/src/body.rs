@@ -1,0 +1,181 @@
+//! The bodies that stream through the proxy, and the record of a request that ends with its response's body.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::{Method, StatusCode};
+
+use crate::DURATION_BUCKETS;
+use crate::access_log::Outcome;
+use crate::clients::Client;
+use crate::pool::Lease;
+use crate::process::Proxy;
+use crate::router::Site;
+
+/// nginx's status for a request that its client gave up before the response.
+const CANCELLED: u16 = 499;
+
+/// Why a client's body ends early.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BodyError {
+    #[error("the body is too large")]
+    TooLarge,
+    #[error("the body is incomplete")]
+    Broken(#[from] hyper::Error),
+}
+
+/// The body that a replica gets.
+pub(crate) struct RequestBody {
+    source: Option<Incoming>,
+    /// The number of bytes that may still follow.
+    pub(crate) allowance: u64,
+}
+
+impl RequestBody {
+    pub(crate) const EMPTY: Self = Self { source: None, allowance: 0 };
+
+    pub(crate) const fn new(source: Incoming) -> Self {
+        Self { source: Some(source), allowance: u64::MAX }
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let Some(source) = &mut self.source else { return Poll::Ready(None) };
+        // Trailers are dropped, because some servers merge them into the headers that the proxy has checked.
+        let Some(Ok(data)) = ready!(Pin::new(source).poll_frame(context)?).map(Frame::into_data) else {
+            return Poll::Ready(None);
+        };
+        self.allowance = self.allowance.checked_sub(data.len() as u64).ok_or(BodyError::TooLarge)?;
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.source.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.source.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+    }
+}
+
+/// The bytes of a response.
+pub(crate) enum Content {
+    Own(Bytes),
+    OfReplica(Incoming),
+}
+
+/// One open request. Dropping it logs and counts the request.
+pub(crate) struct Exchange {
+    pub(crate) proxy: &'static Proxy,
+    pub(crate) client: Rc<Client>,
+    pub(crate) began: Instant,
+    /// The request's fields in the access log.
+    pub(crate) summary: Vec<u8>,
+    pub(crate) lease: Option<Lease>,
+    pub(crate) status: Option<StatusCode>,
+    site: Option<Rc<Site>>,
+    is_head: bool,
+    bytes: u64,
+}
+
+impl Exchange {
+    /// Returns `None` if the client or the proxy has too many open requests.
+    pub(crate) fn begin(proxy: &'static Proxy, client: Rc<Client>, method: &Method) -> Option<Self> {
+        proxy.clients.begin_request(&client).then(|| Self {
+            proxy,
+            client,
+            began: Instant::now(),
+            summary: Vec::new(),
+            lease: None,
+            status: None,
+            site: None,
+            is_head: method == Method::HEAD,
+            bytes: 0,
+        })
+    }
+
+    pub(crate) fn set_site(&mut self, site: &Rc<Site>) {
+        site.counters.borrow_mut().open += 1;
+        self.site = Some(Rc::clone(site));
+    }
+
+    pub(crate) const fn is_head(&self) -> bool {
+        self.is_head
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        let now = Instant::now();
+        let duration = now - self.began;
+        let status = self.status.map_or(CANCELLED, u16::from);
+        self.proxy.clients.end_request(&self.client);
+        if self.status.is_none() {
+            self.client.note_reset();
+        }
+        if let Some(site) = &self.site {
+            let counters = &mut *site.counters.borrow_mut();
+            counters.open -= 1;
+            counters.by_class[usize::from(status / 100).clamp(1, 5) - 1] += 1;
+            counters.duration += duration;
+            counters.bytes += self.bytes;
+            for (count, bound) in counters.within.iter_mut().zip(DURATION_BUCKETS) {
+                *count += u64::from(duration.as_millis() < bound.into());
+            }
+        }
+        let service = self.site.as_ref().map_or("", |site| &site.entry.service);
+        let replica = self.lease.as_ref().map_or("", |lease| &lease.backend.name);
+        self.proxy.log.record(&self.summary, &Outcome { status, duration, bytes: self.bytes, service, replica });
+        if let Some(Lease { backend, sender }) = self.lease.take() {
+            backend.release(sender, now);
+        }
+    }
+}
+
+/// The body that a client gets.
+pub(crate) struct ResponseBody {
+    pub(crate) content: Content,
+    /// `None` for a request that a limit has refused.
+    pub(crate) exchange: Option<Exchange>,
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let frame = match &mut self.content {
+            Content::Own(text) => (!text.is_empty()).then(|| Frame::data(std::mem::take(text))),
+            Content::OfReplica(source) => ready!(Pin::new(source).poll_frame(context)?),
+        };
+        if let Some((exchange, data)) = self.exchange.as_mut().zip(frame.as_ref().and_then(Frame::data_ref)) {
+            exchange.bytes += data.len() as u64;
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.content {
+            Content::Own(text) => text.is_empty(),
+            Content::OfReplica(source) => source.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.content {
+            Content::Own(text) => SizeHint::with_exact(text.len() as u64),
+            Content::OfReplica(source) => source.size_hint(),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Framing, streams, WebSocket, HTTP/2 and gRPC, and the limits on them.
+
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::{HeaderMap, Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::*;
+use crate::connection::Transport;
+
+#[test]
+fn ambiguous_length_is_refused_and_ends_the_connection() {
+    let proxy = Fixture::with_options(json!({}));
+    for headers in [
+        "Content-Length: 4\nTransfer-Encoding: chunked",
+        "Transfer-Encoding: chunked\ncontent-length: 4",
+        "Content-Length: 4\nContent-Length: 5",
+        "Content-Length: +5",
+        "Transfer-Encoding: gzip, chunked",
+        "Transfer-Encoding: identity\nTransfer-Encoding: chunked",
+        "Transfer-Encoding : chunked",
+        "Transfer-Encoding:\n chunked",
+    ] {
+        let mut client = proxy.connect();
+        client.write(&format!("POST / HTTP/1.1\nHost: a.io\n{headers}\n\n0\n\nGET / HTTP/1.1\nHost: a.io\n\n"));
+        assert_has(&client.read().unwrap(), &["400 bad request"]);
+        assert_eq!(client.read(), None, "{headers}");
+    }
+}
+
+#[test]
+fn request_needs_one_known_host_and_a_small_head() {
+    let proxy = Fixture::with_options(json!({"host": "*.io"}));
+    assert_has(&proxy.ask("GET http://a.io HTTP/1.0\nHost: b.io\n\n"), &["200 ok", "get / http/1.1", "\nhost: a.io"]);
+    assert_has(&proxy.ask("GET / HTTP/1.1\nHost: a.b.io\n\n"), &["404"]);
+    assert_has(&proxy.ask("GET / HTTP/1.1\nHost: a.io:@b.io\n\n"), &["400"]);
+    assert_has(&proxy.ask("CONNECT a.io:22 HTTP/1.1\n\n"), &["400"]);
+    assert_has(&proxy.get("/", "Host: b.io\n"), &["400"]);
+    assert_has(&proxy.get("/", &format!("Cookie: {}\n", "a".repeat(60_000))), &["200 ok"]);
+    assert_has(&proxy.get("/", &format!("Cookie: {}\n", "a".repeat(70_000))), &["431"]);
+    assert_has(&proxy.get("/", &"A: b\n".repeat(100)), &["431"]);
+}
+
+#[test]
+fn pieces_of_both_bodies_arrive_before_their_end_and_a_cut_shows() {
+    let (address, mut accept) = listen();
+    let proxy = Fixture::start(vec![entry(json!({}), &[address])]);
+    let mut client = proxy.connect();
+    client.write("POST / HTTP/1.1\nHost: a.io\nTransfer-Encoding: chunked\n\n2\nup\n");
+    let mut replica = accept();
+    replica.read_until("\nup\n").unwrap();
+    replica.write("HTTP/1.1 200 OK\nTransfer-Encoding: chunked\n\n4\ndown\n");
+    client.read_until("\ndown\n").unwrap();
+    drop(replica);
+    assert_eq!(client.read_until("0\n\n"), None);
+}
+
+#[test]
+fn websocket_carries_bytes_both_ways_and_h2c_is_not_offered() {
+    let (address, mut accept) = listen();
+    let proxy = Fixture::start(vec![entry(json!({}), &[address])]);
+    let mut client = proxy.connect();
+    client.write("GET / HTTP/1.1\nHost: a.io\nConnection: keep-alive, Upgrade\nUpgrade: websocket\n\n");
+    let mut replica = accept();
+    assert_has(&replica.read().unwrap(), &["upgrade: websocket", "connection: upgrade"]);
+    replica.write("HTTP/1.1 101 Switching Protocols\nConnection: Upgrade\nUpgrade: websocket\n\nhello\n");
+    assert_has(&client.read_until("hello\n").unwrap(), &["101", "upgrade: websocket"]);
+    client.write("back\n");
+    assert_eq!(replica.read_until("\n").unwrap(), "back\n");
+    assert!(!Fixture::with_options(json!({})).get("/", "Connection: Upgrade\nUpgrade: h2c\n").contains("upgrade"));
+}
+
+async fn connect_for_http2(proxy: &Fixture) -> impl Transport + use<> {
+    let stream = tokio::net::TcpStream::connect(("127.0.0.1", proxy.supervisor.ports().unwrap().https)).await.unwrap();
+    crate::tls::connect_to_replica(true).unwrap().connect("a.io".try_into().unwrap(), stream).await.unwrap()
+}
+
+async fn ask_by_http2(proxy: &Fixture, request: Request<Full<Bytes>>) -> Response<Incoming> {
+    let stream = TokioIo::new(connect_for_http2(proxy).await);
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    sender.send_request(request).await.unwrap()
+}
+
+#[tokio::test]
+async fn cookies_of_http2_reach_the_replica_in_one_line() {
+    let proxy = Fixture::with_options(json!({}));
+    let request = Request::get("https://a.io/x").header("cookie", "a=1").header("cookie", "b=2");
+    let body = ask_by_http2(&proxy, request.body(Full::default()).unwrap()).await.collect().await.unwrap().to_bytes();
+    assert_has(
+        str::from_utf8(&body).unwrap(),
+        &["get /x http/1.1", "cookie: a=1; b=2", "-proto: https", "\nhost: a.io"],
+    );
+}
+
+#[tokio::test]
+async fn grpc_reaches_the_replica_by_http2_and_keeps_its_trailers() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = Fixture::start(vec![entry(json!({}), &[listener.local_addr().unwrap()])]);
+    tokio::spawn(async move {
+        let service = hyper::service::service_fn(async |request: Request<Incoming>| {
+            assert_eq!(request.headers()["te"], "trailers");
+            let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
+            Ok::<_, Infallible>(Response::new(request.into_body().with_trailers(async { Some(Ok(trailers)) })))
+        });
+        let stream = TokioIo::new(listener.accept().await.unwrap().0);
+        hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await
+    });
+    let request =
+        Request::post("https://a.io/a.B/C").header("content-type", "application/grpc").header("te", "trailers");
+    let message = Bytes::from(vec![7; 3 << 20]);
+    let body = ask_by_http2(&proxy, request.body(message.clone().into()).unwrap()).await.collect().await.unwrap();
+    assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
+    assert!(body.to_bytes() == message);
+}
+
+#[tokio::test]
+async fn client_that_keeps_resetting_streams_loses_its_connection() {
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        [&[0, 0, payload.len() as u8, kind, flags][..], &stream.to_be_bytes(), payload].concat()
+    };
+    let (silent, _open) = listen();
+    let proxy = Fixture::start(vec![entry(json!({}), &[silent])]);
+    let mut client = connect_for_http2(&proxy).await;
+    client.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, &[])[..]].concat()).await.unwrap();
+    // Each round stays below the limit on streams that are reset before the server has seen them.
+    for round in 0..100 {
+        let streams = (0..50).map(|index| 100 * round + 2 * index + 1);
+        let resets =
+            streams.flat_map(|id| [frame(1, 5, id, b"\x82\x87\x84\x01\x04a.io"), frame(3, 0, id, &[0, 0, 0, 8])]);
+        let bytes: Vec<u8> = resets.chain([frame(6, 0, 0, b"pingping")]).flatten().collect();
+        let _may_be_closed = client.write_all(&bytes).await;
+        let mut answer = Vec::new();
+        while !answer.ends_with(b"pingping") {
+            let Ok(byte) = client.read_u8().await else { return assert!(round > 0, "a few resets are normal") };
+            answer.push(byte);
+        }
+    }
+    panic!("the connection has survived 5,000 resets");
+}

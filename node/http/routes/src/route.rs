@@ -1,0 +1,190 @@
+//! One route: the requests that it takes, and how they reach a replica.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{HostName, Middleware, Origin, Rewrite};
+
+/// The paths that a route takes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum PathMatch {
+    /// This path and all below it: `/api` takes `/api/x`, but not `/apix`. It has no slash at its end.
+    Tree(String),
+    /// All paths that begin with this text.
+    Prefix(String),
+    /// Only this path.
+    Exact(String),
+}
+
+impl PathMatch {
+    /// Every path.
+    pub const ALL: Self = Self::Tree(String::new());
+
+    /// The path as it was written. It is empty for [`Self::ALL`].
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        let (Self::Tree(path) | Self::Prefix(path) | Self::Exact(path)) = self;
+        path
+    }
+
+    pub(crate) fn matches(&self, path: &str) -> bool {
+        path.strip_prefix(self.as_str()).is_some_and(|rest| self.allows_rest(rest))
+    }
+
+    /// True if a lenient server could take `path` for one of these: it ignores case, and a slash at the end.
+    pub(crate) fn resembles(&self, path: &str) -> bool {
+        let Some((start, rest)) = path.split_at_checked(self.as_str().len()) else { return false };
+        start.eq_ignore_ascii_case(self.as_str()) && (rest == "/" || self.allows_rest(rest))
+    }
+
+    fn allows_rest(&self, rest: &str) -> bool {
+        match self {
+            Self::Tree(_) => rest.is_empty() || rest.starts_with('/'),
+            Self::Prefix(_) => true,
+            Self::Exact(_) => rest.is_empty(),
+        }
+    }
+}
+
+/// Accepts a path that begins with a slash, and that clients have no reason to encode or to clean.
+pub(crate) fn parse_path(text: &str) -> Option<String> {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-._~!$&'()+,=:@".contains(&byte));
+    let is_clean = !text.contains("//") && text.split('/').all(|segment| !matches!(segment, "." | ".."));
+    (text.starts_with('/') && is_plain && is_clean).then(|| text.to_string())
+}
+
+pub(crate) fn parse_port(text: &str) -> Option<u16> {
+    text.trim().parse().ok().filter(|port| *port > 0)
+}
+
+pub(crate) fn parse_boolean(text: &str) -> Option<bool> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+/// The items of a list with commas.
+pub(crate) fn split_list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// The schemes over which a route answers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Scheme {
+    /// HTTPS. Plain requests are redirected.
+    Https,
+    /// Plain HTTP. The name needs no certificate.
+    Http,
+    /// HTTPS and plain HTTP.
+    Both,
+}
+
+/// The protocol that a replica speaks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Protocol {
+    /// HTTP/1.1, and HTTP/2 for gRPC.
+    Http,
+    /// HTTP/2 without TLS.
+    H2c,
+    /// HTTP inside TLS, with any certificate.
+    Https,
+}
+
+impl Protocol {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "http" => Some(Self::Http),
+            "h2c" | "grpc" => Some(Self::H2c),
+            "https" => Some(Self::Https),
+            _ => None,
+        }
+    }
+}
+
+/// A host name and path that lead to a service.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Route {
+    /// The host name.
+    pub host: HostName,
+    /// The paths.
+    pub path: PathMatch,
+    /// The schemes.
+    pub scheme: Scheme,
+    /// The route with the highest priority gets a request that several routes match.
+    pub priority: i64,
+    /// The port inside the replica. `None` chooses among the ports that the service and its image declare.
+    pub port: Option<u16>,
+    /// The protocol of that port.
+    pub protocol: Protocol,
+    /// The name of the cookie that keeps a client with one replica.
+    pub sticky_cookie: Option<String>,
+    /// The steps that a request passes, in order.
+    pub middlewares: Vec<Middleware>,
+}
+
+impl Route {
+    pub(crate) const STICKY_COOKIE: &str = "dunlin_replica";
+
+    /// A route over HTTPS without options. Its priority is Traefik's default: the length of the equivalent rule.
+    #[must_use]
+    pub fn new(host: HostName, path: PathMatch) -> Self {
+        let of_path = if path == PathMatch::ALL { 0 } else { " && PathPrefix(``)".len() + path.as_str().len() };
+        let length = "Host(``)".len() + host.as_str().len() + of_path;
+        Self {
+            host,
+            path,
+            scheme: Scheme::Https,
+            priority: i64::try_from(length).unwrap_or(i64::MAX),
+            port: None,
+            protocol: Protocol::Http,
+            sticky_cookie: None,
+            middlewares: Vec::new(),
+        }
+    }
+
+    /// The host name with the path.
+    #[must_use]
+    pub fn name(&self) -> String {
+        format!("{}{}", self.host, self.path.as_str())
+    }
+
+    /// The URL that people open.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("{}://{}", if self.scheme == Scheme::Http { "http" } else { "https" }, self.name())
+    }
+
+    /// True if the route may have clients on the internet. A private name needs a list of addresses for that.
+    #[must_use]
+    pub fn faces_internet(&self) -> bool {
+        self.host.is_public() || self.middlewares.iter().any(|step| matches!(step, Middleware::Allow(_)))
+    }
+
+    /// True if it redirects all its requests, and so needs no replica.
+    #[must_use]
+    pub fn is_redirect(&self) -> bool {
+        let mut steps = self.middlewares.iter();
+        steps.any(|step| matches!(step, Middleware::Redirect { rewrite, .. } if rewrite.pattern == Rewrite::ANY_URL))
+    }
+
+    /// The servers that its forward authentications ask.
+    pub fn auth_servers(&self) -> impl Iterator<Item = &Origin> {
+        self.middlewares.iter().filter_map(|step| match step {
+            Middleware::ForwardAuth(auth) => Some(&auth.origin),
+            _ => None,
+        })
+    }
+
+    /// The route's own port, or else the one of the `declared` ports that most likely speaks HTTP.
+    #[must_use]
+    pub fn choose_port(&self, declared: &[u16]) -> Option<u16> {
+        let usual: &[u16] = if self.protocol == Protocol::Https { &[443, 8443] } else { &[80, 8080, 8000, 3000] };
+        let likely = usual.iter().find(|port| declared.contains(port)).or_else(|| declared.iter().min());
+        self.port.or_else(|| likely.copied())
+    }
+}

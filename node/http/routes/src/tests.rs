@@ -1,0 +1,176 @@
+//! Reads routes in each notation, and chooses among them.
+
+use std::sync::Arc;
+
+use dunlin_gossip::model::{ServiceSpec, Workload};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde_json::{Value, json};
+
+use super::*;
+
+const USER: &str = "ada:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=";
+
+/// Reads lines of `NAME=value` as both the labels and the variables of a service.
+fn read(lines: &str) -> Declared {
+    let mut spec = ServiceSpec::bare(Workload::program("x"));
+    let pairs = lines.lines().filter_map(|line| line.trim().split_once('='));
+    spec.labels = pairs.map(|(name, value)| (name.replace('~', "traefik.http."), value.to_owned())).collect();
+    spec.environment = spec.labels.clone();
+    Declared::read(&spec)
+}
+
+fn urls(declared: &Declared) -> Vec<String> {
+    declared.routes.iter().filter(|it| it.refusal.is_none()).map(|it| it.route.url()).collect()
+}
+
+fn table(items: &[Value]) -> Vec<Entry> {
+    let routes = items.iter().flat_map(|item| native::read(item).unwrap());
+    let entry = |declared: DeclaredRoute| Entry {
+        route: Arc::new(declared.route),
+        service: String::new(),
+        is_refused: declared.refusal.is_some(),
+        backends: Vec::new(),
+        auth_servers: Vec::new(),
+    };
+    routes.map(entry).collect()
+}
+
+#[test]
+fn all_notations_give_the_same_route() {
+    let own = native::read(&json!({"host": "Shop.Example.com.", "port": "8080"})).unwrap();
+    for lines in [
+        "~routers.a.rule=Host(`shop.example.com`)\n~routers.a.tls=true\n~services.b.loadbalancer.server.port=8080",
+        "~Routers.A.Rule=host(\"SHOP.example.com\")\n~routers.a.entryPoints=https\n~services.b.loadBalancer.server.port=8080",
+        "VIRTUAL_HOST=shop.example.com\nVIRTUAL_PORT=8080\nLETSENCRYPT_HOST=shop.example.com",
+        "dunlin.x-ports=shop.example.com:8080/https",
+    ] {
+        assert_eq!(read(lines).routes[0].route, own[0].route, "{lines}");
+    }
+}
+
+#[test]
+fn rule_with_brackets_gives_each_pair_of_host_and_path() {
+    let declared = read("~routers.a.rule=Host(`a.io`, `b.io`) && (Path(`/x`) || PathPrefix(`/y`)) || Host(`c.io`)");
+    assert_eq!(urls(&declared).join(" "), "https://a.io/x https://a.io/y https://b.io/x https://b.io/y https://c.io");
+}
+
+#[test]
+fn disabled_service_has_no_routes() {
+    assert_eq!(read("traefik.enable=False\n~routers.a.rule=Host(`a.io`)"), Declared::default());
+}
+
+#[test]
+fn router_with_anything_unknown_is_refused_and_keeps_its_requests() {
+    for (line, reason) in [
+        ("~routers.a.entrypoints=vpn", "not vpn"),
+        ("~routers.a.tls.options=mtls@file", "routers.a.tls.options"),
+        ("~routers.a.middleware=auth", "routers.a.middleware"),
+        ("~routers.a.service=api@internal", "api@internal"),
+        ("~routers.a.rule=Host(`a.io`) && ClientIP(`10.0.0.0/8`)", "ClientIP"),
+        ("~routers.a.rule=Host(`a.io`) && !Path(`/admin`)", "negation"),
+        ("~routers.b.rule=PathPrefix(`/admin`)\n~routers.b.middlewares=auth", "may guard it"),
+    ] {
+        let declared = read(&format!("~routers.a.rule=Host(`a.io`)\n{line}\nVIRTUAL_HOST=a.io"));
+        let [only] = &declared.routes[..] else { panic!("{line}: {declared:?}") };
+        assert!(only.refusal.as_ref().unwrap().to_string().contains(reason), "{line}: {only:?}");
+    }
+}
+
+#[test]
+fn middleware_with_an_unknown_kind_or_a_wrong_option_is_refused() {
+    for line in [
+        "ratelimit.average=5",
+        "compress=true",
+        "basicauth.users=",
+        "basicauth.users=ada:secret",
+        "basicauth.usersfile=/users",
+        "ipallowlist.sourcerange=10.0.0.0/8\n~middlewares.m.ipallowlist.ipstrategy.depth=2",
+        "addprefix.prefix=/a\n~middlewares.m.digestauth.users=a:b:c",
+        "redirectregex.regex=(a{1000}){1000}\n~middlewares.m.redirectregex.replacement=b",
+        "headers.customrequestheaders.Content-Length=1",
+    ] {
+        let declared = read(&format!("~middlewares.m.{line}"));
+        assert!(matches!(declared.definitions["m"], Definition::Refused(_)), "{line}");
+    }
+}
+
+#[test]
+fn options_of_the_headers_middleware_become_headers() {
+    let declared = read("~middlewares.m.headers.stsSeconds=5\n~middlewares.m.headers.stsPreload=true");
+    let headers = [("strict-transport-security".to_owned(), "max-age=5; preload".to_owned())].into();
+    assert_eq!(declared.definitions["m"], Definition::Steps(vec![Middleware::ResponseHeaders(headers)]));
+}
+
+#[test]
+fn empty_guard_and_key_of_a_later_version_refuse_the_route() {
+    for key in ["allow", "basic_auth", "forward_auth", "client_certificate"] {
+        assert!(table(&[json!({"host": "a.io", key: ""})])[0].is_refused, "{key}");
+    }
+}
+
+#[test]
+fn oversized_rules_yield_no_route() {
+    let product = "Host(`a.io`)".to_owned() + &" && (Path(`/a`) || Path(`/b`))".repeat(2_000);
+    for rule in [product, "(".repeat(90_000), "!".repeat(90_000)] {
+        assert_eq!(read(&format!("~routers.a.rule={rule}")).routes, []);
+    }
+}
+
+#[test]
+fn longest_path_wins_at_a_segment_boundary() {
+    let routes = table(&[json!({"host": "a.io"}), json!({"host": "a.io", "path": "/api/"})]);
+    for (path, expected) in [("/", 0), ("/api", 1), ("/api/a%2Fb", 1), ("/apix", 0), ("/API", 0)] {
+        assert_eq!(choose(&routes, path, true), Choice::Serve(&routes[expected]), "{path}");
+    }
+}
+
+#[test]
+fn other_spellings_of_a_guarded_path_are_refused() {
+    let routes = table(&[json!({"host": "a.io"}), json!({"host": "a.io", "path": "/admin", "basic_auth": USER})]);
+    for path in
+        ["//admin", "/./admin", "/x/../admin", "/x/%2e%2e;/admin", "/%61dmin", "/ADMIN/", "/admin;a", "/\\admin"]
+    {
+        assert_eq!(choose(&routes, path, true), Choice::Ambiguous, "{path}");
+    }
+}
+
+#[test]
+fn other_scheme_does_not_pass_a_guard() {
+    let routes = table(&[json!({"host": "a.io", "https": "false"}), json!({"host": "a.io", "basic_auth": USER})]);
+    assert_eq!(choose(&routes, "/", false), Choice::RedirectToHttps(&routes[1]));
+    let routes =
+        table(&[json!({"host": "a.io"}), json!({"host": "a.io", "https": "no", "path": "/a", "allow": "::1"})]);
+    assert_eq!(choose(&routes, "/a", true), Choice::Serve(&routes[1]));
+}
+
+#[test]
+fn only_names_in_dns_are_public() {
+    for (name, is_public) in [("a.io", true), ("a.plan", true), ("a.lan", false), ("nas", false), ("10.0.0.1", false)] {
+        assert_eq!(HostName::parse(name).unwrap().is_public(), is_public, "{name}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 3_000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_rule_is_served_or_reported(
+        rule in r"(Host\(`[aB.*é]{1,3}`\)|Path\(`/[a/.é]{0,3}`\)|Query\(`a`\)| && | \|\| |[()!`,é]){0,7}"
+    ) {
+        let declared = read(&format!("~routers.a.rule={rule}"));
+        prop_assert!(!declared.routes.is_empty() || !declared.unusable.is_empty());
+        prop_assert!(urls(&declared).is_empty() || !(rule.contains("Query") || rule.contains('!')));
+    }
+
+    #[test]
+    fn open_route_gets_no_path_that_a_server_resolves_to_a_guarded_one(path in r"/(/|\.|%2e|%2f|a|%61|b|é){0,8}") {
+        let routes = table(&[json!({"host": "a.io"}), json!({"host": "a.io", "path": "/a", "basic_auth": USER})]);
+        let decoded = path.replace("%2e", ".").replace("%2f", "/").replace("%61", "a");
+        let mut resolved = Vec::new();
+        for segment in decoded.split('/').filter(|segment| !matches!(*segment, "" | ".")) {
+            if segment == ".." { resolved.pop(); } else { resolved.push(segment); }
+        }
+        prop_assert!(choose(&routes, &path, true) != Choice::Serve(&routes[0]) || resolved.first() != Some(&"a"));
+    }
+}

@@ -1,0 +1,104 @@
+//! Decides which replicas get the requests of each HTTP route that enter at one host.
+
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::net::{IpAddr, SocketAddr, SocketAddrV4};
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AllocId, Port, Protocol, ServiceKey};
+use dunlin_routes::{AddressRange, Backend, Entry, Origin, Route, Table};
+
+use crate::map::{Location, NetworkMap, Readiness, Replica};
+
+/// The cluster port for plain HTTP.
+pub const HTTP: Port = Port { protocol: Protocol::Tcp, number: 80 };
+/// The cluster port for HTTPS.
+pub const HTTPS: Port = Port { protocol: Protocol::Tcp, number: 443 };
+
+/// The HTTP routes, as one node knows them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HttpMap {
+    /// The routes that own their host name and path.
+    pub routes: Vec<MappedRoute>,
+    /// The proxies in front of the cluster.
+    pub trusted: Vec<AddressRange>,
+}
+
+/// A route with the services that it needs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MappedRoute {
+    /// The route.
+    pub route: Arc<Route>,
+    /// True if its requests get an error.
+    pub is_refused: bool,
+    /// The service that gets its requests.
+    pub upstream: Upstream,
+    /// The authentication servers that are services of the cluster.
+    pub auth_servers: Vec<(Origin, Upstream)>,
+}
+
+/// A service as the proxy reaches it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Upstream {
+    /// The service.
+    pub service: ServiceKey,
+    /// The port of each allocation that has the route and has been ready.
+    pub ports: BTreeMap<AllocId, u16>,
+}
+
+impl Upstream {
+    fn replicas<'a>(&'a self, map: &'a NetworkMap) -> impl Iterator<Item = (&'a Replica, u16)> {
+        let replicas = map.services.get(&self.service).into_iter().flat_map(|service| &service.replicas);
+        replicas.filter_map(|replica| Some((replica, *self.ports.get(&replica.alloc)?)))
+    }
+
+    /// Only ready replicas serve. If there is none, one that is given up still answers until its stop signal.
+    fn backends(&self, map: &NetworkMap, me: NodeId) -> Vec<Backend> {
+        let rank = |replica: &Replica| match replica.readiness {
+            Readiness::Ready | Readiness::Stopping => {
+                Some((!replica.is_cut_off, replica.readiness == Readiness::Ready, !replica.is_suspect))
+            }
+            Readiness::Starting | Readiness::Running => None,
+        };
+        let reachable = self.replicas(map).filter_map(|(it, port)| Some((it, (find_address(map, me, it)?, port))));
+        let reachable: Vec<_> = reachable.collect();
+        let best = reachable.iter().filter_map(|(replica, _)| rank(replica)).max();
+        let backends = reachable.into_iter().map(|(replica, address)| Backend {
+            address: SocketAddr::from(address),
+            is_serving: best.is_some() && rank(replica) == best,
+        });
+        backends.collect()
+    }
+}
+
+fn find_address(map: &NetworkMap, me: NodeId, replica: &Replica) -> Option<IpAddr> {
+    let host = map.hosts.get(&replica.node)?;
+    match replica.location {
+        Location::Container(_) => map.address_from(me, replica).map(IpAddr::V4),
+        Location::Host => Some(host.pool_address().map_or(host.service_address, IpAddr::V4)),
+        Location::Outside => Some(host.service_address),
+    }
+}
+
+/// The table for the proxy of node `me`.
+#[must_use]
+pub fn plan_table(map: &NetworkMap, me: NodeId) -> Table {
+    let entries = map.ingress.http.routes.iter().map(|mapped| Entry {
+        route: Arc::clone(&mapped.route),
+        service: mapped.upstream.service.to_string(),
+        is_refused: mapped.is_refused,
+        backends: mapped.upstream.backends(map, me),
+        auth_servers: mapped.auth_servers.iter().map(|(origin, it)| (origin.clone(), it.backends(map, me))).collect(),
+    });
+    Table { entries: entries.collect(), trusted: map.ingress.http.trusted.clone() }
+}
+
+/// The ports of this host's containers to which the proxies of other hosts connect.
+pub(crate) fn list_own_targets(map: &NetworkMap, me: NodeId) -> impl Iterator<Item = SocketAddrV4> {
+    let routes = map.ingress.http.routes.iter();
+    let upstreams = routes.flat_map(|mapped| mapped.auth_servers.iter().map(|(_, it)| it).chain([&mapped.upstream]));
+    let own = upstreams.flat_map(|upstream| upstream.replicas(map)).filter(move |(replica, _)| replica.node == me);
+    own.filter_map(|(replica, port)| Some(SocketAddrV4::new(replica.address()?, port)))
+}
