@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::ServiceSpec;
-use dunlin_placement::{Misfit, Room};
+use dunlin_placement::{ConstraintSet, Misfit, Room, orders_misfit};
 
 use crate::text::{bytes, cpus, node_name, published_name};
 use crate::view::View;
@@ -20,12 +20,14 @@ pub(crate) struct Tally<'a> {
     /// For each reason and custom text: the number of nodes, and the largest free amount of each resource on those
     /// nodes.
     counts: BTreeMap<(Misfit, String), (usize, Room)>,
+    /// The name of a node that meets the constraints, but is down.
+    down_match: Option<String>,
 }
 
 impl<'a> Tally<'a> {
     /// An empty tally for a specification.
     pub(crate) const fn new(spec: &'a ServiceSpec) -> Self {
-        Self { spec, counts: BTreeMap::new() }
+        Self { spec, counts: BTreeMap::new(), down_match: None }
     }
 
     /// Counts one node, with its reason, an optional text that replaces the default, and its free resources.
@@ -33,6 +35,20 @@ impl<'a> Tally<'a> {
         let (count, most) = self.counts.entry((misfit, words.unwrap_or_default())).or_default();
         *count += 1;
         *most = most.max_each(&left);
+    }
+
+    /// Looks for a node that is down and meets the constraints, if those exclude a counted node.
+    pub(crate) fn find_down_match(&mut self, view: &View) {
+        if !self.counts.keys().any(|(misfit, _)| matches!(misfit, Misfit::Constraint(_))) {
+            return;
+        }
+        let constraints = ConstraintSet::of(self.spec);
+        let found = view.nodes().iter().find(|(node, known)| {
+            matches!(known.state, Some(MemberState::Down | MemberState::Left))
+                && known.header.as_ref().is_some_and(|header| constraints.violated(**node, header).is_none())
+                && orders_misfit(self.spec, view.orders_of(**node)).is_none()
+        });
+        self.down_match = found.map(|(node, _)| node_name(view, *node));
     }
 
     /// True if some node is excluded for a reason that will not go away by itself.
@@ -52,8 +68,21 @@ impl<'a> Tally<'a> {
         if let Some((_, words)) = self.counts.keys().find(|(misfit, _)| matches!(misfit, Misfit::DataElsewhere(..))) {
             return words.clone();
         }
-        self.counts.retain(|(misfit, _), _| *misfit != Misfit::Drained);
-        self.lines().into_iter().next().unwrap_or_else(|| "no other node is available".to_string())
+        let mut unmet = Vec::new();
+        for (misfit, _) in self.counts.keys() {
+            if let Misfit::Constraint(text) = misfit {
+                unmet.push(text.as_str());
+            }
+        }
+        let unmet = unmet.join(" and ");
+        let fallback = match &self.down_match {
+            Some(node) => format!("it needs a host with {unmet}, and {node} is down"),
+            None if unmet.is_empty() => "no other node is available".to_string(),
+            None => format!("it needs a host with {unmet}, and no other is available"),
+        };
+        // A node that meets the constraints is the nearer miss.
+        self.counts.retain(|(misfit, _), _| !matches!(misfit, Misfit::Drained | Misfit::Constraint(_)));
+        self.lines().into_iter().next().unwrap_or(fallback)
     }
 
     /// Returns one line per reason, with the number of nodes. Temporary reasons come first, and then the order is by
@@ -65,7 +94,10 @@ impl<'a> Tally<'a> {
         let nodes = |n: usize| if n == 1 { "1 node".to_string() } else { format!("{n} nodes") };
         let line = |(n, misfit, words, most): (usize, Misfit, String, Room)| {
             let why = if words.is_empty() { describe_misfit(&misfit, self.spec, &most) } else { words };
-            format!("{}: {why}", nodes(n))
+            match self.down_match.as_ref().filter(|_| matches!(misfit, Misfit::Constraint(_))) {
+                Some(node) => format!("{}: {why} ({node} meets it, but is down)", nodes(n)),
+                None => format!("{}: {why}", nodes(n)),
+            }
         };
         counts.into_iter().map(line).collect()
     }

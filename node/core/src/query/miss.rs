@@ -247,6 +247,7 @@ fn tally_misfits<'a>(
         let words = describe_data_home(view, &misfit).or_else(refused);
         tally.add(misfit, words, candidate.room);
     }
+    tally.find_down_match(view);
     (!candidates.is_empty()).then_some(tally)
 }
 

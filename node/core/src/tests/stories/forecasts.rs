@@ -172,6 +172,28 @@ fn replicas_left_on_drained_node_give_reason() {
 }
 
 #[test]
+fn replica_that_a_constraint_holds_names_the_constraint_and_the_host_that_is_down() {
+    let mut cluster = Cluster::new(3);
+    let mut web = service(1);
+    let op = ConstraintOp::NotEqual;
+    web.spec.constraints.push(Constraint { attribute: "node.hostname".into(), op, value: "n0".into() });
+    order(&mut cluster, 2, OrderEdit::Cordon);
+    cluster.deploy(0, &[("web", web)]);
+    cluster.until("it is up", 10, |f| f.is_up("web", 1));
+    let wait_for = |cluster: &mut Cluster, text: &str| {
+        cluster.until(text, 30, |f| f.ps(0).iter().any(|row| row.detail.contains(text)));
+    };
+    order(&mut cluster, 1, OrderEdit::Drain { deadline: None });
+    wait_for(&mut cluster, "cannot move: 1 node: the node is cordoned");
+    cluster.kill(2);
+    wait_for(&mut cluster, "cannot move: it needs a host with node.hostname!=n0, and no other is available");
+    order(&mut cluster, 2, OrderEdit::Uncordon);
+    wait_for(&mut cluster, "cannot move: it needs a host with node.hostname!=n0, and n2 is down");
+    cluster.kill(1);
+    wait_for(&mut cluster, "1 node: constraint node.hostname!=n0 (n2 meets it, but is down)");
+}
+
+#[test]
 fn supposed_loss_ignores_names_without_addresses() {
     let mut cluster = Cluster::new(2);
     let mut portless = service(2);
