@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use dunlin_api::status::PeerSnapshot;
+use dunlin_api::status::{PeerSnapshot, Trust};
 use dunlin_api::{
     AllocationRow, Endpoint, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks, ListUsage, NoBody,
     NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
@@ -330,12 +330,45 @@ fn format_status(fields: &Map<String, Value>) -> String {
 }
 
 fn format_field(key: &str, field: &Value) -> String {
-    let shown = match key {
-        "service_network" => service_network(field),
-        _ if field.is_object() => cell(&format_object(field)),
+    let label = match key {
+        "node" | "cluster" => "id",
+        "failed" => "disk",
+        "adopted" => "startup",
+        "allocations" => "replicas",
+        "waiting" => "without a host",
+        "trust" => "certificate",
+        "clock_offset_ms" => "clock offset",
+        "renewals" => "rejoins",
+        "differs_ms" => "peers agree",
+        _ => key,
+    };
+    let shown = match (key, field) {
+        ("failed", Value::Bool(has_failed)) => cell(if *has_failed { "failed" } else { "ok" }),
+        ("adopted", Value::Bool(is_done)) => cell(if *is_done { "done" } else { "looking for running replicas" }),
+        ("allocations" | "members", Value::Object(counts)) => format_counts(counts),
+        ("trust", _) => format_certificate(&read_lenient(field)),
+        ("service_network", _) => service_network(field),
+        ("clock_offset_ms", Value::Number(ms)) => format!("{ms}ms"),
+        ("differs_ms", _) => field.as_u64().map_or_else(|| yes_no(true), |ms| format!("not for {}s", ms / 1_000)),
+        (_, Value::Object(_)) => cell(&format_object(field)),
         _ => any_text(field),
     };
-    format!("  {:<16} {shown}", key.replace('_', " "))
+    format!("  {:<16} {shown}", label.replace('_', " "))
+}
+
+/// Formats the counts that are not zero: `2 alive, 1 down`.
+fn format_counts(counts: &Map<String, Value>) -> String {
+    let parts = counts.iter().filter(|(_, count)| **count != 0).map(|(state, count)| format!("{count} {state}"));
+    cell(&parts.collect::<Vec<_>>().join(", "))
+}
+
+fn format_certificate(trust: &Trust) -> String {
+    let rotation = if trust.authorities > 1 { "; the CA is being rotated" } else { "" };
+    format!(
+        "valid until {:.10}, CA {}{rotation}",
+        render::clock(trust.certificate_until_ms),
+        short_id(&trust.authority)
+    )
 }
 
 /// The kind of the node's tunnel and the reason for it, then those of its details that are set.
@@ -424,6 +457,20 @@ mod tests {
         let text = format_status(status.as_object().expect("an object"));
         assert!(text.starts_with("Node\n  name "), "{text}");
         assert!(text.ends_with("\n\nOther\n  added later      7"), "{text}");
+    }
+
+    #[test]
+    fn status_shows_words_and_units_instead_of_raw_fields() {
+        let trust = json!({"authority": "0123456789", "authorities": 2, "moved": 1, "certificate_until_ms": 0});
+        for (key, field, expected) in [
+            ("failed", json!(false), "disk             ok"),
+            ("members", json!({"alive": 2, "down": 1, "left": 0}), "members          2 alive, 1 down"),
+            ("differs_ms", json!(null), "peers agree      yes"),
+            ("differs_ms", json!(7_200), "peers agree      not for 7s"),
+            ("trust", trust, "certificate      valid until 1970-01-01, CA 01234567; the CA is being rotated"),
+        ] {
+            assert_eq!(format_field(key, &field).trim_start(), expected);
+        }
     }
 
     #[test]
