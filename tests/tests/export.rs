@@ -145,3 +145,19 @@ fn plan_deploy_and_history_name_each_change_and_its_author() {
     assert_eq!(history[0]["changed"], history[1]["changed"]);
     assert_ne!(history[0]["deployed"], first["deployed"]);
 }
+
+#[test]
+fn deploy_warns_of_an_unquoted_value_only_when_it_is_new() {
+    let cluster = Cluster::start(1);
+    for (variables, expected) in [
+        ("A: True, B: 1.10", "environment.A"),
+        ("A: True, B: 1.10, C: text", ""),
+        ("A: True, B: 1.20", "environment.B"),
+    ] {
+        let file = format!("services: {{web: {{command: [sleep, '600'], environment: {{{variables}}}}}}}");
+        let printed = text(&cluster.deploy(0, &file, &[]).stderr);
+        let warnings: Vec<&str> = printed.lines().filter(|line| line.contains("unquoted")).collect();
+        assert_eq!(warnings.len(), usize::from(!expected.is_empty()), "{printed}");
+        assert!(warnings.concat().contains(expected), "{printed}");
+    }
+}

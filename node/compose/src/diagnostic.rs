@@ -110,7 +110,7 @@ impl<'a> Log<'a> {
         }
     }
 
-    fn diagnostic(&self, mark: Mark, key: &str, what: String, remedy: String) -> (Mark, Diagnostic) {
+    pub(crate) fn diagnostic(&self, mark: Mark, key: &str, what: String, remedy: String) -> (Mark, Diagnostic) {
         let key = if key.is_empty() { "(document)" } else { key };
         let (file, last_line) = self.file_info(mark).map_or(("", u32::MAX), |known| (&*known.name, known.last_line));
         let mark = Mark { line: mark.line.min(last_line), ..mark };

@@ -52,7 +52,7 @@ pub use diagnostic::Diagnostic;
 pub use dotenv::{Dotenv, dotenv};
 pub use encoding::{EncodingError, decode_compose, decode_utf8};
 pub use external::external_folder;
-pub use fields::{is_reference, parse_constraint};
+pub use fields::{UnquotedVariable, is_reference, parse_constraint};
 pub use files::Proxies;
 pub use outline::{Outline, outline};
 pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, stack_name};

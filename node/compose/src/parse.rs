@@ -20,7 +20,7 @@ use dunlin_gossip::model::{
 use crate::build::Build;
 use crate::diagnostic::{Diagnostic, Log, Mark};
 use crate::external;
-use crate::fields::{self, Dependencies, FileContext, ParsedService, Port, RulePlaces};
+use crate::fields::{self, Dependencies, FileContext, ParsedService, Port, RulePlaces, UnquotedVariable};
 use crate::files::{self, InactiveServices, MergedProject, Proxies};
 use crate::interpolate::Variables;
 use crate::schema::{self, Fields};
@@ -76,6 +76,8 @@ pub struct Project {
     pub builds: BTreeMap<ServiceName, Build>,
     /// The external secrets and configs that services mount, by the key that a warning about each has.
     pub externals: BTreeMap<String, ExternalUse>,
+    /// The variables that Docker Compose would rewrite. Their warnings are not in `warnings`: the caller chooses one.
+    pub unquoted: Vec<UnquotedVariable>,
     /// The warnings, sorted by position.
     pub warnings: Vec<Diagnostic>,
 }
@@ -124,6 +126,8 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
         let remedy = "add 'services:' with at least one service";
         log.error(Mark::start(0), "", "the file is empty", remedy);
     }
+    let unquoted =
+        project.as_ref().map(|((_, (services, _), ..), .., root)| fields::find_unquoted(root, services, &log));
     let clean = log.is_clean();
     let (errors, warnings) = log.finish();
     match project {
@@ -144,6 +148,7 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
                 protect,
                 pulls,
                 builds,
+                unquoted: unquoted.unwrap_or_default(),
                 warnings,
             })
         }

@@ -1,10 +1,12 @@
 //! `dunlin deploy`: reads a Compose project, builds and pushes its images, and sends it to the agent.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Instant;
 
-use dunlin_api::{DeployBody, DeployStack, ListUnnamedVolumes, LocationRow, WrittenBody, default_timeout_ms};
+use dunlin_api::{
+    DeployBody, DeployStack, InspectService, ListUnnamedVolumes, LocationRow, WrittenBody, default_timeout_ms,
+};
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
 use dunlin_gossip::model::{ServiceName, StackName, VolumeName};
@@ -65,6 +67,7 @@ pub(super) fn provide_inputs(
     flags: BuildFlags,
 ) -> Result<BTreeSet<ServiceName>, Failure> {
     secret::require_values(client, project)?;
+    retain_new_unquoted(client, stack, project);
     print_warnings(project);
     let reused_builds = build::build_images(client, stack, project, flags)?;
     image::push_local_images(client, project)?;
@@ -89,8 +92,23 @@ pub(super) fn read_project(source: &StackSource) -> Result<(String, Project), Fa
     project::read(&source.file, &source.project, source.stack.as_ref(), &source.profile)
 }
 
+/// Drops the warnings about unquoted values that their services run with already.
+pub(super) fn retain_new_unquoted(client: &Client, stack: &str, project: &mut Project) {
+    let mut deployed = BTreeMap::new();
+    project.unquoted.retain(|variable| {
+        let Some(service) = project.services.get(&variable.service) else { return false };
+        let document = deployed.entry(variable.service.clone()).or_insert_with(|| {
+            let request = InspectService { service: Some(format!("{stack}/{}", variable.service)), revision: None };
+            client.get(request).map(|found| found.compose).unwrap_or_default()
+        });
+        let old = &document["services"][variable.service.as_str()]["environment"][&variable.name];
+        old.as_str() != service.spec.environment.get(&variable.name).map(String::as_str)
+    });
+}
+
 /// Prints the project's warnings that are not printed yet.
 pub(super) fn print_warnings(project: &mut Project) {
+    project.warnings.extend(project.unquoted.drain(..).next().map(|first| first.warning));
     project.warnings.drain(..).for_each(|warning| eprintln!("warning: {warning}"));
 }
 

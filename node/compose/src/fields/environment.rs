@@ -3,14 +3,16 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
-use dunlin_gossip::model::{ContainerOption, PortSpec, Workload};
+use dunlin_gossip::model::{ContainerOption, PortSpec, ServiceName, Workload};
 
 use super::labels::{self, FORMS};
 use super::ports::Port;
-use crate::diagnostic::{Log, Mark};
+use crate::diagnostic::{Diagnostic, Log, Mark};
 use crate::interpolate::Variables;
-use crate::tree::Kind;
+use crate::parse::Services;
+use crate::tree::{Kind, Node};
 use crate::value::{ScalarType, Value, quoted, scalar_type};
 
 /// Prefix of the variables that a node sets itself.
@@ -37,10 +39,6 @@ pub(crate) fn environment(
         if !check_name(name, at, mark, log) {
             return;
         }
-        if matches!(value.node.kind, Kind::Map(_)) && is_rewritten_by_compose(at) {
-            let what = "Docker Compose turns an unquoted True into true and 1.10 into 1.1, and dunlin does not";
-            at.warn_once(log, what, "quote each such value as the program should get it");
-        }
         // The last entry for a variable wins, even if it has no value.
         found.remove(name);
         named.insert(name.to_string());
@@ -60,9 +58,38 @@ pub(crate) fn environment(
     found
 }
 
+/// A variable whose unquoted value Docker Compose would pass in another form.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UnquotedVariable {
+    /// Its service.
+    pub service: ServiceName,
+    /// Its name.
+    pub name: String,
+    /// The warning for the file's author.
+    pub warning: Diagnostic,
+}
+
+/// Lists the variables of these services that Docker Compose would rewrite.
+pub(crate) fn find_unquoted(root: &Node, services: &Services, log: &Log<'_>) -> Vec<UnquotedVariable> {
+    let what = "Docker Compose turns an unquoted True into true and 1.10 into 1.1, and dunlin does not";
+    let remedy = "quote each such value as the program should get it";
+    let mut found = Vec::new();
+    for (service, (parsed, _)) in services {
+        let stated = root.get("services").and_then(|all| all.get(service.as_str())?.get("environment"));
+        for name in parsed.spec.environment.keys() {
+            if let Some(value) = stated.and_then(|all| all.get(name)).filter(|value| is_rewritten_by_compose(value)) {
+                let key = format!("services.{service}.environment.{name}");
+                let (_, warning) = log.diagnostic(value.mark, &key, what.into(), remedy.into());
+                found.push(UnquotedVariable { service: service.clone(), name: name.clone(), warning });
+            }
+        }
+    }
+    found
+}
+
 /// True if Docker Compose reads a value as a boolean or a number, and prints it in another way than the file does.
-fn is_rewritten_by_compose(value: &Value<'_>) -> bool {
-    let Kind::Scalar(scalar) = &value.node.kind else { return false };
+fn is_rewritten_by_compose(value: &Node) -> bool {
+    let Kind::Scalar(scalar) = &value.kind else { return false };
     let text = scalar.text.as_str();
     match scalar_type(text, scalar.plain) {
         ScalarType::Null => false,

@@ -37,6 +37,8 @@ pub(crate) use build::builds;
 pub(crate) use depends::Dependencies;
 pub use deploy::parse_constraint;
 pub(crate) use docker::{has_socket, set_docker_views};
+pub use environment::UnquotedVariable;
+pub(crate) use environment::find_unquoted;
 pub(crate) use networks::Networks;
 pub(crate) use peers::link_peers;
 pub(crate) use placement::RulePlaces;

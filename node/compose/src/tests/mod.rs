@@ -155,8 +155,9 @@ fn complete_file_parses_to_expected_services() {
     assert_eq!(by_name["worker"].spec.limits, Resources { cpu_milli: 1_500, memory_bytes: 512 << 20 });
     assert_eq!(by_name["agent"].mode, Mode::Global);
     assert_eq!(by_name["cache"].spec.environment["LOG"], "debug", "merged from the anchor");
-    let warned: Vec<&str> = project.warnings.iter().map(|warning| warning.key.as_str()).collect();
-    assert_eq!(warned, ["services.web.environment.PRICE"]);
+    assert_eq!(project.warnings, []);
+    let warned: Vec<&str> = project.unquoted.iter().map(|variable| variable.warning.key.as_str()).collect();
+    assert_eq!(warned, ["services.cache.environment.PRICE", "services.web.environment.PRICE"]);
 }
 
 #[test]

@@ -259,14 +259,14 @@ fn dns_ttl_is_whole_seconds_up_to_limit() {
 
 /// The lists are what `docker compose config` of version 2.40 changes and keeps.
 #[test]
-fn variables_that_compose_would_rewrite_cause_one_warning() {
+fn variables_that_compose_would_rewrite_are_listed() {
     let count_warnings = |value: &str| {
         let variables = format!("{{A: {value}, B: {value}}}");
         let list = "c: {image: i, environment: [C=True]}";
-        parse_ok(&format!("services: {{a: {{image: i, environment: {variables}}}, {list}}}")).warnings.len()
+        parse_ok(&format!("services: {{a: {{image: i, environment: {variables}}}, {list}}}")).unquoted.len()
     };
     for value in "True FALSE 1.10 1.0 1. .5 +5 -0 010 0x1F 1e3 1_000 1000000.5 0.00001 .inf".split(' ') {
-        assert_eq!(count_warnings(value), 1, "{value}");
+        assert_eq!(count_warnings(value), 2, "{value}");
     }
     for value in "true tRue yes 'True' '1.10' 0 -5 1.5 0.0001 1.2.3 12345678901234567890".split(' ') {
         assert_eq!(count_warnings(value), 0, "{value}");

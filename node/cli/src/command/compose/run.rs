@@ -95,6 +95,7 @@ fn prepare(stack: &Stack<'_>, args: &Run, has_terminal: bool) -> Result<RunServi
     let mut selection = stack.select_in(&input, false)?;
     // A deploy prints them. They would bury the command's output.
     selection.project.warnings.retain(|warning| selection.project.externals.contains_key(&warning.key));
+    selection.project.unquoted.clear();
     selection.project.policies.clear();
     // A newer image under the same tag could convert the service's data to a format that the service cannot read.
     selection.project.pulls.insert(service.clone(), PullPolicy::Missing);
