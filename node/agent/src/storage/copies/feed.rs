@@ -115,14 +115,15 @@ impl Feed {
         // A path that this agent does not see either is no reason to stay here.
         let paths = &paths - &list_missing(paths.clone()).await;
         let net = &self.copier.net;
-        let (missing, fetched) = tokio::join!(
-            MISSING_PATHS.ask(net, self.standby.id, &paths),
-            FETCH_IMAGES.ask(net, self.standby.id, &images)
-        );
-        let (Ok(missing), Ok(fetched)) = (missing, fetched) else { return };
-        let lack = missing.first().map(|path| format!("that host has no {path}"));
-        let lack = lack.or_else(|| fetched.err().map(|why| why.to_string()));
-        self.report(FeedOutcome::Concern(Concern::NoImage, lack)).await;
+        let missing = MISSING_PATHS.ask(net, self.standby.id, &paths).await.ok();
+        // A missing path must not wait for the images, whose pull can outlast the request.
+        if let Some(path) = missing.iter().flatten().next() {
+            self.report(FeedOutcome::Concern(Concern::NoImage, Some(format!("that host has no {path}")))).await;
+        }
+        let Ok(fetched) = FETCH_IMAGES.ask(net, self.standby.id, &images).await else { return };
+        if missing.is_some_and(|paths| paths.is_empty()) {
+            self.report(FeedOutcome::Concern(Concern::NoImage, fetched.err().map(|why| why.to_string()))).await;
+        }
     }
 
     async fn run(

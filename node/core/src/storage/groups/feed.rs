@@ -1,6 +1,6 @@
 //! Chooses the standby of one group, keeps a stream of cuts going to it, and judges the state of its copy.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -99,6 +99,8 @@ struct Stream {
     attempt: u64,
     to: NodeId,
     transfer: Transfer,
+    /// The host paths that the standby was last asked for.
+    paths: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -403,14 +405,18 @@ impl Feed {
             *tick.attempts += 1;
             let attempt = *tick.attempts;
             tick.commands.push(CopyCommand::Feed { attempt, to, transfer: transfer.clone() });
-            self.stream = Some(Stream { attempt, to, transfer });
+            self.stream = Some(Stream { attempt, to, transfer, paths: BTreeSet::new() });
         }
     }
 
     /// Checks that the standby could run the services, and has it fetch their images.
     fn survey(&mut self, tick: &mut Tick<'_>, standby: NodeId) {
         let view = tick.cluster.view;
-        if let Some(stream) = self.stream.as_ref().filter(|_| self.survey_at <= tick.now && standby != view.me()) {
+        let paths = view.host_paths_of(&tick.plan.set);
+        if let Some(stream) = self.stream.as_mut().filter(|_| standby != view.me())
+            && (self.survey_at <= tick.now || stream.paths != paths)
+        {
+            stream.paths.clone_from(&paths);
             self.survey_at = tick.now + SURVEY_PAUSE;
             self.obstacle_at = tick.now;
             tick.commands.push(CopyCommand::Prepare {
@@ -418,7 +424,7 @@ impl Feed {
                 attempt: stream.attempt,
                 to: standby,
                 images: view.images_of(&tick.plan.set),
-                paths: view.host_paths_of(&tick.plan.set),
+                paths,
             });
             self.set_concern(Concern::Unguarded, None);
         }

@@ -8,6 +8,7 @@ use dunlin_gossip::model::{
 
 use super::failures::{container, with_engines};
 use super::*;
+use crate::contract::CopyCommand;
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
 use crate::requests::copies::protect;
@@ -269,4 +270,19 @@ fn feed_follows_the_problems_of_volumes() {
         cluster.run(Duration::from_secs(15));
         assert_eq!(has_problem(&mut cluster), level == ProtectionLevel::Standby);
     }
+}
+
+#[test]
+fn standby_is_asked_for_a_host_path_as_soon_as_a_deploy_adds_it() {
+    let mut cluster = running(3, mounting(&["data"], &[]));
+    let request = cluster.request(0, Request::Protect { volume: None, level: ProtectionLevel::Standby, standby: None });
+    written(&cluster.reply(request));
+    let count_surveys = |cluster: &Cluster, count: usize| {
+        let commands = cluster.hosts.iter().flat_map(|host| &host.copy_commands);
+        commands.filter(|it| matches!(it, CopyCommand::Prepare { paths, .. } if paths.len() == count)).count()
+    };
+    cluster.until("the first survey", 30, |f| count_surveys(f, 0) > 0);
+    cluster.deploy(0, &[("db", mounting(&["data"], &["/etc/db.conf"]))]);
+    cluster.run(Duration::from_secs(10));
+    assert_eq!(count_surveys(&cluster, 1), 1);
 }

@@ -25,9 +25,9 @@ use dunlin_network::NetworkMap;
 
 use crate::Node;
 use crate::contract::{
-    Ack, Adopted, CurrentRecord, Delivery, DeliveryError, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input,
-    NodeConfig, NotifyCommand, NotifyReport, Output, Outputs, ProbeOutcome, Reply, Request, RequestId, RouteReport,
-    StartFailure, StartSpec,
+    Ack, Adopted, CopyCommand, CurrentRecord, Delivery, DeliveryError, DriverCommand, DriverEvent, Event, Exit,
+    FetchOutcome, Input, NodeConfig, NotifyCommand, NotifyReport, Output, Outputs, ProbeOutcome, Reply, Request,
+    RequestId, RouteReport, StartFailure, StartSpec,
 };
 use crate::query::{self, AllocationRow};
 
@@ -78,6 +78,7 @@ pub(crate) struct Host {
     pub(crate) starts: Vec<StartSpec>,
     /// The grace period of each `Stop` that the driver received.
     pub(crate) grace_periods: Vec<Duration>,
+    pub(crate) copy_commands: Vec<CopyCommand>,
     pub(crate) names: BTreeMap<ServiceKey, Vec<(NodeId, u16)>>,
     instances: BTreeMap<ServiceKey, Vec<dunlin_names::Instance>>,
     /// The zone from which the host's DNS server would answer.
@@ -242,6 +243,7 @@ impl Cluster {
                 disk_latency: LATENCY,
                 starts: Vec::new(),
                 grace_periods: Vec::new(),
+                copy_commands: Vec::new(),
                 names: BTreeMap::new(),
                 instances: BTreeMap::new(),
                 zone: Zone::new("d", "test", 1),
@@ -439,7 +441,7 @@ impl Cluster {
                 Output::Reply(id, reply) => assert!(self.replies.insert(id, reply).is_none(), "{id:?} answered twice"),
                 Output::Driver(command) => self.handle_driver(n, command),
                 Output::Move(command) => self.hosts[n].move_commands.push_back(*command),
-                Output::Copy(_) => {}
+                Output::Copy(command) => self.hosts[n].copy_commands.push(*command),
                 Output::Notify(command) => self.handle_notify(n, *command),
                 Output::Names(change) => self.apply_name_change(n, *change),
                 Output::NetworkChanged => {
