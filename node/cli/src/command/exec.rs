@@ -211,6 +211,7 @@ mod tests {
             {"id": "3", "replica": "s/a.3", "service": "s/a", "phase": "healthy", "ready": true},
             {"id": "4", "replica": "t/a.1", "service": "t/a", "phase": "running", "ready": true},
             {"id": "5", "replica": "t/b.1", "service": "t/b", "phase": "exited", "ready": false},
+            {"service": "t/off", "stopped_replicas": 1},
             {"service": "t/none"}
         ]"#;
         let (dir, client) = mock_client("chosen", rows, Vec::new());
@@ -221,6 +222,7 @@ mod tests {
             ("t", "t/a or t/b", Kind::Usage),
             ("c", "no stack, service or replica", Kind::Usage),
             ("b", "is not running", Kind::Failed),
+            ("off", "is stopped", Kind::Failed),
             ("none", "has no replicas", Kind::Failed),
         ] {
             let failure = choose_allocation(&client, what).expect_err(what);

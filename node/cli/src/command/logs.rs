@@ -139,10 +139,15 @@ fn fetch_selected(client: &Client, args: &Logs) -> Result<Vec<AllocationRow>, Fa
 /// # Errors
 /// The service does not exist.
 pub(super) fn no_replicas_failure(client: &Client, what: &str, at_least: Option<u64>) -> Result<Failure, Failure> {
-    let services = client.at_least(at_least).get(ListServices)?;
+    let mut services = client.at_least(at_least).get(ListServices)?;
     // `matches` expects a replica name, so append an empty slot number.
-    if !services.iter().any(|row| matches(&format!("{}.", row.service), what)) {
+    services.retain(|row| matches(&format!("{}.", row.service), what));
+    if services.is_empty() {
         return Err(Failure::usage(format!("no stack, service or replica is named {what}"), "dunlin ps lists them"));
+    }
+    if services.iter().all(|row| row.stopped_replicas.is_some()) {
+        let remedy = format!("`dunlin start` starts it; `dunlin logs --previous {what}` shows its last output");
+        return Ok(Failure::new(Kind::Failed, format!("{what} is stopped"), remedy));
     }
     let remedy = "dunlin services shows the desired number";
     Ok(Failure::new(Kind::Failed, format!("{what} has no replicas"), remedy))

@@ -13,7 +13,7 @@ use crate::allocation::past::PastAllocation;
 use crate::engine::Node;
 use crate::text::{node_name, replica_text};
 
-/// An allocation that has run and is gone, or stopping.
+/// An allocation that has run and is gone, stopping, or replaced while its node is down.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PastAllocationRow {
     /// Its id, by which its output is read.
@@ -31,13 +31,19 @@ pub struct PastAllocationRow {
 /// The allocations that this node saw end since its agent started, the newest claim first.
 #[must_use]
 pub fn past_allocations(node: &Node) -> Vec<PastAllocationRow> {
-    let stopping = node.view().nodes().iter().flat_map(|(at, known)| {
-        let has_run = |alloc: &&Allocation| alloc.phase == Phase::Stopping && alloc.endpoint.is_some();
-        known.allocations.values().map(|alloc| &**alloc).filter(has_run).map(|alloc| PastAllocation::new(*at, alloc))
+    let view = node.view();
+    let ending = view.nodes().iter().flat_map(|(at, known)| {
+        // The records of a node that is down stay as they were.
+        let is_ending = move |alloc: &&Allocation| {
+            alloc.phase == Phase::Stopping
+                || (!view.is_up(*at) && view.of_replica(&alloc.replica).any(|(.., next)| next.epoch > alloc.epoch))
+        };
+        let started = known.allocations.values().map(|alloc| &**alloc).filter(|alloc| alloc.endpoint.is_some());
+        started.filter(is_ending).map(|alloc| PastAllocation::new(*at, alloc))
     });
     // A record also leaves the view for a moment when its agent restarts.
     let gone = node.past.iter().filter(|past| node.view().allocation(past.node, past.id).is_none());
-    let mut all: Vec<PastAllocation> = gone.cloned().chain(stopping).collect();
+    let mut all: Vec<PastAllocation> = gone.cloned().chain(ending).collect();
     all.sort_by_key(|past| (Reverse(past.epoch), past.id));
     all.dedup_by_key(|past| past.id);
     let row = |past: PastAllocation| PastAllocationRow {

@@ -113,7 +113,8 @@ fn show_logs(stack: &Stack<'_>, args: &compose::Logs) -> CommandResult {
         None => container.service.service.clone(),
     };
     if !stopped.is_empty() {
-        let previous = Logs { what: stopped.iter().map(name).collect(), previous: true, ..logs.clone() };
+        let mut previous = Logs { what: stopped.iter().map(name).collect(), previous: true, ..logs.clone() };
+        previous.what.dedup();
         if let Err(failure) = logs::run(stack.client, &previous) {
             logs::note(&format!("warning: {}", failure.message()));
         }

@@ -151,3 +151,19 @@ fn every_node_finds_the_allocation_of_a_replaced_version() {
         assert_eq!(query::node_of_allocation(node, old), Some(id(n)));
     }
 }
+
+#[test]
+fn allocation_of_a_lost_host_is_the_previous_one_after_a_failover() {
+    let mut cluster = Cluster::new(3);
+    cluster.deploy(0, &[("web", service(1))]);
+    cluster.until("it is up", 5, |f| f.is_up("web", 1));
+    cluster.run(Duration::from_secs(1));
+    let (_, n) = cluster.placed("web")[0];
+    let lost = cluster.hosts[n].starts[0].alloc;
+    cluster.kill(n);
+    cluster.run(Duration::from_secs(20));
+    for node in cluster.hosts.iter().filter_map(|host| host.node.as_ref()) {
+        let ids: Vec<String> = query::past_allocations(node).into_iter().map(|row| row.id).collect();
+        assert_eq!(ids, [lost.to_string()]);
+    }
+}
