@@ -120,9 +120,12 @@ fn run_repairs_the_unnamed_volume_of_a_stopped_database_on_another_host() {
     fs::write(shell.folder.path().join("session"), session).expect("a file");
     shell.expect("timeout 120 script --quiet --flush --return --command 'sh session' screen >&2", "");
     shell.expect("compose run -d --name slow db sleep 9999", "shop/slow\n");
-    let why = shell.expect("dunlin start", "? 1\n");
-    assert!(why.contains("shop/slow still uses the data"), "{why}");
-    shell.expect("dunlin down slow", "");
+    for (verb, code) in [("start", 1), ("up -d", 1), ("deploy", 2), ("scale db=1", 2)] {
+        let why = shell.expect(&format!("dunlin {verb}"), &format!("? {code}\n"));
+        assert!(why.contains("shop/slow still uses the data"), "{why}");
+    }
+    // A run that has exited is no obstacle.
+    shell.expect("dunlin stop db && dunlin down shop/slow && compose run db ls /data", "rows\n");
     shell.expect("dunlin start && compose exec -T db busybox head -1 /data/rows", "repaired\n");
     shell.expect("dunlin down && dunlin down -v && dunlin volume ls --json | jq length", "0\n");
 }

@@ -237,6 +237,7 @@ impl Node {
         if self.leaving.is_some() {
             return Err(AgentRejection::Leaving.into());
         }
+        one_off::refuse_during_repair(&self.view, &batch)?;
         let revisions = self.revisions_of(&batch);
         history::record(self.snapshot(), &revisions, asked.externals.as_deref(), &mut batch);
         let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gossip_out);

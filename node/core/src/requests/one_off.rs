@@ -1,4 +1,4 @@
-//! Turns a service into the job of `dunlin compose run`.
+//! Turns a service into the job of `dunlin compose run`, and keeps it stopped while that job has its data.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -8,11 +8,13 @@ use dunlin_gossip::model::{
     Constraint, ContainerOption, DataOwner, Job, Mode, Mount, MountSource, Prefer, RestartCondition, Service,
     ServiceKey, ServiceSpec, Slot, Volume, VolumeName, Workload,
 };
+use dunlin_gossip::wire::{Kind, codec};
 
-use crate::contract::{ATTACHED_LABEL, RUN_OF_LABEL};
+use crate::contract::{ATTACHED_LABEL, RUN_OF_LABEL, ServiceRejection};
+use crate::snapshot::Batch;
 use crate::storage::mounts::mounts_implicitly;
 use crate::storage::normalize;
-use crate::view::View;
+use crate::view::{View, service_key};
 
 /// The job that runs a service's container once, and the notes for its author.
 ///
@@ -52,6 +54,38 @@ pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Ve
         attachment.fixed_address = None;
     }
     (Service { mode: Mode::Job(Job { backoff_limit: 0, ..Job::default() }), spec }, notes)
+}
+
+/// Refuses a batch that deploys, scales or starts a service while a job of `run` has its unnamed volumes.
+pub(super) fn refuse_during_repair(view: &View, batch: &Batch) -> Result<(), ServiceRejection> {
+    for (id, payload) in batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED)) {
+        if let Some(key) = service_key(&id.key)
+            && let Some(run) = find_repair(view, &key)
+            && let Some(payload) = payload
+            && codec::decode_known::<Service>(payload).is_ok_and(|(service, _)| service.mode.count() != Some(0))
+        {
+            return Err(ServiceRejection::UnderRepair { key, run });
+        }
+    }
+    Ok(())
+}
+
+/// The job of `run` that has an unnamed volume of a service, or will get one when it starts.
+fn find_repair(view: &View, key: &ServiceKey) -> Option<ServiceKey> {
+    let owners = view.volume_owners(key, Slot::Number(1)).take_while(|(slot, _)| *slot == Slot::Number(1));
+    for (volume, _) in owners.filter_map(|(_, owner)| view.current_data(owner)) {
+        for (run, force) in view.services_of(&key.stack) {
+            let Service { mode, spec } = &*force.service;
+            if !spec.labels.contains_key(RUN_OF_LABEL) || !spec.data(&key.stack).any(|name| name == *volume) {
+                continue;
+            }
+            let is_wanted = mode.count() != Some(0) && view.finished(run).next().is_none();
+            if is_wanted || view.of_service(run).any(|(.., alloc)| alloc.holds_resources()) {
+                return Some(run.clone());
+            }
+        }
+    }
+    None
 }
 
 /// The unnamed volumes with data that the first replica would mount, each with its path in the container.

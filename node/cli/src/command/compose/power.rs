@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use dunlin_api::session::Operation;
 use dunlin_api::{
-    Ack, AllocationRow, ListVolumes, RestartBody, RestartServices, ServiceRow, StartBody, StartServices, StopBody,
-    StopServices, Topic, WrittenBody,
+    Ack, AllocationRow, RestartBody, RestartServices, ServiceRow, StartBody, StartServices, StopBody, StopServices,
+    Topic, WrittenBody,
 };
 
 use super::stack::{Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, is_over, origin, short_name};
@@ -99,25 +99,10 @@ pub(super) fn list_ended(stack: &Stack<'_>, services: &[ServiceRow]) -> Result<V
     Ok(keys_of(services.iter().filter(|row| !is_job(row)).filter(has_ended)))
 }
 
-/// Refuses to start a service while a container of `run` has its unnamed volumes.
-pub(super) fn refuse_during_repair(stack: &Stack<'_>, keys: &[String]) -> Result<(), Failure> {
-    let mut runs = stack.fetch_services()?;
-    runs.retain(|row| row.run_of.is_some() && row.replicas_wanted > 0 && !is_over(row));
-    for run in runs.iter().filter(|row| keys.contains(&stack.key(origin(row)))) {
-        let volumes = stack.client.get(ListVolumes)?;
-        if volumes.iter().any(|volume| volume.created_for.is_some() && volume.mounted_by.contains(&run.service)) {
-            let what = format!("{} still uses the data of {}", run.service, origin(run));
-            return Err(Failure::new(Kind::Failed, what, format!("end it first: dunlin rm {}", run.service)));
-        }
-    }
-    Ok(())
-}
-
 fn send_start(stack: &Stack<'_>, services: Vec<String>) -> Result<WrittenBody, Failure> {
     if services.is_empty() {
         return Ok(WrittenBody::default());
     }
-    refuse_during_repair(stack, &services)?;
     let body = StartBody { services, ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
     let written = confirm(stack.client.send(StartServices, &body, WRITE_TIMEOUT)?)?;
     stack.report(&format!("starting {}", body.services.join(", ")));

@@ -22,7 +22,6 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
     let mut selection = stack.select(!args.no_deps)?;
     apply_options(&mut selection, &files.outline, args)?;
     let keys: Vec<String> = selection.chosen.iter().map(|name| stack.key(name)).collect();
-    power::refuse_during_repair(stack, &keys)?;
     let mut before = stack.fetch_services()?;
     before.retain(|row| keys.contains(&row.service));
     let source = StackSource { replace: args.replace, switch_data: args.switch_data.clone(), ..StackSource::default() };

@@ -33,6 +33,11 @@ rejections! {
             RestartsCron { key: ServiceKey } =>
                 error("{key} cannot be restarted: it runs on a schedule"),
         }
+        /// A container of `dunlin compose run` has the service's unnamed volumes.
+        "under-repair" (BadRequest) {
+            UnderRepair { key: ServiceKey, run: ServiceKey } =>
+                error("{run} still uses the data of {key}") remedy("wait for it, or end it: dunlin down {run}"),
+        }
         /// The rollout is paused already.
         "already-paused" (BadRequest) {
             AlreadyPaused => error("the rollout is paused already") remedy("dunlin rollout resume"),
