@@ -20,8 +20,8 @@ use crate::render;
 
 /// The pause between two samples of `stats`.
 const STATS_INTERVAL: Duration = Duration::from_secs(2);
-/// How long `stats` waits for the first sample of a container that has just started.
-const FIRST_SAMPLE: Duration = Duration::from_secs(15);
+/// How long `stats` waits for the first sample of a new container. That takes two readings, which are 15 s apart.
+const FIRST_SAMPLE: Duration = Duration::from_secs(35);
 
 pub(super) fn ps(stack: &Stack<'_>, args: &Ps) -> Result<(), Failure> {
     const COLUMNS: Columns = &[
