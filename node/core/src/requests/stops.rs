@@ -10,10 +10,12 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::{Power, Reply, ServiceRejection};
+use crate::network::open_ports::header_of;
 use crate::requests::merge::specification;
 use crate::rollout::RolloutEditor;
 use crate::snapshot::{Batch, Snapshot};
-use crate::view::service_key;
+use crate::text::node_name;
+use crate::view::{View, service_key};
 
 /// The batch that stops or starts services.
 pub(super) fn plan(
@@ -38,6 +40,7 @@ pub(super) fn plan(
         let stopped = latest_stop(cluster, key).filter(|_| current.count() == Some(0));
         let mode = match (power, stopped) {
             (Power::Off { grace }, _) => {
+                check_hosts_keep_data(cluster.view, key)?;
                 let mode = stopped.map_or(current, |stopped| stopped.mode);
                 batch.push((RecordId::stopped(key), Some(codec::encode(&Stopped { mode, grace }))));
                 current.with_count(0).unwrap_or(Mode::Replicated(0))
@@ -61,6 +64,17 @@ pub(super) fn plan(
     let manifests = manifests.into_iter();
     batch.extend(manifests.map(|(stack, manifest)| (RecordId::stack(stack), Some(codec::encode(&manifest)))));
     Ok(batch)
+}
+
+/// Release 0.2.0 deletes the unnamed volumes of a container that stops, and does not tell whether it has any.
+fn check_hosts_keep_data(view: &View, key: &ServiceKey) -> Result<(), ServiceRejection> {
+    let is_container = view.services().get(key).is_some_and(|force| force.service.spec.workload.image().is_some());
+    let mut hosts = view.of_service(key).filter(|(.., alloc)| is_container && alloc.holds_resources());
+    // Every later release can notify.
+    match hosts.find(|(node, ..)| header_of(view, *node).is_some_and(|header| !header.can_notify)) {
+        Some((node, ..)) => Err(ServiceRejection::StopsOnOldNode { key: key.clone(), node: node_name(view, node) }),
+        None => Ok(()),
+    }
 }
 
 /// The mode with which a stopped service starts. `current` has the effect of restarts and rollbacks since the stop.
