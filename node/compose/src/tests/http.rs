@@ -22,12 +22,18 @@ fn short_and_long_forms_give_routes_and_survive_an_export() {
 #[test]
 fn wrong_route_is_refused_at_its_key() {
     check(&[
-        ("x-dunlin: {http: 'https://a.io'}", &["no valid 'host'"]),
-        ("x-dunlin: {http: bücher.de}", &["no valid 'host'"]),
-        ("x-dunlin: {http: {port: 80}}", &["no valid 'host'"]),
-        ("x-dunlin: {http: {host: a.io, port: 0}}", &["http.port: the route"]),
-        ("x-dunlin: {http: {host: a.io, basicauth: a}}", &["http.basicauth"]),
-        ("x-dunlin: {http: {host: a.io, basic_auth: }}", &["no valid 'basic_auth'"]),
-        ("x-dunlin: {http: a.io}\ndeploy: {mode: replicated-job}", &["a job cannot have routes"]),
+        ("x-dunlin: {http: 'https://a.io'}", &["4:22: services.s.x-dunlin.http: the route has no valid 'host'"]),
+        ("x-dunlin: {http: bücher.de}", &["4:22: services.s.x-dunlin.http: the route has no valid 'host'"]),
+        ("x-dunlin: {http: {port: 80}}", &["4:22: services.s.x-dunlin.http: the route has no valid 'host'"]),
+        ("x-dunlin: {http: {host: a.io, port: 0}}", &["4:41: services.s.x-dunlin.http.port: the route"]),
+        ("x-dunlin: {http: {host: a.io, basicauth: a}}", &["4:35: services.s.x-dunlin.http.basicauth"]),
+        (
+            "x-dunlin: {http: {host: a.io, basic_auth: }}",
+            &["4:22: services.s.x-dunlin.http: the route has no valid 'basic_auth'"],
+        ),
+        (
+            "x-dunlin: {http: a.io}\ndeploy: {mode: replicated-job}",
+            &["4:22: services.s.x-dunlin.http: a job cannot have routes"],
+        ),
     ]);
 }

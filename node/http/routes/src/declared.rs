@@ -1,6 +1,6 @@
 //! Collects the routes of one service from all sources, and reads the two simple ones: nginx-proxy's and uncloud's.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -67,6 +67,15 @@ pub enum Definition {
     Refused(Refusal),
 }
 
+/// Something that keeps clients from a route, or may do so.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Guard<'a> {
+    Kind(&'static str),
+    /// A middleware whose steps the service's own labels do not tell.
+    Reference(&'a str),
+    Refusal,
+}
+
 /// All that one service states about routes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Declared {
@@ -102,6 +111,37 @@ impl Declared {
             declared.unusable = [(source, source.as_str().to_string(), Refusal::TooMany)].into();
         }
         declared
+    }
+
+    /// The host names at which the `next` revision drops a guard from some path.
+    #[must_use]
+    pub fn list_opened_hosts(&self, next: &Self) -> BTreeSet<HostName> {
+        let places = self.routes.iter().chain(&next.routes).map(|declared| &declared.route);
+        let opened = places.filter(|place| {
+            self.list_guards(place).zip(next.list_guards(place)).is_some_and(|(old, new)| !old.is_subset(&new))
+        });
+        opened.map(|place| place.host.clone()).collect()
+    }
+
+    /// The guards at the host and path of `place`, or `None` if no route leads there.
+    fn list_guards(&self, place: &Route) -> Option<BTreeSet<Guard<'_>>> {
+        let covering =
+            || self.routes.iter().filter(|it| it.route.host == place.host && it.route.path.covers(&place.path));
+        let longest = covering().map(|it| it.route.path.as_str().len()).max()?;
+        let mut guards = BTreeSet::new();
+        for declared in covering().filter(|it| it.route.path.as_str().len() == longest) {
+            let mut steps: Vec<&Middleware> = declared.route.middlewares.iter().collect();
+            for name in &declared.references {
+                if let Some(Definition::Steps(defined)) = self.definitions.get(name) {
+                    steps.extend(defined);
+                } else {
+                    guards.insert(Guard::Reference(name));
+                }
+            }
+            guards.extend(steps.iter().filter(|step| step.is_guard()).map(|step| Guard::Kind(step.name())));
+            guards.extend(declared.refusal.as_ref().map(|_| Guard::Refusal));
+        }
+        Some(guards)
     }
 
     fn read_virtual_hosts(&mut self, spec: &ServiceSpec) {
@@ -159,7 +199,10 @@ fn read_nginx_options(spec: &ServiceSpec, route: &mut Route) -> Result<(), Refus
         "nohttps" => Some(Scheme::Http),
         _ => None,
     };
-    let has_certificate = ["LETSENCRYPT_HOST", "ACME_HOST", "CERT_NAME"].iter().any(|it| variable(spec, it).is_some());
+    let lists = ["LETSENCRYPT_HOST", "ACME_HOST"].into_iter().filter_map(|name| variable(spec, name));
+    let mut names = lists.flat_map(split_list).filter_map(HostName::parse);
+    let has_certificate = variable(spec, "CERT_NAME").is_some()
+        || names.any(|name| name == route.host || Some(name) == route.host.wildcard());
     let stated = read_variable(spec, "HTTPS_METHOD", "redirect, noredirect, nohttp or nohttps", scheme)?;
     route.scheme = stated.unwrap_or(if has_certificate { Scheme::Https } else { Scheme::Both });
     route.port = read_variable(spec, "VIRTUAL_PORT", "a port", parse_port)?;

@@ -96,6 +96,12 @@ impl AddressRange {
         Some(Self::Subnet(subnet.addr(), subnet.prefix_len()))
     }
 
+    pub(crate) fn is_private(self) -> bool {
+        let Self::Subnet(first, length) = self else { return true };
+        IpNet::new(first, length)
+            .is_ok_and(|it| Self::Private.contains(it.network()) && Self::Private.contains(it.broadcast()))
+    }
+
     /// True if the range has this address.
     #[must_use]
     pub fn contains(self, address: IpAddr) -> bool {

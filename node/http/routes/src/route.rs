@@ -34,6 +34,15 @@ impl PathMatch {
         path.strip_prefix(self.as_str()).is_some_and(|rest| self.allows_rest(rest))
     }
 
+    /// True if the paths of `other` lie within these.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        match self {
+            Self::Exact(_) => self == other,
+            Self::Tree(_) | Self::Prefix(_) => self.as_str() == "/" || self.matches(other.as_str()),
+        }
+    }
+
     /// True if a lenient server could take `path` for one of these: it ignores case, and a slash at the end.
     pub(crate) fn resembles(&self, path: &str) -> bool {
         let Some((start, rest)) = path.split_at_checked(self.as_str().len()) else { return false };
@@ -159,10 +168,12 @@ impl Route {
         format!("{}://{}", if self.scheme == Scheme::Http { "http" } else { "https" }, self.name())
     }
 
-    /// True if the route may have clients on the internet. A private name needs a list of addresses for that.
+    /// True if the route may have clients on the internet. A private name has to allow a public range for that.
     #[must_use]
     pub fn faces_internet(&self) -> bool {
-        self.host.is_public() || self.middlewares.iter().any(|step| matches!(step, Middleware::Allow(_)))
+        let mut steps = self.middlewares.iter();
+        self.host.is_public()
+            || steps.any(|step| matches!(step, Middleware::Allow(ranges) if !ranges.iter().all(|it| it.is_private())))
     }
 
     /// True if it redirects all its requests, and so needs no replica.

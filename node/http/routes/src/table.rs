@@ -46,6 +46,16 @@ impl Entry {
     fn is_guarded(&self) -> bool {
         self.is_refused || self.route.middlewares.iter().any(Middleware::is_guard)
     }
+
+    fn is_closer_than(&self, other: &Self) -> bool {
+        self.route.priority > other.route.priority && self.route.path != other.route.path
+    }
+
+    /// False if either is refused, because its guards are then unknown.
+    fn has_guards_of(&self, other: &Self) -> bool {
+        let mut guards = other.route.middlewares.iter().filter(|step| step.is_guard());
+        !self.is_refused && !other.is_refused && guards.all(|guard| self.route.middlewares.contains(guard))
+    }
 }
 
 impl AsRef<Self> for Entry {
@@ -89,8 +99,7 @@ pub fn choose<'a, T: AsRef<Entry>>(entries: &'a [T], path: &str, is_secure: bool
 }
 
 /// Many files for Traefik rely on a global redirect, and guard only their secure router. So a plain request goes to
-/// HTTPS if a guard waits there that the plain route lacks. A plain route also takes secure requests that no other
-/// does, because a proxy in front of the cluster may have ended the TLS.
+/// HTTPS if a guard waits there that the plain route lacks, and a plain route never takes a secure request.
 fn find<'a, T: AsRef<Entry>>(entries: &'a [T], path: &str, is_secure: bool) -> Choice<&'a T> {
     let best_without = |scheme| {
         let matching =
@@ -99,23 +108,14 @@ fn find<'a, T: AsRef<Entry>>(entries: &'a [T], path: &str, is_secure: bool) -> C
     };
     let secure = best_without(Scheme::Http);
     let plain = best_without(Scheme::Https);
-    let (own, other) = if is_secure { (secure, plain) } else { (plain, secure) };
-    let other = other.filter(|other| {
-        let Some(own) = own.map(AsRef::as_ref) else { return true };
-        let other = other.as_ref();
-        let is_closer = other.route.priority > own.route.priority && other.route.path != own.route.path;
-        if is_secure {
-            is_closer && other.is_guarded()
-        } else {
-            is_closer || own.is_refused || other.is_guarded() && !own.is_guarded()
-        }
-    });
-    match (own, other) {
-        (_, Some(other)) if is_secure => Choice::Serve(other),
-        (_, Some(other)) => Choice::RedirectToHttps(other),
-        (Some(own), None) => Choice::Serve(own),
-        (None, None) => Choice::NotFound,
+    let pair = secure.zip(plain).map(|(secure, plain)| (secure.as_ref(), plain.as_ref()));
+    if is_secure {
+        let is_hidden = pair.is_some_and(|(secure, plain)| plain.is_closer_than(secure) && plain.is_guarded());
+        return secure.filter(|_| !is_hidden).map_or(Choice::NotFound, Choice::Serve);
     }
+    let needs_https = pair.is_some_and(|(secure, plain)| secure.is_closer_than(plain) || !plain.has_guards_of(secure));
+    let served = plain.filter(|_| !needs_https).map(Choice::Serve);
+    served.or_else(|| secure.map(Choice::RedirectToHttps)).unwrap_or(Choice::NotFound)
 }
 
 /// The path as the most lenient server reads it. Returns `None` if it has `..`: browsers remove that before they send a

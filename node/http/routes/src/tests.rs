@@ -66,6 +66,8 @@ fn router_with_anything_unknown_is_refused_and_keeps_its_requests() {
         ("~routers.a.entrypoints=vpn", "not vpn"),
         ("~routers.a.tls.options=mtls@file", "routers.a.tls.options"),
         ("~routers.a.middleware=auth", "routers.a.middleware"),
+        ("~router.a.middlewares=auth", "router.a.middlewares"),
+        ("~routers.middlewares=auth", "routers.middlewares"),
         ("~routers.a.service=api@internal", "api@internal"),
         ("~routers.a.rule=Host(`a.io`) && ClientIP(`10.0.0.0/8`)", "ClientIP"),
         ("~routers.a.rule=Host(`a.io`) && !Path(`/admin`)", "negation"),
@@ -141,7 +143,52 @@ fn other_scheme_does_not_pass_a_guard() {
     assert_eq!(choose(&routes, "/", false), Choice::RedirectToHttps(&routes[1]));
     let routes =
         table(&[json!({"host": "a.io"}), json!({"host": "a.io", "https": "no", "path": "/a", "allow": "::1"})]);
-    assert_eq!(choose(&routes, "/a", true), Choice::Serve(&routes[1]));
+    assert_eq!(choose(&routes, "/a", true), Choice::NotFound);
+}
+
+#[test]
+fn plain_route_takes_no_secure_request() {
+    let routes = table(&[json!({"host": "a.io", "https": "no"}), json!({"host": "a.io", "path": "/public"})]);
+    assert_eq!(choose(&routes, "/admin", true), Choice::NotFound);
+}
+
+#[test]
+fn plain_route_with_only_some_guards_of_the_secure_one_redirects() {
+    let secure = json!({"host": "a.io", "allow": "private", "basic_auth": USER});
+    let routes = table(&[json!({"host": "a.io", "https": "no", "allow": "private"}), secure]);
+    assert_eq!(choose(&routes, "/", false), Choice::RedirectToHttps(&routes[1]));
+}
+
+#[test]
+fn router_without_tls_beside_one_with_tls_is_plain() {
+    let declared = read("~routers.a.rule=Host(`a.io`)\n~routers.b.rule=Host(`a.io`)\n~routers.b.tls=true");
+    assert_eq!(urls(&declared), ["http://a.io", "https://a.io"]);
+}
+
+#[test]
+fn virtual_host_that_asks_for_no_certificate_also_answers_plainly() {
+    let declared = read("VIRTUAL_HOST=a.io,nas\nLETSENCRYPT_HOST=A.io");
+    assert_eq!(Vec::from_iter(declared.routes.iter().map(|it| it.route.scheme)), [Scheme::Https, Scheme::Both]);
+}
+
+#[test]
+fn private_name_faces_the_internet_only_if_it_allows_a_public_range() {
+    for (range, expected) in [("private", false), ("10.1.0.0/16", false), ("10.0.0.0/7", true), ("::/0", true)] {
+        assert_eq!(table(&[json!({"host": "a.lan", "allow": range})])[0].route.faces_internet(), expected, "{range}");
+    }
+}
+
+#[test]
+fn revision_that_drops_a_guard_from_any_path_opens_its_host() {
+    let open = "~routers.a.rule=Host(`a.io`)";
+    let guarded = format!("{open}\n~routers.b.rule=Host(`a.io`) && PathPrefix(`/b`)\n~routers.b.middlewares=m");
+    let with_exception = format!("{guarded}\n~routers.c.rule=Host(`a.io`) && PathPrefix(`/b/c`)");
+    let harmless = format!("{guarded}\n~middlewares.m.addprefix.prefix=/x");
+    for (old, new, count) in
+        [(&*guarded, open, 1), (&guarded, &with_exception, 1), (open, &guarded, 0), (&harmless, open, 0)]
+    {
+        assert_eq!(read(old).list_opened_hosts(&read(new)).len(), count, "{old} to {new}");
+    }
 }
 
 #[test]

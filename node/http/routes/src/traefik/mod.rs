@@ -65,11 +65,12 @@ type Section<'a> = BTreeMap<String, Options<'a>>;
 pub(crate) fn read(labels: &BTreeMap<String, String>) -> Declared {
     let mut declared = Declared::default();
     let mut sections: BTreeMap<String, Section<'_>> = BTreeMap::new();
+    let mut misspelled = None;
     for (label, value) in labels {
         let label = label.trim().to_ascii_lowercase();
         match label.splitn(5, '.').collect::<Vec<_>>()[..] {
             ["traefik", "enable"] if parse_boolean(value) != Some(true) => return Declared::default(),
-            ["traefik", "http", section, name, key] => {
+            ["traefik", "http", section @ ("routers" | "services" | "middlewares"), name, key] => {
                 let options = sections.entry(section.to_string()).or_default().entry(name.to_string()).or_default();
                 options.prefix = format!("traefik.http.{section}.{name}");
                 options.values.insert(key.to_string(), value.trim());
@@ -82,6 +83,7 @@ pub(crate) fn read(labels: &BTreeMap<String, String>) -> Declared {
                 let refusal = Refusal::Unsupported("the labels of Traefik 1".to_string());
                 declared.unusable.push((Source::Traefik, label.clone(), refusal));
             }
+            _ if label.starts_with("traefik.http") => misspelled = Some(Refusal::Unsupported(label.clone())),
             _ => {}
         }
     }
@@ -90,10 +92,12 @@ pub(crate) fn read(labels: &BTreeMap<String, String>) -> Declared {
     }
     let services = sections.remove("services").unwrap_or_default();
     read_routers(sections.remove("routers").unwrap_or_default(), &services, &mut declared);
+    refuse_all(&mut declared, misspelled.as_ref());
     declared
 }
 
 fn read_routers(routers: Section<'_>, services: &Section<'_>, declared: &mut Declared) {
+    let states_tls = routers.values().flat_map(|options| options.values.keys()).any(|key| key.starts_with("tls"));
     let mut lost_guard = None;
     for (name, mut options) in routers {
         let text = options.values.remove("rule").unwrap_or_default();
@@ -118,8 +122,17 @@ fn read_routers(routers: Section<'_>, services: &Section<'_>, declared: &mut Dec
             declared.routes.push(DeclaredRoute { route, source: Source::Traefik, references, refusal });
         }
     }
+    // These labels do not rely on an entry point that adds TLS, so Traefik serves their other routers only plainly.
+    for declared in declared.routes.iter_mut().filter(|it| states_tls && it.route.scheme == Scheme::Both) {
+        declared.route.scheme = Scheme::Http;
+    }
+    refuse_all(declared, lost_guard.as_ref());
+}
+
+/// Refuses the routes of a service that has a label which may be meant to guard them.
+fn refuse_all(declared: &mut Declared, refusal: Option<&Refusal>) {
     for route in declared.routes.iter_mut().filter(|route| route.refusal.is_none()) {
-        route.refusal.clone_from(&lost_guard);
+        route.refusal = refusal.cloned();
     }
 }
 
