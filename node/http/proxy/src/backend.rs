@@ -129,10 +129,13 @@ impl Backend {
         while shared.len() > 1 && shared.pop_if(|sender| Rc::strong_count(sender) == 1).is_some() {}
     }
 
-    /// Stops using the open connections, after one of them has failed.
-    pub(crate) fn forget_connections(&self) {
-        self.idle.borrow_mut().clear();
-        self.shared.borrow_mut().clear();
+    /// Stops using the open connections of one protocol, after one of them has failed.
+    pub(crate) fn forget_connections(&self, is_http2: bool) {
+        if is_http2 {
+            self.shared.borrow_mut().clear();
+        } else {
+            self.idle.borrow_mut().clear();
+        }
     }
 
     pub(crate) async fn connect(&self, is_http2: bool) -> io::Result<Sender> {

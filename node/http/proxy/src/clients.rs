@@ -14,6 +14,7 @@ use hyper::upgrade::OnUpgrade;
 
 use crate::limits::{
     FIRST_REQUEST, IDLE, MAX_OPEN, MAX_OPEN_PER_CLIENT, MAX_RESETS, RESETS_FORGIVEN_PER_TICK, SILENCE, TICK,
+    USUAL_OPEN_PER_CLIENT,
 };
 
 /// A dismissed connection that is idle for this long is closed. A busy one ends after its next response, because
@@ -21,6 +22,14 @@ use crate::limits::{
 const DISMISSED_IDLE: Duration = Duration::from_secs(1);
 /// The time that a closing connection has for its last bytes.
 const LAST_BYTES: Duration = Duration::from_secs(30);
+
+/// The addresses that count as one client. Providers give a customer up to a /48.
+pub(crate) fn find_network(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & u128::MAX << 80).into(),
+    }
+}
 
 /// The stages of a connection's end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -44,7 +53,7 @@ pub(crate) struct Client {
     pub(crate) destination: IpAddr,
     pub(crate) is_tls: bool,
     /// The open connections and requests of the client's network. Private and trusted clients have no limit.
-    share: Option<Rc<Cell<usize>>>,
+    usage: Option<Rc<Cell<usize>>>,
     open_requests: Cell<u32>,
     has_requested: Cell<bool>,
     resets: Cell<u32>,
@@ -113,7 +122,7 @@ impl Client {
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     open: RefCell<BTreeMap<u64, Rc<Client>>>,
-    shares: RefCell<BTreeMap<IpAddr, Rc<Cell<usize>>>>,
+    usages: RefCell<BTreeMap<IpAddr, Rc<Cell<usize>>>>,
     open_requests: Cell<usize>,
     /// The most connections, and the most requests.
     limit: usize,
@@ -146,13 +155,9 @@ impl Clients {
         is_trusted: bool,
     ) -> Option<Rc<Client>> {
         let address_text = HeaderValue::from_str(&address.to_string()).ok()?;
-        let network = match address {
-            IpAddr::V4(_) => address,
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & u128::MAX << 64).into(),
-        };
         let is_limited = !is_trusted && !AddressRange::Private.contains(address);
-        let share = is_limited.then(|| Rc::clone(self.shares.borrow_mut().entry(network).or_default()));
-        if !self.reserve(share.as_deref(), self.count()) {
+        let usage = is_limited.then(|| Rc::clone(self.usages.borrow_mut().entry(find_network(address)).or_default()));
+        if !self.reserve(usage.as_deref(), self.count()) {
             return None;
         }
         self.last_id.update(|id| id + 1);
@@ -162,7 +167,7 @@ impl Clients {
             address_text,
             destination,
             is_tls,
-            share,
+            usage,
             open_requests: Cell::default(),
             has_requested: Cell::default(),
             resets: Cell::default(),
@@ -178,27 +183,29 @@ impl Clients {
         Some(client)
     }
 
-    fn reserve(&self, share: Option<&Cell<usize>>, in_all: usize) -> bool {
-        if in_all >= self.limit || share.is_some_and(|share| share.get() >= MAX_OPEN_PER_CLIENT) {
+    fn reserve(&self, usage: Option<&Cell<usize>>, in_all: usize) -> bool {
+        // The internet cannot lock the LAN out.
+        let limit = if usage.is_some() { self.limit - self.limit / 32 } else { self.limit };
+        if in_all >= limit || usage.is_some_and(|usage| usage.get() >= MAX_OPEN_PER_CLIENT) {
             self.refused.update(|count| count + 1);
             return false;
         }
-        if let Some(share) = share {
-            share.update(|count| count + 1);
+        if let Some(usage) = usage {
+            usage.update(|count| count + 1);
         }
         true
     }
 
     pub(crate) fn release(&self, client: &Client) {
         self.open.borrow_mut().remove(&client.id);
-        if let Some(share) = &client.share {
-            share.update(|count| count - 1);
+        if let Some(usage) = &client.usage {
+            usage.update(|count| count - 1);
         }
     }
 
     /// Counts a request as open, unless a limit is reached. [`Self::end_request`] must follow a success.
     pub(crate) fn begin_request(&self, client: &Client) -> bool {
-        if !self.reserve(client.share.as_deref(), self.open_requests.get()) {
+        if !self.reserve(client.usage.as_deref(), self.open_requests.get()) {
             return false;
         }
         self.open_requests.update(|count| count + 1);
@@ -211,23 +218,39 @@ impl Clients {
     pub(crate) fn end_request(&self, client: &Client) {
         self.open_requests.update(|count| count - 1);
         client.open_requests.update(|count| count - 1);
-        if let Some(share) = &client.share {
-            share.update(|count| count - 1);
+        if let Some(usage) = &client.usage {
+            usage.update(|count| count - 1);
         }
     }
 
-    /// Lets one [`TICK`] pass. Near the limit, it makes room by ending the connections that have been idle longest.
+    /// Lets one [`TICK`] pass.
     pub(crate) fn sweep(&self) {
-        let open = self.open.borrow();
-        for client in open.values() {
+        for client in self.open.borrow().values() {
             client.tick();
         }
-        self.shares.borrow_mut().retain(|_, share| Rc::strong_count(share) > 1);
-        let surplus = open.len().saturating_sub(self.limit - self.limit / 16);
-        if surplus > 0 {
-            let mut idle: Vec<_> = open.values().filter(|client| client.idle.get() > DISMISSED_IDLE).collect();
-            idle.sort_unstable_by_key(|client| client.idle.get());
-            for client in idle.iter().rev().take(surplus) {
+        self.usages.borrow_mut().retain(|_, usage| Rc::strong_count(usage) > 1);
+        self.make_room();
+    }
+
+    /// Near the limit, ends the connections that have been idle longest, and then those of the busiest network.
+    fn make_room(&self) {
+        let open = self.open.borrow();
+        let threshold = self.limit - self.limit / 16;
+        let surplus = open.len().saturating_sub(threshold);
+        let lacks_requests = self.open_requests.get() > threshold;
+        if surplus == 0 && !lacks_requests {
+            return;
+        }
+        let mut idle: Vec<_> = open.values().filter(|client| client.idle.get() > DISMISSED_IDLE).collect();
+        idle.sort_unstable_by_key(|client| client.idle.get());
+        for client in idle.iter().rev().take(surplus) {
+            client.advance(Stage::Aborted);
+        }
+        if (idle.len() < surplus || lacks_requests)
+            && let Some(busiest) = self.usages.borrow().values().max()
+            && busiest.get() > USUAL_OPEN_PER_CLIENT
+        {
+            for client in open.values().filter(|it| it.usage.as_ref().is_some_and(|usage| Rc::ptr_eq(usage, busiest))) {
                 client.advance(Stage::Aborted);
             }
         }
@@ -291,12 +314,23 @@ mod tests {
     #[test]
     fn one_network_on_the_internet_cannot_take_all_connections() {
         let clients = clients(MAX_OPEN);
-        let open: Vec<_> = (0..2_000).filter_map(|n| connect(&clients, &format!("2001:db8::{n}"))).collect();
+        let open: Vec<_> = (0..2_000).filter_map(|n| connect(&clients, &format!("2001:db8:0:{n}::1"))).collect();
         assert_eq!(open.len(), MAX_OPEN_PER_CLIENT);
-        assert!(connect(&clients, "2001:db8:0:1::1").is_some());
+        assert!(connect(&clients, "2001:db8:1::1").is_some());
         assert!(!clients.begin_request(&open[0]));
         clients.release(&open[1]);
         assert!(clients.begin_request(&open[0]));
+    }
+
+    #[test]
+    fn proxy_that_the_internet_fills_serves_the_lan_and_drops_the_busiest_network() {
+        let clients = clients(320);
+        let [visitor, flood, lan] = ["192.0.2.1", "192.0.2.2", "10.0.0.2"].map(|it| connect(&clients, it).unwrap());
+        assert!(clients.begin_request(&visitor));
+        while clients.begin_request(&flood) {}
+        assert!(clients.begin_request(&lan));
+        clients.sweep();
+        assert_eq!([visitor, flood, lan].map(|client| client.stage()), [Stage::Open, Stage::Aborted, Stage::Open]);
     }
 
     #[test]

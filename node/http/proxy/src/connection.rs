@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 
 use crate::clients::{Client, Stage};
 use crate::framing::LengthWatch;
-use crate::limits::{MAX_BUFFER, MAX_HEAD, MAX_STREAMS};
+use crate::limits::{MAX_BUFFER, MAX_HEAD, MAX_STREAMS, UPLOAD_WINDOW};
 use crate::process::Proxy;
 use crate::request;
 
@@ -113,6 +113,8 @@ async fn serve_http2(proxy: &'static Proxy, stream: Watched) -> io::Result<()> {
     let mut connection = http2::Builder::new(LocalExecutor)
         .max_header_list_size(MAX_HEAD)
         .max_concurrent_streams(MAX_STREAMS)
+        .initial_stream_window_size(UPLOAD_WINDOW / 4)
+        .initial_connection_window_size(UPLOAD_WINDOW)
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .max_send_buf_size(MAX_BUFFER)
         .serve_connection(TokioIo::new(stream), service);

@@ -1,7 +1,7 @@
 //! The messages on the control socket: one line of JSON for each request, and one for its reply.
 //!
-//! An agent configures only a process of its own build. It sends [`Request::Retire`] to all others, so only that
-//! message must never change.
+//! An agent configures only a process of its own build. It sends [`Request::Ports`] and [`Request::Retire`] to
+//! others too, so only these must never change.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -95,6 +95,8 @@ pub(crate) enum Request {
     Count,
     /// Ends the connections to addresses that are about to move to another host. The reply follows when they are over.
     Quiesce(Vec<IpAddr>),
+    /// The reply is the [`Ports`] of a process that has a table and has not retired, and `null` otherwise.
+    Ports,
     /// Finishes the open requests, and exits.
     Retire,
 }

@@ -70,7 +70,16 @@ pub(crate) fn settle_host<B>(request: &mut Request<B>) -> Option<HeaderValue> {
         request.headers_mut().insert(HOST, host);
     }
     let mut hosts = request.headers().get_all(HOST).into_iter();
-    hosts.next().filter(|_| hosts.next().is_none()).cloned()
+    let host = hosts.next().filter(|_| hosts.next().is_none())?;
+    let (name, port) = split_host(host)?;
+    if !name.ends_with('.') && !name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        return Some(host.clone());
+    }
+    // The rules of a login server may know only the usual spelling.
+    let usual = format!("{}:{port}", name.trim_end_matches('.').to_ascii_lowercase());
+    let usual = HeaderValue::from_str(usual.trim_end_matches(':')).ok()?;
+    request.headers_mut().insert(HOST, usual.clone());
+    Some(usual)
 }
 
 /// Splits a `Host` header into the name and the port. The port may be empty.

@@ -8,10 +8,14 @@ pub(crate) const MAX_HEAD: u32 = 64 << 10;
 pub(crate) const MAX_BUFFER: usize = 128 << 10;
 /// The most open connections, and also the most open requests.
 pub(crate) const MAX_OPEN: usize = 16_384;
-/// The most open connections plus open requests of one address on the internet, or of one /64.
+/// The most open connections plus open requests of one address on the internet, or of one /48.
 pub(crate) const MAX_OPEN_PER_CLIENT: usize = 1_024;
+/// A full proxy disconnects the network that has the most open, if it has more than this.
+pub(crate) const USUAL_OPEN_PER_CLIENT: usize = 64;
 /// The most open streams of an HTTP/2 connection, as in nginx.
 pub(crate) const MAX_STREAMS: u32 = 128;
+/// The most unread bytes of an HTTP/2 connection. One stream gets a part, so a stalled upload blocks no other.
+pub(crate) const UPLOAD_WINDOW: u32 = 1 << 20;
 /// An HTTP/2 connection ends when its client has cancelled this many streams beyond those that time forgives.
 pub(crate) const MAX_RESETS: u32 = 500;
 pub(crate) const RESETS_FORGIVEN_PER_TICK: u32 = 5;

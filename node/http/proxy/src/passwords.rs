@@ -13,6 +13,8 @@ use md5::{Digest as _, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use tokio::sync::Mutex;
 
+use crate::clients::find_network;
+
 /// The longest value of `Authorization`. The cost of MD5 grows with the password.
 const MAX_CREDENTIALS: usize = 1_024;
 /// The most clients that wait for a check.
@@ -72,7 +74,7 @@ impl Verifier {
     fn join_queue(&self, client: IpAddr) -> Option<Rc<Mutex<()>>> {
         let mut queues = self.queues.borrow_mut();
         queues.retain(|_, queue| Rc::strong_count(queue) > 1);
-        (queues.len() < MAX_WAITING).then(|| Rc::clone(queues.entry(client).or_default()))
+        (queues.len() < MAX_WAITING).then(|| Rc::clone(queues.entry(find_network(client)).or_default()))
     }
 }
 

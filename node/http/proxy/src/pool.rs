@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::error::Error as _;
+use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use crate::body::{BodyError, RequestBody};
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause between two attempts while no replica works.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long other replicas come first after one has failed.
+/// How long other replicas come first after one has refused a connection.
 const AVOIDANCE: Duration = Duration::from_secs(3);
 /// How often a request that was sent is repeated. It may be the one that makes replicas crash.
 const MAX_REPEATS: u32 = 2;
@@ -61,14 +62,17 @@ impl Pool {
         self.serving.replace(serving);
     }
 
-    /// The next backend in turn, or the one that a cookie names. It is an avoided one only if all are.
-    fn choose(&self, cookie: Option<&str>, now: Instant) -> Option<Rc<Backend>> {
+    /// The next backend in turn, or the one that a cookie names. It is an avoided one, or the one that has just
+    /// `failed`, only if there is no other.
+    fn choose(&self, cookie: Option<&str>, failed: Option<&Rc<Backend>>, now: Instant) -> Option<Rc<Backend>> {
         let serving = self.serving.borrow();
         self.turn.update(|turn| turn.wrapping_add(1));
         let (earlier, later) = serving.split_at(self.turn.get().checked_rem(serving.len())?);
         let named = cookie.and_then(|cookie| serving.iter().find(|backend| backend.cookie == cookie));
         let present = || named.into_iter().chain(later).chain(earlier).filter(|backend| !backend.is_abandoned());
-        present().find(|backend| !is_avoided(backend, now)).or_else(|| present().next()).cloned()
+        let healthy = || present().filter(|backend| !is_avoided(backend, now));
+        let untried = healthy().find(|backend| failed.is_none_or(|failed| !Rc::ptr_eq(backend, failed)));
+        untried.or_else(|| healthy().next()).or_else(|| present().next()).cloned()
     }
 
     /// Sends a request that arrived at `began`, and returns the head of its response or the status of the failure.
@@ -81,10 +85,11 @@ impl Pool {
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
         let is_repeatable = request.method().is_safe() && request.body().is_end_stream();
         let mut repeats = 0;
+        let mut failed = None;
         let mut now = began;
         loop {
             let mut status = StatusCode::SERVICE_UNAVAILABLE;
-            if let Some(backend) = self.choose(cookie, now) {
+            if let Some(backend) = self.choose(cookie, failed.as_ref(), now) {
                 status = StatusCode::BAD_GATEWAY;
                 let copy = (is_repeatable && repeats < MAX_REPEATS).then(|| copy_head(&request));
                 let failure = match attempt(&backend, request, copy.is_some(), now).await {
@@ -100,7 +105,7 @@ impl Pool {
                     Failure::Unanswered => copy.inspect(|_| repeats += 1),
                 };
                 counters.borrow_mut().failed_attempts += 1;
-                backend.forget_connections();
+                failed = Some(backend);
                 request = again.ok_or(status)?;
             }
             if !Box::pin(self.await_backend(began)).await {
@@ -147,18 +152,20 @@ async fn attempt(
     let is_http2 = set_version(&mut request, &backend.target).ok_or(Failure::OfClient(StatusCode::BAD_REQUEST))?;
     let reused = backend.reuse(is_http2, is_repeatable, now);
     let is_new = reused.is_none();
-    // An old connection may just have timed out, so only the failure of a new one speaks against the replica.
-    let fail = |failure| {
-        if is_new {
-            backend.avoided_until.set(Some(Instant::now() + AVOIDANCE));
-        }
-        Err(failure)
+    // Any client can ask for gRPC, so a replica that lacks HTTP/2 is not at fault.
+    let may_lack_protocol = is_http2 && !matches!(backend.target, Target::Replica { protocol: Protocol::H2c, .. });
+    let avoid = |request| {
+        backend.avoided_until.set(Some(Instant::now() + AVOIDANCE));
+        Err(Failure::Unsent(Box::new(request)))
     };
     let mut sender = match reused {
         Some(sender) => sender,
         None => match Box::pin(backend.connect(is_http2)).await {
             Ok(sender) if !backend.is_abandoned() => sender,
-            Ok(_) | Err(_) => return fail(Failure::Unsent(Box::new(request))),
+            Err(error) if may_lack_protocol && error.kind() == ErrorKind::InvalidData => {
+                return Err(Failure::Unanswered);
+            }
+            Ok(_) | Err(_) => return avoid(request),
         },
     };
     let outcome = match &mut sender {
@@ -170,13 +177,18 @@ async fn attempt(
         Some(Err(error)) => error,
         None => return Err(Failure::Unanswered),
     };
-    if let Some(request) = error.take_message() {
-        return fail(Failure::Unsent(Box::new(request)));
-    }
+    let unsent = error.take_message();
     match error.into_error().source().and_then(|cause| cause.downcast_ref::<BodyError>()) {
-        Some(BodyError::TooLarge) => Err(Failure::OfClient(StatusCode::PAYLOAD_TOO_LARGE)),
-        Some(BodyError::Broken(_)) => Err(Failure::OfClient(StatusCode::BAD_REQUEST)),
-        None => fail(Failure::Unanswered),
+        Some(BodyError::TooLarge) => return Err(Failure::OfClient(StatusCode::PAYLOAD_TOO_LARGE)),
+        Some(BodyError::Broken(_)) => return Err(Failure::OfClient(StatusCode::BAD_REQUEST)),
+        None => backend.forget_connections(is_http2),
+    }
+    match unsent {
+        // An old connection may just have timed out.
+        Some(request) if !is_new => Err(Failure::Unsent(Box::new(request))),
+        Some(request) if !may_lack_protocol => avoid(request),
+        // The request itself may be the cause, so other clients keep this replica.
+        Some(_) | None => Err(Failure::Unanswered),
     }
 }
 

@@ -163,6 +163,10 @@ impl Proxy {
                     encode(&Statistics { routes, connections: self.clients.count(), refused: self.clients.refused() })?;
             }
             Request::Quiesce(addresses) => self.quiesce(&addresses).await,
+            Request::Ports => {
+                let has_table = !self.router.borrow().is_empty();
+                reply = encode(&has_table.then(|| self.listen(self.mark.get(), &BTreeSet::new()).ok()).flatten())?;
+            }
             Request::Retire => self.retired_at.set(Some(Instant::now())),
         }
         stream.write_all(&reply).await

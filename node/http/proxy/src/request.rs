@@ -124,7 +124,10 @@ fn route(exchange: &mut Exchange, request: &mut Request<RequestBody>) -> Result<
         return Err(answer);
     }
     let is_visible = |site: &Site| site.faces_internet || AddressRange::Private.contains(visitor.address);
-    match choose(router.find(name), path, visitor.is_secure) {
+    let sites = router.find(name);
+    // A proxy in front of the cluster may end the TLS of a name that is plain here.
+    let is_secure = visitor.is_secure && (exchange.client.is_tls || !are_all_plain(sites));
+    match choose(sites, path, is_secure) {
         Choice::Serve(SiteRef(site)) if is_visible(site) => {
             exchange.set_site(site);
             headers::prepare_request(request, host, &exchange.client, &visitor);
@@ -147,6 +150,10 @@ fn route(exchange: &mut Exchange, request: &mut Request<RequestBody>) -> Result<
     }
 }
 
+fn are_all_plain(sites: &[SiteRef]) -> bool {
+    sites.iter().all(|site| site.0.entry.route.scheme == Scheme::Http)
+}
+
 fn explain_refusal() -> Box<Answer> {
     page(StatusCode::SERVICE_UNAVAILABLE, "This site is not served. See `dunlin route ls`.")
 }
@@ -154,7 +161,7 @@ fn explain_refusal() -> Box<Answer> {
 /// The answer follows from the token and the cluster's account, so every node has it before any order begins.
 fn answer_challenge(proxy: &Proxy, router: &Router, name: &str, token: &str) -> Option<Box<Answer>> {
     let is_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
-    if !is_token || router.find(name).iter().all(|site| site.0.entry.route.scheme == Scheme::Http) {
+    if !is_token || are_all_plain(router.find(name)) {
         return None;
     }
     let text = format!("{token}.{}", proxy.thumbprint.borrow().as_ref()?);

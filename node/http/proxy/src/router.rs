@@ -112,6 +112,10 @@ impl Router {
         find_by_name(&self.by_host, name).map_or(&[], Vec::as_slice)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_host.is_empty()
+    }
+
     pub(crate) fn is_trusted(&self, address: IpAddr) -> bool {
         self.trusted.iter().any(|range| range.contains(address))
     }

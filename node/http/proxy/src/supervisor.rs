@@ -42,6 +42,8 @@ pub struct Supervisor {
     command: Vec<OsString>,
     mark: Option<u32>,
     applied: Option<Applied>,
+    /// The ports of a process that goes on with an earlier table, while the current one cannot be applied.
+    fallback: Option<Ports>,
 }
 
 impl Supervisor {
@@ -49,13 +51,13 @@ impl Supervisor {
     /// `mark`, sockets to replicas carry it, and the process serves only clients that the firewall has redirected.
     #[must_use]
     pub fn new(folder: PathBuf, command: Vec<OsString>, mark: Option<u32>) -> Self {
-        Self { directory: folder.join(&*BUILD), folder, command, mark, applied: None }
+        Self { directory: folder.join(&*BUILD), folder, command, mark, applied: None, fallback: None }
     }
 
     /// The ports of the process, once it has its table and its keys.
     #[must_use]
     pub fn ports(&self) -> Option<Ports> {
-        self.applied.as_ref().map(|applied| applied.ports)
+        self.applied.as_ref().map(|applied| applied.ports).or(self.fallback)
     }
 
     /// Adopts or starts the process of this build, and sends it what has changed. An empty table needs no process.
@@ -63,6 +65,13 @@ impl Supervisor {
     /// # Errors
     /// If the process does not start or answer. Calling again retries.
     pub fn apply(&mut self, table: Table, keys: &Arc<Keys>, avoided: BTreeSet<u16>) -> io::Result<()> {
+        self.fallback = None;
+        self.configure(table, keys, avoided).inspect_err(|_| {
+            self.fallback = list_directories(&self.folder).find_map(|directory| ask_for_ports(&directory));
+        })
+    }
+
+    fn configure(&mut self, table: Table, keys: &Arc<Keys>, avoided: BTreeSet<u16>) -> io::Result<()> {
         let mut before = self.applied.take();
         if table.entries.is_empty() {
             return Ok(());
@@ -88,12 +97,11 @@ impl Supervisor {
     /// True if the process has died or hangs. [`Self::apply`] then replaces it.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        let listen = Request::Listen { mark: self.mark, avoided: BTreeSet::new() };
-        self.applied.is_some() && ask::<Ports>(&self.directory, &listen).is_err()
+        self.applied.is_some() && ask_for_ports(&self.directory).is_none()
     }
 
     /// Retires all processes but the one of [`Self::ports`], and deletes the directories of those that have ended. Call
-    /// it only while the firewall leads to no other.
+    /// it only after [`Self::apply`] has succeeded and the firewall leads to no other.
     ///
     /// # Errors
     /// If a process does not end, or a directory stays.
@@ -113,6 +121,10 @@ impl Supervisor {
 
 fn list_directories(folder: &Path) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).filter(|path| path.is_dir())
+}
+
+fn ask_for_ports(directory: &Path) -> Option<Ports> {
+    ask(directory, &Request::Ports).ok()?
 }
 
 fn ask<T: DeserializeOwned>(directory: &Path, request: &Request) -> io::Result<T> {

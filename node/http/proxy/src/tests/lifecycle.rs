@@ -95,8 +95,19 @@ fn process_of_an_earlier_build_finishes_its_request_and_ends() {
 }
 
 #[test]
-fn message_to_other_builds_keeps_its_text() {
-    assert_eq!(crate::control::encode(&crate::control::Request::Retire).unwrap(), b"\"retire\"\n");
+fn process_of_an_earlier_build_keeps_its_clients_if_the_next_does_not_start() {
+    let mut proxy = Fixture::with_options(json!({}));
+    proxy.supervisor = Supervisor::new(proxy.folder.path().to_owned(), vec!["false".into()], None);
+    proxy.supervisor.directory = proxy.folder.path().join("build-next");
+    assert!(proxy.supervisor.apply(proxy.table.clone(), &proxy.keys, BTreeSet::new()).is_err());
+    assert_has(&proxy.ask(GET), &["200 ok"]);
+}
+
+#[test]
+fn messages_between_builds_keep_their_text() {
+    use crate::control::{Ports, Request};
+    let messages = json!([Request::Retire, Request::Ports, Ports { http: 1, https: 2 }]);
+    assert_eq!(messages, json!(["retire", "ports", {"http": 1, "https": 2}]));
 }
 
 #[test]
@@ -117,4 +128,17 @@ fn request_is_counted_and_logged_without_its_query() {
         read().iter().map(|it| format!("{} {}{} {}", it.status, it.host, it.path, it.service)).collect();
     assert_eq!(lines, ["200 a.io/cart shop/web", "404 b c/ "]);
     assert_eq!(read_statistics(proxy.folder.path()).routes[0].2.by_class, [0, 1, 0, 0, 0]);
+}
+
+#[test]
+fn request_that_a_replica_drops_does_not_take_it_out_of_turn() {
+    let (address, mut accept) = listen();
+    let proxy = Fixture::start(vec![entry(json!({}), &[echo(), address])]);
+    let mut client = proxy.connect();
+    for _ in 0..2 {
+        client.write(POST);
+        accept().read().unwrap();
+        assert_has(&client.read().unwrap(), &["502"]);
+        assert_has(&proxy.ask(POST), &["200 ok"]);
+    }
 }

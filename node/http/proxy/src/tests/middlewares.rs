@@ -124,3 +124,17 @@ fn replicas_take_turns_unless_a_cookie_names_one() {
     assert_eq!(count_servers(""), 2);
     assert_eq!(count_servers(&format!("Cookie{}\n", header(proxy.get("/", ""), "set-cookie"))), 1);
 }
+
+#[test]
+fn plain_route_serves_a_request_whose_tls_a_trusted_proxy_has_ended() {
+    let mut proxy = Fixture::with_options(json!({"https": "false"}));
+    proxy.table.trusted = vec![AddressRange::Private];
+    proxy.apply();
+    assert_has(&proxy.get("/", "X-Forwarded-Proto: https\n"), &["200 ok", "-proto: https\n"]);
+}
+
+#[test]
+fn replica_gets_the_usual_spelling_of_the_host() {
+    let answer = Fixture::with_options(json!({})).ask("GET / HTTP/1.1\nHost: A.io.:81\n\n");
+    assert_has(&answer, &["\nhost: a.io:81\n", "-host: a.io:81\n"]);
+}

@@ -119,6 +119,23 @@ async fn grpc_reaches_the_replica_by_http2_and_keeps_its_trailers() {
 }
 
 #[tokio::test]
+async fn upload_that_nobody_reads_blocks_no_other_on_its_connection() {
+    let (login_server, _never_accepted) = listen();
+    let stalled = json!({"path": "/stalled", "forward_auth": format!("http://{login_server}")});
+    let proxy = Fixture::start(vec![entry(json!({}), &[echo()]), entry(stalled, &[])]);
+    let stream = TokioIo::new(connect_for_http2(&proxy).await);
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let mut upload =
+        |url| sender.send_request(Request::put(url).body(Full::<Bytes>::from(vec![b'a'; 4 << 20])).unwrap());
+    tokio::select! {
+        biased;
+        _ = upload("https://a.io/stalled") => panic!("the stalled upload has ended first"),
+        other = upload("https://a.io/") => assert_eq!(other.unwrap().status(), 200),
+    }
+}
+
+#[tokio::test]
 async fn client_that_keeps_resetting_streams_loses_its_connection() {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, kind, flags][..], &stream.to_be_bytes(), payload].concat()
