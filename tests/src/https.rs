@@ -152,7 +152,7 @@ pub fn post_during_disturbances(site: &Site, seconds: u32, pause_ms: u32) -> [(&
     let upgrade = || {
         let old = site.hosts.iter().map(|host| {
             let pid = host.sh("cat /var/lib/dunlin/network/http/build-*/lock");
-            host.install(&dunlin());
+            host.install(dunlin());
             restart(host);
             (host, pid)
         });

@@ -104,7 +104,7 @@ pub struct CertificateOrder {
     pub node: Option<NodeId>,
     /// When orders began at the CA, oldest first.
     pub attempts: Vec<Wall>,
-    /// When the CA was asked to sign, oldest first.
+    /// When certificates of the CA arrived, oldest first.
     pub signings: Vec<Wall>,
     /// The order that is open at the CA.
     pub open: Option<OpenOrder>,
@@ -149,7 +149,7 @@ pub struct OrderFailure {
 pub enum OrderFault {
     /// The node does not reach the CA. The order stays open.
     CaUnreachable,
-    /// The CA says that a limit is reached.
+    /// The CA says that a limit is reached. The order stays open.
     RateLimited,
     /// The name has no address in DNS.
     NoAddress,
@@ -161,4 +161,6 @@ pub enum OrderFault {
     DnsProvider,
     /// The CA refuses for another reason.
     Refused,
+    /// The node cannot use a credential, or its clock is wrong. The order stays open.
+    OfNode,
 }

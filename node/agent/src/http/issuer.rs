@@ -65,9 +65,13 @@ pub(super) async fn run(
             started.iter().filter(|(_, it)| !it.thread.is_finished()).map(|(name, it)| (name.clone(), it.task.clone())),
         );
         started.retain(|name, it| busy.contains_key(name) || it.is_recent());
-        let tasks = handle.read(|node| {
+        let tasks = agent.run(|agent| {
+            let node = &agent.node;
             let is_needed = node.has_come_up() && !node.view().http().is_unused();
-            is_needed.then(|| list_tasks(node.view(), node.gossip(), clock::wall()))
+            is_needed.then(|| match agent.can_recover_lost_keys() {
+                true => BTreeMap::new(),
+                false => list_tasks(node.view(), node.gossip(), clock::wall()),
+            })
         });
         let tasks = tasks.await?;
         for (name, task) in tasks.iter().flatten() {
@@ -165,15 +169,26 @@ impl Job {
         self.submit(HttpEdit::SetCredential(credential.ok_or(Stop::Interrupted)?))
     }
 
-    /// Finds a credential, and opens its secret.
+    /// Finds a credential, and opens its secret. An account whose key is lost counts as missing.
     fn open_credential(
         &self,
         find: impl FnOnce(&HttpRecords) -> Option<&Credential> + Send + 'static,
     ) -> Result<Option<(Credential, String)>, Stop> {
-        let found = self
-            .ask(|agent, _| find(agent.node.view().http()).map(|it| (it.clone(), agent.keyring.open_credential(it))))?;
-        let locked = || Failure::new(OrderFault::CaUnreachable, "this node cannot decrypt the credentials yet");
-        found.map(|(credential, secret)| Ok((credential, secret.ok_or_else(locked)?))).transpose()
+        self.ask(|agent, _| {
+            let view = agent.node.view();
+            let Some(credential) = find(view.http()) else { return Ok(None) };
+            let detail = match (agent.keyring.open_credential(credential), &credential.purpose) {
+                (Some(secret), _) => return Ok(Some((credential.clone(), secret))),
+                _ if !view.is_key_lost(&credential.secret) => "this node cannot decrypt the credentials yet",
+                (None, CredentialPurpose::Account { .. }) => return Ok(None),
+                (None, CredentialPurpose::Server { .. }) => "`ca rotate` has missed the settings; repeat `cert acme`",
+                (None, CredentialPurpose::Zone { .. }) => "`ca rotate` has missed the zone; repeat `cert dns add`",
+                (None, CredentialPurpose::PrivateCa { .. }) => {
+                    "`ca rotate` has missed the private CA; `cert renew` makes a new one, which devices must import"
+                }
+            };
+            Err(Failure::new(OrderFault::OfNode, detail).into())
+        })?
     }
 
     fn seal_key(&self, key: String) -> Result<Sealed, Stop> {
@@ -223,7 +238,13 @@ impl Job {
 
     fn open_session(&self, server: &Server) -> Result<Session, Stop> {
         let _making = MAKING_ACCOUNT.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(session) = self.resume_session(server)?.filter(|session| session.refresh(server)) {
+        let has_newer_settings = self.ask(|agent, _| {
+            let records = agent.node.view().http();
+            records.server().zip(records.account()).is_some_and(|(server, (account, _))| server.since > account.since)
+        })?;
+        // The CA takes a binding only with a new account.
+        let needs_binding = has_newer_settings && server.binding.is_some();
+        if let Some(session) = self.resume_session(server)?.filter(|it| !needs_binding && it.refresh(server)) {
             return Ok(session);
         }
         let (session, secret) = Session::register(server)?;
@@ -284,6 +305,6 @@ impl Job {
 }
 
 fn parse_settings<T: DeserializeOwned>(text: &str) -> Result<T, Stop> {
-    let unknown = |_| Failure::new(OrderFault::CaUnreachable, "this node's version cannot read the settings");
+    let unknown = |_| Failure::new(OrderFault::OfNode, "this node's version cannot read the settings");
     Ok(serde_json::from_str(text).map_err(unknown)?)
 }

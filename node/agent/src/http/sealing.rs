@@ -76,6 +76,12 @@ impl OpenedKeys {
 }
 
 impl Agent {
+    /// True if this node is about to reseal a certificate that the core would order anew.
+    pub(super) fn can_recover_lost_keys(&self) -> bool {
+        let view = self.node.view();
+        view.http().certificates.values().any(|it| view.is_key_lost(&it.key) && self.keyring.has_key_for(&it.key))
+    }
+
     /// Reseals with the current key the credentials and certificates that an earlier CA's key has sealed.
     pub(crate) fn reseal_certificates(&mut self) {
         let records = self.node.view().http();

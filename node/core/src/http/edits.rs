@@ -135,6 +135,13 @@ fn renew(cluster: Snapshot<'_>, name: String, now: Wall) -> Result<Batch, RouteR
         Method::Http | Method::Dns(_) if now < allowed_at => {
             Err(RouteRejection::AtLimit { name, wait: span(allowed_at.distance(now).as_secs()) })
         }
-        Method::Http | Method::Dns(_) | Method::PrivateCa => Ok([orders::write(&key, &order)].into()),
+        Method::Http | Method::Dns(_) => Ok([orders::write(&key, &order)].into()),
+        Method::PrivateCa => {
+            // Devices must import the next private CA, so only an operator gives up one that has failed to sign.
+            let authority = cluster.view.http().private_ca().filter(|_| order.failure.is_some());
+            let lost = authority.filter(|(it, _)| cluster.view.is_key_lost(&it.secret));
+            let removal = lost.map(|(it, _)| (RecordId::credential(&credential_key(&it.purpose)), None));
+            Ok(removal.into_iter().chain([orders::write(&key, &order)]).collect())
+        }
     }
 }

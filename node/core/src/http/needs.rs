@@ -166,7 +166,7 @@ fn find_covering<'a>(index: &BTreeMap<&str, Stored<'a>>, host: &HostName) -> Opt
 pub fn list_presented(view: &View) -> BTreeMap<HostName, Stored<'_>> {
     let records = view.http();
     let all = index_by_name(records, |_| true);
-    let hosts = super::routes::declared(view).filter(|(_, it)| super::routes::counts(view, it.source));
+    let hosts = super::routes::declared(view).filter(|(_, it)| super::routes::is_enabled(view, it.source));
     let covered = hosts.filter_map(|(_, it)| Some((it.route.host.clone(), find_covering(&all, &it.route.host)?)));
     let mut presented: BTreeMap<_, _> = covered.collect();
     for (key, need) in list(view) {

@@ -107,14 +107,17 @@ pub(crate) fn find_worker(view: &View, gossip: &Gossip, name: &str) -> Option<No
     recorded.filter(|node| candidates.contains(node)).or_else(|| candidates.first().copied())
 }
 
-/// When a certificate is renewed: at the CA's time or after two thirds of its life, and at once if the CA has changed.
-pub(crate) fn find_renewal_time(records: &HttpRecords, name: &str, method: &Method) -> Wall {
+/// When a certificate is renewed: at the CA's time or after two thirds of its life, and at once if the CA has changed
+/// or the key is lost.
+pub(crate) fn find_renewal_time(view: &View, name: &str, method: &Method) -> Wall {
+    let records = view.http();
     let issuer = match method {
         Method::PrivateCa => records.private_ca().map(|(authority, _)| Issuer::PrivateCa(authority.since)),
         Method::Http | Method::Dns(_) => Some(Issuer::Acme(records.directory().to_string())),
         Method::Own | Method::Impossible => return Wall(u64::MAX),
     };
-    let Some(certificate) = records.certificates.get(name).filter(|it| Some(&it.issuer) == issuer.as_ref()) else {
+    let usable = records.certificates.get(name).filter(|it| !view.is_key_lost(&it.key));
+    let Some(certificate) = usable.filter(|it| Some(&it.issuer) == issuer.as_ref()) else {
         return Wall(0);
     };
     let life = measure_life(certificate);
@@ -205,7 +208,7 @@ pub fn list_tasks(view: &View, gossip: &Gossip, wall: Wall) -> BTreeMap<String, 
     let needs = needs::list(view);
     for (name, need) in &needs {
         let order = records.orders.get(name).cloned().unwrap_or_default();
-        let is_due = find_renewal_time(records, name, &need.method) <= now;
+        let is_due = find_renewal_time(view, name, &need.method) <= now;
         let task = match &need.method {
             Method::Own | Method::Impossible => None,
             Method::PrivateCa => (is_due && order.failure.iter().all(|it| it.retry_at <= now)).then_some(Task::Sign),
@@ -242,7 +245,7 @@ pub(super) fn write(name: &str, order: &CertificateOrder) -> (RecordId, Option<V
 pub(super) fn record(cluster: Snapshot<'_>, name: &str, step: Step, now: Wall) -> Result<Batch, RouteRejection> {
     let records = cluster.view.http();
     let need = needs::list(cluster.view).remove(name);
-    let is_due = need.as_ref().is_some_and(|need| find_renewal_time(records, name, &need.method) <= now);
+    let is_due = need.as_ref().is_some_and(|need| find_renewal_time(cluster.view, name, &need.method) <= now);
     let mut order = read(cluster.gossip, name);
     let mut batch = Batch::new();
     order.attempts.retain(|at| now < at.plus(ORDERS_PERIOD));
@@ -262,13 +265,15 @@ pub(super) fn record(cluster: Snapshot<'_>, name: &str, step: Step, now: Wall) -
         }
         Step::Failed { cause, detail, retry_after, awaits_name } if is_due => {
             let before = order.failure.take();
-            let count = before.as_ref().filter(|it| is_local(it.cause) == is_local(cause)).map_or(0, |it| it.count);
-            let pause = if is_local(cause) {
+            let count =
+                before.as_ref().filter(|it| is_transient(it.cause) == is_transient(cause)).map_or(0, |it| it.count);
+            let pause = if is_transient(cause) {
                 let candidates = list_candidates(cluster.view, cluster.gossip);
                 order.node = candidates.into_iter().find(|node| *node > cluster.me);
                 SHORT_PAUSES.0.saturating_mul(2_u32.saturating_pow(count)).min(SHORT_PAUSES.1)
             } else {
-                order.open = None;
+                // The CA may have signed already, and a new order would have it sign again.
+                order.open.take_if(|_| cause != OrderFault::RateLimited);
                 Duration::from_mins(PAUSES[(count as usize).min(PAUSES.len() - 1)])
             };
             order.failure = Some(OrderFailure {
@@ -297,8 +302,8 @@ pub(super) fn record(cluster: Snapshot<'_>, name: &str, step: Step, now: Wall) -
 }
 
 /// True for a failure that the CA does not count, and that another node may not have.
-const fn is_local(cause: OrderFault) -> bool {
-    matches!(cause, OrderFault::CaUnreachable | OrderFault::DnsProvider)
+const fn is_transient(cause: OrderFault) -> bool {
+    matches!(cause, OrderFault::CaUnreachable | OrderFault::DnsProvider | OrderFault::OfNode)
 }
 
 /// Ends the pause after a failure, unless the CA has asked for it. The limits still hold.

@@ -17,7 +17,7 @@ use crate::view::View;
 /// The most middlewares that one router names, with those of its chains.
 const MAX_REFERENCES: usize = 64;
 
-/// A route that counts: it is dunlin's own, or the cluster reads labels.
+/// An enabled route: it is dunlin's own, or the cluster reads labels.
 #[derive(Debug)]
 pub(crate) struct ClusterRoute<'a> {
     pub(crate) service: &'a ServiceKey,
@@ -36,21 +36,21 @@ impl ClusterRoute<'_> {
     }
 }
 
-pub(crate) fn counts(view: &View, source: Source) -> bool {
+pub(crate) fn is_enabled(view: &View, source: Source) -> bool {
     source == Source::Dunlin || view.http().settings.reads_labels
 }
 
-/// All declared routes, whether or not they count.
+/// All declared routes, whether or not they are enabled.
 pub(crate) fn declared(view: &View) -> impl Iterator<Item = (&ServiceKey, &DeclaredRoute)> {
     view.http().declared.iter().flat_map(|(key, declared)| declared.routes.iter().map(move |route| (key, route)))
 }
 
-/// The routes that count, in the order of their claims.
+/// The enabled routes, in the order of their claims.
 ///
 /// A deploy cannot take a name. If two stacks have one anyway, after a partition or `route labels on`, dunlin's own key
 /// wins over labels, and then the older service.
 pub(crate) fn resolve(view: &View) -> Vec<ClusterRoute<'_>> {
-    let mut claims: Vec<_> = declared(view).filter(|(_, declared)| counts(view, declared.source)).collect();
+    let mut claims: Vec<_> = declared(view).filter(|(_, declared)| is_enabled(view, declared.source)).collect();
     claims.sort_by_cached_key(|(key, declared)| {
         let since = view.addressing().addresses.claims().get(*key).map_or(u64::MAX, |claim| claim.since.0);
         (declared.source != Source::Dunlin, since)
@@ -185,18 +185,23 @@ fn shares_network(view: &View, one: &ServiceKey, other: &ServiceKey) -> bool {
     networks(one).keys().any(|name| of_other.contains_key(name))
 }
 
-/// Says of each route and router that counts and is not served why that is so.
-pub(crate) fn list_refusals<'a>(view: &'a View, routes: &[ClusterRoute<'a>]) -> BTreeSet<(&'a ServiceKey, String)> {
+/// Explains each enabled route and router that is not served, by its service and its name.
+pub(crate) fn list_refusals<'a>(
+    view: &'a View,
+    routes: &[ClusterRoute<'a>],
+) -> BTreeMap<(&'a ServiceKey, String), String> {
     let refused = routes.iter().filter_map(|it| Some((it.service, it.route.url(), it.refusal.as_ref()?)));
     let unusable = view.http().declared.iter().flat_map(|(key, declared)| {
-        let counting = declared.unusable.iter().filter(|(source, ..)| counts(view, *source));
-        counting.map(move |(_, name, refusal)| (key, name.clone(), refusal))
+        let enabled = declared.unusable.iter().filter(|(source, ..)| is_enabled(view, *source));
+        enabled.map(move |(_, name, refusal)| (key, name.clone(), refusal))
     });
-    let texts = refused.chain(unusable).map(|(key, name, refusal)| (key, format!("{name} is not served: {refusal}")));
-    let mut refusals: BTreeSet<_> = texts.collect();
+    let texts = refused
+        .chain(unusable)
+        .map(|(key, name, refusal)| ((key, name.clone()), format!("{name} is not served: {refusal}")));
+    let mut refusals: BTreeMap<_, _> = texts.collect();
     if !routes.is_empty() && !has_proxy(view) {
         let text = "its routes are not served: no live node of this version has the service network";
-        refusals.extend(routes.iter().map(|it| (it.service, text.to_string())));
+        refusals.extend(routes.iter().map(|it| ((it.service, String::new()), text.to_string())));
     }
     refusals
 }
@@ -247,14 +252,15 @@ pub(crate) fn check_deploy(view: &View, after: &View, stack: &StackName) -> Resu
     }
     // A deploy that removes a shared middleware refuses the routes of other stacks.
     let known = list_refusals(view, &before);
-    let refusals = list_refusals(after, &routes).into_iter().filter(|it| it.0.stack == *stack || !known.contains(it));
-    let mut warnings: Vec<String> = refusals.map(|(key, text)| format!("{key}: {text}")).collect();
+    let refusals =
+        list_refusals(after, &routes).into_iter().filter(|(id, _)| id.0.stack == *stack || !known.contains_key(id));
+    let mut warnings: Vec<String> = refusals.map(|((key, _), text)| format!("{key}: {text}")).collect();
     if !routes.is_empty() {
         let rivals = list_rivals(after).into_iter().filter(|rival| !names.is_empty() || rival.service.stack == *stack);
         warnings.extend(rivals.map(|rival| format!("{} {rival}", rival.service)));
     }
     let dormant = |view| -> BTreeSet<String> {
-        let of_stack = declared(view).filter(|(key, it)| key.stack == *stack && !counts(view, it.source));
+        let of_stack = declared(view).filter(|(key, it)| key.stack == *stack && !is_enabled(view, it.source));
         of_stack.map(|(_, it)| it.route.host.to_string()).collect()
     };
     let new: Vec<String> = dormant(after).difference(&dormant(view)).cloned().collect();

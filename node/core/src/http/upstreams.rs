@@ -6,24 +6,29 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Protocol, Reach, RoutePorts, ServiceKey, ServiceSpec};
+use dunlin_gossip::model::{
+    AllocId, Allocation, Protocol, Reach, RevisionId, RoutePorts, Service, ServiceKey, ServiceSpec,
+};
 use dunlin_network::http::{HTTP, HttpMap, MappedRoute, Upstream};
 use dunlin_routes::{AddressRange, Declared, Route};
 
-use super::routes::{ClusterRoute, counts, resolve};
+use super::routes::{ClusterRoute, is_enabled, resolve};
 use crate::docker::EXPOSE_LABEL;
 use crate::network::open_ports::{header_of, runs};
 use crate::view::View;
 
 pub(crate) fn build_map(view: &View) -> HttpMap {
+    let mut finder = PortFinder::new(view);
     let mut routes = Vec::new();
     for joined in resolve(view).into_iter().filter(ClusterRoute::has_requests) {
         let auth_servers = joined.auth_servers.into_iter().map(|(origin, server)| {
-            let upstream = find_upstream(view, server, |_, _, _| Some(origin.port));
+            let upstream = find_upstream(view, server, |_, alloc| {
+                translate_port(alloc, &find_revision(view, alloc)?.spec, origin.port)
+            });
             (origin, upstream)
         });
         routes.push(MappedRoute {
-            upstream: find_replicas(view, joined.service, &joined.route),
+            upstream: finder.find_replicas(joined.service, &joined.route),
             auth_servers: auth_servers.collect(),
             is_refused: joined.refusal.is_some(),
             route: Arc::new(joined.route),
@@ -33,49 +38,71 @@ pub(crate) fn build_map(view: &View) -> HttpMap {
     HttpMap { routes, trusted: trusted.collect() }
 }
 
-/// The replicas that have a route, each with its port.
-///
-/// A replica of another revision counts only if that has the route too: the deploy that publishes a service may be the
-/// one that gives it a password. It keeps the port of its own revision.
-pub(crate) fn find_replicas(view: &View, service: &ServiceKey, route: &Route) -> Upstream {
-    let in_force = view.services().get(service).map(|force| force.revision);
-    let mut earlier = BTreeMap::new();
-    find_upstream(view, service, |node, alloc, spec| {
-        if Some(alloc.revision) == in_force {
-            return choose_port(view, node, alloc, spec, route);
-        }
-        let own = earlier.entry(alloc.revision).or_insert_with(|| {
-            let declared = Declared::read(spec).routes.into_iter().filter(|it| counts(view, it.source));
-            let similar =
-                declared.map(|it| it.route).filter(|it| it.host == route.host && it.protocol == route.protocol);
-            let covering = similar.filter(|it| route.path.as_str().starts_with(it.path.as_str().trim_end_matches('/')));
-            covering.max_by_key(|it| (it.path.as_str().len(), it.port == route.port))
-        });
-        choose_port(view, node, alloc, spec, own.as_ref()?)
-    })
+/// Finds the ports of replicas. It reads the routes of each earlier revision once.
+pub(crate) struct PortFinder<'a> {
+    view: &'a View,
+    earlier: BTreeMap<(ServiceKey, RevisionId), Vec<Route>>,
 }
 
-/// Lists the allocations that have been ready, and translates the port that `inner_port` gives for each.
+impl<'a> PortFinder<'a> {
+    pub(crate) const fn new(view: &'a View) -> Self {
+        Self { view, earlier: BTreeMap::new() }
+    }
+
+    /// The replicas that have a route, each with its port.
+    pub(crate) fn find_replicas(&mut self, service: &ServiceKey, route: &Route) -> Upstream {
+        find_upstream(self.view, service, |node, alloc| self.find_port(node, alloc, route))
+    }
+
+    /// A replica of another revision serves a route only if that revision has it too, and keeps its own port. The deploy
+    /// that publishes a service, or drops a guard, may be the one that gives the application a login.
+    fn find_port(&mut self, node: NodeId, alloc: &Allocation, route: &Route) -> Option<u16> {
+        let view = self.view;
+        let service = &alloc.replica.service;
+        let spec = &find_revision(view, alloc)?.spec;
+        let own = if view.services().get(service)?.revision == alloc.revision {
+            route
+        } else {
+            let current = view.http().declared.get(service)?;
+            let routes = self.earlier.entry((service.clone(), alloc.revision)).or_insert_with(|| {
+                let declared = Declared::read(spec);
+                let opened = declared.list_opened_hosts(current);
+                let enabled = declared.routes.into_iter().filter(|it| is_enabled(view, it.source));
+                enabled.map(|it| it.route).filter(|it| !opened.contains(&it.host)).collect()
+            });
+            let similar = routes.iter().filter(|it| it.host == route.host && it.protocol == route.protocol);
+            let covering = similar.filter(|it| it.path.covers(&route.path));
+            covering.max_by_key(|it| (it.path.as_str().len(), it.port == route.port))?
+        };
+        translate_port(alloc, spec, choose_port(view, node, alloc, spec, own)?)
+    }
+}
+
+/// The revision that an allocation runs, or the one in force if the cluster no longer has that.
+fn find_revision(view: &View, alloc: &Allocation) -> Option<Arc<Service>> {
+    let key = &alloc.replica.service;
+    view.at_revision(key, alloc.revision).or_else(|| Some(Arc::clone(&view.services().get(key)?.service)))
+}
+
+/// Lists the allocations that have been ready and have a port.
 fn find_upstream(
     view: &View,
     service: &ServiceKey,
-    mut inner_port: impl FnMut(NodeId, &Allocation, &ServiceSpec) -> Option<u16>,
+    mut find_port: impl FnMut(NodeId, &Allocation) -> Option<u16>,
 ) -> Upstream {
-    let in_force = || view.services().get(service).map(|force| Arc::clone(&force.service));
     let allocations = view.of_service(service).filter(|(.., alloc)| alloc.ready_once && alloc.holds_resources());
-    let ports = allocations.filter_map(|(node, id, alloc)| {
-        let spec = &view.at_revision(service, alloc.revision).or_else(in_force)?.spec;
-        let inner = inner_port(node, alloc, spec)?;
-        let published = alloc.ports.iter().find(|port| port.protocol == Protocol::Tcp && port.inner == inner);
-        let port = match published {
-            _ if alloc.address.is_some() => inner,
-            Some(port) if port.reach == Reach::Cluster => port.outer,
-            None if spec.workload.is_on_host_network() => inner,
-            Some(_) | None => return None,
-        };
-        Some((id, port))
-    });
+    let ports = allocations.filter_map(|(node, id, alloc)| Some((id, find_port(node, alloc)?)));
     Upstream { service: service.clone(), ports: ports.collect() }
+}
+
+/// The port at which the proxies reach a port inside a replica.
+fn translate_port(alloc: &Allocation, spec: &ServiceSpec, inner: u16) -> Option<u16> {
+    match alloc.ports.iter().find(|port| port.protocol == Protocol::Tcp && port.inner == inner) {
+        _ if alloc.address.is_some() => Some(inner),
+        Some(port) if port.reach == Reach::Cluster => Some(port.outer),
+        None if spec.workload.is_on_host_network() => Some(inner),
+        Some(_) | None => None,
+    }
 }
 
 /// The route's own port, else one of `expose`, else one of `ports` or of the image, else 80. Returns `None` while the
@@ -95,7 +122,7 @@ fn choose_port(view: &View, node: NodeId, alloc: &Allocation, spec: &ServiceSpec
     })
 }
 
-/// A running replica of this node whose service declares routes.
+/// A running replica of this node whose service has enabled routes.
 #[derive(Clone, Debug)]
 pub struct OwnReplica {
     /// Its allocation.
@@ -118,10 +145,13 @@ pub fn list_own_replicas(view: &View) -> Vec<OwnReplica> {
     let me = view.me();
     let Some((known, header)) = view.nodes().get(&me).zip(header_of(view, me)) else { return Vec::new() };
     let subnet = header.network.iter().flat_map(|network| &network.subnets).next();
+    let mut finder = PortFinder::new(view);
     let replicas = known.allocations.iter().filter(|(_, alloc)| runs(alloc)).filter_map(|(id, alloc)| {
         let service = &alloc.replica.service;
         let routes = view.http().declared.get(service)?.routes.iter();
-        let served = routes.filter(|it| alloc.ready && it.refusal.is_none() && counts(view, it.source));
+        let mut enabled = routes.filter(|it| is_enabled(view, it.source)).peekable();
+        enabled.peek()?;
+        let served = enabled.filter(|it| alloc.ready && it.refusal.is_none());
         let workload = &view.services().get(service)?.service.spec.workload;
         let on_host = subnet.filter(|_| workload.is_on_host_network()).map(|it| dunlin_network::gateway(it.subnet));
         Some(OwnReplica {
@@ -130,7 +160,7 @@ pub fn list_own_replicas(view: &View) -> Vec<OwnReplica> {
             is_container: workload.image().is_some(),
             reported: alloc.route_ports.as_deref().cloned(),
             address: alloc.address.or(on_host).map_or(header.service_address, IpAddr::V4),
-            ports: served.filter_map(|it| find_replicas(view, service, &it.route).ports.remove(id)).collect(),
+            ports: served.filter_map(|it| finder.find_port(me, alloc, &it.route)).collect(),
         })
     });
     replicas.collect()

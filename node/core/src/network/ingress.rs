@@ -52,7 +52,7 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
 
 /// The HTTP proxy's use of its ports, while there are routes. A route with a public name asks for public addresses.
 fn publish_proxy(http: &HttpMap) -> Option<Publication> {
-    let is_public = http.routes.iter().map(|mapped| !mapped.is_refused && mapped.route.faces_internet()).max()?;
+    let is_public = http.routes.iter().map(|mapped| mapped.route.faces_internet()).max()?;
     Some(Publication {
         service: ServiceKey::parse("dunlin/http-proxy")?,
         scope: if is_public { PublishScope::Public } else { PublishScope::Private },

@@ -18,6 +18,7 @@ use crate::text::{node_name, span};
 
 /// A certificate that expires sooner is a problem.
 const EXPIRY_WARNING: Duration = Duration::from_hours(7 * 24);
+const ADD_OWN: &str = "dunlin cert add CERTIFICATE KEY";
 
 /// A certificate that the cluster has or needs.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -90,10 +91,11 @@ fn examine_needed(
 ) -> (CertificateRow, Vec<ProblemRow>) {
     let view = node.view();
     let certificate = view.http().certificates.get(key).map(|certificate| &**certificate);
+    let mut row = describe(key, certificate);
+    let certificate = certificate.filter(|certificate| !view.is_key_lost(&certificate.key));
     let is_valid = certificate.is_some_and(|certificate| now < certificate.not_after);
     let order = view.http().orders.get(key).cloned().unwrap_or_default();
-    let renew_at = find_renewal_time(view.http(), key, &need.method);
-    let mut row = describe(key, certificate);
+    let renew_at = find_renewal_time(view, key, &need.method);
     let (method, next_order) = match need.method {
         Method::Http => ("http-01", Some(renew_at.max(limits.find_attempt_time(key, &order)))),
         Method::Dns(_) => ("dns-01", Some(renew_at.max(limits.find_attempt_time(key, &order)))),
@@ -103,6 +105,10 @@ fn examine_needed(
     };
     let obstacle = match &order.failure {
         _ if need.method == Method::Impossible => Some(explain_impossible(key)),
+        _ if need.method == Method::Own && certificate.is_none() => {
+            let text = "`dunlin ca rotate` has missed its key; add it again".to_string();
+            Some((ProblemReason::CertificateMissing, text, ADD_OWN.to_string()))
+        }
         _ if now < renew_at => None,
         Some(failure) => Some(explain_failure(key, failure)),
         None => next_order.filter(|at| now < *at).map(|at| {
@@ -159,7 +165,7 @@ fn explain_failure(name: &str, failure: &OrderFailure) -> Finding {
         OrderFault::CaUnreachable => (CertificateMissing, "the CA does not answer", "check the hosts' way out"),
         OrderFault::RateLimited => (CertificateMissing, "a limit of the CA is reached", "dunlin waits for its end"),
         OrderFault::DnsProvider => (CertificateMissing, "the DNS provider sets no record", "check `dunlin cert dns`"),
-        OrderFault::Refused => (CertificateMissing, "the order has failed", "mend that"),
+        OrderFault::Refused | OrderFault::OfNode => (CertificateMissing, "the order has failed", "mend that"),
     };
     (reason, format!("{what} ({}); {advice}", failure.detail), format!("dunlin cert renew '{name}'"))
 }
@@ -167,7 +173,7 @@ fn explain_failure(name: &str, failure: &OrderFailure) -> Finding {
 /// A short-lived certificate is a problem only once its renewal is overdue.
 fn explain_expiry(certificate: &SiteCertificate, now: Wall) -> Option<Finding> {
     let (warning, remedy) = match certificate.issuer {
-        Issuer::Operator => (EXPIRY_WARNING, "dunlin cert add CERTIFICATE KEY"),
+        Issuer::Operator => (EXPIRY_WARNING, ADD_OWN),
         Issuer::PrivateCa(_) | Issuer::Acme(_) => (EXPIRY_WARNING.min(measure_life(certificate) / 5), "dunlin cert ls"),
     };
     let time = certificate.not_after.distance(now);

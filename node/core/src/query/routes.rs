@@ -16,8 +16,8 @@ use super::{ProblemRow, certificates};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::http::needs;
-use crate::http::routes::{ClusterRoute, counts, declared, has_proxy, list_refusals, list_rivals, resolve};
-use crate::http::upstreams::find_replicas;
+use crate::http::routes::{ClusterRoute, declared, has_proxy, is_enabled, list_refusals, list_rivals, resolve};
+use crate::http::upstreams::PortFinder;
 use crate::text::node_name;
 use crate::view::View;
 
@@ -69,12 +69,14 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
     let presented = needs::list_presented(view);
     let rivals = list_rivals(view);
     let has_proxy = has_proxy(view);
+    let mut finder = PortFinder::new(view);
     let mut rows = Vec::new();
     for ClusterRoute { service, source, route, refusal, auth_servers } in resolve(view) {
-        let has_certificate = presented.get(&route.host).is_some_and(|(_, certificate)| now < certificate.not_after);
+        let has_certificate =
+            presented.get(&route.host).is_some_and(|(_, it)| now < it.not_after && !view.is_key_lost(&it.key));
         let is_plain = route.scheme == Scheme::Http || route.scheme == Scheme::Both && !has_certificate;
         let (url, port) = if is_plain { (format!("http://{}", route.name()), HTTP) } else { (route.url(), HTTPS) };
-        let Replicas { ports, ready, fault } = survey_replicas(view, service, &route);
+        let Replicas { ports, ready, fault } = survey_replicas(view, &mut finder, service, &route);
         let middlewares = route.middlewares.iter().map(|step| step.name().to_string()).collect();
         let row =
             RouteRow { ports: ports.into_iter().collect(), ready, middlewares, ..RouteRow::new(url, service, source) };
@@ -95,11 +97,11 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
             row.with_state("serving", "")
         });
     }
-    for (service, dormant) in declared(view).filter(|(_, it)| !counts(view, it.source)) {
+    for (service, dormant) in declared(view).filter(|(_, it)| !is_enabled(view, it.source)) {
         rows.push(RouteRow::new(dormant.route.url(), service, dormant.source).with_state("off", ""));
     }
     for (service, declared) in &view.http().declared {
-        for (source, name, refusal) in declared.unusable.iter().filter(|(source, ..)| counts(view, *source)) {
+        for (source, name, refusal) in declared.unusable.iter().filter(|(source, ..)| is_enabled(view, *source)) {
             rows.push(RouteRow::new(name.clone(), service, *source).with_state("refused", refusal));
         }
     }
@@ -115,8 +117,8 @@ struct Replicas {
     fault: Option<String>,
 }
 
-fn survey_replicas(view: &View, service: &ServiceKey, route: &Route) -> Replicas {
-    let ports = find_replicas(view, service, route).ports;
+fn survey_replicas(view: &View, finder: &mut PortFinder<'_>, service: &ServiceKey, route: &Route) -> Replicas {
+    let ports = finder.find_replicas(service, route).ports;
     let mut found = Replicas::default();
     for (node, id, alloc) in view.of_service(service).filter(|(node, _, alloc)| alloc.ready && view.is_up(*node)) {
         found.ports.extend(ports.get(&id));
@@ -143,10 +145,13 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         return Vec::new();
     }
     let routes = resolve(view);
-    let mut found: Vec<_> =
-        list_refusals(view, &routes).into_iter().map(|(key, text)| (ProblemReason::RouteRefused, key, text)).collect();
+    let mut found: Vec<_> = list_refusals(view, &routes)
+        .into_iter()
+        .map(|((key, _), text)| (ProblemReason::RouteRefused, key, text))
+        .collect();
+    let mut finder = PortFinder::new(view);
     for joined in routes.iter().filter(|joined| joined.refusal.is_none() && !joined.route.is_redirect()) {
-        if let Some(fault) = survey_replicas(view, joined.service, &joined.route).fault {
+        if let Some(fault) = survey_replicas(view, &mut finder, joined.service, &joined.route).fault {
             found.push((ProblemReason::RouteUnreachable, joined.service, format!("{}: {fault}", joined.route.url())));
         }
     }

@@ -12,6 +12,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_network::http::{HTTP, HTTPS};
 use dunlin_placement::ports::{cluster_ports_constraint, is_cluster_port};
+use dunlin_routes::Declared;
 
 use crate::http::routes;
 use crate::network::Namespace;
@@ -38,6 +39,7 @@ pub fn resolve(view: &View, stack: &StackName, services: &mut BTreeMap<ServiceNa
     if services.values().all(|service| service.spec.cluster_ports.is_empty()) {
         return;
     }
+    let has_routes = keeps_routes(view, stack, services);
     let mut ranks = Ranks::default();
     for (key, service) in view.deployed_specs().filter(|(key, _)| key.stack != *stack) {
         ranks.add_all(key, &service.spec);
@@ -63,13 +65,19 @@ pub fn resolve(view: &View, stack: &StackName, services: &mut BTreeMap<ServiceNa
             }
         }
     }
-    let has_routes = routes::declared(view).any(|(key, it)| key.stack != *stack && routes::counts(view, it.source));
     for (port, claim, cluster) in new {
-        // The HTTP proxy keeps its ports for the routes of other stacks.
+        // The HTTP proxy keeps its ports for the routes that it serves already.
         let first = u32::from(has_routes && [HTTP, HTTPS].contains(&port));
         cluster.rank = ranks.rivals(port, &claim).map(|rival| rival.rank.saturating_add(1)).max().unwrap_or(first);
         ranks.add(port, PortClaim { rank: cluster.rank, ..claim });
     }
+}
+
+/// True if some stack has routes both before and after the deploy.
+fn keeps_routes(view: &View, stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> bool {
+    let mut own = services.values().flat_map(|service| Declared::read(&service.spec).routes);
+    let has_own = own.any(|it| routes::is_enabled(view, it.source));
+    routes::declared(view).any(|(key, it)| (has_own || key.stack != *stack) && routes::is_enabled(view, it.source))
 }
 
 /// Turns each port whose addresses are all floating into a cluster port. The service then needs a node that opens

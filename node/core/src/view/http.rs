@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 use core::cmp::Reverse;
 
 use dunlin_gossip::model::{
-    CertificateOrder, Credential, CredentialPurpose, RouteSettings, ServiceKey, SiteCertificate,
+    CertificateOrder, Credential, CredentialPurpose, RouteSettings, Sealed, ServiceKey, SiteCertificate,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Kind, Record, RecordId};
@@ -15,6 +15,7 @@ use dunlin_routes::Declared;
 use super::View;
 use super::apply::Change;
 use super::network::values;
+use crate::network::open_ports::live_headers;
 
 /// Everything that a node knows about routes and certificates. The maps have the keys of the registers.
 #[derive(Clone, Debug, Default)]
@@ -93,6 +94,14 @@ impl View {
     #[must_use]
     pub const fn http(&self) -> &HttpRecords {
         &self.http
+    }
+
+    /// True if all live nodes have a later CA than the one that has sealed a value, so `ca rotate` has missed it. Only a
+    /// node that has not restarted since the rotation can still open it.
+    #[must_use]
+    pub fn is_key_lost(&self, sealed: &Sealed) -> bool {
+        let mut serials = live_headers(self).map(|(_, header)| header.certificate.holds).peekable();
+        serials.peek().is_some() && serials.all(|serial| serial > sealed.authority)
     }
 
     pub(super) fn apply_http(&mut self, state: &State, id: &RecordId) -> Change {

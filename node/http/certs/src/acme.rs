@@ -201,12 +201,12 @@ impl Session {
         Ok(Self { transport, account })
     }
 
-    /// Gives the account the operator's address. Returns false if the server no longer has the account.
+    /// Gives the account the operator's address. Returns false if the server has lost or deactivated the account.
     #[must_use]
     pub fn refresh(&self, server: &Server) -> bool {
         let contact = server.email.as_ref().map(|email| format!("mailto:{email}"));
         let outcome = complete(self.account.update_contacts(contact.as_deref().as_slice()));
-        !matches!(outcome, Err(Error::Api(problem)) if kind_of(&problem) == "accountDoesNotExist")
+        !matches!(outcome, Err(Error::Api(problem)) if ["accountDoesNotExist", "unauthorized"].contains(&kind_of(&problem)))
     }
 
     /// The thumbprint of the account's key.

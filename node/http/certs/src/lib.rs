@@ -35,6 +35,11 @@ impl Failure {
 
 impl From<x509::Error> for Failure {
     fn from(error: x509::Error) -> Self {
-        Self::new(OrderFault::Refused, error)
+        match error {
+            x509::Error::Expired | x509::Error::NotYetValid => {
+                Self::new(OrderFault::OfNode, format!("by this host's clock, {error}"))
+            }
+            _ => Self::new(OrderFault::Refused, error),
+        }
     }
 }

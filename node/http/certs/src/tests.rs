@@ -58,6 +58,14 @@ fn rate_limit_has_the_pause_that_the_ca_asks_for() {
 }
 
 #[test]
+fn account_is_given_up_only_if_the_ca_has_lost_or_deactivated_it() {
+    for (kind, is_kept) in [("accountDoesNotExist", false), ("unauthorized", false), ("serverInternal", true)] {
+        let refusal = format!("403 No\n\n{{\"type\": \"urn:ietf:params:acme:error:{kind}\"}}");
+        with_session(&["200 OK\n\n", &refusal], |session| assert_eq!(session.refresh(&Server::default()), is_kept));
+    }
+}
+
+#[test]
 fn renewal_time_lies_in_the_window_of_the_ca() {
     let window = r#"{"suggestedWindow": {"start": "1970-01-02T00:00:00Z", "end": "1970-01-03T00:00:00Z"}}"#;
     with_session(&[&format!("200 OK\nretry-after: 60\n\n{window}")], |session| {

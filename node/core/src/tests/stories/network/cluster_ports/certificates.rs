@@ -1,6 +1,6 @@
 //! The orders of certificates: one node at a time, and within the CA's limits whatever happens to the nodes.
 
-use dunlin_gossip::model::{Issuer, OpenOrder, OrderFault, Sealed, SiteCertificate};
+use dunlin_gossip::model::{Credential, CredentialPurpose, Issuer, OpenOrder, OrderFault, Sealed, SiteCertificate};
 use dunlin_gossip::time::Wall;
 
 use super::routes::{edit, problems, site};
@@ -142,4 +142,50 @@ fn certificate_is_renewed_at_the_time_of_the_ca_and_its_expiry_is_a_problem() {
     assert_eq!(tasks(&cluster), [(0, Task::Forget)]);
     report(&mut cluster, 0, NAME, Step::Forget);
     assert!(view(&cluster).http().is_unused());
+}
+
+#[test]
+fn order_that_the_ca_may_have_signed_stays_open() {
+    let mut cluster = start(1);
+    let open = OpenOrder { account: "a".into(), url: "b".into(), key: Sealed { authority: 1, bytes: Vec::new() } };
+    report(&mut cluster, 0, NAME, Step::Opened(open));
+    for (cause, is_open) in [(OrderFault::RateLimited, true), (OrderFault::OfNode, true), (OrderFault::Refused, false)]
+    {
+        assert!(report(&mut cluster, 0, NAME, failure(cause, Duration::ZERO)));
+        assert_eq!(view(&cluster).http().orders[NAME].open.is_some(), is_open, "{cause:?}");
+    }
+}
+
+/// Gives the only node a later CA, without resealing anything.
+fn rotate_ca(cluster: &mut Cluster) {
+    let mut header = crate::network::open_ports::header_of(view(cluster), id(0)).expect("it has started").clone();
+    header.certificate.holds = 2;
+    cluster.enqueue(0, Duration::ZERO, Input::Host(Box::new(header)));
+    cluster.run(Duration::from_secs(5));
+}
+
+#[test]
+fn certificate_that_a_rotation_has_missed_is_ordered_again_or_reported() {
+    let mut cluster = start(1);
+    obtain(&mut cluster, 0, NAME);
+    rotate_ca(&mut cluster);
+    assert_eq!(tasks(&cluster), [(0, ORDER)]);
+    let own = SiteCertificate { issuer: Issuer::Operator, ..(*view(&cluster).http().certificates[NAME]).clone() };
+    written(&edit(&mut cluster, 0, HttpEdit::AddCertificate(own)));
+    assert_eq!(problems(&cluster), [format!("certificate-missing:{NAME}")]);
+}
+
+#[test]
+fn renew_gives_the_private_ca_up_only_if_its_key_is_lost() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_and_wait(&mut cluster, site("a.lan"), 1);
+    let purpose = CredentialPurpose::PrivateCa { certificate: String::new() };
+    let credential = Credential { since: Wall(1), purpose, secret: Sealed { authority: 1, bytes: Vec::new() } };
+    written(&edit(&mut cluster, 0, HttpEdit::SetCredential(credential)));
+    report(&mut cluster, 0, "a.lan", failure(OrderFault::OfNode, Duration::ZERO));
+    for is_kept in [true, false] {
+        written(&edit(&mut cluster, 0, HttpEdit::Renew("a.lan".into())));
+        assert_eq!(view(&cluster).http().private_ca().is_some(), is_kept);
+        rotate_ca(&mut cluster);
+    }
 }

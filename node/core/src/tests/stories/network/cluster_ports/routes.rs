@@ -7,6 +7,7 @@ use dunlin_routes::Entry;
 use super::*;
 use crate::contract::SealedEdit;
 use crate::http::edits::HttpEdit;
+use crate::http::upstreams::list_own_replicas;
 use crate::query;
 use crate::tests::stories::refused;
 
@@ -131,4 +132,30 @@ fn port_80_stays_with_the_older_of_a_service_and_the_routes() {
         assert!(deploy_blog(&mut cluster, second).concat().contains("publishes port 80"));
         assert_eq!(map(&cluster, 0).ingress.ports[&HTTP][0].is_http_proxy, has_proxy_it);
     }
+}
+
+#[test]
+fn routes_keep_port_80_when_their_own_stack_publishes_it() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_and_wait(&mut cluster, site("a.io"), 1);
+    written(&cluster.deploy(0, &[("web", site("a.io")), ("other", web(1))]));
+    assert!(map(&cluster, 0).ingress.ports[&HTTP][0].is_http_proxy);
+}
+
+#[test]
+fn replica_that_relies_on_a_guard_gets_no_request_once_the_guard_is_gone() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_and_wait(&mut cluster, site(r#"a.io","allow":"private"#), 1);
+    cluster.hosts[0].pulling = true;
+    written(&cluster.deploy_with(0, &[("web", site("a.io"))], ordered(UpdateOrder::StartFirst)));
+    assert_eq!(serving_ports(&cluster), [0_u16; 0]);
+}
+
+#[test]
+fn replica_is_examined_only_once_its_labels_are_on() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_and_wait(&mut cluster, labelled(&[("routers.a.rule", "Host(`a.io`)")]), 1);
+    assert!(list_own_replicas(view(&cluster)).is_empty());
+    read_labels(&mut cluster);
+    assert_eq!(list_own_replicas(view(&cluster)).len(), 1);
 }
