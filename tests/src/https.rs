@@ -123,14 +123,17 @@ pub fn read_report(report: &str) -> (u64, u64) {
 /// # Panics
 /// If a disturbance does not end.
 #[must_use]
-pub fn post_during_disturbances(site: &Site, seconds: u32, pause_ms: u32) -> [(&'static str, String); 4] {
+pub fn post_during_disturbances(site: &Site, seconds: u32, pause_ms: u32) -> [(&'static str, String); 5] {
     let first = &site.hosts[0];
-    let deploy = |version: u8| {
-        let keys = "x-dunlin: {http: shop.internal}, deploy: {replicas: 2, update_config: {monitor: 1s}}";
-        first.deploy("shop", &nginx(&format!("{keys}, environment: {{VERSION: {version}}}")));
+    let deploy = |version: u8, replicas: u8| {
+        let keys = format!("deploy: {{replicas: {replicas}, update_config: {{monitor: 1s}}}}");
+        first.deploy(
+            "shop",
+            &nginx(&format!("x-dunlin: {{http: shop.internal}}, {keys}, environment: {{V: {version}}}")),
+        );
     };
     first.sh(&format!("dunlin address add {FLOATING}"));
-    deploy(1);
+    deploy(1, 2);
     trust_private_ca(site);
     site.laptop.sh(&format!("echo {FLOATING} shop.internal >>/etc/hosts"));
     site.laptop.write(
@@ -160,11 +163,12 @@ pub fn post_during_disturbances(site: &Site, seconds: u32, pause_ms: u32) -> [(&
             wait_for(host, &format!("! grep http-proxy /proc/{pid}/cmdline"), "");
         }
     };
-    let disturbances: [(&str, &dyn Fn()); 4] = [
-        ("a rolling update", &|| deploy(2)),
+    let disturbances: [(&str, &dyn Fn()); 5] = [
+        ("a rolling update", &|| deploy(2, 2)),
         ("a drain of the address's owner", &drain),
         ("a restart of each agent", &|| site.hosts.iter().for_each(restart)),
         ("an upgrade of each node", &upgrade),
+        ("an update to a single replica", &|| deploy(3, 1)),
     ];
     disturbances.map(|(name, disturb)| {
         wait_for(&site.laptop, &curl(FLOATING, "-f https://shop.internal"), "");

@@ -100,9 +100,10 @@ fn faults_of_names_ports_and_certificates_are_problems_until_they_are_mended() {
              -addext subjectAltName=DNS:own.example.com -out /shared/own.pem
              cat key.pem /shared/own.pem | sed 's/$/\\r/' | iconv -t UTF-16 >both; dunlin cert add both
              dunlin cert dns add hooked.example.com hook /usr/bin/false");
-    let names = "elsewhere.example.com, closed.example.com, own.example.com, hooked.example.com";
+    let names = "none.example.com, elsewhere.example.com, closed.example.com, own.example.com, hooked.example.com";
     deploy_on_all_hosts(&site, &format!("[{names}, {{host: wrong.lan, port: 81}}]"));
     for problem in [
+        "dns-elsewhere none.example.com",
         "dns-elsewhere elsewhere.example.com",
         "http-port-closed closed.example.com",
         "certificate-expiring own.example.com",
@@ -126,6 +127,32 @@ fn faults_of_names_ports_and_certificates_are_problems_until_they_are_mended() {
     wait_for(host, "curl -s --unix-socket /var/lib/dunlin/dunlin.sock http://agent/metrics", metric);
     host.sh("dunlin rm shop");
     wait_for(host, "! pgrep -f 'http-prox[y]'", "");
+}
+
+#[test]
+fn failed_requests_show_their_cause_to_the_client_and_the_operator() {
+    if !can_run("failed_requests_show_their_cause_to_the_client_and_the_operator", &[]) {
+        return;
+    }
+    let site = start(1);
+    let host = &site.hosts[0];
+    let wrong = "{host: b.lan, protocol: h2c}, {host: c.lan, forward_auth: 'http://web:9'}";
+    deploy_on_all_hosts(&site, &format!("[{{host: a.lan, max_body: 1k}}, {wrong}]"));
+    trust_private_ca(&site);
+    wait_for(&site.laptop, &curl(host.address, "-f https://a.lan"), "");
+    let upload = curl(host.address, "--data-binary @- https://a.lan");
+    assert!(site.laptop.sh(&format!("head -c 1M /dev/zero | {upload}")).starts_with("413"));
+    for (name, fault, cause) in [("b.lan", "no-", "protocol"), ("c.lan", "no-login-server", "login server")] {
+        wait_for(
+            host,
+            &format!("curl -sk --connect-to ::{}: https://{name} >page; dunlin route ls", host.address),
+            cause,
+        );
+        wait_for(host, &format!("dunlin route logs {name}"), &format!("shop/web {fault}"));
+    }
+    wait_for(host, "dunlin problems || :", "get 502");
+    deploy_on_all_hosts(&site, "[b.lan, c.lan]");
+    wait_for(host, "dunlin problems", "no problems");
 }
 
 #[test]

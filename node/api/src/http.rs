@@ -135,6 +135,8 @@ pub struct RequestRow {
     pub service: String,
     /// The address of the replica that answered; empty if the proxy did.
     pub replica: String,
+    /// Why the proxy has answered with 502: `no-connection`, `no-answer` or `no-login-server`; otherwise empty.
+    pub fault: String,
 }
 
 /// `POST /v1/certificates`.

@@ -1,5 +1,6 @@
 //! HTTPS by name: the cluster's settings for routes, its certificates, and the state of their orders.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -26,6 +27,35 @@ pub struct RoutePorts {
     /// The ports of routes that refuse connections although the replica is ready.
     pub closed: Vec<u16>,
 }
+
+/// Why a proxy answers a request with 502.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RouteFault {
+    /// No replica accepts a connection.
+    NoConnection,
+    /// The replica ends the connection without a valid response.
+    NoAnswer,
+    /// The server of a forward authentication does not answer.
+    NoLoginServer,
+}
+
+impl RouteFault {
+    /// Most failing routes in one header.
+    pub const MAX: usize = 16;
+
+    /// The name in the access log.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NoConnection => "no-connection",
+            Self::NoAnswer => "no-answer",
+            Self::NoLoginServer => "no-login-server",
+        }
+    }
+}
+
+/// The routes whose requests keep failing at one proxy, by the hash of their host name and path.
+pub type FailingRoutes = BTreeMap<u64, RouteFault>;
 
 /// A secret with which the cluster gets certificates. Its `purpose` decides the key of its register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

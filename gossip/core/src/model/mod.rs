@@ -58,8 +58,8 @@ pub use device::{
 pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
 pub use host_fault::{HostFault, HostFaults};
 pub use http::{
-    CertificateOrder, Credential, CredentialPurpose, Issuer, OpenOrder, OrderFailure, OrderFault, RoutePorts,
-    RouteSettings, SiteCertificate,
+    CertificateOrder, Credential, CredentialPurpose, FailingRoutes, Issuer, OpenOrder, OrderFailure, OrderFault,
+    RouteFault, RoutePorts, RouteSettings, SiteCertificate,
 };
 pub use ingress::{
     ClusterPort, DockerView, FloatingAddress, FloatingStatus, InterfaceAddress, NodeIngress, Port, PublishScope,

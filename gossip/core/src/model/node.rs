@@ -8,8 +8,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AllocId, Epoch, ExtraCapacity, FloatingStatus, HostAddresses, HostFault, HostFaults, NetworkFaults, NodeIngress,
-    NodeName, NodeNetwork, Resources, TakenPort, Workload,
+    AllocId, Epoch, ExtraCapacity, FailingRoutes, FloatingStatus, HostAddresses, HostFault, HostFaults, NetworkFaults,
+    NodeIngress, NodeName, NodeNetwork, Resources, TakenPort, Workload,
 };
 use crate::small_map::SmallMap;
 use crate::time::Wall;
@@ -102,6 +102,8 @@ pub struct NodeHeader {
     pub floating: BTreeMap<IpAddr, FloatingStatus>,
     /// True if its agent can send notifications. That of an earlier version cannot.
     pub can_notify: bool,
+    /// The routes whose requests keep failing at its HTTP proxy.
+    pub failing_routes: FailingRoutes,
 }
 
 impl NodeHeader {
@@ -131,6 +133,7 @@ impl NodeHeader {
             taken_ports: Vec::new(),
             floating: BTreeMap::new(),
             can_notify: false,
+            failing_routes: FailingRoutes::new(),
         }
     }
 

@@ -715,6 +715,7 @@ fn cluster_ports_and_floating_addresses_keep_their_bytes() {
     let taken = TakenPort { port, address, holder: None };
     extends(&header, &[], |h| h.taken_ports = vec![taken.clone()], "eeeeef010509010135000a00000100");
     extends(&header, &[], |h| h.floating = [(address, FloatingStatus::Owner)].into(), "eeeeef01060701000a00000100");
+    extends(&header, &[], |h| h.failing_routes = [(5, RouteFault::NoLoginServer)].into(), "eeeeef010803010502");
     golden(&FloatingAddress { is_routed: true, hook: Some("h".into()), constraints: vec![] }, "0101016800");
 }
 

@@ -83,7 +83,19 @@ pub(crate) fn gather(agent: &Agent, body: RequestsBody) -> impl Future<Output = 
 }
 
 fn to_row(node: &str, line: Line) -> RequestRow {
-    let Line { at_us, status, duration_us, bytes, client, method, scheme, host, path, service, replica } = line;
+    let Line { at_us, status, duration_us, bytes, client, method, scheme, host, path, service, replica, fault } = line;
     let url = format!("{scheme}://{host}{path}");
-    RequestRow { at_us, node: node.to_owned(), client, method, url, status, bytes, duration_us, service, replica }
+    RequestRow {
+        at_us,
+        node: node.to_owned(),
+        client,
+        method,
+        url,
+        status,
+        bytes,
+        duration_us,
+        service,
+        replica,
+        fault,
+    }
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use dunlin_drivers::{NameTag, PublishOn, Publisher, listen_address};
 use dunlin_firewall::{LocalFacts, marks};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{NodeIngress, Port, TakenPort};
+use dunlin_gossip::model::{FailingRoutes, NodeIngress, Port, TakenPort};
 use dunlin_http_proxy::Supervisor;
 use dunlin_ingress::proxy::{self, Proxy, Route};
 use dunlin_network::http::{HTTP, plan_table};
@@ -116,6 +116,10 @@ impl ClusterPorts {
         let http = self.http.apply(plan_table(&wanted.map, self.me), &wanted.keys, published);
         self.update_proxy(plan)?;
         Ok(http?)
+    }
+
+    pub(super) fn list_failing_routes(&self) -> FailingRoutes {
+        self.http.list_failing_routes()
     }
 
     /// Lets the HTTP proxies end to which the rules no longer lead.

@@ -263,6 +263,7 @@ impl Active {
             without_agent: self.reachability.without_agent().collect(),
             ingress: Some(status.ingress.clone()),
             taken_ports: status.taken_ports.clone(),
+            failing_routes: status.failing_routes.clone(),
         }
     }
 }

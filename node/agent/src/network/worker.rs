@@ -8,7 +8,7 @@ use std::time::Duration;
 use dunlin_core::contract::{NodeEvent, RouteReport};
 use dunlin_firewall::Firewall;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{NodeIngress, TakenPort};
+use dunlin_gossip::model::{FailingRoutes, NodeIngress, TakenPort};
 use dunlin_network::{HostPlan, NetworkMap};
 use dunlin_tunnel::{Kind, PeerStatus, PublicKey, Tunnel};
 use ipnet::{IpNet, Ipv4Net};
@@ -89,6 +89,7 @@ pub(super) struct WorkerStatus {
     pub(super) relayed: BTreeSet<[u8; 32]>,
     pub(super) ingress: NodeIngress,
     pub(super) taken_ports: Vec<TakenPort>,
+    pub(super) failing_routes: FailingRoutes,
 }
 
 impl WorkerStatus {
@@ -148,6 +149,7 @@ impl Worker {
             relayed: BTreeSet::new(),
             ingress: ports.describe(firewall.vxlan_error().is_none()),
             taken_ports: Vec::new(),
+            failing_routes: FailingRoutes::new(),
         });
         let pending = None;
         let routes = None;
@@ -287,7 +289,11 @@ impl Worker {
         if let Some(error) = vxlan_error.filter(|_| self.status.borrow().ingress.has_vxlan || self.ticks == 0) {
             tracing::info!("no VXLAN device, so replicas on other hosts do not see their clients' addresses: {error}");
         }
-        self.status.send_modify(|status| status.ingress = self.ports.describe(vxlan_error.is_none()));
+        let failing_routes = self.ports.list_failing_routes();
+        self.status.send_modify(|status| {
+            status.ingress = self.ports.describe(vxlan_error.is_none());
+            status.failing_routes = failing_routes;
+        });
     }
 
     fn survey(&mut self) {

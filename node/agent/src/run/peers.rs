@@ -144,7 +144,7 @@ mod tests {
             r#"{"access-log":{"name":null,"after_us":1,"tail":2}}"#,
             concat!(
                 r#"[{"at_us":1,"status":200,"duration_us":2,"bytes":3,"client":"a","method":"b","scheme":"c","#,
-                r#""host":"d","path":"e","service":"f","replica":"g"}]"#
+                r#""host":"d","path":"e","service":"f","replica":"g","fault":"h"}]"#
             ),
         );
         golden.check_query(&relay::ROUND_TRIPS, r#""round-trips""#, r#"{"1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f":250}"#);

@@ -116,7 +116,8 @@ fn add_zone(client: &Client, args: &CertDnsAdd) -> CommandResult {
         secret: (args.provider != "hook").then(|| read_secret("the token or key")).transpose()?,
         resolver: args.resolver.clone(),
     };
-    let done = format!("names in {} are proved through {}", args.zone, args.provider);
+    let done =
+        format!("orders in {} use {} from now on; `dunlin cert ls` shows if that works", args.zone, args.provider);
     write::report(&client.send(AddZone, &body, TIMEOUT)?, &done, args.json)
 }
 

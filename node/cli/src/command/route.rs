@@ -102,6 +102,7 @@ fn describe(request: &RequestRow) -> String {
     let RequestRow { node, client, method, url, status, bytes, .. } = request;
     let time = render::clock(request.at_us / 1_000);
     let millis = request.duration_us.div_ceil(1_000);
-    let answered_by = format!("{} {}", cell(&request.service), cell(&request.replica));
+    let outcome = if request.fault.is_empty() { &request.replica } else { &request.fault };
+    let answered_by = format!("{} {}", cell(&request.service), cell(outcome));
     cell(&format!("{time} {node} {client} {status} {method} {url} {bytes}B {millis}ms {answered_by}"))
 }

@@ -97,6 +97,8 @@ pub struct PathReport {
     pub ingress: Option<dunlin_gossip::model::NodeIngress>,
     /// The cluster ports that other programs have on the host.
     pub taken_ports: Vec<dunlin_gossip::model::TakenPort>,
+    /// The routes whose requests keep failing at the host's HTTP proxy.
+    pub failing_routes: dunlin_gossip::model::FailingRoutes,
 }
 
 /// This host's routes, which the service network has to avoid.

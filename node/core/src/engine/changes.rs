@@ -261,6 +261,7 @@ impl Node {
         header.network_faults = self.config.header.network_faults.clone();
         header.faults = self.config.header.faults.clone();
         header.taken_ports = self.config.header.taken_ports.clone();
+        header.failing_routes = self.config.header.failing_routes.clone();
         header.floating = self.config.header.floating.clone();
         self.network.complete(&mut header);
         if header == self.config.header {

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `routes` | joins the routes of all services: the owner of each name, shared middlewares, the check of a deploy |
+//! | `bypasses` | the warnings about ways around a guard |
 //! | [`upstreams`] | the port of each replica, and the routes in the network's map |
 //! | [`needs`] | the certificate that each name needs |
 //! | [`orders`] | the work that is due on certificates, within the CA's limits |
@@ -10,6 +11,7 @@
 //!
 //! All of it is computed from records, so a restart or the loss of a node forgets nothing.
 
+mod bypasses;
 pub mod edits;
 pub mod needs;
 pub mod orders;

@@ -29,7 +29,17 @@ pub(crate) struct ClusterRoute<'a> {
     pub(crate) auth_servers: Vec<(Origin, &'a ServiceKey)>,
 }
 
-impl ClusterRoute<'_> {
+impl<'a> ClusterRoute<'a> {
+    fn new(service: &'a ServiceKey, declared: &DeclaredRoute) -> Self {
+        Self {
+            service,
+            source: declared.source,
+            route: declared.route.clone(),
+            refusal: None,
+            auth_servers: Vec::new(),
+        }
+    }
+
     /// False if its requests belong to another route.
     pub(crate) const fn has_requests(&self) -> bool {
         !matches!(self.refusal, Some(Refusal::NameTaken(_) | Refusal::Duplicate(_)))
@@ -59,9 +69,8 @@ pub(crate) fn resolve(view: &View) -> Vec<ClusterRoute<'_>> {
     let mut owners: BTreeMap<&HostName, &StackName> = BTreeMap::new();
     let mut holders = BTreeMap::new();
     let mut routes = Vec::new();
-    for (service, DeclaredRoute { route, source, references, refusal }) in claims {
-        let mut joined =
-            ClusterRoute { service, source: *source, route: route.clone(), refusal: None, auth_servers: Vec::new() };
+    for (service, declared @ DeclaredRoute { route, references, refusal, .. }) in claims {
+        let mut joined = ClusterRoute::new(service, declared);
         let owner = *owners.entry(&route.host).or_insert(&service.stack);
         let requests = (&service.stack, &route.host, &route.path, route.scheme, route.priority);
         let holder = *holders.entry(requests).or_insert(service);
@@ -78,7 +87,7 @@ pub(crate) fn resolve(view: &View) -> Vec<ClusterRoute<'_>> {
 }
 
 /// Resolves the names by which a route refers to other services.
-struct Linker<'a> {
+pub(crate) struct Linker<'a> {
     view: &'a View,
     definitions: BTreeMap<&'a str, Vec<(&'a ServiceKey, &'a Definition)>>,
     /// The services that have each name that was asked for.
@@ -86,7 +95,7 @@ struct Linker<'a> {
 }
 
 impl<'a> Linker<'a> {
-    fn new(view: &'a View) -> Self {
+    pub(crate) fn new(view: &'a View) -> Self {
         let mut definitions: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (key, declared) in &view.http().declared {
             for (name, definition) in &declared.definitions {
@@ -94,6 +103,14 @@ impl<'a> Linker<'a> {
             }
         }
         Self { view, definitions, namesakes: BTreeMap::new() }
+    }
+
+    /// Why a route would be refused once it is enabled, apart from other claims on its name.
+    pub(crate) fn predict_refusal(&mut self, service: &'a ServiceKey, declared: &'a DeclaredRoute) -> Option<Refusal> {
+        declared
+            .refusal
+            .clone()
+            .or_else(|| self.link(&mut ClusterRoute::new(service, declared), &declared.references).err())
     }
 
     fn link(&mut self, joined: &mut ClusterRoute<'a>, references: &'a [String]) -> Result<(), Refusal> {
@@ -221,7 +238,7 @@ pub(crate) struct Rival<'a> {
 impl core::fmt::Display for Rival<'_> {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let place = if self.is_older { "on any host" } else { "on its hosts" };
-        write!(f, "publishes port {}, so routes do not get it {place}; replace it with x-dunlin.http", self.port)
+        write!(f, "publishes port {}, so routes do not get it {place}; remove it from 'ports'", self.port)
     }
 }
 
@@ -255,6 +272,7 @@ pub(crate) fn check_deploy(view: &View, after: &View, stack: &StackName) -> Resu
     let refusals =
         list_refusals(after, &routes).into_iter().filter(|(id, _)| id.0.stack == *stack || !known.contains_key(id));
     let mut warnings: Vec<String> = refusals.map(|((key, _), text)| format!("{key}: {text}")).collect();
+    warnings.extend(super::bypasses::warn(view, after, stack, &routes));
     if !routes.is_empty() {
         let rivals = list_rivals(after).into_iter().filter(|rival| !names.is_empty() || rival.service.stack == *stack);
         warnings.extend(rivals.map(|rival| format!("{} {rival}", rival.service)));

@@ -100,10 +100,12 @@ impl Node {
         if header.network_faults != report.faults
             || header.ingress != ingress
             || header.taken_ports != report.taken_ports
+            || header.failing_routes != report.failing_routes
         {
             header.network_faults = report.faults;
             header.ingress = ingress;
             header.taken_ports = report.taken_ports;
+            header.failing_routes = report.failing_routes;
             self.republish_header();
         }
     }

@@ -123,14 +123,17 @@ fn examine_needed(
         None if obstacle.is_some() => "failed",
         None => "ordering",
     };
-    let obstacle = obstacle.map(|(reason, text, remedy)| match is_valid {
+    let obstacle = obstacle.map(|(reason, text, remedy)| match certificate.is_some() {
         true => (ProblemReason::RenewalFailed, format!("is not renewed: {text}"), remedy),
         false => (reason, format!("is missing: {text}"), remedy),
     });
     let findings = certificate.and_then(|it| explain_expiry(it, now)).into_iter().chain(obstacle);
     let problems = findings.map(|(reason, text, remedy)| ProblemRow {
         remedy,
-        since_ms: order.failure.as_ref().map(|failure| failure.since.0),
+        since_ms: match reason {
+            ProblemReason::CertificateExpired => row.expires_ms,
+            _ => order.failure.as_ref().map(|failure| failure.since.0),
+        },
         ..ProblemRow::new(&reason, "certificate", row.name.clone(), format!("its certificate {text}"))
     });
     let problems: Vec<ProblemRow> = problems.collect();
@@ -164,7 +167,9 @@ fn explain_failure(name: &str, failure: &OrderFailure) -> Finding {
         }
         OrderFault::CaUnreachable => (CertificateMissing, "the CA does not answer", "check the hosts' way out"),
         OrderFault::RateLimited => (CertificateMissing, "a limit of the CA is reached", "dunlin waits for its end"),
-        OrderFault::DnsProvider => (CertificateMissing, "the DNS provider sets no record", "check `dunlin cert dns`"),
+        OrderFault::DnsProvider => {
+            (CertificateMissing, "the DNS provider sets no record", "repeat `dunlin cert dns add`")
+        }
         OrderFault::Refused | OrderFault::OfNode => (CertificateMissing, "the order has failed", "mend that"),
     };
     (reason, format!("{what} ({}); {advice}", failure.detail), format!("dunlin cert renew '{name}'"))

@@ -5,7 +5,8 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::ServiceKey;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{RouteFault, ServiceKey};
 use dunlin_gossip::time::Wall;
 use dunlin_network::http::{HTTP, HTTPS};
 use dunlin_routes::{Route, Scheme, Source};
@@ -16,8 +17,9 @@ use super::{ProblemRow, certificates};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::http::needs;
-use crate::http::routes::{ClusterRoute, declared, has_proxy, is_enabled, list_refusals, list_rivals, resolve};
+use crate::http::routes::{ClusterRoute, Linker, declared, has_proxy, is_enabled, list_refusals, list_rivals, resolve};
 use crate::http::upstreams::PortFinder;
+use crate::network::open_ports::live_headers;
 use crate::text::node_name;
 use crate::view::View;
 
@@ -36,7 +38,7 @@ pub struct RouteRow {
     pub ready: usize,
     /// The kinds of its middlewares, in order.
     pub middlewares: Vec<String>,
-    /// `serving`, `no-replica`, `no-certificate`, `refused`, or `off` while the cluster does not read labels.
+    /// `serving`, `failing`, `no-replica`, `no-certificate`, `refused`, or `off` while the cluster does not read labels.
     pub state: String,
     /// Why it is not serving; empty if the state says all.
     pub detail: String,
@@ -71,34 +73,46 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
     let has_proxy = has_proxy(view);
     let mut finder = PortFinder::new(view);
     let mut rows = Vec::new();
-    for ClusterRoute { service, source, route, refusal, auth_servers } in resolve(view) {
+    let failures = list_failures(view);
+    let routes = resolve(view);
+    let refused: Vec<&Route> =
+        routes.iter().filter(|it| it.refusal.is_some() && it.has_requests()).map(|it| &it.route).collect();
+    for joined @ ClusterRoute { service, source, route, refusal, .. } in &routes {
         let has_certificate =
             presented.get(&route.host).is_some_and(|(_, it)| now < it.not_after && !view.is_key_lost(&it.key));
         let is_plain = route.scheme == Scheme::Http || route.scheme == Scheme::Both && !has_certificate;
         let (url, port) = if is_plain { (format!("http://{}", route.name()), HTTP) } else { (route.url(), HTTPS) };
-        let Replicas { ports, ready, fault } = survey_replicas(view, &mut finder, service, &route);
+        let Replicas { ports, ready, fault } = survey_replicas(view, &mut finder, service, route);
         let middlewares = route.middlewares.iter().map(|step| step.name().to_string()).collect();
         let row =
-            RouteRow { ports: ports.into_iter().collect(), ready, middlewares, ..RouteRow::new(url, service, source) };
-        let is_ready = |server| view.of_service(server).any(|(at, _, alloc)| alloc.ready && view.is_up(at));
+            RouteRow { ports: ports.into_iter().collect(), ready, middlewares, ..RouteRow::new(url, service, *source) };
         rows.push(if let Some(refusal) = refusal {
             row.with_state("refused", refusal)
+        } else if refused.iter().any(|other| hides(other, route)) {
+            row.with_state("refused", "a refused route with a higher priority takes its requests")
         } else if let Some(rival) = rivals.iter().find(|rival| rival.is_older && rival.port == port.number) {
             row.with_state("refused", format!("{} {rival}", rival.service))
         } else if !has_proxy {
             row.with_state("refused", "no live node of this version has the service network")
         } else if ready == 0 && !route.is_redirect() {
             row.with_state("no-replica", fault.unwrap_or_default())
-        } else if let Some((_, server)) = auth_servers.iter().find(|(_, server)| !is_ready(server)) {
-            row.with_state("no-replica", format!("its login server {server} is not ready"))
+        } else if let Some(text) = explain_failure(view, &failures, joined) {
+            row.with_state("failing", text)
         } else if !is_plain && !has_certificate {
-            row.with_state("no-certificate", "it has no certificate yet; see `dunlin cert ls`")
+            row.with_state(
+                "no-certificate",
+                format!("{} waits for a valid certificate; see `dunlin cert ls`", route.host),
+            )
         } else {
             row.with_state("serving", "")
         });
     }
+    let mut linker = Linker::new(view);
     for (service, dormant) in declared(view).filter(|(_, it)| !is_enabled(view, it.source)) {
-        rows.push(RouteRow::new(dormant.route.url(), service, dormant.source).with_state("off", ""));
+        let detail = linker.predict_refusal(service, dormant).map(|refusal| format!("it will be refused: {refusal}"));
+        rows.push(
+            RouteRow::new(dormant.route.url(), service, dormant.source).with_state("off", detail.unwrap_or_default()),
+        );
     }
     for (service, declared) in &view.http().declared {
         for (source, name, refusal) in declared.unusable.iter().filter(|(source, ..)| is_enabled(view, *source)) {
@@ -107,6 +121,40 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
     }
     rows.sort_by(|one, other| one.url.rsplit("://").cmp(other.url.rsplit("://")));
     rows
+}
+
+/// True if a refused route gets all requests of another.
+fn hides(refused: &Route, other: &Route) -> bool {
+    refused.host == other.host
+        && refused.path.covers(&other.path)
+        && refused.priority >= other.priority
+        && [Scheme::Both, other.scheme].contains(&refused.scheme)
+}
+
+/// For each route whose requests keep failing, one node that says so.
+type Failures = BTreeMap<u64, (NodeId, RouteFault)>;
+
+fn list_failures(view: &View) -> Failures {
+    let mut failures = Failures::new();
+    for (node, header) in live_headers(view) {
+        failures.extend(header.failing_routes.iter().map(|(route, fault)| (*route, (node, *fault))));
+    }
+    failures
+}
+
+/// Why the requests of a route with ready replicas fail.
+fn explain_failure(view: &View, failures: &Failures, joined: &ClusterRoute<'_>) -> Option<String> {
+    let is_ready = |server| view.of_service(server).any(|(at, _, alloc)| alloc.ready && view.is_up(at));
+    if let Some((_, server)) = joined.auth_servers.iter().find(|(_, server)| !is_ready(server)) {
+        return Some(format!("its login server {server} is not ready"));
+    }
+    let (node, fault) = failures.get(&joined.route.hash_name())?;
+    let cause = match fault {
+        RouteFault::NoConnection => "no replica accepts a connection; check the route's port and protocol",
+        RouteFault::NoAnswer => "its replica gives no valid answer; check the route's port and protocol",
+        RouteFault::NoLoginServer => "its login server does not answer; check that server's name and port",
+    };
+    Some(format!("its requests at {} get 502: {cause}", node_name(view, *node)))
 }
 
 #[derive(Default)]
@@ -150,8 +198,10 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         .map(|((key, _), text)| (ProblemReason::RouteRefused, key, text))
         .collect();
     let mut finder = PortFinder::new(view);
+    let failures = list_failures(view);
     for joined in routes.iter().filter(|joined| joined.refusal.is_none() && !joined.route.is_redirect()) {
-        if let Some(fault) = survey_replicas(view, &mut finder, joined.service, &joined.route).fault {
+        let Replicas { ready, fault, .. } = survey_replicas(view, &mut finder, joined.service, &joined.route);
+        if let Some(fault) = fault.or_else(|| explain_failure(view, &failures, joined).filter(|_| ready > 0)) {
             found.push((ProblemReason::RouteUnreachable, joined.service, format!("{}: {fault}", joined.route.url())));
         }
     }

@@ -27,6 +27,10 @@ pub fn add_addresses(failure: &mut Failure, name: &str) -> bool {
         return false;
     }
     let addresses: Vec<IpAddr> = (name, 80).to_socket_addrs().into_iter().flatten().map(|it| it.ip()).take(4).collect();
+    // Some CAs report a name without an address as a failed connection.
+    if addresses.is_empty() && failure.cause == OrderFault::PortClosed {
+        failure.cause = OrderFault::NoAddress;
+    }
     let texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let seen = if texts.is_empty() { "no address".to_owned() } else { texts.join(" and ") };
     failure.detail = format!("the name has {seen}; {}", failure.detail);

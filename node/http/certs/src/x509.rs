@@ -25,7 +25,7 @@ const SIGNED_DAYS: u32 = 90;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "each message describes its variant")]
 pub enum Error {
-    #[error("the file has no certificate in PEM; for DER, run `openssl x509 -inform der`")]
+    #[error("the certificate's file, which comes before the key's, has none in PEM; `openssl x509` converts DER")]
     NoCertificate,
     #[error("the file has no unencrypted private key in PEM; `openssl pkey` converts it")]
     NoKey,

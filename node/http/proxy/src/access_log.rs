@@ -50,6 +50,8 @@ pub struct Line {
     pub service: String,
     /// The address of the replica that answered; empty if the proxy did.
     pub replica: String,
+    /// Why the proxy has answered with 502: `no-connection`, `no-answer` or `no-login-server`; otherwise empty.
+    pub fault: String,
 }
 
 impl Line {
@@ -67,6 +69,7 @@ impl Line {
             path: fields.next()?.to_owned(),
             service: fields.next()?.to_owned(),
             replica: fields.next()?.to_owned(),
+            fault: fields.next()?.to_owned(),
         };
         fields.next().is_none().then_some(line)
     }
@@ -111,6 +114,7 @@ pub(crate) struct Outcome<'a> {
     pub(crate) bytes: u64,
     pub(crate) service: &'a str,
     pub(crate) replica: &'a str,
+    pub(crate) fault: &'a str,
 }
 
 pub(crate) struct AccessLog {
@@ -136,9 +140,12 @@ impl AccessLog {
             batch.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
             batch.push(b'\t');
         }
-        for piece in [summary, b"\t", outcome.service.as_bytes(), b"\t", outcome.replica.as_bytes(), b"\n"] {
-            batch.extend_from_slice(piece);
+        batch.extend_from_slice(summary);
+        for field in [outcome.service, outcome.replica, outcome.fault] {
+            batch.push(b'\t');
+            batch.extend_from_slice(field.as_bytes());
         }
+        batch.push(b'\n');
         if batch.len() >= BATCH {
             drop(batch);
             self.flush();

@@ -1,17 +1,21 @@
 //! The bodies that stream through the proxy, and the record of a request that ends with its response's body.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
+use dunlin_gossip::model::RouteFault;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::{Method, StatusCode};
 
 use crate::DURATION_BUCKETS;
 use crate::access_log::Outcome;
 use crate::clients::Client;
+use crate::health::Health;
+use crate::limits::LINGER;
 use crate::pool::Lease;
 use crate::process::Proxy;
 use crate::router::Site;
@@ -31,15 +35,26 @@ pub(crate) enum BodyError {
 /// The body that a replica gets.
 pub(crate) struct RequestBody {
     source: Option<Incoming>,
+    is_http2: bool,
     /// The number of bytes that may still follow.
     pub(crate) allowance: u64,
 }
 
 impl RequestBody {
-    pub(crate) const EMPTY: Self = Self { source: None, allowance: 0 };
+    pub(crate) const EMPTY: Self = Self { source: None, is_http2: false, allowance: 0 };
 
-    pub(crate) const fn new(source: Incoming) -> Self {
-        Self { source: Some(source), allowance: u64::MAX }
+    pub(crate) const fn new(source: Incoming, is_http2: bool) -> Self {
+        Self { source: Some(source), is_http2, allowance: u64::MAX }
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if let Some(mut rest) = self.source.take_if(|source| self.is_http2 && !source.is_end_stream()) {
+            tokio::task::spawn_local(tokio::time::timeout(LINGER, async move {
+                while let Some(Ok(_discarded)) = poll_fn(|context| Pin::new(&mut rest).poll_frame(context)).await {}
+            }));
+        }
     }
 }
 
@@ -84,6 +99,7 @@ pub(crate) struct Exchange {
     pub(crate) summary: Vec<u8>,
     pub(crate) lease: Option<Lease>,
     pub(crate) status: Option<StatusCode>,
+    pub(crate) fault: Option<RouteFault>,
     site: Option<Rc<Site>>,
     is_head: bool,
     bytes: u64,
@@ -99,6 +115,7 @@ impl Exchange {
             summary: Vec::new(),
             lease: None,
             status: None,
+            fault: None,
             site: None,
             is_head: method == Method::HEAD,
             bytes: 0,
@@ -125,6 +142,11 @@ impl Drop for Exchange {
             self.client.note_reset();
         }
         if let Some(site) = &self.site {
+            site.health.update(|health| match self.fault {
+                Some(fault) => health.add_failure(fault, self.began, now),
+                None if self.lease.is_some() => Health::Working,
+                None => health,
+            });
             let counters = &mut *site.counters.borrow_mut();
             counters.open -= 1;
             counters.by_class[usize::from(status / 100).clamp(1, 5) - 1] += 1;
@@ -136,7 +158,8 @@ impl Drop for Exchange {
         }
         let service = self.site.as_ref().map_or("", |site| &site.entry.service);
         let replica = self.lease.as_ref().map_or("", |lease| &lease.backend.name);
-        self.proxy.log.record(&self.summary, &Outcome { status, duration, bytes: self.bytes, service, replica });
+        let fault = self.fault.map_or("", RouteFault::as_str);
+        self.proxy.log.record(&self.summary, &Outcome { status, duration, bytes: self.bytes, service, replica, fault });
         if let Some(Lease { backend, sender }) = self.lease.take() {
             backend.release(sender, now);
         }

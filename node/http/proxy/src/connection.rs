@@ -7,7 +7,6 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -18,13 +17,9 @@ use tokio::net::TcpStream;
 
 use crate::clients::{Client, Stage};
 use crate::framing::LengthWatch;
-use crate::limits::{MAX_BUFFER, MAX_HEAD, MAX_STREAMS, UPLOAD_WINDOW};
+use crate::limits::{LINGER, MAX_BUFFER, MAX_HEAD, MAX_STREAMS, UPLOAD_WINDOW};
 use crate::process::Proxy;
 use crate::request;
-
-/// How long the rest of a refused upload is discarded. Closing at once would reset the connection, and the client might
-/// never read the response.
-const LINGER: Duration = Duration::from_secs(2);
 
 /// A TCP connection, with or without TLS.
 pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -93,6 +93,8 @@ pub(crate) enum Request {
     SetKeys(Arc<Keys>),
     /// The reply is [`Statistics`].
     Count,
+    /// The reply is [`FailingRoutes`](dunlin_gossip::model::FailingRoutes).
+    ListFailing,
     /// Ends the connections to addresses that are about to move to another host. The reply follows when they are over.
     Quiesce(Vec<IpAddr>),
     /// The reply is the [`Ports`] of a process that has a table and has not retired, and `null` otherwise.

@@ -19,6 +19,7 @@ mod connection;
 mod control;
 mod framing;
 mod headers;
+mod health;
 mod limits;
 mod passwords;
 mod pool;

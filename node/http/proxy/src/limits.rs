@@ -28,3 +28,6 @@ pub(crate) const FIRST_REQUEST: Duration = Duration::from_secs(15);
 pub(crate) const IDLE: Duration = Duration::from_secs(120);
 /// The longest time without a byte in either direction, during a request or on a WebSocket.
 pub(crate) const SILENCE: Duration = Duration::from_secs(3_600);
+/// How long the rest of a refused upload is discarded. Ending it at once would reset the connection or the stream, and
+/// the client might never read the response.
+pub(crate) const LINGER: Duration = Duration::from_secs(2);

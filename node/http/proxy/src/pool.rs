@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use dunlin_gossip::model::RouteFault;
 use dunlin_routes::Protocol;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONTENT_TYPE, HOST, UPGRADE};
@@ -39,6 +40,14 @@ pub(crate) struct Pool {
 pub(crate) struct Lease {
     pub(crate) backend: Rc<Backend>,
     pub(crate) sender: Sender,
+}
+
+/// Why a request has got no response.
+#[derive(Clone, Copy)]
+pub(crate) enum SendError {
+    OfReplica(RouteFault),
+    /// There is no replica, or the client is at fault.
+    Other(StatusCode),
 }
 
 /// Why one attempt has failed.
@@ -75,22 +84,21 @@ impl Pool {
         untried.or_else(|| healthy().next()).or_else(|| present().next()).cloned()
     }
 
-    /// Sends a request that arrived at `began`, and returns the head of its response or the status of the failure.
+    /// Sends a request that arrived at `began`, and returns the head of its response.
     pub(crate) async fn send(
         &self,
         mut request: Request<RequestBody>,
         cookie: Option<&str>,
         began: Instant,
         counters: &RefCell<Counters>,
-    ) -> Result<(Response<Incoming>, Lease), StatusCode> {
+    ) -> Result<(Response<Incoming>, Lease), SendError> {
         let is_repeatable = request.method().is_safe() && request.body().is_end_stream();
         let mut repeats = 0;
         let mut failed = None;
         let mut now = began;
         loop {
-            let mut status = StatusCode::SERVICE_UNAVAILABLE;
+            let mut error = SendError::Other(StatusCode::SERVICE_UNAVAILABLE);
             if let Some(backend) = self.choose(cookie, failed.as_ref(), now) {
-                status = StatusCode::BAD_GATEWAY;
                 let copy = (is_repeatable && repeats < MAX_REPEATS).then(|| copy_head(&request));
                 let failure = match attempt(&backend, request, copy.is_some(), now).await {
                     Ok((response, sender)) => {
@@ -99,17 +107,18 @@ impl Pool {
                     }
                     Err(failure) => failure,
                 };
-                let again = match failure {
-                    Failure::OfClient(status) => return Err(status),
-                    Failure::Unsent(request) => Some(*request),
-                    Failure::Unanswered => copy.inspect(|_| repeats += 1),
+                let (again, fault) = match failure {
+                    Failure::OfClient(status) => return Err(SendError::Other(status)),
+                    Failure::Unsent(request) => (Some(*request), RouteFault::NoConnection),
+                    Failure::Unanswered => (copy.inspect(|_| repeats += 1), RouteFault::NoAnswer),
                 };
+                error = SendError::OfReplica(fault);
                 counters.borrow_mut().failed_attempts += 1;
                 failed = Some(backend);
-                request = again.ok_or(status)?;
+                request = again.ok_or(error)?;
             }
             if !Box::pin(self.await_backend(began)).await {
-                return Err(status);
+                return Err(error);
             }
             now = Instant::now();
         }

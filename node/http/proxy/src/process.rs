@@ -162,6 +162,7 @@ impl Proxy {
                 reply =
                     encode(&Statistics { routes, connections: self.clients.count(), refused: self.clients.refused() })?;
             }
+            Request::ListFailing => reply = encode(&self.router.borrow().list_failing(Instant::now()))?,
             Request::Quiesce(addresses) => self.quiesce(&addresses).await,
             Request::Ports => {
                 let has_table = !self.router.borrow().is_empty();

@@ -13,6 +13,7 @@ use crate::access_log;
 use crate::body::{Content, Exchange, RequestBody, ResponseBody};
 use crate::clients::{Client, Stage};
 use crate::headers::{self, Visitor};
+use crate::pool::SendError;
 use crate::process::Proxy;
 use crate::router::{Router, Site, SiteRef};
 use crate::steps::Passage;
@@ -70,8 +71,8 @@ pub(crate) fn handle(
     client: Rc<Client>,
     request: Request<Incoming>,
 ) -> std::pin::Pin<Box<impl Future<Output = Result<Response<ResponseBody>, Infallible>>>> {
-    let mut request = request.map(RequestBody::new);
     let version = request.version();
+    let mut request = request.map(|body| RequestBody::new(body, version == Version::HTTP_2));
     let begun = Exchange::begin(proxy, client, request.method()).map(|mut exchange| {
         let routed = route(&mut exchange, &mut request);
         (exchange, routed)
@@ -186,7 +187,11 @@ async fn forward(exchange: &mut Exchange, site: &Site, visitor: &Visitor, reques
     let may_upgrade = request.version() == Version::HTTP_11 && request.headers().contains_key(UPGRADE);
     let (mut response, lease) = match site.pool.send(request, cookie.as_deref(), exchange.began, &site.counters).await {
         Ok(sent) => sent,
-        Err(status) => return *explain_failure(status),
+        Err(SendError::Other(status)) => return *explain_failure(status),
+        Err(SendError::OfReplica(fault)) => {
+            exchange.fault = Some(fault);
+            return *explain_failure(StatusCode::BAD_GATEWAY);
+        }
     };
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         headers::prepare_response(response.headers_mut());

@@ -1,14 +1,17 @@
 //! The table in the form that requests use. Counters, pools and connections carry over from one table to the next.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::time::Instant;
 
+use dunlin_gossip::model::{FailingRoutes, RouteFault};
 use dunlin_routes::{AddressRange, Entry, HostName, Origin, Protocol, Table};
 
 use crate::Counters;
 use crate::backend::{Backend, Target};
+use crate::health::Health;
 use crate::pool::Pool;
 use crate::steps::Step;
 
@@ -20,6 +23,7 @@ pub(crate) struct Site {
     pub(crate) pool: Rc<Pool>,
     pub(crate) auth_pools: BTreeMap<Origin, Rc<Pool>>,
     pub(crate) counters: Rc<RefCell<Counters>>,
+    pub(crate) health: Cell<Health>,
     pub(crate) faces_internet: bool,
 }
 
@@ -90,6 +94,9 @@ impl Router {
             pool,
             auth_pools,
             counters: Rc::clone(counters),
+            health: Cell::new(
+                earlier.filter(|site| site.entry == entry).map_or(Health::Unknown, |site| site.health.get()),
+            ),
             faces_internet: route.faces_internet(),
             entry,
         }
@@ -124,6 +131,13 @@ impl Router {
         for backend in self.backends.values() {
             backend.close_idle_connections();
         }
+    }
+
+    pub(crate) fn list_failing(&self, now: Instant) -> FailingRoutes {
+        let sites = self.by_host.values().flatten().map(|site| &site.0);
+        let failing = sites
+            .filter_map(|it| it.health.get().find_lasting_fault(now).map(|fault| (it.entry.route.hash_name(), fault)));
+        FailingRoutes::from_iter(failing).into_iter().take(RouteFault::MAX).collect()
     }
 
     pub(crate) fn count(&self) -> Vec<(String, String, Counters)> {

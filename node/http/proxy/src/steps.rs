@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dunlin_gossip::model::RouteFault;
 use dunlin_routes::{AddressRange, BasicAuth, ForwardAuth, Middleware};
 use hyper::body::Body as _;
 use hyper::header::{
@@ -210,7 +211,10 @@ impl<'a> Passage<'a> {
         set_header(shown, "x-forwarded-uri", &request.uri().to_string())?;
         let pool = self.site.auth_pools.get(&auth.origin).ok_or_else(unavailable)?;
         let sent = tokio::time::timeout(AUTH_TIMEOUT, pool.send(question, None, exchange.began, &self.site.counters));
-        let Ok(Ok((mut verdict, lease))) = sent.await else { return Err(unavailable()) };
+        let Ok(Ok((mut verdict, lease))) = sent.await else {
+            exchange.fault = Some(RouteFault::NoLoginServer);
+            return Err(unavailable());
+        };
         if !verdict.status().is_success() {
             headers::prepare_response(verdict.headers_mut());
             exchange.lease = Some(lease);

@@ -12,6 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
+use dunlin_gossip::model::FailingRoutes;
 use dunlin_routes::Table;
 use serde::de::DeserializeOwned;
 
@@ -98,6 +99,12 @@ impl Supervisor {
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.applied.is_some() && ask_for_ports(&self.directory).is_none()
+    }
+
+    /// The routes whose requests keep failing.
+    #[must_use]
+    pub fn list_failing_routes(&self) -> FailingRoutes {
+        self.applied.as_ref().and_then(|_| ask(&self.directory, &Request::ListFailing).ok()).unwrap_or_default()
     }
 
     /// Retires all processes but the one of [`Self::ports`], and deletes the directories of those that have ended. Call

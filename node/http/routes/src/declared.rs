@@ -71,6 +71,8 @@ pub enum Definition {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Guard<'a> {
     Kind(&'static str),
+    /// A rewrite of the path keeps clients from the replica's other paths.
+    Rewrite(&'static str),
     /// A middleware whose steps the service's own labels do not tell.
     Reference(&'a str),
     Refusal,
@@ -113,7 +115,14 @@ impl Declared {
         declared
     }
 
-    /// The host names at which the `next` revision drops a guard from some path.
+    /// True if a route has a guard, or may have one.
+    #[must_use]
+    pub fn has_guards(&self) -> bool {
+        let mut guards = self.routes.iter().filter_map(|declared| self.list_guards(&declared.route)).flatten();
+        guards.any(|guard| matches!(guard, Guard::Kind(_) | Guard::Reference(_)))
+    }
+
+    /// The host names at which the `next` revision drops a guard or a rewrite from some path.
     #[must_use]
     pub fn list_opened_hosts(&self, next: &Self) -> BTreeSet<HostName> {
         let places = self.routes.iter().chain(&next.routes).map(|declared| &declared.route);
@@ -139,6 +148,7 @@ impl Declared {
                 }
             }
             guards.extend(steps.iter().filter(|step| step.is_guard()).map(|step| Guard::Kind(step.name())));
+            guards.extend(steps.iter().filter(|step| step.is_rewrite()).map(|step| Guard::Rewrite(step.name())));
             guards.extend(declared.refusal.as_ref().map(|_| Guard::Refusal));
         }
         Some(guards)

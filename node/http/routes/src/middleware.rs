@@ -57,6 +57,10 @@ impl Middleware {
         matches!(self, Self::Allow(_) | Self::BasicAuth(_) | Self::ForwardAuth(_))
     }
 
+    pub(crate) const fn is_rewrite(&self) -> bool {
+        matches!(self, Self::StripPrefix(_) | Self::AddPrefix(_) | Self::ReplacePath(_))
+    }
+
     /// The name in listings.
     #[must_use]
     pub const fn name(&self) -> &'static str {

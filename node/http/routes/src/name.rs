@@ -9,7 +9,7 @@ use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 /// The zones that do not exist on the internet. The cluster's private CA signs their names.
-pub const PRIVATE_ZONES: [&str; 6] = ["internal", "lan", "home.arpa", "home", "local", "localhost"];
+pub const PRIVATE_ZONES: [&str; 7] = ["internal", "lan", "home.arpa", "home", "local", "localdomain", "localhost"];
 
 /// A valid host name in lower case. A leading `*.` stands for exactly one label.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

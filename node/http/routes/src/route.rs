@@ -162,6 +162,18 @@ impl Route {
         format!("{}{}", self.host, self.path.as_str())
     }
 
+    /// A short form of [`Self::name`] for records.
+    #[must_use]
+    pub fn hash_name(&self) -> u64 {
+        dunlin_gossip::hash::hash64(self.name().as_bytes())
+    }
+
+    /// True if it keeps some clients out.
+    #[must_use]
+    pub fn has_guard(&self) -> bool {
+        self.middlewares.iter().any(Middleware::is_guard)
+    }
+
     /// The URL that people open.
     #[must_use]
     pub fn url(&self) -> String {

@@ -7,7 +7,7 @@ use core::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AddressRange, Middleware, Origin, Route, Scheme};
+use crate::{AddressRange, Origin, Route, Scheme};
 
 /// All routes of one node's proxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub struct Backend {
 
 impl Entry {
     fn is_guarded(&self) -> bool {
-        self.is_refused || self.route.middlewares.iter().any(Middleware::is_guard)
+        self.is_refused || self.route.has_guard()
     }
 
     fn is_closer_than(&self, other: &Self) -> bool {

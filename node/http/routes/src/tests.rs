@@ -42,6 +42,7 @@ fn all_notations_give_the_same_route() {
     for lines in [
         "~routers.a.rule=Host(`shop.example.com`)\n~routers.a.tls=true\n~services.b.loadbalancer.server.port=8080",
         "~Routers.A.Rule=host(\"SHOP.example.com\")\n~routers.a.entryPoints=https\n~services.b.loadBalancer.server.port=8080",
+        "~routers.a.rule=Host(`shop.example.com`)\n~routers.a.tls.options=default\n~services.b.loadbalancer.server.port=8080",
         "VIRTUAL_HOST=shop.example.com\nVIRTUAL_PORT=8080\nLETSENCRYPT_HOST=shop.example.com",
         "dunlin.x-ports=shop.example.com:8080/https",
     ] {
@@ -183,17 +184,24 @@ fn revision_that_drops_a_guard_from_any_path_opens_its_host() {
     let open = "~routers.a.rule=Host(`a.io`)";
     let guarded = format!("{open}\n~routers.b.rule=Host(`a.io`) && PathPrefix(`/b`)\n~routers.b.middlewares=m");
     let with_exception = format!("{guarded}\n~routers.c.rule=Host(`a.io`) && PathPrefix(`/b/c`)");
-    let harmless = format!("{guarded}\n~middlewares.m.addprefix.prefix=/x");
-    for (old, new, count) in
-        [(&*guarded, open, 1), (&guarded, &with_exception, 1), (open, &guarded, 0), (&harmless, open, 0)]
-    {
+    let confined = format!("{guarded}\n~middlewares.m.addprefix.prefix=/x");
+    let harmless = format!("{guarded}\n~middlewares.m.headers.framedeny=true");
+    for (old, new, count) in [
+        (&*guarded, open, 1),
+        (&guarded, &with_exception, 1),
+        (open, &guarded, 0),
+        (&confined, open, 1),
+        (&harmless, open, 0),
+    ] {
         assert_eq!(read(old).list_opened_hosts(&read(new)).len(), count, "{old} to {new}");
     }
 }
 
 #[test]
 fn only_names_in_dns_are_public() {
-    for (name, is_public) in [("a.io", true), ("a.plan", true), ("a.lan", false), ("nas", false), ("10.0.0.1", false)] {
+    for (name, is_public) in
+        [("a.io", true), ("a.plan", true), ("a.localdomain", false), ("nas", false), ("10.0.0.1", false)]
+    {
         assert_eq!(HostName::parse(name).unwrap().is_public(), is_public, "{name}");
     }
 }

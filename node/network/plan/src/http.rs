@@ -54,14 +54,9 @@ impl Upstream {
         replicas.filter_map(|replica| Some((replica, *self.ports.get(&replica.alloc)?)))
     }
 
-    /// Only ready replicas serve. If there is none, one that is given up still answers until its stop signal.
+    /// Only ready replicas serve. Requests wait if there is none, because one that crosses a stop signal is lost.
     fn backends(&self, map: &NetworkMap, me: NodeId) -> Vec<Backend> {
-        let rank = |replica: &Replica| match replica.readiness {
-            Readiness::Ready | Readiness::Stopping => {
-                Some((!replica.is_cut_off, replica.readiness == Readiness::Ready, !replica.is_suspect))
-            }
-            Readiness::Starting | Readiness::Running => None,
-        };
+        let rank = |it: &Replica| (it.readiness == Readiness::Ready).then_some((!it.is_cut_off, !it.is_suspect));
         let reachable = self.replicas(map).filter_map(|(it, port)| Some((it, (find_address(map, me, it)?, port))));
         let reachable: Vec<_> = reachable.collect();
         let best = reachable.iter().filter_map(|(replica, _)| rank(replica)).max();

@@ -37,6 +37,7 @@ record!(NodeHeader {
         5 => taken_ports,
         6 => floating,
         7 => can_notify,
+        8 => failing_routes,
     }
 });
 

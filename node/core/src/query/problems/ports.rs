@@ -6,10 +6,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{Port, ServiceKey, TakenPort};
+use dunlin_network::http::{HTTP, HTTPS};
 
 use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::engine::Node;
+use crate::http::routes;
 use crate::network::open_ports::{OpenPorts, is_outside, live_headers};
 use crate::text::{listed, node_name};
 use crate::view::{InForce, View};
@@ -19,6 +21,7 @@ use crate::view::{InForce, View};
 pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
     let view = node.view();
     let mut rows = Vec::new();
+    let has_routes = routes::declared(view).any(|(_, it)| routes::is_enabled(view, it.source));
     for (id, header) in live_headers(view) {
         // A program often has one socket for each IP family.
         let taken: BTreeMap<Port, &TakenPort> = header.taken_ports.iter().map(|taken| (taken.port, taken)).collect();
@@ -31,9 +34,13 @@ pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
             } else {
                 format!(" at {}", listed(addresses().map(|address| address.to_string()).collect()))
             };
-            let text = format!(
-                "keeps the published port {port} closed{at}, because {holder} has it; stop that, or publish another port"
-            );
+            let text = if has_routes && [HTTP, HTTPS].contains(&port) {
+                format!("serves no routes on port {port}{at}, because {holder} has it; stop that")
+            } else {
+                format!(
+                    "keeps the published port {port} closed{at}, because {holder} has it; stop that, or publish another port"
+                )
+            };
             rows.push(ProblemRow {
                 key: format!("{}:{name}:{id}:{port}", ProblemReason::PortTaken.code()),
                 node: Some(name.clone()),

@@ -163,6 +163,8 @@ fn read_router(mut options: Options<'_>, services: &Section<'_>, route: &mut Rou
 /// The cluster decides where certificates come from, so a resolver and its domains only ask for TLS.
 fn read_scheme(options: &mut Options<'_>) -> Result<Scheme, Refusal> {
     let has_resolver = options.values.remove("tls.certresolver").is_some();
+    // Traefik gives the default options to every router, so naming them only asks for TLS.
+    let has_options = options.take("tls.options", "default", |name| (name == "default").then_some(()))?.is_some();
     let has_domains = !options.take_below("tls.domains").is_empty();
     let stated =
         options.take("tls", "true or false", |text| parse_boolean(text).or_else(|| text.is_empty().then_some(true)))?;
@@ -176,7 +178,7 @@ fn read_scheme(options: &mut Options<'_>) -> Result<Scheme, Refusal> {
         }
     }
     Ok(match (is_plain, is_secure) {
-        _ if has_resolver || has_domains || stated == Some(true) => Scheme::Https,
+        _ if has_resolver || has_options || has_domains || stated == Some(true) => Scheme::Https,
         (false, true) => Scheme::Https,
         (true, false) => Scheme::Http,
         (true, true) | (false, false) => Scheme::Both,

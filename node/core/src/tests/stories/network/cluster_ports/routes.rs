@@ -159,3 +159,55 @@ fn replica_is_examined_only_once_its_labels_are_on() {
     read_labels(&mut cluster);
     assert_eq!(list_own_replicas(view(&cluster)).len(), 1);
 }
+
+fn states(cluster: &Cluster) -> Vec<String> {
+    let rows = query::routes(cluster.hosts[0].node.as_ref().expect("it runs"), cluster.wall());
+    rows.into_iter().map(|row| format!("{} {}", row.state, row.detail)).collect()
+}
+
+#[test]
+fn only_replica_gets_no_request_once_it_is_stopping() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_and_wait(&mut cluster, site("a.io"), 1);
+    written(&cluster.deploy_with(0, &[("web", next_version(site("a.io")))], ordered(UpdateOrder::StopFirst)));
+    cluster.until(
+        "a backend that only finishes",
+        30,
+        |it| matches!(entries(it, 0)[0].backends[..], [only] if !only.is_serving),
+    );
+}
+
+#[test]
+fn route_that_a_refused_router_hides_is_listed_as_refused() {
+    let mut cluster = cluster_opening(1, 1);
+    let rules = [("routers.a.rule", "Host(`a.io`)"), ("routers.b.rule", "Host(`a.io`) && Header(`a`, `b`)")];
+    deploy_and_wait(&mut cluster, labelled(&rules), 1);
+    assert!(states(&cluster)[1].starts_with("off it will be refused: its rule has Header"));
+    read_labels(&mut cluster);
+    assert!(states(&cluster)[0].starts_with("refused a refused route"));
+}
+
+#[test]
+fn route_whose_login_server_has_no_replica_is_a_problem() {
+    let mut cluster = cluster_opening(1, 1);
+    written(&cluster.deploy(0, &[("web", site(r#"a.io","forward_auth":"http://sso"#)), ("sso", containers(0))]));
+    cluster.until("the problem", 20, |cluster| problems(cluster) == ["route-unreachable:shop/web"]);
+    assert_eq!(states(&cluster), ["failing its login server shop/sso is not ready"]);
+}
+
+#[test]
+fn way_around_a_guard_is_a_warning_of_its_first_deploy() {
+    let guarded = r#"{"host":"a.io","allow":"private"}"#;
+    let open = r#"{"host":"a.io","path":"/up"}"#;
+    let with_labels = labelled(&[("routers.a.rule", "Host(`a.io`)"), ("routers.a.middlewares", "auth")]);
+    for (mut service, items, warning) in [
+        (containers(1), &[guarded, open][..], "a.io/up is open to all"),
+        (with_labels, &[open], "x-dunlin.http replaces its labels"),
+        (web(1), &[guarded], "port 80 does not have the guard"),
+    ] {
+        let mut cluster = cluster_opening(1, 1);
+        service.spec.http = items.iter().map(ToString::to_string).collect();
+        assert!(deploy_blog(&mut cluster, service.clone()).concat().contains(warning), "{warning}");
+        assert!(!deploy_blog(&mut cluster, service).concat().contains(warning), "{warning}");
+    }
+}
