@@ -82,6 +82,8 @@ pub enum CredentialPurpose {
         directory: String,
         /// The thumbprint of the account's key.
         thumbprint: String,
+        /// The id of the external account to which it is bound.
+        binding: Option<String>,
     },
     /// The access to a zone in DNS.
     Zone {

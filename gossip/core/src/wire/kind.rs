@@ -316,12 +316,12 @@ mod tests {
         assert_eq!(hex(&codec::encode(&RouteSettings { reads_labels: true, trusted: [a()].into() })), "01010161");
         let purposes = [
             CredentialPurpose::Server { directory: a() },
-            CredentialPurpose::Account { directory: a(), thumbprint: "b".into() },
+            CredentialPurpose::Account { directory: a(), thumbprint: "b".into(), binding: None },
             CredentialPurpose::Zone { zone: a(), provider: "b".into(), uses_wildcards: true },
             CredentialPurpose::PrivateCa { certificate: a() },
         ];
         let encoded = purposes.map(|purpose| codec::encode(&Credential { since: Wall(7), purpose, secret: sealed() }));
-        let expected = ["07000161090102", "070101610162090102", "07020161016201090102", "07030161090102"];
+        let expected = ["07000161090102", "07010161016200090102", "07020161016201090102", "07030161090102"];
         assert_eq!(encoded.map(|bytes| hex(&bytes)), expected);
 
         assert_eq!(codec::encode(&[Issuer::Operator, Issuer::PrivateCa(Wall(7))]), [0, 1, 7]);

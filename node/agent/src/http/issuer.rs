@@ -227,10 +227,12 @@ impl Job {
     fn resume_session(&self, server: &Server) -> Result<Option<Session>, Stop> {
         match self.open_credential(|records| Some(records.account()?.0))? {
             None => Ok(None),
-            Some((Credential { purpose: CredentialPurpose::Account { directory, .. }, .. }, secret))
+            Some((Credential { purpose: CredentialPurpose::Account { directory, binding, .. }, .. }, secret))
                 if directory == server.directory =>
             {
-                Ok(Some(Session::resume(server, &secret)?))
+                // The CA takes another binding only with a new account.
+                let is_bound = server.binding.as_ref().is_none_or(|(id, _)| binding.as_ref() == Some(id));
+                Ok(is_bound.then(|| Session::resume(server, &secret)).transpose()?)
             }
             Some(_of_a_newer_server) => Err(Stop::Interrupted),
         }
@@ -238,18 +240,14 @@ impl Job {
 
     fn open_session(&self, server: &Server) -> Result<Session, Stop> {
         let _making = MAKING_ACCOUNT.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_newer_settings = self.ask(|agent, _| {
-            let records = agent.node.view().http();
-            records.server().zip(records.account()).is_some_and(|(server, (account, _))| server.since > account.since)
-        })?;
-        // The CA takes a binding only with a new account.
-        let needs_binding = has_newer_settings && server.binding.is_some();
-        if let Some(session) = self.resume_session(server)?.filter(|it| !needs_binding && it.refresh(server)) {
+        if let Some(session) = self.resume_session(server)?.filter(|session| session.refresh(server)) {
             return Ok(session);
         }
         let (session, secret) = Session::register(server)?;
         let thumbprint = session.thumbprint().to_owned();
-        self.store_credential(CredentialPurpose::Account { directory: server.directory.clone(), thumbprint }, secret)?;
+        let binding = server.binding.as_ref().map(|(id, _)| id.clone());
+        let purpose = CredentialPurpose::Account { directory: server.directory.clone(), thumbprint, binding };
+        self.store_credential(purpose, secret)?;
         std::thread::sleep(SPREAD_DELAY);
         // Another node may have made an account at the same time, and the proxies answer only for the one that wins.
         self.resume_session(server)?.ok_or(Stop::Interrupted)

@@ -10,7 +10,7 @@ use dunlin_gossip::model::{
     AllocId, Allocation, Protocol, Reach, RevisionId, RoutePorts, Service, ServiceKey, ServiceSpec,
 };
 use dunlin_network::http::{HTTP, HttpMap, MappedRoute, Upstream};
-use dunlin_routes::{AddressRange, Declared, Route};
+use dunlin_routes::{AddressRange, Declared, HostName, PathMatch, Route};
 
 use super::routes::{ClusterRoute, is_enabled, resolve};
 use crate::docker::EXPOSE_LABEL;
@@ -41,7 +41,13 @@ pub(crate) fn build_map(view: &View) -> HttpMap {
 /// Finds the ports of replicas. It reads the routes of each earlier revision once.
 pub(crate) struct PortFinder<'a> {
     view: &'a View,
-    earlier: BTreeMap<(ServiceKey, RevisionId), Vec<Route>>,
+    earlier: BTreeMap<(ServiceKey, RevisionId), EarlierRoutes>,
+}
+
+struct EarlierRoutes {
+    own: Vec<Route>,
+    /// The routes in force that lack one of this revision's guards.
+    opened: BTreeSet<(HostName, PathMatch)>,
 }
 
 impl<'a> PortFinder<'a> {
@@ -66,11 +72,14 @@ impl<'a> PortFinder<'a> {
             let current = view.http().declared.get(service)?;
             let routes = self.earlier.entry((service.clone(), alloc.revision)).or_insert_with(|| {
                 let declared = Declared::read(spec);
-                let opened = declared.list_opened_hosts(current);
+                let opened = declared.list_opened_routes(current);
                 let enabled = declared.routes.into_iter().filter(|it| is_enabled(view, it.source));
-                enabled.map(|it| it.route).filter(|it| !opened.contains(&it.host)).collect()
+                EarlierRoutes { own: enabled.map(|it| it.route).collect(), opened }
             });
-            let similar = routes.iter().filter(|it| it.host == route.host && it.protocol == route.protocol);
+            if routes.opened.contains(&(route.host.clone(), route.path.clone())) {
+                return None;
+            }
+            let similar = routes.own.iter().filter(|it| it.host == route.host && it.protocol == route.protocol);
             let covering = similar.filter(|it| it.path.covers(&route.path));
             covering.max_by_key(|it| (it.path.as_str().len(), it.port == route.port))?
         };

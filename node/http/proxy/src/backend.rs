@@ -58,6 +58,8 @@ pub(crate) struct Backend {
     pub(crate) cookie: String,
     /// After a failure, other backends come first until this time.
     pub(crate) avoided_until: Cell<Option<Instant>>,
+    /// The requests on new connections that it has dropped since its last response.
+    pub(crate) unanswered: Cell<u32>,
     /// The unused connections, each with the time of its last use, oldest first.
     idle: RefCell<VecDeque<(http1::SendRequest<RequestBody>, Instant)>>,
     shared: RefCell<Vec<Rc<http2::SendRequest<RequestBody>>>>,
@@ -78,6 +80,7 @@ impl Backend {
             name,
             cookie: dunlin_gossip::id::hex(&digest.as_ref()[..8]),
             avoided_until: Cell::default(),
+            unanswered: Cell::default(),
             idle: RefCell::default(),
             shared: RefCell::default(),
             is_abandoned: Cell::default(),

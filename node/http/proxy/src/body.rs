@@ -14,7 +14,6 @@ use hyper::{Method, StatusCode};
 use crate::DURATION_BUCKETS;
 use crate::access_log::Outcome;
 use crate::clients::Client;
-use crate::health::Health;
 use crate::limits::LINGER;
 use crate::pool::Lease;
 use crate::process::Proxy;
@@ -51,9 +50,11 @@ impl RequestBody {
 impl Drop for RequestBody {
     fn drop(&mut self) {
         if let Some(mut rest) = self.source.take_if(|source| self.is_http2 && !source.is_end_stream()) {
-            tokio::task::spawn_local(tokio::time::timeout(LINGER, async move {
-                while let Some(Ok(_discarded)) = poll_fn(|context| Pin::new(&mut rest).poll_frame(context)).await {}
-            }));
+            let discard = async move {
+                while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut rest).poll_frame(context)).await {}
+            };
+            // The timer is made inside the task, because the runtime is gone when the process ends.
+            tokio::task::spawn_local(async { tokio::time::timeout(LINGER, discard).await });
         }
     }
 }
@@ -142,11 +143,9 @@ impl Drop for Exchange {
             self.client.note_reset();
         }
         if let Some(site) = &self.site {
-            site.health.update(|health| match self.fault {
-                Some(fault) => health.add_failure(fault, self.began, now),
-                None if self.lease.is_some() => Health::Working,
-                None => health,
-            });
+            if let Some(fault) = self.fault {
+                site.health.update(|health| health.add_failure(fault, self.began, now));
+            }
             let counters = &mut *site.counters.borrow_mut();
             counters.open -= 1;
             counters.by_class[usize::from(status / 100).clamp(1, 5) - 1] += 1;

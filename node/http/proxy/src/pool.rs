@@ -27,6 +27,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const AVOIDANCE: Duration = Duration::from_secs(3);
 /// How often a request that was sent is repeated. It may be the one that makes replicas crash.
 const MAX_REPEATS: u32 = 2;
+/// A replica is avoided once it has dropped this many requests in a row. A single request may itself be the cause.
+const MAX_UNANSWERED: u32 = 4;
 
 #[derive(Default)]
 pub(crate) struct Pool {
@@ -54,6 +56,8 @@ pub(crate) enum SendError {
 enum Failure {
     /// The replica has got nothing of this request.
     Unsent(Box<Request<RequestBody>>),
+    /// The replica has ended a new connection before it got the request. It may lack the protocol.
+    Rejected(Box<Request<RequestBody>>),
     /// The replica may have acted on the request.
     Unanswered,
     /// The client's body is at fault.
@@ -103,6 +107,7 @@ impl Pool {
                 let failure = match attempt(&backend, request, copy.is_some(), now).await {
                     Ok((response, sender)) => {
                         self.failing_since.set(None);
+                        backend.unanswered.set(0);
                         return Ok((response, Lease { backend, sender }));
                     }
                     Err(failure) => failure,
@@ -110,6 +115,10 @@ impl Pool {
                 let (again, fault) = match failure {
                     Failure::OfClient(status) => return Err(SendError::Other(status)),
                     Failure::Unsent(request) => (Some(*request), RouteFault::NoConnection),
+                    Failure::Rejected(request) => {
+                        repeats += 1;
+                        ((repeats <= MAX_REPEATS).then_some(*request), RouteFault::NoAnswer)
+                    }
                     Failure::Unanswered => (copy.inspect(|_| repeats += 1), RouteFault::NoAnswer),
                 };
                 error = SendError::OfReplica(fault);
@@ -196,8 +205,16 @@ async fn attempt(
         // An old connection may just have timed out.
         Some(request) if !is_new => Err(Failure::Unsent(Box::new(request))),
         Some(request) if !may_lack_protocol => avoid(request),
-        // The request itself may be the cause, so other clients keep this replica.
-        Some(_) | None => Err(Failure::Unanswered),
+        Some(request) => Err(Failure::Rejected(Box::new(request))),
+        None => {
+            if is_new && !may_lack_protocol {
+                backend.unanswered.update(|count| count.saturating_add(1));
+                if backend.unanswered.get() >= MAX_UNANSWERED {
+                    backend.avoided_until.set(Some(Instant::now() + AVOIDANCE));
+                }
+            }
+            Err(Failure::Unanswered)
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::access_log;
 use crate::body::{Content, Exchange, RequestBody, ResponseBody};
 use crate::clients::{Client, Stage};
 use crate::headers::{self, Visitor};
+use crate::health::Health;
 use crate::pool::SendError;
 use crate::process::Proxy;
 use crate::router::{Router, Site, SiteRef};
@@ -207,6 +208,7 @@ async fn forward(exchange: &mut Exchange, site: &Site, visitor: &Visitor, reques
             response.headers_mut().append(SET_COOKIE, line);
         }
     }
+    site.health.set(Health::Working);
     exchange.lease = Some(lease);
     response.map(Content::OfReplica)
 }

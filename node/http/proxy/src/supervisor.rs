@@ -67,8 +67,11 @@ impl Supervisor {
     /// If the process does not start or answer. Calling again retries.
     pub fn apply(&mut self, table: Table, keys: &Arc<Keys>, avoided: BTreeSet<u16>) -> io::Result<()> {
         self.fallback = None;
-        self.configure(table, keys, avoided).inspect_err(|_| {
-            self.fallback = list_directories(&self.folder).find_map(|directory| ask_for_ports(&directory));
+        let Err(error) = self.configure(table, keys, avoided) else { return Ok(()) };
+        self.fallback = list_directories(&self.folder).find_map(|directory| ask_for_ports(&directory));
+        Err(match self.fallback {
+            Some(_) => io::Error::other(format!("its earlier routes and guards stay in use: {error}")),
+            None => error,
         })
     }
 

@@ -118,27 +118,39 @@ impl Declared {
     /// True if a route has a guard, or may have one.
     #[must_use]
     pub fn has_guards(&self) -> bool {
-        let mut guards = self.routes.iter().filter_map(|declared| self.list_guards(&declared.route)).flatten();
+        let mut guards = self.routes.iter().flat_map(|declared| self.list_guards(&declared.route));
         guards.any(|guard| matches!(guard, Guard::Kind(_) | Guard::Reference(_)))
     }
 
-    /// The host names at which the `next` revision drops a guard or a rewrite from some path.
+    /// The routes of the `next` revision that drop a guard from some path, or their own rewrite.
     #[must_use]
-    pub fn list_opened_hosts(&self, next: &Self) -> BTreeSet<HostName> {
-        let places = self.routes.iter().chain(&next.routes).map(|declared| &declared.route);
-        let opened = places.filter(|place| {
-            self.list_guards(place).zip(next.list_guards(place)).is_some_and(|(old, new)| !old.is_subset(&new))
-        });
-        opened.map(|place| place.host.clone()).collect()
+    pub fn list_opened_routes(&self, next: &Self) -> BTreeSet<(HostName, PathMatch)> {
+        let mut opened = BTreeSet::new();
+        for place in self.routes.iter().chain(&next.routes).map(|declared| &declared.route) {
+            let before = self.list_guards(place);
+            let after = next.list_guards(place);
+            for DeclaredRoute { route, .. } in next.find_closest(place) {
+                if before.difference(&after).any(|lost| route.path == place.path || !matches!(lost, Guard::Rewrite(_)))
+                {
+                    opened.insert((route.host.clone(), route.path.clone()));
+                }
+            }
+        }
+        opened
     }
 
-    /// The guards at the host and path of `place`, or `None` if no route leads there.
-    fn list_guards(&self, place: &Route) -> Option<BTreeSet<Guard<'_>>> {
+    /// The routes that take the host and path of `place`.
+    fn find_closest(&self, place: &Route) -> Vec<&DeclaredRoute> {
         let covering =
             || self.routes.iter().filter(|it| it.route.host == place.host && it.route.path.covers(&place.path));
-        let longest = covering().map(|it| it.route.path.as_str().len()).max()?;
+        let longest = covering().map(|it| it.route.path.as_str().len()).max();
+        covering().filter(|it| Some(it.route.path.as_str().len()) == longest).collect()
+    }
+
+    /// The guards at the host and path of `place`.
+    fn list_guards(&self, place: &Route) -> BTreeSet<Guard<'_>> {
         let mut guards = BTreeSet::new();
-        for declared in covering().filter(|it| it.route.path.as_str().len() == longest) {
+        for declared in self.find_closest(place) {
             let mut steps: Vec<&Middleware> = declared.route.middlewares.iter().collect();
             for name in &declared.references {
                 if let Some(Definition::Steps(defined)) = self.definitions.get(name) {
@@ -151,7 +163,7 @@ impl Declared {
             guards.extend(steps.iter().filter(|step| step.is_rewrite()).map(|step| Guard::Rewrite(step.name())));
             guards.extend(declared.refusal.as_ref().map(|_| Guard::Refusal));
         }
-        Some(guards)
+        guards
     }
 
     fn read_virtual_hosts(&mut self, spec: &ServiceSpec) {

@@ -109,12 +109,12 @@ fn find<'a, T: AsRef<Entry>>(entries: &'a [T], path: &str, is_secure: bool) -> C
     let secure = best_without(Scheme::Http);
     let plain = best_without(Scheme::Https);
     let pair = secure.zip(plain).map(|(secure, plain)| (secure.as_ref(), plain.as_ref()));
+    let is_only_plain = pair.is_some_and(|(secure, plain)| plain.is_closer_than(secure) && plain.is_guarded());
     if is_secure {
-        let is_hidden = pair.is_some_and(|(secure, plain)| plain.is_closer_than(secure) && plain.is_guarded());
-        return secure.filter(|_| !is_hidden).map_or(Choice::NotFound, Choice::Serve);
+        return secure.filter(|_| !is_only_plain).map_or(Choice::NotFound, Choice::Serve);
     }
     let needs_https = pair.is_some_and(|(secure, plain)| secure.is_closer_than(plain) || !plain.has_guards_of(secure));
-    let served = plain.filter(|_| !needs_https).map(Choice::Serve);
+    let served = plain.filter(|_| is_only_plain || !needs_https).map(Choice::Serve);
     served.or_else(|| secure.map(Choice::RedirectToHttps)).unwrap_or(Choice::NotFound)
 }
 

@@ -161,9 +161,21 @@ fn plain_route_with_only_some_guards_of_the_secure_one_redirects() {
 }
 
 #[test]
-fn router_without_tls_beside_one_with_tls_is_plain() {
-    let declared = read("~routers.a.rule=Host(`a.io`)\n~routers.b.rule=Host(`a.io`)\n~routers.b.tls=true");
-    assert_eq!(urls(&declared), ["http://a.io", "https://a.io"]);
+fn plain_route_with_its_own_path_and_guard_is_not_redirected() {
+    let plain = json!({"host": "a.io", "https": "no", "path": "/a", "allow": "private"});
+    let routes = table(&[json!({"host": "a.io", "basic_auth": USER}), plain]);
+    assert_eq!(choose(&routes, "/a", false), Choice::Serve(&routes[1]));
+}
+
+#[test]
+fn router_without_entry_points_is_plain_beside_one_with_tls() {
+    for (rest, expected) in
+        [("true", Scheme::Http), ("false", Scheme::Both), ("true\n~routers.a.entrypoints=web,https", Scheme::Both)]
+    {
+        let declared =
+            read(&format!("~routers.a.rule=Host(`a.io`)\n~routers.b.rule=Host(`a.io`)\n~routers.b.tls={rest}"));
+        assert_eq!(declared.routes[0].route.scheme, expected, "{rest}");
+    }
 }
 
 #[test]
@@ -180,20 +192,23 @@ fn private_name_faces_the_internet_only_if_it_allows_a_public_range() {
 }
 
 #[test]
-fn revision_that_drops_a_guard_from_any_path_opens_its_host() {
+fn revision_that_drops_a_guard_opens_only_the_route_that_takes_its_path() {
     let open = "~routers.a.rule=Host(`a.io`)";
     let guarded = format!("{open}\n~routers.b.rule=Host(`a.io`) && PathPrefix(`/b`)\n~routers.b.middlewares=m");
     let with_exception = format!("{guarded}\n~routers.c.rule=Host(`a.io`) && PathPrefix(`/b/c`)");
     let confined = format!("{guarded}\n~middlewares.m.addprefix.prefix=/x");
     let harmless = format!("{guarded}\n~middlewares.m.headers.framedeny=true");
-    for (old, new, count) in [
-        (&*guarded, open, 1),
-        (&guarded, &with_exception, 1),
-        (open, &guarded, 0),
-        (&confined, open, 1),
-        (&harmless, open, 0),
+    for (old, new, expected) in [
+        (&*guarded, open, "a.io"),
+        (&guarded, &with_exception, "a.io/b/c"),
+        (open, &guarded, ""),
+        (&confined, &harmless, "a.io/b"),
+        (&confined, open, ""),
+        (&harmless, open, ""),
     ] {
-        assert_eq!(read(old).list_opened_hosts(&read(new)).len(), count, "{old} to {new}");
+        let opened =
+            read(old).list_opened_routes(&read(new)).into_iter().map(|(host, path)| host.to_string() + path.as_str());
+        assert_eq!(String::from_iter(opened), expected, "{old} to {new}");
     }
 }
 

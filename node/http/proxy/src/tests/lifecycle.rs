@@ -99,7 +99,8 @@ fn process_of_an_earlier_build_keeps_its_clients_if_the_next_does_not_start() {
     let mut proxy = Fixture::with_options(json!({}));
     proxy.supervisor = Supervisor::new(proxy.folder.path().to_owned(), vec!["false".into()], None);
     proxy.supervisor.directory = proxy.folder.path().join("build-next");
-    assert!(proxy.supervisor.apply(proxy.table.clone(), &proxy.keys, BTreeSet::new()).is_err());
+    let error = proxy.supervisor.apply(proxy.table.clone(), &proxy.keys, BTreeSet::new()).unwrap_err();
+    assert_has(&error.to_string(), &["earlier routes"]);
     assert_has(&proxy.ask(GET), &["200 ok"]);
 }
 

@@ -97,9 +97,14 @@ pub(crate) fn read(labels: &BTreeMap<String, String>) -> Declared {
 }
 
 fn read_routers(routers: Section<'_>, services: &Section<'_>, declared: &mut Declared) {
-    let states_tls = routers.values().flat_map(|options| options.values.keys()).any(|key| key.starts_with("tls"));
+    let mut all_options = routers.values().flat_map(|options| &options.values);
+    let states_tls = all_options.any(|(key, value)| key.starts_with("tls") && parse_boolean(value) != Some(false));
     let mut lost_guard = None;
     for (name, mut options) in routers {
+        if states_tls {
+            // These labels do not rely on an entry point that adds TLS, so a router without `tls` is plain.
+            options.values.entry("entrypoints".to_string()).or_insert("web");
+        }
         let text = options.values.remove("rule").unwrap_or_default();
         let references = parse_references(options.values.remove("middlewares").unwrap_or_default());
         let (matches, of_rule) = match rule::parse(text) {
@@ -121,10 +126,6 @@ fn read_routers(routers: Section<'_>, services: &Section<'_>, declared: &mut Dec
             let references = references.clone();
             declared.routes.push(DeclaredRoute { route, source: Source::Traefik, references, refusal });
         }
-    }
-    // These labels do not rely on an entry point that adds TLS, so Traefik serves their other routers only plainly.
-    for declared in declared.routes.iter_mut().filter(|it| states_tls && it.route.scheme == Scheme::Both) {
-        declared.route.scheme = Scheme::Http;
     }
     refuse_all(declared, lost_guard.as_ref());
 }
