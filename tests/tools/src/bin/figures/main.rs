@@ -132,7 +132,7 @@ fn measure(options: &Options) -> Vec<Figure> {
         figures.extend(ingress::figures(few));
     }
     if is_wanted("proxy") && dunlin_tests::https::can_run("figures of the proxy", &https::PEERS.map(|(name, _)| name)) {
-        figures.extend(https::measure_cost(few));
+        figures.extend(https::measure_cost(options.runs));
     }
     if is_wanted("routes") && dunlin_tests::https::can_run("figures of routes", &[]) {
         figures.extend(https::measure_changes(options.runs));
