@@ -217,7 +217,7 @@ fn testssl_finds_nothing_above_low() {
     }
     let site = start(1);
     start_ca(&site, &format!("shop A {}", site.hosts[0].address), 90 * DAY);
-    // testssl rates a page without any security header as "medium". Those are the application's choice, and nginx has none.
+    // testssl rates a page without any security header as "medium". Those are the application's choice.
     deploy_on_all_hosts(&site, "{host: shop.example.com, response_headers: {X-Content-Type-Options: nosniff}}");
     wait_for(&site.laptop, "curl -fsS --cacert ca.pem https://shop.example.com", "");
     let mut copy = std::process::Command::new("cp");

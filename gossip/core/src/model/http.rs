@@ -19,7 +19,7 @@ pub struct RouteSettings {
     pub trusted: Vec<String>,
 }
 
-/// What a replica's own node has found out about the ports of its routes.
+/// The findings of a replica's own node about the ports of its routes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RoutePorts {
     /// The TCP ports that its image declares.

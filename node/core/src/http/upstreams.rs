@@ -60,8 +60,8 @@ impl<'a> PortFinder<'a> {
         find_upstream(self.view, service, |node, alloc| self.find_port(node, alloc, route))
     }
 
-    /// A replica of another revision serves a route only if that revision has it too, and keeps its own port. The deploy
-    /// that publishes a service, or drops a guard, may be the one that gives the application a login.
+    /// A replica of another revision serves a route only if that revision has it too, and keeps its own port. The
+    /// deploy that publishes a service, or drops a guard, may be the one that gives the application a login.
     fn find_port(&mut self, node: NodeId, alloc: &Allocation, route: &Route) -> Option<u16> {
         let view = self.view;
         let service = &alloc.replica.service;

@@ -39,7 +39,7 @@ pub struct CertificateRow {
     pub next_order_ms: Option<u64>,
     /// The node that places that order.
     pub node: Option<String>,
-    /// What is wrong and how to mend it; empty if nothing is.
+    /// Its problem with the remedy; empty if it has none.
     pub detail: String,
 }
 

@@ -38,7 +38,7 @@ pub struct RouteRow {
     pub ready: usize,
     /// The kinds of its middlewares, in order.
     pub middlewares: Vec<String>,
-    /// `serving`, `failing`, `no-replica`, `no-certificate`, `refused`, or `off` while the cluster does not read labels.
+    /// `serving`, `failing`, `no-replica`, `no-certificate`, `refused`, or `off` while labels are off.
     pub state: String,
     /// Why it is not serving; empty if the state says all.
     pub detail: String,

@@ -96,8 +96,8 @@ impl View {
         &self.http
     }
 
-    /// True if all live nodes have a later CA than the one that has sealed a value, so `ca rotate` has missed it. Only a
-    /// node that has not restarted since the rotation can still open it.
+    /// True if all live nodes have a later CA than the one that has sealed a value, so `ca rotate` has missed it. Only
+    /// a node that has not restarted since the rotation can still open it.
     #[must_use]
     pub fn is_key_lost(&self, sealed: &Sealed) -> bool {
         let mut serials = live_headers(self).map(|(_, header)| header.certificate.holds).peekable();

@@ -206,7 +206,8 @@ impl Session {
     pub fn refresh(&self, server: &Server) -> bool {
         let contact = server.email.as_ref().map(|email| format!("mailto:{email}"));
         let outcome = complete(self.account.update_contacts(contact.as_deref().as_slice()));
-        !matches!(outcome, Err(Error::Api(problem)) if ["accountDoesNotExist", "unauthorized"].contains(&kind_of(&problem)))
+        let Err(Error::Api(problem)) = outcome else { return true };
+        !matches!(kind_of(&problem), "accountDoesNotExist" | "unauthorized")
     }
 
     /// The thumbprint of the account's key.

@@ -8,7 +8,7 @@ use dunlin_gossip::model::RouteFault;
 const MIN_OUTAGE: Duration = Duration::from_secs(8);
 /// A fault is reported for this long after the last request.
 const MEMORY: Duration = Duration::from_mins(5);
-/// A server may drop the requests that it dislikes. This many in a row are no fault, before and after its first response.
+/// A server may drop requests on purpose. This many in a row are no fault, before and after its first response.
 const TOLERANCE: (u8, u8) = (2, 20);
 
 /// The outcome of a route's requests since its options or its replicas last changed.

@@ -38,7 +38,8 @@ pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
                 format!("serves no routes on port {port}{at}, because {holder} has it; stop that")
             } else {
                 format!(
-                    "keeps the published port {port} closed{at}, because {holder} has it; stop that, or publish another port"
+                    "keeps the published port {port} closed{at}, because {holder} has it; \
+                     stop that, or publish another port"
                 )
             };
             rows.push(ProblemRow {
