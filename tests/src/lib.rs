@@ -8,6 +8,7 @@ pub mod large;
 pub mod netns;
 pub mod parity;
 pub mod query;
+pub mod s3;
 pub mod site;
 pub mod upgrade;
 pub mod viewer;

@@ -1,5 +1,6 @@
 //! Tests the folders, files and volumes of a Compose project, on three agents with real engines.
 
+mod backups;
 mod databases;
 mod failover;
 mod moves;

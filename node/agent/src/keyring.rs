@@ -1,4 +1,4 @@
-//! The keys that seal registry logins, secrets, notification URLs and certificates, and their change after `ca rotate`.
+//! The keys that seal the secret values in records, and their change after `ca rotate`.
 //!
 //! The key is derived from the certificate authority (CA). A node keeps the keys of its earlier CAs in memory until it
 //! restarts, so it can use all values during a rotation.
@@ -73,6 +73,7 @@ impl Agent {
         self.reseal_logins();
         self.reseal_notify_targets();
         self.reseal_certificates();
+        self.reseal_backup_targets();
         // The secrets come last, because their batch may use up the node's write allowance.
         self.reseal_secrets();
     }

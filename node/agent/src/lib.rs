@@ -9,6 +9,7 @@
 
 mod addresses;
 pub mod api;
+mod backup;
 pub mod disk;
 pub mod dns;
 mod docker;

@@ -31,7 +31,7 @@ impl Logins {
 }
 
 /// Binds a password to its registry and user, so that a changed record cannot send it elsewhere.
-fn context(registry: &str, username: &str) -> Vec<u8> {
+pub(crate) fn context(registry: &str, username: &str) -> Vec<u8> {
     codec::encode(&("registry login", registry, username))
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn seal(keyring: &Keyring, login: &Login, since: Wall) -> Option<Regi
     Some(RegistryLogin { username: login.username.clone(), since, authority, sealed: bytes })
 }
 
-fn password_of(login: &RegistryLogin) -> Sealed {
+pub(crate) fn password_of(login: &RegistryLogin) -> Sealed {
     Sealed { authority: login.authority, bytes: login.sealed.clone() }
 }
 

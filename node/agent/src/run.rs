@@ -105,6 +105,7 @@ pub(crate) struct Agent {
     /// Wakes the task of the Docker sockets.
     pub(crate) replicas_version: watch::Sender<u64>,
     pub(crate) samples: Samples,
+    pub(crate) backup_turns: Arc<crate::backup::Turns>,
     pub(crate) transfers: Transfers,
     /// For tasks that report back to the loop.
     pub(crate) own_handle: AgentHandle,
@@ -148,6 +149,7 @@ impl Agent {
             certs,
             keyring: Keyring::new(&net.credentials().authority),
             logins: Logins::default(),
+            backup_turns: Arc::default(),
             node,
             net,
             disk,
@@ -381,7 +383,14 @@ impl Agent {
 
     /// Submits a request and discards its reply.
     pub(crate) fn request_unattended(&mut self, request: Request) {
-        self.request(Pending::Api(oneshot::channel().0), Requester::default(), request);
+        drop(self.submit(Requester::default(), request));
+    }
+
+    /// Submits a request, and returns the channel of its reply.
+    pub(crate) fn submit(&mut self, by: Requester, request: Request) -> oneshot::Receiver<Reply> {
+        let (back, reply) = oneshot::channel();
+        self.request(Pending::Api(back), by, request);
+        reply
     }
 
     fn on_reply(&mut self, id: RequestId, reply: Reply) {

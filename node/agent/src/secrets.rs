@@ -23,7 +23,7 @@ pub(crate) struct Matched {
 }
 
 /// Binds a value to its name and kind, so that a changed record cannot give it to another service.
-fn context(key: &SecretKey) -> Vec<u8> {
+pub(crate) fn context(key: &SecretKey) -> Vec<u8> {
     codec::encode(&("external", key.kind.as_str(), &key.name))
 }
 

@@ -211,6 +211,7 @@ async fn agent(
     let sockets = tokio::spawn(crate::docker::serve(&agent, handle.clone(), settings));
     let https = tokio::spawn(crate::http::maintain(&agent, handle.clone()));
     let mirrors = tokio::spawn(agent.copier().maintain());
+    let backups = tokio::spawn(agent.backups().maintain());
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
     let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
@@ -228,7 +229,7 @@ async fn agent(
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }
-    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, https, mirrors] {
+    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, https, mirrors, backups] {
         task.abort();
     }
     api.stop();

@@ -24,6 +24,7 @@
 //! [`Endpoint::untyped`] returns a response with the fields that this version does not know.
 
 mod addresses;
+mod backups;
 mod client;
 mod content;
 mod copies;
@@ -53,6 +54,7 @@ mod volumes;
 mod write;
 
 pub use addresses::*;
+pub use backups::*;
 pub use client::{Client, Closer, RequestBody, ResponseBody, SOCKET_NAME, Socket, Transport};
 pub use content::NoBody;
 pub use copies::*;

@@ -29,7 +29,7 @@ routes! {
     } -> WrittenBody, Write("dunlin registry ls");
 }
 
-/// A password, an access token or another secret text. Responses never contain one.
+/// A password, an access token or another secret text. The only one in a response is a new key of backups.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Password(pub String);
 

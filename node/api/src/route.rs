@@ -7,8 +7,8 @@ use dunlin_core::contract::Rejection;
 use crate::content::Content;
 use crate::params::{Param, Params};
 use crate::{
-    addresses, copies, definitions, events, health, http, images, network, nodes, notify, registries, replicas,
-    secrets, services, trust, upgrade, volumes,
+    addresses, backups, copies, definitions, events, health, http, images, network, nodes, notify, registries,
+    replicas, secrets, services, trust, upgrade, volumes,
 };
 
 /// The placeholder for the last segment of a path. The parameter `id` has its value.
@@ -170,6 +170,7 @@ pub(crate) fn declarations() -> impl Iterator<Item = &'static Declared> {
         upgrade::ROUTES,
         volumes::ROUTES,
         copies::ROUTES,
+        backups::ROUTES,
     ];
     subjects.into_iter().flatten()
 }

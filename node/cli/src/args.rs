@@ -4,6 +4,7 @@
 
 mod address;
 mod agent;
+mod backup;
 pub(crate) mod compose;
 mod compose_hints;
 mod conflicts;
@@ -39,6 +40,7 @@ use std::path::PathBuf;
 
 pub(crate) use address::{Address, AddressAdd};
 pub(crate) use agent::Agent;
+pub(crate) use backup::{Backup, BackupAccess, BackupAdd, BackupRestore};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use compose_hints::exit_with;
 pub(crate) use conflicts::{ConflictCommand, Conflicts, Resolve};
@@ -377,6 +379,11 @@ pub(crate) enum Command {
     /// command prints more than their host.
     #[command(subcommand)]
     Notify(Notify),
+    /// Back up data, stacks, secrets and images to a bucket or a folder, and restore them
+    ///
+    /// Backups are encrypted, upload only what has changed, and stop no service. Their format is restic's.
+    #[command(subcommand)]
+    Backup(Backup),
     /// Check this node for problems and suggest fixes
     ///
     /// Exits with 1 if a check fails.

@@ -111,6 +111,8 @@ impl Subject {
             | DesiredKind::Credential
             | DesiredKind::SiteCertificate
             | DesiredKind::CertificateOrder => None,
+            // The later target wins, and the status with the latest backup.
+            DesiredKind::BackupTarget | DesiredKind::BackupStatus => None,
             // The later write wins.
             DesiredKind::FloatingAddress | DesiredKind::Protection | DesiredKind::OldData => None,
             // The service's own register decides whether it runs.

@@ -83,7 +83,7 @@ impl Touched {
             }
             Some(Token | Staged | Rollout | Revision | Volume | DataMove | Origin | RegistryLogin) => {}
             Some(DataGroup | Protection | OldData | Succession | NotifyTarget | NotifyStatus) => {}
-            Some(RouteSettings | Credential | SiteCertificate | CertificateOrder) => {}
+            Some(RouteSettings | Credential | SiteCertificate | CertificateOrder | BackupTarget | BackupStatus) => {}
             Some(NetworkPools | VirtualAddress | RestingSubnet) | None => {}
         }
         self.registers = true;

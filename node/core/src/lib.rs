@@ -23,6 +23,7 @@ extern crate alloc;
 
 mod allocation;
 pub mod amount;
+pub mod backup;
 mod boot;
 pub mod claims;
 mod conflicts;

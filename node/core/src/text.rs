@@ -60,6 +60,7 @@ pub fn register_text(id: &RecordId) -> String {
         Some(RegistryLogin) => format!("login at {key}"),
         Some(Secret) => key.replacen('/', " ", 1),
         Some(NotifyTarget | NotifyStatus) => format!("notification target {key}"),
+        Some(BackupTarget | BackupStatus) => format!("backup target {key}"),
         Some(RouteSettings) => "the settings of routes".to_string(),
         Some(Credential) => format!("credential {key}"),
         Some(SiteCertificate | CertificateOrder) => format!("certificate {key}"),

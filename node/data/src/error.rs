@@ -68,6 +68,9 @@ pub enum CopyError {
     /// The history cannot be read or written.
     #[error(transparent)]
     History(#[from] crate::history::HistoryError),
+    /// A backup's target refuses a request, or cannot be reached.
+    #[error("the target {}: {}", if is_full(.0) { "is full" } else { "fails" }, .0)]
+    Target(io::Error),
     /// The copy would take the last tenth of a disk.
     #[error("the disk of {0:?} would have less than 10 % of its space or inodes free")]
     NoRoom(PathBuf),
@@ -97,6 +100,18 @@ pub enum CopyError {
     /// [`Progress::cancel`](crate::Progress::cancel) was called.
     #[error("the copy was cancelled")]
     Cancelled,
+}
+
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Turns the errors that tell of a bad file into `None`. A target that cannot be reached says nothing about its files.
+pub(crate) fn ignore_damage<T>(result: Result<T, CopyError>) -> Result<Option<T>, CopyError> {
+    match result {
+        Err(error @ CopyError::Target(_)) => Err(error),
+        result => Ok(result.ok()),
+    }
 }
 
 /// Adds the path to a system's error.

@@ -2,7 +2,7 @@
 //!
 //! A [`Sender`] makes *cuts* of its roots: states that they really had, as after a power cut. A [`Mirror`] on the other
 //! host holds the last whole cut as plain files, and earlier ones as points of history. [`install`] renames such a copy
-//! to its place. `docs/src/design/cuts.md` explains how a cut is made.
+//! to its place. A [`Target`] holds backups of points. `docs/src/design/cuts.md` explains how a cut is made.
 //!
 //! Every call blocks. This package opens no sockets, and does not decide what is copied where.
 
@@ -25,12 +25,18 @@ mod write_events;
 
 pub use control_group::ControlGroup;
 pub use error::CopyError;
-pub use history::{HistoryError, Point, PointKind};
-pub use mirror::{Cut, Member, Mirror, Mirrored};
+pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};
+pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password};
+pub use mirror::{Cut, Member, Mirror, Mirrored, PinnedPoint};
 pub use root::{Examined, examine};
 pub use send::{CutOutcome, FREEZE_LIMIT, Original, Progress, Sender, Writers};
 pub use staging::{CopyId, check_destination, install, is_occupied};
 pub use wire::Channel;
+
+/// Lowers the priority of this thread for good, and of the threads that it starts.
+pub fn lower_priority() {
+    let _stays_as_it_is = rustix::process::nice(10);
+}
 
 /// The time by this host's clock.
 fn now() -> dunlin_gossip::time::Wall {

@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apply::Applier;
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
@@ -26,6 +26,7 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::VolumeName;
 use dunlin_gossip::time::Wall;
 use journal::{JournalReader, JournalWriter, Record};
+pub use points::PinnedPoint;
 use receive::Receiver;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +59,14 @@ pub struct Mirrored {
     pub staging: PathBuf,
 }
 
+impl Mirrored {
+    /// A root without a standby, labels or options.
+    #[must_use]
+    pub fn passing(name: VolumeName, since: Hlc, staging: PathBuf) -> Self {
+        Self { name, since, is_protected: false, is_marked: false, labels: [].into(), options: [].into(), staging }
+    }
+}
+
 /// A root that is part of a cut.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
@@ -78,6 +87,11 @@ impl Member {
     /// The mark cannot be written.
     pub fn inherit_mark(&self, data: &Path) -> Result<(), CopyError> {
         Entry::open_root(data).and_then(|data| read_mark(&data)).ok().flatten().map_or(Ok(()), |mark| self.mark(mark))
+    }
+
+    /// Gives the copy the mark of data that has had a standby, so that it gets one again whatever its size.
+    pub fn mark_as_protected(&self) {
+        let _can_have_no_standby = self.mark(0);
     }
 
     fn mark(&self, number: u64) -> Result<(), CopyError> {
@@ -146,6 +160,8 @@ pub struct Mirror {
     history_error: Mutex<Option<String>>,
     /// The number of threads that wait in [`Self::take_files`].
     waiting: AtomicUsize,
+    /// Each [`PinnedPoint`] holds a clone.
+    pins: Arc<()>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -181,6 +197,7 @@ impl Mirror {
             ledger: Mutex::new(ledger),
             history_error: Mutex::default(),
             waiting: AtomicUsize::new(0),
+            pins: Arc::default(),
         })
     }
 

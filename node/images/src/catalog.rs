@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -82,6 +82,14 @@ impl Store {
             }
         }
         Ok(blobs)
+    }
+
+    /// The files of an image's blobs, by the hexadecimal part of their digests.
+    ///
+    /// # Errors
+    /// A manifest is missing or damaged.
+    pub fn list_files(&self, image: &Digest) -> Result<BTreeMap<String, PathBuf>, StoreError> {
+        Ok(self.blobs_of(image)?.keys().map(|blob| (blob.hex().to_owned(), self.blob_path(blob))).collect())
     }
 
     /// Adds an image to the catalog, or renews its entry.

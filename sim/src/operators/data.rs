@@ -78,7 +78,7 @@ impl World {
         let mut requests = Vec::new();
         for (node, no) in self.survey(at) {
             for (id, (group, content)) in self.store(no).points.iter().filter(|(_, it)| it.1.contains_key(&volume)) {
-                let point = PointId { node, group: *group, id: id.clone() };
+                let point = PointId { node, group: *group, id: id.clone(), target: None };
                 let roots = content.keys().cloned().collect();
                 requests.push(Request::RestoreData { volume: volume.clone(), point, roots });
             }

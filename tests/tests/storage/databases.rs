@@ -8,12 +8,12 @@ use dunlin_tests::wait::until;
 
 use super::support::{host_of, run, until_shown, wait_for_copy};
 
-const COMPOSE: &str = include_str!("../../apps/databases/compose.yaml");
+pub(super) const COMPOSE: &str = include_str!("../../apps/databases/compose.yaml");
 const DATABASES: [&str; 4] = ["postgres", "mariadb", "sqlite", "redis"];
 /// The power cuts of the home, and again as many of the standby.
 const CUTS: u64 = 10;
 
-fn import(host: &Machine, image: &str, variable: &str) {
+pub(super) fn import(host: &Machine, image: &str, variable: &str) {
     let file = std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} names a tree from `.ci/debian-apps`"));
     let mut command = host.command("/", "docker");
     let imported = command.args(["import", "-", image]).stdin(std::fs::File::open(file).unwrap()).output().unwrap();

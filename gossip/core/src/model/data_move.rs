@@ -90,6 +90,8 @@ pub struct PointId {
     pub group: GroupId,
     /// The id of its snapshot.
     pub id: String,
+    /// Set if the snapshot is at the backup target of this name. The node then plays no part.
+    pub target: Option<String>,
 }
 
 /// The state of a [`MoveOrder`]. Among concurrent values, the greatest counts.

@@ -5,6 +5,7 @@
 //! `docs/src/design/versions.md` explains how to add a field.
 
 mod allocation;
+mod backup;
 mod container;
 mod cron;
 mod data_group;
@@ -44,6 +45,7 @@ mod wave;
 pub use allocation::{
     AllocId, Allocation, Endpoint, Epoch, ExitKind, LastExit, Phase, PublishedPort, Reach, Refusal, RefusalReason,
 };
+pub use backup::{BackupStatus, BackupTarget, Retention};
 pub use container::{ContainerFile, ContainerOption, Content, HostDevice, Logging, Ulimit};
 pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
 pub use data_group::{

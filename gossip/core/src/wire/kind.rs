@@ -20,11 +20,12 @@ use serde::{Deserialize, Serialize};
 use super::{Class, DeclaredVersion, RecordId, codec};
 use crate::id::NodeId;
 use crate::model::{
-    Accepted, AddressClaim, AllocId, Allocation, CertificateOrder, Credential, DataGroup, Epoch, Failure,
-    FloatingAddress, GroupId, Home, Incident, MoveId, MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget,
-    OldData, OldDataId, Origin, PoolChoice, Promised, Protection, Provenance, Refusal, RegistryLogin, Removal,
-    ReplicaKey, RevisionId, Rollout, RosterEntry, RouteSettings, Service, ServiceKey, SiteCertificate, SlotResult,
-    StackManifest, StackName, Stopped, StoredSecret, Succession, Token, TokenId, Verdict, VolumeName, VoterList, Wave,
+    Accepted, AddressClaim, AllocId, Allocation, BackupStatus, BackupTarget, CertificateOrder, Credential, DataGroup,
+    Epoch, Failure, FloatingAddress, GroupId, Home, Incident, MoveId, MoveOrder, NodeHeader, NodeOrders, NotifyStatus,
+    NotifyTarget, OldData, OldDataId, Origin, PoolChoice, Promised, Protection, Provenance, Refusal, RegistryLogin,
+    Removal, ReplicaKey, RevisionId, Rollout, RosterEntry, RouteSettings, Service, ServiceKey, SiteCertificate,
+    SlotResult, StackManifest, StackName, Stopped, StoredSecret, Succession, Token, TokenId, Verdict, VolumeName,
+    VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -35,7 +36,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 138 to 255.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 140 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -106,6 +107,10 @@ declare_kinds! {
         SITE_CERTIFICATE = 136, SiteCertificate(SiteCertificate), site_certificate(key: &str) => key;
         /// The work on one name's certificate.
         CERTIFICATE_ORDER = 137, CertificateOrder(CertificateOrder), certificate_order(name: &str) => name;
+        /// A bucket or folder that gets backups.
+        BACKUP_TARGET = 138, BackupTarget(BackupTarget), backup_target(name: &str) => name;
+        /// The progress of the backups to a target.
+        BACKUP_STATUS = 139, BackupStatus(BackupStatus), backup_status(target: &str) => target;
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -192,6 +197,8 @@ impl DesiredKind {
             | Self::Credential
             | Self::SiteCertificate
             | Self::CertificateOrder
+            | Self::BackupTarget
+            | Self::BackupStatus
             | Self::RegistryLogin => false,
         }
     }
@@ -209,8 +216,9 @@ mod tests {
     use crate::hlc::Hlc;
     use crate::id::hex;
     use crate::model::{
-        Arming, Concern, CopyState, CredentialPurpose, Fate, Issuer, Mode, MoveKind, MoveState, MovedData,
-        NotifyFailure, NotifyFormat, OpenOrder, OrderFailure, OrderFault, ProblemSummary, Sealed, Term,
+        Arming, Calendar, Concern, CopyState, CredentialPurpose, Fate, Issuer, Mode, MoveKind, MoveState, MovedData,
+        NotifyFailure, NotifyFormat, OpenOrder, OrderFailure, OrderFault, ProblemSummary, Retention, Sealed, Term,
+        ZoneName,
     };
     use crate::time::Duration;
 
@@ -348,6 +356,30 @@ mod tests {
             failure: Some(failure),
         };
         assert_eq!(hex(&codec::encode(&order)), "000101010201016101620901020103000105040601610701");
+    }
+
+    #[test]
+    fn bytes_of_the_records_about_backups_stay_the_same() {
+        let target = BackupTarget {
+            since: Wall(7),
+            location: "/".into(),
+            node: None,
+            calendar: Calendar { minutes: 1, hours: 2, days: 3, months: 4, weekdays: 5, either: false, floats: true },
+            zone: ZoneName::UTC,
+            keep: Retention { last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5 },
+            secrets: Sealed { authority: 9, bytes: [2].into() },
+        };
+        assert_eq!(hex(&codec::encode(&target)), "07012f0001020304050001035554430102030405090102");
+        let status = BackupStatus {
+            completed: Some(Wall(7)),
+            attempted: Some(Wall(8)),
+            running_on: None,
+            attempts: 2,
+            error: Some("a".into()),
+            damage: None,
+            stored_bytes: 9,
+        };
+        assert_eq!(hex(&codec::encode(&status)), "0107010800020101610009");
     }
 
     fn members() -> MovedData {

@@ -22,7 +22,7 @@ use super::router::{ApiCall, Router};
 use super::volumes::volume_name;
 use crate::run::read::name;
 use crate::storage::copies::Copier;
-use crate::storage::copies::history::{HeldCopy, HistoryChange, covers};
+use crate::storage::copies::history::{HeldCopy, HistoryChange, PointSource, covers};
 use crate::storage::copies::peers::{CHANGE_HISTORY, CHECK, COPIES};
 
 /// How many nodes are asked concurrently.
@@ -289,15 +289,10 @@ async fn restore(mut call: ApiCall<StartRestore>) -> Result<Option<WrittenBody>,
     let volume = volume_name(&body.volume);
     let (held, _) = survey(&call.context, Some(&volume)).await?;
     let (holder, found) = find_point(&held, &volume, &body.point)?;
-    let point = PointId { node: holder.node, group: holder.copy.group, id: found.id.clone() };
+    let point = PointId { node: holder.node, group: holder.copy.group, id: found.id.clone(), target: None };
     let Some(path) = body.to.map(PathBuf::from) else {
         return call.submit(Request::RestoreData { volume, point, roots: found.volumes.clone() }).await.map(Some);
     };
-    let exported = match path.is_absolute() && path.file_name().is_some() {
-        true => {
-            copier(&call.context).await?.export_point(&point, volume.clone(), &path).await.map_err(|it| it.to_string())
-        }
-        false => Err(format!("{} is no absolute path of a new folder", path.display())),
-    };
-    exported.map(|()| None).map_err(|why| VolumeRejection::CannotRestore { volume, why }.into())
+    let exported = copier(&call.context).await?.export_point(PointSource::History(point), volume.clone(), &path).await;
+    exported.map(|()| None).map_err(|why| VolumeRejection::CannotRestore { volume, why: why.to_string() }.into())
 }

@@ -8,6 +8,7 @@
 
 mod addresses;
 mod answer;
+mod backups;
 pub mod changes;
 mod context;
 mod copies;
@@ -111,6 +112,7 @@ fn router() -> Router {
     volumes::add_routes(&mut router);
     moves::add_routes(&mut router);
     copies::add_routes(&mut router);
+    backups::add_routes(&mut router);
     router
 }
 

@@ -18,11 +18,11 @@ use crate::run::Agent;
 /// The most certificates that one write seals again. The next check of the keyring continues with the rest.
 const MAX_RESEALED: usize = 1_000;
 
-fn credential_context(purpose: &CredentialPurpose) -> Vec<u8> {
+pub(crate) fn credential_context(purpose: &CredentialPurpose) -> Vec<u8> {
     codec::encode(&("credential", credential_key(purpose)))
 }
 
-fn key_context(register: &str) -> Vec<u8> {
+pub(crate) fn key_context(register: &str) -> Vec<u8> {
     codec::encode(&("certificate key", register))
 }
 

@@ -86,7 +86,7 @@ impl ImageStore {
     }
 
     /// Adds an image to the catalog. All of its blobs must be here.
-    pub(super) async fn add(&self, name: &str, digest: &Digest, times: PushTimes) -> Result<Entry, ImageRejection> {
+    pub(crate) async fn add(&self, name: &str, digest: &Digest, times: PushTimes) -> Result<Entry, ImageRejection> {
         let name = name.to_owned();
         let digest = digest.clone();
         self.on_disk(move |disk| disk.add_image(&name, &digest, times.pushed_ms, times.by_hand_ms, clock::wall().0))

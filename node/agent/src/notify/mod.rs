@@ -15,7 +15,7 @@ use crate::keyring::Keyring;
 use crate::run::Agent;
 
 /// Binds a URL to the name of its target.
-fn context(name: &str) -> Vec<u8> {
+pub(crate) fn context(name: &str) -> Vec<u8> {
     codec::encode(&("notify target", name))
 }
 

@@ -15,7 +15,7 @@ use super::samples;
 use crate::http::requests;
 use crate::storage::copies::peers as copies;
 use crate::storage::survey;
-use crate::{docker, engines, images, relay, upgrade};
+use crate::{backup, docker, engines, images, relay, upgrade};
 
 /// A closure runs within a turn of the loop, and its future on a task of its own.
 pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
@@ -86,6 +86,8 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     router.answer(&copies::MISSING_PATHS, |_, paths| copies::list_missing(paths));
     router.answer(&copies::PROGRESS, |agent, id| ready(agent.move_progress(id)));
     router.answer(&requests::ACCESS_LOG, |agent, lines| requests::read_own(agent.network.http_folder(), lines));
+    router.serve(&backup::peers::BACKUP, |agent, (), incoming| agent.backups().serve(incoming));
+    router.serve(&backup::folder::FOLDER, |_, (), incoming| backup::folder::serve(incoming));
     router
 });
 
@@ -199,6 +201,8 @@ mod tests {
         let deleted = format!(r#"{{"Ok":[{point}]}}"#);
         golden.check_query(&copies::CHANGE_HISTORY, r#"{"change-history":[7,{"Delete":"0f"}]}"#, &deleted);
         golden.check_query(&copies::CHECK, r#"{"check-copy":7}"#, r#"{"Ok":"why"}"#);
+        golden.check(&backup::peers::BACKUP, r#""backup""#);
+        golden.check(&backup::folder::FOLDER, r#""backup-folder""#);
 
         assert_eq!(golden.0, ROUTER.names().map(str::to_owned).collect());
     }

@@ -25,7 +25,7 @@ function problemCard(problem, hasExcerpt) {
   const { kind, subject, replica, node, since_ms: since } = problem;
   const views = { node: ['node', { name: subject }], service: ['service', { name: subject }] };
   const view = kind === 'volume' ? ['volumes', { q: subject }] : views[kind];
-  const needsSubject = ['node', 'address', 'volume', 'certificate', 'target', 'conflict'].includes(kind);
+  const needsSubject = ['node', 'address', 'volume', 'certificate', 'target', 'backup', 'conflict'].includes(kind);
   const logs = { of: replica ?? subject, allocation: problem.allocation };
   return h('article.problem', { key: problem.key, class: problemTone(problem) },
     h('div.title',

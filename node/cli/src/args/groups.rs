@@ -16,7 +16,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Data, images and network",
-        &["volume", "secret", "image", "registry", "address", "route", "cert", "network", "dns"],
+        &["volume", "backup", "secret", "image", "registry", "address", "route", "cert", "network", "dns"],
     ),
     ("Set up hosts", &["install", "uninstall", "upgrade", "init", "agent", "token", "ca", "context", "completions"]),
     ("Manage the cluster", &["nodes", "node", "status", "doctor", "conflicts"]),

@@ -10,6 +10,8 @@ use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use pipe::PipeCopy;
 
+use crate::failure::Failure;
+
 /// A reader of standard input.
 pub(super) enum Input {
     /// Consumes the input.
@@ -70,4 +72,15 @@ fn is_readable(timeout: PollTimeout) -> bool {
     let input = stdin();
     let mut fds = [PollFd::new(input.as_fd(), PollFlags::POLLIN)];
     poll(&mut fds, timeout).is_ok() && fds[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN))
+}
+
+/// Asks a question on the terminal, and fails unless the answer is yes.
+pub(super) fn confirm(question: &str) -> Result<(), Failure> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer).map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::failed("cancelled; nothing has changed")),
+    }
 }

@@ -2,6 +2,7 @@
 
 mod address;
 mod agent;
+mod backup;
 mod bare_names;
 mod build;
 mod cert;
@@ -105,6 +106,7 @@ pub(crate) fn run(mut cli: Cli) -> CommandResult {
         Command::Nodes(args) => listing::nodes(&client, &args),
         Command::Status(args) => listing::status(&client, &args),
         Command::Problems(args) => problems::run(&client, &args),
+        Command::Backup(args) => backup::run(&client, &args),
         Command::Notify(args) => notify::run(&client, &args),
         Command::Doctor(args) => doctor::run(&client, &args),
         Command::Upgrade(args) => upgrade::run(&client, &args, &data_dir),

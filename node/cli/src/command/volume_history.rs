@@ -29,7 +29,7 @@ fn to_timestamp(ms: u64) -> Timestamp {
 }
 
 /// Formats a time as `--at` reads it.
-fn format_time(ms: u64) -> String {
+pub(super) fn format_time(ms: u64) -> String {
     format!("{:.0}", to_timestamp(ms))
 }
 
@@ -48,6 +48,17 @@ fn parse_time(text: &str, now_ms: u64) -> Option<u64> {
         in_utc(DateTime::from_parts(day, time))
     });
     Some(u64::try_from(at?.as_second()).ok()? * 1_000 + 999)
+}
+
+/// Reads the value of `--at`.
+pub(super) fn parse_at(text: &str) -> Result<u64, Failure> {
+    parse_time(text, render::now_ms())
+        .ok_or_else(|| Failure::usage(cell(&format!("'{text}' is no time")), "write 2h, 14:30 or '2026-03-01 14:30'"))
+}
+
+/// Makes the value of `--to` absolute.
+pub(super) fn parse_folder(path: &str) -> String {
+    parse_name(&if path.starts_with('/') { path.to_owned() } else { format!("./{path}") }).0
 }
 
 fn warn_of_silent(history: &History) {
@@ -129,9 +140,7 @@ fn choose_point(client: &Client, name: &VolumeName, args: &VolumeRestore) -> Res
             _ => Err(Failure::new(Kind::Failed, cell(&format!("'{start}' does not name one point of {name}")), list)),
         };
     };
-    let at = parse_time(text, render::now_ms()).ok_or_else(|| {
-        Failure::new(Kind::Usage, cell(&format!("'{text}' is no time")), "write 2h, 14:30 or '2026-03-01 14:30'")
-    })?;
+    let at = parse_at(text)?;
     let found = points.rfind(|point| point.at_ms <= at && point.kind != "set-aside");
     found.ok_or_else(|| {
         Failure::new(Kind::Failed, format!("{name} has no point from {} or before", format_time(at)), list)
@@ -144,10 +153,7 @@ pub(super) fn restore(client: &Client, args: &VolumeRestore) -> CommandResult {
     if point.suspect {
         eprintln!("warning: a later check found the copy wrong, so this point may be wrong too");
     }
-    let to = args
-        .to
-        .as_deref()
-        .map(|path| parse_name(&if path.starts_with('/') { path.to_owned() } else { format!("./{path}") }).0);
+    let to = args.to.as_deref().map(parse_folder);
     let before = volume_move::find_home(client, &name.0)?.unwrap_or_default();
     let body = RestoreBody { volume: name.0.clone(), point: point.id.clone(), to: to.clone() };
     let written =

@@ -89,7 +89,7 @@ fn cancel(client: &Client, name: &VolumeName, home: &VolumeRow, json: bool) -> C
 pub(super) fn move_used(client: &Client, node_id: &str, moves_all: bool) -> Result<(), Failure> {
     let mut moving = BTreeSet::new();
     for row in client.get(ListVolumes)?.into_iter().filter(|row| row.node_id == node_id && !row.mounted_by.is_empty()) {
-        if moving.contains(&row.volume) || !(moves_all || row.standby.is_some()) {
+        if moving.contains(&row.volume) || !(moves_all || row.standby.as_ref().is_some_and(|node| *node != row.node)) {
             continue;
         }
         let written = match start(client, &row.volume, None, false) {

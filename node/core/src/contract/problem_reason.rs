@@ -63,6 +63,12 @@ coded_enum! {
         "rollout-failed" => RolloutFailed,
         /// A deploy has stopped in its first wave.
         "wave-stopped" => WaveStopped,
+        /// A check has found damage at a backup target. The problem stays until `dunlin backup check` passes.
+        "backup-damaged" => BackupDamaged,
+        /// The last backup to a target has failed, or is incomplete.
+        "backup-failed" => BackupFailed,
+        /// A backup is overdue.
+        "backup-late" => BackupLate,
         /// A node does not answer, and is not declared down yet.
         "node-suspect" => NodeSuspect,
         /// Hosts of one LAN reach each other only through a third host.
@@ -99,6 +105,8 @@ coded_enum! {
         "standby-behind" => StandbyBehind,
         /// Data should fail over by itself, and would not.
         "no-failover" => NoFailover,
+        /// The cluster has backups, and they lack some data.
+        "not-backed-up" => NotBackedUp,
         /// A node cannot save a point of history.
         "history-failed" => HistoryFailed,
         /// A former home or standby keeps writes that the data in use may lack.

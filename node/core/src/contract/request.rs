@@ -18,6 +18,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::Rejection;
+use crate::backup::edits::BackupEdit;
 use crate::http::edits::HttpEdit;
 use crate::secrets::SecretKey;
 
@@ -83,6 +84,9 @@ pub struct DeployOptions {
     /// Leave the stack's other services alone, instead of removing them. The agent sets it.
     #[serde(skip)]
     pub keep_others: bool,
+    /// Set for the restore of a stack, which must not exist: the services that are deployed as stopped.
+    #[serde(skip)]
+    pub restored_stops: Option<BTreeSet<ServiceName>>,
 }
 
 /// An operator's order to stop or start services.
@@ -382,6 +386,8 @@ pub enum SealedEdit {
     RemoveSecret(SecretKey),
     /// Changes the records about HTTP routes and certificates.
     Http(Box<HttpEdit>),
+    /// Changes the records about backups, or restores records from one.
+    Backup(Box<BackupEdit>),
 }
 
 /// A change of a node's orders.

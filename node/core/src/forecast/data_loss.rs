@@ -168,7 +168,11 @@ pub(super) fn move_protected(view: &View, after: &mut View, drained: &BTreeSet<N
         let from = group.home;
         let set = after.data_set(from, group.members.keys());
         let may_move = after.is_up(from) && !matches!(group.state, CopyState::Diverged(_));
-        if !may_move || group.standby.is_none() || set.services.is_empty() || set.members.is_empty() {
+        if !may_move
+            || group.standby.is_none_or(|node| node == from)
+            || set.services.is_empty()
+            || set.members.is_empty()
+        {
             continue;
         }
         let preferred = choose_target(after, &set, from, group.standby.filter(|node| *node != from));

@@ -85,7 +85,7 @@ pub fn files_of(workload: &Workload) -> impl Iterator<Item = StoredImage> {
 }
 
 /// All stored images that a service needs: its own, and those that carry its files.
-fn needed_by(service: &Service) -> impl Iterator<Item = StoredImage> {
+pub(crate) fn needed_by(service: &Service) -> impl Iterator<Item = StoredImage> {
     let own = service.spec.workload.image().and_then(|container| StoredImage::parse(&container.image));
     own.into_iter().chain(files_of(&service.spec.workload))
 }
@@ -146,13 +146,15 @@ pub struct StoreFacts {
     pub services: BTreeMap<String, Vec<String>>,
     /// The replicas that do not yet run the stored or cached image of their service.
     pub waiting: Vec<Waiting>,
+    /// True if the cluster has backups, which take images only from the stores.
+    pub has_backups: bool,
 }
 
 impl StoreFacts {
     /// Reads the facts.
     #[must_use]
     pub fn new(view: &View) -> Self {
-        let mut facts = Self::default();
+        let mut facts = Self { has_backups: !view.backup_targets().is_empty(), ..Self::default() };
         for (node, known) in view.nodes().iter().filter(|(node, _)| view.is_up(**node)) {
             let with_engine = known.header.as_deref().filter(|header| header.drivers.contains(&DriverKind::Docker));
             let engine = with_engine.map(|header| header.platform.arch.clone());
@@ -229,9 +231,9 @@ impl StoreFacts {
 
     /// True if a deploy should push an image that was built on the deploying host.
     ///
-    /// True if the name was pushed before, or if an engine lacks the image. An image that users loaded on each host is
-    /// not pushed if that could break a node: one that did not reply (it may have no store), or one that has its own
-    /// image for another architecture.
+    /// True if the name was pushed before, or if an engine or the backups would lack the image. An image that users
+    /// loaded on each host is not pushed if that could break a node: one that did not reply (it may have no store), or
+    /// one that has its own image for another architecture.
     #[must_use]
     pub fn should_push(&self, architecture: &str, answers: &BTreeMap<NodeId, Presence>) -> bool {
         if answers.values().any(|answer| answer.in_store) {
@@ -246,7 +248,7 @@ impl StoreFacts {
                 Some(answer) => is_lacking |= processor == architecture && !answer.in_engine,
             }
         }
-        is_lacking
+        is_lacking || self.has_backups
     }
 }
 

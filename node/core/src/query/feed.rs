@@ -46,6 +46,7 @@ enum Subject {
     Targets,
     /// The problems of HTTP routes and certificates.
     Routes,
+    Backups,
 }
 
 /// A row with its topic and key.
@@ -96,7 +97,7 @@ impl Feed {
         self.stale.extend(view.waves().map(|(stack, _)| Subject::Stack(stack.clone())));
         self.stale.extend(touched.services.into_iter().map(Subject::Service));
         if touched.registers {
-            self.stale.extend([Subject::Conflicts, Subject::Data, Subject::Targets, Subject::Routes]);
+            self.stale.extend([Subject::Conflicts, Subject::Data, Subject::Targets, Subject::Routes, Subject::Backups]);
         }
         self.stale.extend((touched.registers || !touched.redefined.is_empty()).then_some(Subject::Ports));
         for service in &touched.redefined {
@@ -119,8 +120,9 @@ impl Feed {
 
     /// Marks the services that wait, update, crash or run on a schedule, and the stacks that are in their first wave.
     pub fn mark_unsettled(&mut self, node: &Node) {
-        // Certificates expire although no record changes.
+        // Certificates expire and backups become late although no record changes.
         self.stale.extend((!node.view().http().is_unused()).then_some(Subject::Routes));
+        self.stale.extend((!node.view().backup_targets().is_empty()).then_some(Subject::Backups));
         self.stale.extend(self.unsettled.iter().cloned().map(Subject::Service));
         self.stale.extend(node.view().waves().map(|(stack, _)| Subject::Stack(stack.clone())));
     }
@@ -175,6 +177,7 @@ impl Feed {
                 }
                 Subject::Data => problems::of_data(node).map(problem_entry).collect(),
                 Subject::Targets => super::notify::failing_targets(node).into_iter().map(problem_entry).collect(),
+                Subject::Backups => super::backups::problems(node, wall).into_iter().map(problem_entry).collect(),
                 Subject::Routes => super::routes::problems(node, wall).into_iter().map(problem_entry).collect(),
                 Subject::Networks => super::network_problems(node).into_iter().map(problem_entry).collect(),
             };

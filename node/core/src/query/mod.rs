@@ -7,6 +7,7 @@
 mod addresses;
 mod allocations;
 pub mod ask;
+mod backups;
 mod behind;
 mod certificates;
 mod cluster;
@@ -36,6 +37,7 @@ use alloc::vec::Vec;
 
 pub use addresses::{AddressPortRow, AddressRow, addresses};
 pub use allocations::{allocations, allocations_of};
+pub use backups::{BackupTargetRow, backup_targets};
 pub use certificates::{CertificateRow, certificates};
 pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};
 pub use conflict_list::{conflict_named, conflicts};

@@ -46,9 +46,10 @@ pub struct ProblemRow {
     pub severity: String,
     /// A stable code, such as `crash-loop`.
     pub reason: String,
-    /// The kind of the subject: `node`, `service`, `stack`, `address`, `volume`, `certificate`, `target` or `conflict`.
+    /// The kind of the subject: `node`, `service`, `stack`, `address`, `volume`, `certificate`, `target`, `backup` or
+    /// `conflict`.
     pub kind: String,
-    /// The name of the node, service, stack, volume, certificate, notification target or conflict, or the address.
+    /// The name of the node, service, stack, volume, certificate, target or conflict, or the address.
     pub subject: String,
     /// How many replicas have the problem; 1 if it is not one of replicas.
     pub count: usize,
@@ -116,6 +117,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(view.waves().filter_map(|(stack, _)| of_stack(node, stack)));
     rows.extend(super::notify::failing_targets(node));
     rows.extend(super::routes::problems(node, wall));
+    rows.extend(super::backups::problems(node, wall));
     rows.extend(of_conflicts(node));
     rows.sort_by(|a, b| (a.rank, &a.key).cmp(&(b.rank, &b.key)));
     rows

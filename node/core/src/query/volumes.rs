@@ -145,7 +145,10 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
         notes.push(OUTVOTED.to_string());
     } else if awaits_takeover(view, id, group) {
         notes.push(format!("its home is down; {standby} takes over, or `dunlin events` there says why not"));
-    } else if !view.is_up(group.home) && !matches!(group.state, CopyState::Missing(_) | CopyState::Copying) {
+    } else if !view.is_up(group.home)
+        && group.standby != Some(group.home)
+        && !matches!(group.state, CopyState::Missing(_) | CopyState::Copying)
+    {
         let first = group.members.keys().next().unwrap_or(volume);
         notes.push(format!("its home is down; `dunlin volume promote {first}` continues on {standby}"));
     }

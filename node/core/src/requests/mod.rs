@@ -35,8 +35,8 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::{
-    Ack, AgentRejection, DeployOptions, NodeRejection, Output, Outputs, Reply, Request, RequestId, StackRejection,
-    TokenRejection, Written,
+    Ack, AgentRejection, BackupRejection, DeployOptions, NodeRejection, Output, Outputs, Reply, Request, RequestId,
+    StackRejection, TokenRejection, Written,
 };
 use crate::engine::Node;
 use crate::forecast;
@@ -184,7 +184,8 @@ impl Node {
                 self.write(quiet, floating::remove(&self.view, address, force)?, DEFAULT_ACK, now, wall)
             }
             Request::Sealed(edit) => {
-                self.write(quiet, sealed::plan(self.snapshot(), edit, wall)?, DEFAULT_ACK, now, wall)
+                let keep = policy(sealed::choose_ack(&edit), SHORT_TIMEOUT);
+                self.write(quiet, sealed::plan(self.snapshot(), edit, wall)?, keep, now, wall)
             }
             Request::Leave => self.leave(id, now),
         }
@@ -304,13 +305,17 @@ impl Node {
     fn plan_deploy(
         &self,
         stack: &StackName,
-        services: BTreeMap<ServiceName, Service>,
+        mut services: BTreeMap<ServiceName, Service>,
         policies: &BTreeMap<ServiceName, RolloutPolicy>,
         waves: Option<Waves>,
         options: &DeployOptions,
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
         let mut others = self.snapshot().manifest(stack).services;
+        if options.restored_stops.is_some() && !others.is_empty() {
+            return Err(BackupRejection::Exists { what: alloc::format!("stack {stack}") }.into());
+        }
+        let stopped = stops::stop_new(stack, &mut services, options.restored_stops.iter().flatten());
         others.retain(|name, _| options.keep_others && !services.contains_key(name));
         let mut levels = options.protect.clone();
         let mut dependencies = services.values().flat_map(|service| &service.spec.depends_on);
@@ -327,6 +332,8 @@ impl Node {
             self.plan_update(stack, services, policies, options, wall)?
         };
         let mut batch = stops::end_stops(self.snapshot(), self.with_virtual_addresses(batch, wall));
+        batch.retain(|(id, _)| stopped.iter().all(|(other, _)| other != id));
+        batch.extend(stopped);
         batch.extend(copies::record_levels(&self.view, stack, &levels));
         Ok((batch, warnings))
     }

@@ -1,11 +1,12 @@
-//! Turns the edits of registry logins, notification targets, secrets and certificates into writes.
+//! Turns the edits of registry logins, notification targets, secrets, certificates and backups into writes.
 
 use dunlin_gossip::time::Wall;
 
-use crate::contract::{Rejection, SealedEdit};
+use crate::backup::edits::BackupEdit;
+use crate::contract::{Ack, Rejection, SealedEdit};
 use crate::notify::targets;
 use crate::snapshot::{Batch, Snapshot};
-use crate::{http, registries, secrets};
+use crate::{backup, http, registries, secrets};
 
 pub(super) fn plan(cluster: Snapshot<'_>, edit: SealedEdit, wall: Wall) -> Result<Batch, Rejection> {
     let state = cluster.gossip.state();
@@ -18,5 +19,14 @@ pub(super) fn plan(cluster: Snapshot<'_>, edit: SealedEdit, wall: Wall) -> Resul
         SealedEdit::StoreSecrets(values) => secrets::store(state, &values)?,
         SealedEdit::RemoveSecret(key) => secrets::remove(state, key)?,
         SealedEdit::Http(edit) => http::edits::plan(cluster, *edit, wall)?,
+        SealedEdit::Backup(edit) => backup::edits::plan(cluster, *edit, wall)?,
     })
+}
+
+/// All nodes must know the homes of restored data. One that saw the services first would start them without it.
+pub(super) fn choose_ack(edit: &SealedEdit) -> Ack {
+    match edit {
+        SealedEdit::Backup(edit) if matches!(**edit, BackupEdit::RestoreHomes(..)) => Ack::All,
+        _ => Ack::Default,
+    }
 }

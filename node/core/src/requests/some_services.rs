@@ -167,7 +167,7 @@ impl Node {
 }
 
 /// True if dunlin has chosen a job's name. `dunlin compose run` puts the name of the service first.
-fn is_unnamed(name: &ServiceName, job: &Service) -> bool {
+pub(crate) fn is_unnamed(name: &ServiceName, job: &Service) -> bool {
     let split = name.as_str().rsplit_once(UNNAMED_RUN);
     let digits = split.filter(|(prefix, _)| prefix.is_empty() || job.spec.labels.contains_key(RUN_OF_LABEL));
     digits.is_some_and(|(_, digits)| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))

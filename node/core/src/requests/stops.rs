@@ -5,7 +5,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{Mode, Service, ServiceKey, Stopped};
+use dunlin_gossip::model::{Mode, Service, ServiceKey, ServiceName, StackName, Stopped};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
@@ -43,7 +43,7 @@ pub(super) fn plan(
                 check_hosts_keep_data(cluster.view, key)?;
                 let mode = stopped.map_or(current, |stopped| stopped.mode);
                 batch.push((RecordId::stopped(key), Some(codec::encode(&Stopped { mode, grace }))));
-                current.with_count(0).unwrap_or(Mode::Replicated(0))
+                without_replicas(current)
             }
             (Power::On, None) => continue,
             (Power::On, Some(stopped)) => {
@@ -64,6 +64,26 @@ pub(super) fn plan(
     let manifests = manifests.into_iter();
     batch.extend(manifests.map(|(stack, manifest)| (RecordId::stack(stack), Some(codec::encode(&manifest)))));
     Ok(batch)
+}
+
+fn without_replicas(mode: Mode) -> Mode {
+    mode.with_count(0).unwrap_or(Mode::Replicated(0))
+}
+
+/// Takes the replicas from some services of a deploy, and returns the records of their stops.
+pub(super) fn stop_new<'a>(
+    stack: &StackName,
+    services: &mut BTreeMap<ServiceName, Service>,
+    names: impl Iterator<Item = &'a ServiceName>,
+) -> Batch {
+    let mut batch = Batch::new();
+    for name in names {
+        let Some(service) = services.get_mut(name) else { continue };
+        let key = ServiceKey { stack: stack.clone(), service: name.clone() };
+        batch.push((RecordId::stopped(&key), Some(codec::encode(&Stopped { mode: service.mode, grace: None }))));
+        service.mode = without_replicas(service.mode);
+    }
+    batch
 }
 
 /// Release 0.2.0 deletes the unnamed volumes of a container that stops, and does not tell whether it has any.

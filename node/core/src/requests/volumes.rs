@@ -118,7 +118,9 @@ pub(crate) fn set_home(
     let others = implicit.into_iter().flat_map(|implicit| view.data_of(&implicit.owner));
     let others = others.filter(|(other, _)| *other != volume);
     let stranded = view.group_of(volume).filter(|(_, it)| !view.is_up(it.home) && it.state != CopyState::Copying);
-    let standby = stranded.and_then(|(_, group)| group.standby).filter(|_| view.protection_of(volume).is_some());
+    let standby = stranded
+        .and_then(|(_, group)| group.standby.filter(|node| *node != group.home))
+        .filter(|_| view.protection_of(volume).is_some());
     // Without a promotion, the standby's copy would only be history. An operator may return to a former home.
     let drops_copy =
         |standby: &NodeId| to.is_none_or(|to| view.is_up(*standby) && view.old_data_at(to, volume).is_none());

@@ -6,12 +6,15 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
-use dunlin_gossip::model::{Protection, ProtectionLevel, Purpose, Service, StackName, VolumeName};
+use dunlin_gossip::model::{
+    Home, MountSource, Protection, ProtectionLevel, Purpose, Service, StackName, Volume, VolumeName,
+};
 
 use super::mounts::binds;
 use super::{Decided, Note, is_within};
 use crate::text::listed;
 use crate::view::View;
+use crate::view::implicit::is_superseded;
 
 /// Folders with devices, sockets and the kernel's files.
 pub(crate) const NO_DATA: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];
@@ -43,8 +46,29 @@ impl MountedData {
     }
 }
 
+/// False for data that no service waits for: there is none yet, or it is an unnamed volume of one of several replicas.
+pub(crate) fn is_worth_copying(view: &View, name: &VolumeName, home: &Home) -> bool {
+    let ties =
+        |service| view.services().get(service).is_some_and(|it| view.ties(service, &it.service.spec).contains(name));
+    let is_needed = || home.implicit.is_none() || view.group_of(name).is_some() || view.implicit_users(name).any(ties);
+    !home.vacant && !is_superseded(home) && is_needed()
+}
+
+/// The writable host paths and the volumes of a stack that have no home, because each node has its own.
+pub(crate) fn list_homeless(view: &View, stack: &StackName) -> BTreeSet<String> {
+    let services = || view.services_of(stack).map(|(_, force)| &*force.service);
+    let MountedData { homed, mut homeless } = MountedData::of(stack, services());
+    for mount in services().flat_map(|service| service.spec.workload.mounts()).filter(|mount| !mount.read_only) {
+        if let MountSource::Volume(Volume { name: Some(name), .. }) = &mount.source {
+            let name = VolumeName::resolve(name, stack);
+            homeless.extend((!homed.contains(&name)).then_some(name.0));
+        }
+    }
+    homeless
+}
+
 /// True if the cluster has another machine. Nodes on loopback addresses share this node's disk.
-pub(super) fn has_other_host(view: &View) -> bool {
+pub(crate) fn has_other_host(view: &View) -> bool {
     let others = view.nodes().iter().filter(|(node, _)| **node != view.me());
     let mut addresses = others.filter_map(|(_, known)| known.header.as_ref()).flat_map(|header| &header.addresses);
     addresses.any(|address| !address.ip().is_loopback())

@@ -116,7 +116,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 31] = [
+const LOADED: [Kind; 32] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -145,17 +145,19 @@ const LOADED: [Kind; 31] = [
     Kind::CREDENTIAL,
     Kind::SITE_CERTIFICATE,
     Kind::CERTIFICATE_ORDER,
+    Kind::BACKUP_TARGET,
     Kind::ALLOCATION,
     Kind::REFUSAL,
     Kind::REMOVAL,
 ];
 
 /// The kinds that are read from the state when they are needed.
-const NOT_LOADED: [Kind; 16] = [
+const NOT_LOADED: [Kind; 17] = [
     Kind::PROVENANCE,
     Kind::VOTERS,
     Kind::NOTIFY_TARGET,
     Kind::NOTIFY_STATUS,
+    Kind::BACKUP_STATUS,
     Kind::INCIDENT,
     Kind::SECRET,
     Kind::REGISTRY_LOGIN,
@@ -272,7 +274,8 @@ impl View {
             | DesiredKind::CertificateOrder => self.apply_http(state, id),
             DesiredKind::Origin => self.apply_origin(id, record),
             DesiredKind::Stopped => self.apply_stop(id, record),
-            DesiredKind::Provenance => Change::Nothing,
+            DesiredKind::BackupTarget => self.apply_backup_target(state, id),
+            DesiredKind::Provenance | DesiredKind::BackupStatus => Change::Nothing,
             DesiredKind::Voters | DesiredKind::RegistryLogin | DesiredKind::Secret => Change::Nothing,
             DesiredKind::NotifyTarget | DesiredKind::NotifyStatus | DesiredKind::Incident => Change::Nothing,
         }

@@ -2,14 +2,14 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Concern, CopyState, DataGroup, Fate, GroupId, MovedData, OldData, OldDataId, Protection, ProtectionLevel,
-    ServiceKey, ServiceSpec, Succession, VolumeName,
+    BackupTarget, Concern, CopyState, DataGroup, Fate, GroupId, MovedData, OldData, OldDataId, Protection,
+    ProtectionLevel, ServiceKey, ServiceSpec, Succession, VolumeName,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use super::View;
 use super::apply::Change;
 use super::moves::are_nested;
+use super::network::values;
 use crate::network::open_ports::header_of;
 use crate::storage::moves::is_older;
 
@@ -29,6 +30,7 @@ pub(crate) struct Copies {
     pub(crate) groups: BTreeMap<GroupId, DataGroup>,
     pub(crate) old_data: BTreeMap<OldDataId, OldData>,
     pub(crate) successions: BTreeMap<GroupId, Succession>,
+    pub(crate) backup_targets: BTreeMap<String, BackupTarget>,
 }
 
 impl Copies {
@@ -56,6 +58,12 @@ impl View {
     #[must_use]
     pub const fn successions(&self) -> &BTreeMap<GroupId, Succession> {
         &self.copies.successions
+    }
+
+    /// The targets of backups, by name.
+    #[must_use]
+    pub const fn backup_targets(&self) -> &BTreeMap<String, BackupTarget> {
+        &self.copies.backup_targets
     }
 
     /// True if any data asks for failover, or has had it.
@@ -147,6 +155,15 @@ impl View {
         }
         let volume = (!name.is_empty()).then(|| VolumeName(name.to_string()));
         replace(&mut self.copies.protections, volume, value.flatten());
+        Change::Protection
+    }
+
+    /// The later target wins, so resealing an old one never replaces a newer one.
+    pub(super) fn apply_backup_target(&mut self, state: &State, id: &RecordId) -> Change {
+        let Ok(name) = core::str::from_utf8(&id.key) else { return Change::Unreadable };
+        let Some(all) = values::<BackupTarget>(state.siblings(id)) else { return Change::Unreadable };
+        let target = all.into_iter().max_by_key(|target| (target.since, target.secrets.authority));
+        replace(&mut self.copies.backup_targets, name.to_string(), target);
         Change::Protection
     }
 

@@ -10,6 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::format::Base64;
 
+/// The bytes that encryption adds: the nonce and the MAC.
+pub(super) const OVERHEAD: u32 = 32;
+/// The largest product of scrypt's parameters. It needs 512 MiB at most, and restic's own keys stay below it.
+const MAX_COST: u64 = 1 << 22;
+
 pub(super) fn draw_random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system gives no random numbers"))?;
@@ -17,6 +22,7 @@ pub(super) fn draw_random<const N: usize>() -> io::Result<[u8; N]> {
 }
 
 /// The keys for encryption and authentication.
+#[derive(Clone)]
 pub(super) struct Key {
     encrypt: [u8; 32],
     mac_k: [u8; 16],
@@ -41,7 +47,7 @@ impl Key {
     /// Returns a random nonce, the ciphertext and its MAC.
     pub(super) fn seal(&self, plain: &[u8]) -> io::Result<Vec<u8>> {
         let nonce = draw_random::<16>()?;
-        let mut sealed = Vec::with_capacity(plain.len() + 32);
+        let mut sealed = Vec::with_capacity(plain.len() + OVERHEAD as usize);
         sealed.extend(nonce);
         sealed.extend(plain);
         self.apply_cipher(&nonce, &mut sealed[16..]);
@@ -117,6 +123,8 @@ impl KeyFile {
 
     fn derive_key(&self, password: &[u8]) -> Option<Key> {
         let mut bytes = [0; 64];
+        // A target's key file is not authenticated, and scrypt would take as much memory and time as it says.
+        self.n.checked_mul(u64::from(self.r) * u64::from(self.p)).filter(|cost| *cost <= MAX_COST)?;
         let cost = scrypt::Params::new(self.n.checked_ilog2()? as u8, self.r, self.p, bytes.len()).ok()?;
         scrypt::scrypt(password, &self.salt.0, &cost, &mut bytes).ok()?;
         Some(Key::new(bytes))

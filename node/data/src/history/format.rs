@@ -157,7 +157,7 @@ macro_rules! serde_as_text {
 serde_as_text!(Id, Base64, Time, Name);
 
 /// The entries of a folder, in the order of their names' bytes.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(super) struct Tree<N> {
     pub(super) nodes: Vec<N>,
 }
@@ -218,6 +218,13 @@ pub(super) struct Node {
     pub(super) subtree: Option<Id>,
 }
 
+/// The blobs that an entry of a folder refers to. Unlike a whole node, this fits all trees that restic itself writes.
+#[derive(Deserialize)]
+pub(super) struct References {
+    pub(super) content: Option<Vec<Id>>,
+    pub(super) subtree: Option<Id>,
+}
+
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -226,6 +233,12 @@ impl Node {
     /// Describes a folder above the roots.
     pub(super) fn above_roots(name: &OsStr) -> Self {
         Self { name: Name(name.to_owned()), mode: 1 << 31 | 0o700, ..Self::default() }
+    }
+
+    /// Describes a private file that has no original on a disk.
+    pub(super) fn of_content(name: &str, size: u64, content: Vec<Id>) -> Self {
+        let name = Name(name.into());
+        Self { name, kind: NodeType::File, mode: 0o600, size, content: Some(content), ..Self::default() }
     }
 
     /// Describes an entry, except for its content or subtree.
@@ -293,13 +306,16 @@ fn join_raw(text: &str, raw: Option<&Base64>) -> Vec<u8> {
 /// A snapshot. A point's own facts are tags, because restic drops unknown fields when it copies a snapshot.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Snapshot {
-    time: Time,
+    pub(super) time: Time,
     pub(super) tree: Id,
     paths: Vec<String>,
     #[serde(default)]
     hostname: String,
     #[serde(default)]
     tags: Vec<String>,
+    /// The summary of a cluster's backup.
+    #[serde(default, rename = "dunlin", skip_serializing_if = "Option::is_none")]
+    pub(super) summary: Option<serde_json::Value>,
 }
 
 impl Snapshot {
@@ -314,7 +330,14 @@ impl Snapshot {
                 format!("saved={}", point.saved_at.0),
                 format!("bytes={}", point.bytes),
             ],
+            summary: None,
         }
+    }
+
+    pub(super) fn of_cluster(at: Wall, tree: Id, summary: serde_json::Value) -> Self {
+        let paths = vec!["/".to_owned()];
+        let hostname = "dunlin".to_owned();
+        Self { time: Time::from_wall(at), tree, paths, hostname, tags: Vec::new(), summary: Some(summary) }
     }
 
     /// Returns `None` for a snapshot that dunlin did not make.

@@ -6,6 +6,7 @@
 //! A save makes packs durable, then their index files, and then the snapshot. A prune removes them in the reverse
 //! order. No file changes once it has its name, so an interruption leaves only unused files behind.
 
+pub(crate) mod backup;
 mod crypto;
 mod format;
 mod packs;
@@ -14,26 +15,34 @@ mod read;
 mod repository;
 mod retention;
 mod save;
+mod storage;
 #[cfg(test)]
 mod tests;
 
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::model::VolumeName;
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
+use self::crypto::draw_random;
 use self::format::{Id, Snapshot};
-use self::repository::{Repository, SNAPSHOTS, write_file};
+pub(crate) use self::read::send_volumes;
+use self::repository::{DATA, INDEX, Location, Repository, SNAPSHOTS};
 pub(crate) use self::retention::expired;
+pub use self::storage::{FolderStorage, Storage};
 use crate::error::{AtPath as _, CopyError};
 
 /// The size of a chunk. A changed page of a database costs one.
 const CHUNK: u64 = 64 * 1024;
 /// The file beside the repository that lists the ids of suspect points, one a line.
 const SUSPECT: &str = "suspect";
+const REPOSITORY: &str = "repository";
+const PASSWORD: &str = "password";
 
 /// The state of a group's volumes at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -70,17 +79,29 @@ pub enum PointKind {
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// A file of the repository fails its checks.
-    #[error("the history is damaged: {0:?} has the wrong content")]
+    #[error("{0:?} is damaged: it has the wrong content")]
     Damaged(PathBuf),
     /// No pack holds the blob with this id.
-    #[error("the history is damaged: the object {0} is missing")]
+    #[error("the repository is damaged: the object {0} is missing")]
     Missing(String),
     /// The blob with this id is intact, but makes no sense as a folder.
-    #[error("the history is damaged: the object {0} describes no valid folder")]
+    #[error("the repository is damaged: the object {0} describes no valid folder")]
     InvalidTree(String),
     /// The password in this file opens no key.
     #[error("the password in {0:?} does not open the history")]
     WrongPassword(PathBuf),
+    /// A backup's target has no repository.
+    #[error("the target holds no backups; check its path, and that its disk is mounted")]
+    NoBackups,
+    /// A backup's target has another key.
+    #[error("the key is wrong; give the one that `dunlin backup add` printed for this target")]
+    WrongKey,
+    /// A new target holds backups.
+    #[error("the target holds backups already; give their key with --key-file, or choose another path")]
+    HasBackups,
+    /// The node with this name changes the target.
+    #[error("{0} is working on the target; if that node has failed, its lock ends within 5 minutes")]
+    Locked(String),
     /// No point has this id.
     #[error("the history has no point {0:?}")]
     NoPoint(String),
@@ -111,9 +132,9 @@ impl History {
     /// # Errors
     /// The folder cannot be written, or its repository has lost its password or key.
     pub(crate) fn open(folder: &Path) -> Result<Self, CopyError> {
-        let repository = match Repository::open(folder)? {
+        let repository = match open_repository(folder)? {
             Some(repository) => repository,
-            None => Repository::create(folder)?,
+            None => create_repository(folder)?,
         };
         Ok(Self { folder: folder.to_owned(), repository })
     }
@@ -124,7 +145,7 @@ impl History {
     /// # Errors
     /// The repository cannot be opened or read.
     pub(crate) fn list(folder: &Path) -> Result<Vec<Point>, CopyError> {
-        let Some(repository) = Repository::open(folder)? else { return Ok(Vec::new()) };
+        let Some(repository) = open_repository(folder)? else { return Ok(Vec::new()) };
         Self { folder: folder.to_owned(), repository }.list_points()
     }
 
@@ -205,14 +226,57 @@ impl History {
     pub(crate) fn mark_suspect(&mut self, since: Wall) -> Result<(), CopyError> {
         let suspects = self.list_points()?.into_iter().filter(|point| point.is_suspect || point.at >= since);
         let lines: String = suspects.map(|point| point.id + "\n").collect();
-        write_file(&self.folder.join(SUSPECT), lines.as_bytes())
+        FolderStorage(self.folder.clone()).write(SUSPECT, lines.as_bytes()).at(&self.folder)
     }
 
     /// Emits the commands that build a root of a point, or a folder or file within a host path, where nothing is yet.
     /// A `Write` comes with its bytes. After an error, the commands so far make an incomplete tree.
     pub(crate) fn read(&self, id: &str, volume: &VolumeName, emit: read::Emit<'_>) -> Result<(), CopyError> {
-        read::read_volume(&self.repository, &self.load_snapshot(parse_id(id)?)?, volume, emit)
+        let snapshot = self.load_snapshot(parse_id(id)?)?;
+        read::read_volume(&packs::Index::load(&self.repository)?, &snapshot, volume, emit)
     }
+}
+
+fn locate_repository(folder: &Path) -> Location {
+    let storage = Arc::new(FolderStorage(folder.to_owned()));
+    Location { storage, label: folder.to_owned(), folder: REPOSITORY.to_owned(), is_remote: false }
+}
+
+/// Opens the repository in a history's folder, if there is one.
+fn open_repository(folder: &Path) -> Result<Option<Repository>, CopyError> {
+    if !folder.join(REPOSITORY).try_exists().at(folder)? {
+        return Ok(None);
+    }
+    let path = folder.join(PASSWORD);
+    let repository = Repository::unlock(locate_repository(folder), &fs::read(&path).at(&path)?)?;
+    Ok(Some(repository.ok_or(HistoryError::WrongPassword(path))?))
+}
+
+/// Creates a password and a repository. The repository gets its name last, so a crash leaves none or a whole one.
+fn create_repository(folder: &Path) -> Result<Repository, CopyError> {
+    let location = locate_repository(folder).with_folder("repository.partial");
+    let partial = folder.join(&location.folder);
+    ignore_missing(fs::remove_dir_all(&partial)).at(&partial)?;
+    for name in [DATA, INDEX, SNAPSHOTS, "locks"] {
+        storage::create_folder(&partial.join(name)).at(&partial)?;
+    }
+    // An earlier password may open a repository that an operator has moved away.
+    let path = folder.join(PASSWORD);
+    if !path.try_exists().at(&path)? {
+        location.storage.write(PASSWORD, draw_password().at(&path)?.as_bytes()).at(&path)?;
+    }
+    let repository = Repository::create(location, &fs::read(&path).at(&path)?)?.with_folder(REPOSITORY);
+    fs::rename(&partial, folder.join(REPOSITORY)).at(&partial)?;
+    repository.location.storage.sync("").at(folder)?;
+    Ok(repository)
+}
+
+/// Returns 64 random hexadecimal digits.
+///
+/// # Errors
+/// The system gives no random numbers.
+pub fn draw_password() -> std::io::Result<String> {
+    Ok(Id(draw_random()?).to_string())
 }
 
 fn parse_id(text: &str) -> Result<Id, HistoryError> {

@@ -3,21 +3,27 @@
 //! Each pack has an index file of its own, so deleting a pack needs no free room. A pack's header repeats that file,
 //! and replaces it if it is missing or damaged.
 
-use std::collections::HashSet;
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::HistoryError;
+use super::crypto::OVERHEAD;
 use super::format::{Id, Tree};
-use super::repository::{DATA, INDEX, Repository, sync_parent};
-use crate::error::{AtPath as _, CopyError};
+use super::repository::{DATA, INDEX, Repository};
+use crate::error::{CopyError, ignore_damage};
 
 /// A pack is full at this many bytes or blobs.
-const PACK_BYTES: usize = 8 << 20;
-const PACK_BLOBS: usize = 10_000;
+pub(super) const PACK_BYTES: usize = 8 << 20;
+pub(super) const PACK_BLOBS: usize = 10_000;
+/// Blobs that lie at most this far apart are read in one request.
+const MAX_GAP: u32 = 256 << 10;
+/// The most bytes of remote packs of trees that stay in memory.
+const MAX_CACHED: usize = 64 << 20;
+/// The most index files that are parsed at a time.
+const FILES_AT_A_TIME: usize = 64;
 /// The bits of the first byte of a blob's entry in a header.
 const IS_TREE: u8 = 1;
 const IS_COMPRESSED: u8 = 2;
@@ -49,6 +55,31 @@ impl Blob {
     pub(super) const fn key(&self) -> (BlobType, Id) {
         (self.kind, self.id)
     }
+
+    pub(super) fn plain_length(&self) -> u64 {
+        u64::from(if self.uncompressed_length == 0 {
+            self.length.saturating_sub(OVERHEAD)
+        } else {
+            self.uncompressed_length
+        })
+    }
+
+    const fn end(&self) -> u64 {
+        self.offset as u64 + self.length as u64
+    }
+
+    /// Its stored bytes, within the bytes of its pack from `start` on. Empty if those end too early.
+    pub(super) fn slice<'a>(&self, bytes: &'a [u8], start: u32) -> &'a [u8] {
+        let start = (self.offset - start) as usize;
+        bytes.get(start..start + self.length as usize).unwrap_or_default()
+    }
+}
+
+/// The verified content of a blob.
+pub(super) struct Content {
+    pub(super) plain: Vec<u8>,
+    /// Set if it is stored compressed.
+    pub(super) compressed: Option<Vec<u8>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -67,9 +98,9 @@ fn store_listing(repository: &Repository, id: Id, blobs: Vec<Blob>) -> Result<Id
 }
 
 pub(super) struct Pack {
-    id: Id,
+    pub(super) id: Id,
     /// The index file that lists this pack and no other.
-    index_file: Option<Id>,
+    pub(super) index_file: Option<Id>,
     /// The bytes of its blobs.
     pub(super) bytes: u64,
 }
@@ -83,44 +114,58 @@ pub(super) struct Index<'a> {
     pub(super) blobs: Vec<Blob>,
     /// The index files that are damaged or redundant, or that list a missing pack or several packs.
     stale_files: Vec<Id>,
+    /// The index files that cannot be read.
+    pub(super) damaged_files: Vec<Id>,
+    /// Whole packs of trees by their positions, so that a walk does not take a request for each folder.
+    cache: Mutex<HashMap<u32, Vec<u8>>>,
 }
 
 impl<'a> Index<'a> {
     pub(super) fn load(repository: &'a Repository) -> Result<Self, CopyError> {
-        let mut index = Self { repository, packs: Vec::new(), blobs: Vec::new(), stale_files: Vec::new() };
-        let mut unlisted: HashSet<Id> = repository.list(DATA)?.into_iter().collect();
-        for file in repository.list(INDEX)? {
-            let listings = repository.load(INDEX, file).map_or_else(|_| Vec::new(), |file: IndexFile| file.packs);
-            let is_own = matches!(&listings[..], [only] if unlisted.contains(&only.id));
-            if !is_own {
-                index.stale_files.push(file);
-            }
-            for listing in listings.into_iter().filter(|listing| unlisted.remove(&listing.id)) {
-                index.add_pack(listing, is_own.then_some(file))?;
+        let mut index = Self {
+            repository,
+            packs: Vec::new(),
+            blobs: Vec::new(),
+            stale_files: Vec::new(),
+            damaged_files: Vec::new(),
+            cache: Mutex::default(),
+        };
+        // A pack is written before its index file, so this order never takes a new index file for a stale one.
+        let files = repository.list(INDEX)?;
+        let mut unlisted: HashMap<Id, u64> = repository.list_with_sizes(DATA)?.into_iter().collect();
+        for files in files.chunks(FILES_AT_A_TIME) {
+            let loaded = repository.map(files, |file| ignore_damage(repository.load::<IndexFile>(INDEX, *file)))?;
+            for (file, loaded) in files.iter().copied().zip(loaded) {
+                index.damaged_files.extend(loaded.is_none().then_some(file));
+                let listings = loaded.map(|loaded| loaded.packs).unwrap_or_default();
+                let is_own = matches!(&listings[..], [only] if unlisted.contains_key(&only.id));
+                if !is_own {
+                    index.stale_files.push(file);
+                }
+                for listing in listings {
+                    if let Some(size) = unlisted.remove(&listing.id) {
+                        index.add_pack(listing, size, is_own.then_some(file));
+                    }
+                }
             }
         }
-        for id in unlisted {
-            let path = repository.locate(DATA, id);
+        for (id, size) in unlisted {
             // Its writer may have died before it made the name durable.
-            if let Some(blobs) = fs::read(&path).ok().and_then(|pack| parse_header(repository, &pack))
-                && sync_parent(&path).is_ok()
-            {
-                index.add_pack(PackListing { id, blobs }, None)?;
+            let pack = ignore_damage(repository.sync_pack(id).and_then(|()| repository.read(DATA, id, None)))?;
+            if let Some(blobs) = pack.and_then(|pack| parse_header(repository, &pack)) {
+                index.add_pack(PackListing { id, blobs }, size, None);
             }
         }
         index.blobs.sort_unstable_by_key(Blob::key);
         Ok(index)
     }
 
-    fn add_pack(&mut self, listing: PackListing, index_file: Option<Id>) -> Result<(), CopyError> {
-        let path = self.repository.locate(DATA, listing.id);
-        let size = fs::metadata(&path).at(&path)?.len();
+    fn add_pack(&mut self, listing: PackListing, size: u64, index_file: Option<Id>) {
         let pack = self.packs.len() as u32;
         let bytes = listing.blobs.iter().map(|blob| u64::from(blob.length)).sum();
-        let present = listing.blobs.into_iter().filter(|blob| u64::from(blob.offset) + u64::from(blob.length) <= size);
+        let present = listing.blobs.into_iter().filter(|blob| blob.end() <= size);
         self.blobs.extend(present.map(|blob| Blob { pack, ..blob }));
         self.packs.push(Pack { id: listing.id, index_file, bytes });
-        Ok(())
     }
 
     /// Gives each pack an index file of its own, and then removes all other index files.
@@ -138,32 +183,74 @@ impl<'a> Index<'a> {
         start..start + self.blobs[start..].iter().take_while(|blob| blob.key() == (kind, id)).count()
     }
 
-    /// Reads and verifies one copy. Returns its stored bytes and its plaintext.
-    pub(super) fn read_copy(&self, blob: &Blob) -> Result<(Vec<u8>, Vec<u8>), CopyError> {
-        let path = self.repository.locate(DATA, self.packs[blob.pack as usize].id);
-        let mut sealed = vec![0; blob.length as usize];
-        File::open(&path).and_then(|file| file.read_exact_at(&mut sealed, blob.offset.into())).at(&path)?;
-        let plain = self.repository.key.unseal(&sealed).and_then(|bytes| match blob.uncompressed_length {
-            0 => Some(bytes),
-            length => zstd::bulk::decompress(&bytes, length as usize).ok(),
+    /// Decrypts and verifies the stored bytes of a copy.
+    pub(super) fn open(&self, blob: &Blob, sealed: &[u8]) -> Result<Content, CopyError> {
+        let content = self.repository.key.unseal(sealed).and_then(|bytes| match blob.uncompressed_length {
+            0 => Some(Content { plain: bytes, compressed: None }),
+            length => {
+                Some(Content { plain: zstd::bulk::decompress(&bytes, length as usize).ok()?, compressed: Some(bytes) })
+            }
         });
-        Ok((sealed, plain.filter(|plain| Id::of(plain) == blob.id).ok_or(HistoryError::Damaged(path))?))
+        let damaged = || HistoryError::Damaged(self.repository.locate(DATA, self.packs[blob.pack as usize].id)).into();
+        content.filter(|content| Id::of(&content.plain) == blob.id).ok_or_else(damaged)
     }
 
-    /// Returns the plaintext of a blob's first intact copy.
-    pub(super) fn read(&self, kind: BlobType, id: Id) -> Result<Vec<u8>, CopyError> {
+    /// Reads and verifies one copy.
+    pub(super) fn read_copy(&self, blob: &Blob) -> Result<Content, CopyError> {
+        let pack = self.packs[blob.pack as usize].id;
+        if blob.kind == BlobType::Data || !self.repository.location.is_remote {
+            return self.open(blob, &self.repository.read(DATA, pack, Some(blob.offset.into()..blob.end()))?);
+        }
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if !cache.contains_key(&blob.pack) {
+            if cache.values().map(Vec::len).sum::<usize>() > MAX_CACHED {
+                cache.clear();
+            }
+            cache.insert(blob.pack, self.repository.read(DATA, pack, None)?);
+        }
+        self.open(blob, blob.slice(&cache[&blob.pack], 0))
+    }
+
+    /// Returns a blob's first intact copy.
+    pub(super) fn read(&self, kind: BlobType, id: Id) -> Result<Content, CopyError> {
         let mut failure = None;
         for blob in &self.blobs[self.find(kind, id)] {
             match self.read_copy(blob) {
-                Ok((_, plain)) => return Ok(plain),
-                Err(error) => failure = Some(error),
+                Err(error @ (CopyError::File { .. } | CopyError::History(_))) => failure = Some(error),
+                result => return result,
             }
         }
         Err(failure.unwrap_or_else(|| HistoryError::Missing(id.to_string()).into()))
     }
 
+    /// Returns any one copy of a blob.
+    pub(super) fn locate(&self, kind: BlobType, id: Id) -> Result<&Blob, CopyError> {
+        self.blobs[self.find(kind, id)].first().ok_or_else(|| HistoryError::Missing(id.to_string()).into())
+    }
+
+    /// Reads chunks of files, with one request for those that lie close together.
+    pub(super) fn read_chunks(&self, ids: &[Id]) -> Result<HashMap<Id, Vec<u8>>, CopyError> {
+        let mut blobs = ids.iter().map(|id| self.locate(BlobType::Data, *id)).collect::<Result<Vec<_>, _>>()?;
+        blobs.sort_unstable_by_key(|blob| (blob.pack, blob.offset));
+        blobs.dedup_by_key(|blob| blob.id);
+        let are_close = |a: &&Blob, b: &&Blob| a.pack == b.pack && u64::from(b.offset) <= a.end() + u64::from(MAX_GAP);
+        let runs: Vec<&[&Blob]> = blobs.chunk_by(are_close).collect();
+        let chunks = self.repository.map(&runs, |run| {
+            let first = run[0];
+            let range = first.offset.into()..run[run.len() - 1].end();
+            let bytes = ignore_damage(self.repository.read(DATA, self.packs[first.pack as usize].id, Some(range)))?;
+            let bytes = bytes.unwrap_or_default();
+            let open = |blob: &&Blob| {
+                let content = self.open(blob, blob.slice(&bytes, first.offset));
+                Ok((blob.id, content.or_else(|_| self.read(blob.kind, blob.id))?.plain))
+            };
+            run.iter().map(open).collect::<Result<Vec<_>, CopyError>>()
+        })?;
+        Ok(chunks.into_iter().flatten().collect())
+    }
+
     pub(super) fn read_tree<N: DeserializeOwned>(&self, id: Id) -> Result<Vec<N>, CopyError> {
-        let tree = serde_json::from_slice::<Tree<N>>(&self.read(BlobType::Tree, id)?);
+        let tree = serde_json::from_slice::<Tree<N>>(&self.read(BlobType::Tree, id)?.plain);
         Ok(tree.map_err(|_| HistoryError::InvalidTree(id.to_string()))?.nodes)
     }
 
@@ -207,6 +294,11 @@ impl NewPack {
         self.bytes.extend(sealed);
     }
 
+    /// Adds a blob as another pack of the same repository has it.
+    pub(super) fn add_from(&mut self, pack: &[u8], blob: &Blob) {
+        self.add(blob.kind, blob.id, blob.slice(pack, 0), blob.uncompressed_length);
+    }
+
     pub(super) const fn is_full(&self) -> bool {
         self.bytes.len() >= PACK_BYTES || self.blobs.len() >= PACK_BLOBS
     }
@@ -227,7 +319,7 @@ impl NewPack {
             }
             header.extend(blob.id.0);
         }
-        let header = repository.key.seal(&header).at(&repository.path)?;
+        let header = repository.seal(&header)?;
         bytes.extend(&header);
         bytes.extend((header.len() as u32).to_le_bytes());
         store_listing(repository, repository.write(DATA, &bytes)?, blobs)?;

@@ -1,24 +1,13 @@
 //! Deletes the blobs that no snapshot uses.
 
-use std::io::ErrorKind;
-
-use serde::Deserialize;
-
-use super::format::{Id, Snapshot};
+use super::format::{References, Snapshot};
 use super::packs::{Blob, BlobType, Index, NewPack};
-use super::repository::{Repository, SNAPSHOTS};
-use crate::error::CopyError;
+use super::repository::{DATA, Repository, SNAPSHOTS};
+use crate::error::{CopyError, is_full};
 
 /// Each save ends with small packs. Once there are more than [`MAX_SMALL_PACKS`], they are merged.
 const SMALL_PACK: u64 = 256 * 1024;
 const MAX_SMALL_PACKS: usize = 100;
-
-/// The blobs that an entry of a folder refers to. Unlike a whole node, this fits all trees that restic itself writes.
-#[derive(Deserialize)]
-struct References {
-    content: Option<Vec<Id>>,
-    subtree: Option<Id>,
-}
 
 pub(super) fn prune(repository: &Repository) -> Result<(), CopyError> {
     repository.remove_partial_files()?;
@@ -34,7 +23,7 @@ pub(super) fn prune(repository: &Repository) -> Result<(), CopyError> {
     let unused: Vec<_> = (0..used.len()).filter(|pack| used[*pack].is_empty()).collect();
     index.delete_packs(&unused)?;
     match repaired.and_then(|()| repack(repository, &index, &used)) {
-        Err(CopyError::File { source, .. }) if source.kind() == ErrorKind::StorageFull => Ok(()),
+        Err(CopyError::File { source, .. } | CopyError::Target(source)) if is_full(&source) => Ok(()),
         other => other,
     }
 }
@@ -96,13 +85,15 @@ fn repack(repository: &Repository, index: &Index<'_>, used: &[Vec<usize>]) -> Re
                 continue;
             }
             blobs.sort_unstable_by_key(|blob| blob.offset);
-            match blobs.iter().map(|blob| Ok(index.read_copy(blob)?.0)).collect::<Result<Vec<_>, _>>() {
-                Ok(copies) => {
-                    for (blob, sealed) in blobs.iter().zip(copies) {
-                        new.add(kind, blob.id, &sealed, blob.uncompressed_length);
-                    }
+            let verify = |bytes: Vec<u8>| {
+                blobs.iter().try_for_each(|blob| index.open(blob, blob.slice(&bytes, 0)).map(drop)).map(|()| bytes)
+            };
+            match repository.read(DATA, index.packs[pack].id, None).and_then(verify) {
+                Ok(bytes) => {
+                    blobs.iter().for_each(|blob| new.add_from(&bytes, blob));
                     emptied.push(pack);
                 }
+                Err(error @ CopyError::Target(_)) => return Err(error),
                 // A damaged pack stays as it is, and does not stop the work on the others.
                 Err(error) => result = Err(error),
             }

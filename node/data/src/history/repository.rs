@@ -1,202 +1,271 @@
 //! The files of a repository. Each but `config` is named after the hash of its content.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread;
 
-use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::HistoryError;
 use super::crypto::{Key, KeyFile, draw_random};
 use super::format::Id;
+use super::storage::Storage;
 use crate::error::{AtPath as _, CopyError};
-use crate::staging::check_room;
 
 pub(super) const DATA: &str = "data";
 pub(super) const INDEX: &str = "index";
 pub(super) const SNAPSHOTS: &str = "snapshots";
-const KEYS: &str = "keys";
-const REPOSITORY: &str = "repository";
-const PASSWORD: &str = "password";
-/// The extension of a file or repository that is still being written. [`AtomicFile::new`] uses it too.
-const PARTIAL: &str = "partial";
+pub(super) const KEYS: &str = "keys";
+pub(super) const CONFIG: &str = "config";
+/// The end of the name of a file that is still being written, as `AtomicFile` has it.
+const PARTIAL: &str = ".partial";
 /// restic demands an irreducible polynomial for its own way to cut chunks.
 const POLYNOMIAL: &str = "25b468838dcb75";
 /// The first byte of a compressed JSON document.
 const COMPRESSED: u8 = 2;
 /// The level of zstd.
 pub(super) const LEVEL: i32 = 1;
+/// The most requests to a remote repository at a time.
+const REQUESTS: usize = 4;
 
-#[derive(Debug)]
+/// A folder of a storage. Its errors name the file.
+#[derive(Clone, Debug)]
+pub(super) struct Location {
+    pub(super) storage: Arc<dyn Storage>,
+    /// The storage's path or URL, for messages.
+    pub(super) label: PathBuf,
+    pub(super) folder: String,
+    /// True for a backup's target, where each request takes long and may fail for a while.
+    pub(super) is_remote: bool,
+}
+
+impl Location {
+    pub(super) fn with_folder(&self, folder: impl Into<String>) -> Self {
+        Self { folder: folder.into(), ..self.clone() }
+    }
+
+    pub(super) fn describe(&self, name: &str) -> PathBuf {
+        self.label.join(&self.folder).join(name)
+    }
+
+    fn call<T>(&self, name: &str, call: impl FnOnce(&dyn Storage, &str) -> io::Result<T>) -> Result<T, CopyError> {
+        let full = format!("{}/{name}", self.folder);
+        match call(&*self.storage, full.trim_end_matches('/')) {
+            Err(error) if self.is_remote && error.kind() != ErrorKind::NotFound => Err(CopyError::Target(error)),
+            result => result.at(&self.describe(name)),
+        }
+    }
+
+    /// The files below a folder, with their sizes. Their names are relative to this location.
+    pub(super) fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, CopyError> {
+        let files = self.call(folder, |storage, folder| storage.list(folder))?.into_iter();
+        Ok(files.filter_map(|(name, size)| Some((name.get(self.folder.len() + 1..)?.to_owned(), size))).collect())
+    }
+
+    pub(super) fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, CopyError> {
+        match self.call(name, |storage, name| storage.read(name, range)) {
+            // A bad sector harms only this file.
+            Err(CopyError::Target(error)) if error.raw_os_error() == Some(libc::EIO) => {
+                Err(error).at(&self.describe(name))
+            }
+            read => read,
+        }
+    }
+
+    /// Reads a file that may be missing.
+    pub(super) fn find(&self, name: &str) -> Result<Option<Vec<u8>>, CopyError> {
+        match self.read(name, None) {
+            Err(CopyError::File { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<(), CopyError> {
+        self.call(name, |storage, name| storage.write(name, bytes))
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), CopyError> {
+        self.call(name, |storage, name| storage.remove(name))
+    }
+
+    pub(super) fn sync(&self, folder: &str) -> Result<(), CopyError> {
+        self.call(folder, |storage, folder| storage.sync(folder))
+    }
+}
+
+#[derive(Clone, Debug)]
 pub(super) struct Repository {
-    pub(super) path: PathBuf,
+    pub(super) location: Location,
     pub(super) key: Key,
+    /// The key, encrypted with the password.
+    key_file: Vec<u8>,
 }
 
 impl Repository {
-    /// Opens the repository in a history's folder, if there is one.
-    pub(super) fn open(folder: &Path) -> Result<Option<Self>, CopyError> {
-        let path = folder.join(REPOSITORY);
-        if !path.try_exists().at(&path)? {
-            return Ok(None);
-        }
-        let password_path = folder.join(PASSWORD);
-        let password = fs::read(&password_path).at(&password_path)?;
-        let mut failure = HistoryError::WrongPassword(password_path);
-        for file in list_folder(&path.join(KEYS))? {
-            let Some(id) = parse_name(&file) else { continue };
-            let bytes = fs::read(&file).at(&file)?;
-            if Id::of(&bytes) != id {
-                failure = HistoryError::Damaged(file);
-            } else if let Ok(locked) = serde_json::from_slice::<KeyFile>(&bytes)
+    /// Opens a repository. None if the password opens none of its keys.
+    pub(super) fn unlock(location: Location, password: &[u8]) -> Result<Option<Self>, CopyError> {
+        let mut damaged = None;
+        for (name, _) in location.list(KEYS)? {
+            let Some(id) = parse_name(&name) else { continue };
+            let key_file = location.read(&name, None)?;
+            if Id::of(&key_file) != id {
+                damaged = Some(HistoryError::Damaged(location.describe(&name)));
+            } else if let Ok(locked) = serde_json::from_slice::<KeyFile>(&key_file)
                 && let Some(key) = locked.unlock(password.trim_ascii())
             {
-                return Ok(Some(Self { path, key }));
+                return Ok(Some(Self { location, key, key_file }));
             }
         }
-        Err(failure.into())
+        damaged.map_or(Ok(None), |error| Err(error.into()))
     }
 
-    /// Creates a password and a repository. The repository gets its name last, so a crash leaves none or a whole one.
-    pub(super) fn create(folder: &Path) -> Result<Self, CopyError> {
-        let path = folder.join(REPOSITORY);
-        let partial = path.with_extension(PARTIAL);
-        ignore_missing(fs::remove_dir_all(&partial)).at(&partial)?;
-        for name in [DATA, INDEX, SNAPSHOTS, KEYS, "locks"] {
-            create_folder(&partial.join(name))?;
+    /// Creates a repository with a new key.
+    pub(super) fn create(location: Location, password: &[u8]) -> Result<Self, CopyError> {
+        let path = &location.label;
+        let key = Key::new(draw_random().at(path)?);
+        let key_file = serde_json::to_vec(&KeyFile::lock(&key, password.trim_ascii()).at(path)?).at(path)?;
+        let repository = Self { location, key, key_file };
+        repository.initialize()?;
+        Ok(repository)
+    }
+
+    /// The repository with the same key in another folder of the storage. It need not exist.
+    pub(super) fn with_folder(&self, folder: impl Into<String>) -> Self {
+        Self { location: self.location.with_folder(folder), ..self.clone() }
+    }
+
+    /// Writes the key and then the configuration, unless they are intact.
+    pub(super) fn initialize(&self) -> Result<(), CopyError> {
+        if self.location.find(&format_name(KEYS, Id::of(&self.key_file)))?.as_ref() != Some(&self.key_file) {
+            self.write(KEYS, &self.key_file)?;
         }
-        // An earlier password may open a repository that an operator has moved away.
-        let password_path = folder.join(PASSWORD);
-        if !password_path.try_exists().at(&password_path)? {
-            write_file(&password_path, Id(draw_random().at(folder)?).to_string().as_bytes())?;
+        if self.location.find(CONFIG)?.is_some_and(|sealed| self.key.unseal(&sealed).is_some()) {
+            return Ok(());
         }
-        let password = fs::read(&password_path).at(&password_path)?;
-        let key = Key::new(draw_random().at(folder)?);
-        let locked = serde_json::to_vec(&KeyFile::lock(&key, password.trim_ascii()).at(folder)?).at(folder)?;
-        write_file(&partial.join(KEYS).join(Id::of(&locked).to_string()), &locked)?;
-        let id = Id(draw_random().at(folder)?);
+        let id = Id(draw_random().at(&self.location.label)?);
         let config = format!(r#"{{"version":2,"id":"{id}","chunker_polynomial":"{POLYNOMIAL}"}}"#);
-        write_file(&partial.join("config"), &key.seal(config.as_bytes()).at(folder)?)?;
-        fs::rename(&partial, &path).at(&path)?;
-        sync_parent(&path)?;
-        Ok(Self { path, key })
+        self.location.write(CONFIG, &self.seal(config.as_bytes())?)
+    }
+
+    pub(super) fn seal(&self, plain: &[u8]) -> Result<Vec<u8>, CopyError> {
+        self.key.seal(plain).at(&self.location.label)
     }
 
     pub(super) fn locate(&self, section: &str, id: Id) -> PathBuf {
-        let name = id.to_string();
-        let folder = self.path.join(section);
-        if section == DATA { folder.join(&name[..2]).join(name) } else { folder.join(name) }
+        self.location.describe(&format_name(section, id))
     }
 
-    fn list_files(&self, section: &str) -> Result<Vec<PathBuf>, CopyError> {
-        let entries = list_folder(&self.path.join(section))?;
-        if section != DATA {
-            return Ok(entries);
-        }
-        let mut files = Vec::new();
-        for folder in entries.iter().filter(|entry| entry.is_dir()) {
-            files.extend(list_folder(folder)?);
-        }
+    /// The files of a section with their sizes, in the order of their ids.
+    pub(super) fn list_with_sizes(&self, section: &str) -> Result<Vec<(Id, u64)>, CopyError> {
+        let files = self.location.list(section)?.into_iter();
+        let mut files: Vec<_> = files.filter_map(|(name, size)| Some((parse_name(&name)?, size))).collect();
+        files.sort_unstable();
         Ok(files)
     }
 
     pub(super) fn list(&self, section: &str) -> Result<Vec<Id>, CopyError> {
-        let mut ids: Vec<_> = self.list_files(section)?.iter().filter_map(|file| parse_name(file)).collect();
-        ids.sort_unstable();
-        Ok(ids)
+        Ok(self.list_with_sizes(section)?.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Deletes the files that a crash has left half written.
     pub(super) fn remove_partial_files(&self) -> Result<(), CopyError> {
-        for section in [DATA, INDEX, SNAPSHOTS] {
-            for file in self.list_files(section)? {
-                if file.extension().is_some_and(|extension| extension == PARTIAL) {
-                    fs::remove_file(&file).at(&file)?;
-                }
-            }
-        }
-        Ok(())
+        let files = self.location.list("")?;
+        files.iter().filter(|(name, _)| name.ends_with(PARTIAL)).try_for_each(|(name, _)| self.location.remove(name))
+    }
+
+    pub(super) fn read(&self, section: &str, id: Id, range: Option<Range<u64>>) -> Result<Vec<u8>, CopyError> {
+        self.location.read(&format_name(section, id), range)
     }
 
     /// Reads and verifies an index file or a snapshot.
     pub(super) fn load<T: DeserializeOwned>(&self, section: &str, id: Id) -> Result<T, CopyError> {
-        let path = self.locate(section, id);
-        let sealed = fs::read(&path).at(&path)?;
+        let sealed = self.read(section, id, None)?;
         let plain = self.key.unseal(&sealed).filter(|_| Id::of(&sealed) == id);
         let json = match plain.as_deref() {
             Some([COMPRESSED, compressed @ ..]) => zstd::decode_all(compressed).ok(),
             _ => plain,
         };
-        json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(|| HistoryError::Damaged(path).into())
+        let document = json.and_then(|json| serde_json::from_slice(&json).ok());
+        document.ok_or_else(|| HistoryError::Damaged(self.locate(section, id)).into())
     }
 
     /// Writes an index file or a snapshot durably.
     pub(super) fn store(&self, section: &str, document: &impl Serialize) -> Result<Id, CopyError> {
-        let json = serde_json::to_vec(document).at(&self.path)?;
+        let json = serde_json::to_vec(document).at(&self.location.label)?;
         let mut plain = vec![COMPRESSED];
-        plain.extend(zstd::bulk::compress(&json, LEVEL).at(&self.path)?);
-        self.write(section, &self.key.seal(&plain).at(&self.path)?)
+        plain.extend(zstd::bulk::compress(&json, LEVEL).at(&self.location.label)?);
+        self.write(section, &self.seal(&plain)?)
     }
 
     pub(super) fn write(&self, section: &str, bytes: &[u8]) -> Result<Id, CopyError> {
         let id = Id::of(bytes);
-        let path = self.locate(section, id);
-        create_folder(parent(&path))?;
-        write_file(&path, bytes)?;
+        self.location.write(&format_name(section, id), bytes)?;
         Ok(id)
+    }
+
+    /// Makes the name of a pack durable.
+    pub(super) fn sync_pack(&self, id: Id) -> Result<(), CopyError> {
+        self.location.sync(&format!("{DATA}/{:02x}", id.0[0]))
     }
 
     /// Removes files. For snapshots and index files, this and all earlier changes of their folder become durable.
     pub(super) fn remove(&self, section: &str, ids: &[Id]) -> Result<(), CopyError> {
-        for id in ids {
-            let path = self.locate(section, *id);
-            ignore_missing(fs::remove_file(&path)).at(&path)?;
-        }
-        sync_folder(&self.path.join(section))
+        ids.iter().try_for_each(|id| self.location.remove(&format_name(section, *id)))?;
+        self.location.sync(section)
     }
 
     pub(super) fn check_room(&self, bytes: usize) -> Result<(), CopyError> {
-        check_room(&File::open(&self.path).at(&self.path)?, &self.path, bytes as u64)
-    }
-}
-
-fn parse_name(file: &Path) -> Option<Id> {
-    Id::parse(file.file_name()?.to_str()?)
-}
-
-fn list_folder(folder: &Path) -> Result<Vec<PathBuf>, CopyError> {
-    fs::read_dir(folder).at(folder)?.map(|entry| Ok(entry.at(folder)?.path())).collect()
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
-}
-
-/// Creates a private folder durably, with the folders above it.
-fn create_folder(path: &Path) -> Result<(), CopyError> {
-    let mut builder = DirBuilder::new();
-    match builder.mode(0o700).create(path) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        Err(error) if error.kind() == ErrorKind::NotFound && parent(path) != path => {
-            create_folder(parent(path))?;
-            builder.create(path).at(path)?;
+        match self.location.call("", |storage, _| storage.has_room(bytes as u64))? {
+            true => Ok(()),
+            false if self.location.is_remote => {
+                Err(CopyError::Target(io::Error::new(ErrorKind::StorageFull, "less than 10 % of its disk is free")))
+            }
+            false => Err(CopyError::NoRoom(self.location.label.clone())),
         }
-        created => created.at(path)?,
     }
-    sync_parent(path)
+
+    /// Does some work for each item, and returns the results in order. It waits for several requests at a time if they
+    /// are slow.
+    pub(super) fn map<T: Sync, R: Send>(
+        &self,
+        items: &[T],
+        work: impl Fn(&T) -> Result<R, CopyError> + Sync,
+    ) -> Result<Vec<R>, CopyError> {
+        if !self.location.is_remote || items.len() < 2 {
+            return items.iter().map(work).collect();
+        }
+        let next = AtomicUsize::new(0);
+        let (sender, receiver) = mpsc::channel();
+        let take_items = || {
+            loop {
+                let position = next.fetch_add(1, Ordering::Relaxed);
+                let Some(result) = items.get(position).map(&work) else { break };
+                if result.is_err() {
+                    next.store(items.len(), Ordering::Relaxed);
+                }
+                let _outlives_the_threads = sender.send((position, result));
+            }
+        };
+        thread::scope(|scope| {
+            for _ in 1..REQUESTS {
+                let _fewer_threads_do = thread::Builder::new().spawn_scoped(scope, take_items);
+            }
+            take_items();
+        });
+        let results: BTreeMap<_, _> = receiver.try_iter().collect();
+        results.into_values().collect()
+    }
 }
 
-fn sync_folder(folder: &Path) -> Result<(), CopyError> {
-    File::open(folder).and_then(|folder| folder.sync_all()).at(folder)
+fn format_name(section: &str, id: Id) -> String {
+    if section == DATA { format!("{DATA}/{:02x}/{id}", id.0[0]) } else { format!("{section}/{id}") }
 }
 
-pub(super) fn sync_parent(path: &Path) -> Result<(), CopyError> {
-    sync_folder(parent(path))
-}
-
-pub(super) fn write_file(path: &Path, bytes: &[u8]) -> Result<(), CopyError> {
-    AtomicFile::new(path).private().write(bytes, Durability::New).at(path)
+fn parse_name(name: &str) -> Option<Id> {
+    Id::parse(name.rsplit('/').next()?)
 }

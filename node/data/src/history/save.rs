@@ -40,19 +40,7 @@ pub(super) fn save_roots(
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<(Id, u64), CopyError> {
     let roots = sort_roots(roots)?;
-    repository.remove_partial_files()?;
-    let mut index = Index::load(repository)?;
-    index.repair()?;
-    let store = Store {
-        repository,
-        index,
-        verifies_data: kind != PointKind::Hourly,
-        is_cancelled,
-        compressor: Compressor::new(LEVEL).at(&repository.path)?,
-        packs: Default::default(),
-        known: HashSet::new(),
-        zeros: HashMap::new(),
-    };
+    let store = Store::open(repository, kind != PointKind::Hourly, is_cancelled)?;
     let mut saver = Saver {
         path: PathBuf::from("/"),
         top: Folder::new(&store.index, previous.map(|(tree, _)| tree)),
@@ -70,10 +58,7 @@ pub(super) fn save_roots(
         })?;
     }
     saver.enter(Path::new("/"))?;
-    let tree = saver.store.add(BlobType::Tree, &saver.top.finish())?;
-    saver.store.flush(BlobType::Data)?;
-    saver.store.flush(BlobType::Tree)?;
-    Ok((tree, saver.bytes))
+    Ok((saver.store.finish(&saver.top.finish())?, saver.bytes))
 }
 
 /// Returns each root's path in the snapshot and on the disk, in the order of a walk.
@@ -89,9 +74,9 @@ fn sort_roots(roots: &[(VolumeName, PathBuf)]) -> Result<Vec<(PathBuf, &Path)>, 
 }
 
 /// Adds the blobs that a repository lacks.
-struct Store<'a> {
+pub(super) struct Store<'a> {
     repository: &'a Repository,
-    index: Index<'a>,
+    pub(super) index: Index<'a>,
     /// True if a stored chunk counts only once it is verified. Trees always do.
     verifies_data: bool,
     is_cancelled: &'a dyn Fn() -> bool,
@@ -104,7 +89,35 @@ struct Store<'a> {
     zeros: HashMap<u64, Id>,
 }
 
-impl Store<'_> {
+impl<'a> Store<'a> {
+    pub(super) fn open(
+        repository: &'a Repository,
+        verifies_data: bool,
+        is_cancelled: &'a dyn Fn() -> bool,
+    ) -> Result<Self, CopyError> {
+        repository.remove_partial_files()?;
+        let mut index = Index::load(repository)?;
+        index.repair()?;
+        Ok(Self {
+            repository,
+            index,
+            verifies_data,
+            is_cancelled,
+            compressor: Compressor::new(LEVEL).at(&repository.location.label)?,
+            packs: Default::default(),
+            known: HashSet::new(),
+            zeros: HashMap::new(),
+        })
+    }
+
+    /// Adds the top tree, and makes all blobs durable.
+    pub(super) fn finish(mut self, top: &[u8]) -> Result<Id, CopyError> {
+        let tree = self.add(BlobType::Tree, top)?;
+        self.flush(BlobType::Data)?;
+        self.flush(BlobType::Tree)?;
+        Ok(tree)
+    }
+
     fn check_cancelled(&self) -> Result<(), CopyError> {
         if (self.is_cancelled)() { Err(CopyError::Cancelled) } else { Ok(()) }
     }
@@ -121,7 +134,7 @@ impl Store<'_> {
         is_intact
     }
 
-    fn has_all(&mut self, content: &[Id]) -> Result<bool, CopyError> {
+    pub(super) fn has_all(&mut self, content: &[Id]) -> Result<bool, CopyError> {
         for id in content {
             self.check_cancelled()?;
             if !self.has(BlobType::Data, *id) {
@@ -131,17 +144,17 @@ impl Store<'_> {
         Ok(true)
     }
 
-    fn add(&mut self, kind: BlobType, plain: &[u8]) -> Result<Id, CopyError> {
+    pub(super) fn add(&mut self, kind: BlobType, plain: &[u8]) -> Result<Id, CopyError> {
         self.check_cancelled()?;
         let id = Id::of(plain);
         if self.has(kind, id) {
             return Ok(id);
         }
-        let compressed = self.compressor.compress(plain).at(&self.repository.path)?;
+        let compressed = self.compressor.compress(plain).at(&self.repository.location.label)?;
         let (bytes, uncompressed_length) =
             if compressed.len() < plain.len() { (compressed.as_slice(), plain.len() as u32) } else { (plain, 0) };
         let pack = &mut self.packs[kind as usize];
-        pack.add(kind, id, &self.repository.key.seal(bytes).at(&self.repository.path)?, uncompressed_length);
+        pack.add(kind, id, &self.repository.seal(bytes)?, uncompressed_length);
         self.known.insert((kind, id));
         if pack.is_full() {
             self.flush(kind)?;

@@ -1,5 +1,7 @@
 //! Tests of the history, on real files and against restic itself.
 
+mod backups;
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
@@ -14,7 +16,6 @@ use rustix::fs::{CWD, FileType, Mode, XattrFlags};
 use tempfile::TempDir;
 
 use super::format::Time;
-use super::repository::{DATA, INDEX};
 use super::*;
 use crate::attributes::Attributes;
 use crate::blocks::Blocks;

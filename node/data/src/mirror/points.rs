@@ -3,22 +3,44 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{GroupId, VolumeName};
 use dunlin_gossip::time::{Wall, millis};
 
 use super::{Mirror, lock};
 use crate::error::{AtPath as _, CopyError};
-use crate::history::{History, Point, PointKind, expired};
+use crate::history::backup::Target;
+use crate::history::{History, Point, PointKind, expired, send_volumes};
 use crate::staging::DATA;
 use crate::tree::{Entry, changed_at, walk};
-use crate::wire::{Channel, Command, Commit, Kind, Reply};
+use crate::wire::Channel;
 
 const HISTORY: &str = "history";
 /// The time between two points of a group that changes.
 const INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// A point that a backup reads. No point of its mirror expires meanwhile. It holds no lock, so a slow target delays
+/// neither cuts nor a promotion.
+#[derive(Debug)]
+pub struct PinnedPoint {
+    /// The point.
+    pub point: Point,
+    history: History,
+    _pin: Arc<()>,
+}
+
+impl PinnedPoint {
+    /// Copies the point to the repository of a group. Returns the id of its snapshot there, and the bytes that it adds.
+    ///
+    /// # Errors
+    /// The target fails, or the point is damaged.
+    pub fn upload(&self, target: &Target, group: GroupId) -> Result<(String, u64), CopyError> {
+        target.upload(&self.history, &self.point.id, group)
+    }
+}
 
 impl Mirror {
     /// The folder with its restic repository and the password.
@@ -123,7 +145,12 @@ impl Mirror {
                 saved => points.push(saved?),
             }
         }
-        self.remove_points(&expired(&points, now))
+        let expired = expired(&points, now);
+        if expired.is_empty() {
+            return Ok(());
+        }
+        // A prune would move the chunks that a backup reads.
+        self.change_history(|history| if Arc::strong_count(&self.pins) > 1 { Ok(()) } else { history.remove(&expired) })
     }
 
     /// Deletes the mirror's folder if it has neither a copy nor a point. Returns true if so.
@@ -142,25 +169,22 @@ impl Mirror {
     ///
     /// # Errors
     /// The point is damaged or lacks one of them, or the receiver fails.
-    pub fn send_point(&self, id: &str, volumes: &[VolumeName], mut channel: Channel) -> Result<(), CopyError> {
-        let sent = self.change_history(|history| {
-            let Reply::Ready(0) = channel.read_reply()? else { return Err(CopyError::Protocol) };
-            for (root, volume) in (0..).zip(volumes) {
-                channel.queue(&Command::Select(root), &[]);
-                // A broken stream may have left a part of a copy. Only an entry that exists can be removed.
-                channel.queue(&Command::Open(Path::new("").into(), Kind::Folder), &[]);
-                channel.queue(&Command::Remove(Path::new("").into()), &[]);
-                history.read(id, volume, &mut |command, payload| channel.send(&command, payload))?;
-            }
-            let commit = Commit { number: 1, after_reply: Duration::ZERO, bytes: 0, is_checked: true };
-            channel.send_now(&Command::Commit(commit))?;
-            channel.read_reply()?;
-            channel.call(&Command::Seal)
-        });
-        if let Err(error) = &sent {
-            let _has_left = channel.send_now(&Command::Fail(error.to_string()));
-        }
-        sent
+    pub fn send_point(&self, id: &str, volumes: &[VolumeName], channel: Channel) -> Result<(), CopyError> {
+        let _alone = lock(&self.history);
+        send_volumes(volumes, channel, |volume, emit| {
+            self.create_folder()?;
+            History::open(&self.history_folder())?.read(id, volume, emit)
+        })
+    }
+
+    /// Saves the last cut as a point for a backup.
+    ///
+    /// # Errors
+    /// There is no whole cut, the repository cannot be written, or a promotion goes first.
+    pub fn pin_point(&self, kind: PointKind) -> Result<PinnedPoint, CopyError> {
+        let pin = Arc::clone(&self.pins);
+        let point = self.save_point(kind)?;
+        Ok(PinnedPoint { point, history: History::open(&self.history_folder())?, _pin: pin })
     }
 
     /// Flags the points since both sides were last compared whole.

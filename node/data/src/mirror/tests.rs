@@ -33,7 +33,7 @@ impl Crashed {
     fn new(count: usize, mut change: impl FnMut(&Path, usize)) -> Self {
         let mut hosts = Hosts::new();
         let original = hosts.path("original");
-        let mirror = std::sync::Arc::clone(&hosts.mirror);
+        let mirror = Arc::clone(&hosts.mirror);
         let mut sender = hosts.connect();
         let held = mirror.hold();
         let mut cuts = Vec::new();

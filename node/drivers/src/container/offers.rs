@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bollard::Docker;
 use bollard::models::{ContainerSummary, SystemInfo, Volume};
 use bollard::query_parameters::ListContainersOptions;
+use dunlin_core::backup::summary::Part;
 use dunlin_core::contract::{FetchOutcome, MoveFailure, StartFailure, Transfer};
 use dunlin_core::storage::groups::standby::OfferedData;
 use dunlin_core::storage::is_within;
@@ -36,6 +37,9 @@ pub struct Offer {
     pub moving: Option<MoveId>,
     /// True if the other node may rename data that is in the way.
     pub may_replace: bool,
+    /// True if the home keeps the copy itself. That serves history and backups even if it could not be renamed in.
+    #[serde(skip)]
+    pub is_to_itself: bool,
     /// Describes how the engine maps the users of containers to those of the host. Empty if it does not.
     user_mapping: String,
     roots: Vec<OfferedRoot>,
@@ -194,7 +198,9 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo) -> Result<Mirro
         let name = name.describe();
         return Err(lasting(format!("{name} exists there already; remove it, or use `dunlin volume move --replace`")));
     }
-    dunlin_data::check_destination(&staging, &destination).map_err(lasting)?;
+    if !offer.is_to_itself {
+        dunlin_data::check_destination(&staging, &destination).map_err(lasting)?;
+    }
     Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging })
 }
 
@@ -240,7 +246,14 @@ impl Drivers {
         let size_limits = transfer.protected.clone();
         let roots = on_thread(move || examine(&mut roots, &size_limits).map(|()| roots)).await??;
         let user_mapping = describe_user_mapping(&info);
-        Ok(Offer { group: transfer.group, moving, may_replace: transfer.may_replace, user_mapping, roots })
+        Ok(Offer {
+            group: transfer.group,
+            moving,
+            may_replace: transfer.may_replace,
+            is_to_itself: false,
+            user_mapping,
+            roots,
+        })
     }
 
     /// The files of an offer.
@@ -340,6 +353,37 @@ impl Drivers {
         Ok(has_all)
     }
 
+    /// Describes how the engine maps the users of containers. None if it does not answer.
+    pub async fn find_user_mapping(&self) -> Option<String> {
+        self.shared.engine.connect_for_copy().await.ok().map(|(_, info)| describe_user_mapping(&info))
+    }
+
+    /// Finds the staging folders for the data of a backup, which the order `id` restores.
+    ///
+    /// # Errors
+    /// The data could not take its place on this host.
+    pub async fn accept_backup(&self, part: &Part, id: MoveId) -> Result<Vec<Mirrored>, MoveFailure> {
+        let roots = part.roots.iter().map(|(name, root)| OfferedRoot {
+            data: OfferedData { name: name.clone(), since: root.since, mark: None, is_file: false },
+            is_protected: false,
+            is_marked: false,
+            labels: root.labels.clone(),
+            options: root.options.clone(),
+            path: None,
+        });
+        let roots = roots.collect();
+        let user_mapping = part.user_mapping.clone().or(self.find_user_mapping().await).unwrap_or_default();
+        self.accept_data(&Offer {
+            group: GroupId(id.0),
+            moving: Some(id),
+            may_replace: true,
+            is_to_itself: false,
+            user_mapping,
+            roots,
+        })
+        .await
+    }
+
     /// Finds the staging folders for an offer. An earlier seal of the group's copy ends here.
     ///
     /// # Errors
@@ -347,7 +391,10 @@ impl Drivers {
     pub async fn accept_data(&self, offer: &Offer) -> Result<Vec<Mirrored>, MoveFailure> {
         let (docker, info) = self.shared.engine.connect_for_copy().await?;
         if describe_user_mapping(&info) != offer.user_mapping {
-            return Err(lasting("the two engines map the users of containers differently"));
+            return Err(lasting(format!(
+                "the two engines map the users of containers differently; the data needs {}",
+                Some(&*offer.user_mapping).filter(|it| !it.is_empty()).unwrap_or("no mapping")
+            )));
         }
         if offer.moving.is_some() {
             check_writers(&docker, &offer.names(), Writers::All).await?;

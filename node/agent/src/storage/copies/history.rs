@@ -22,6 +22,7 @@ use super::Copier;
 use super::link::Link;
 use super::mirrors::Turn;
 use super::peers::{MAX_MESSAGE, SEND_POINT};
+use crate::backup::Opened;
 
 /// How long a point that is asked for waits for a cut of that moment, and the pause between two looks.
 const CUT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -78,6 +79,26 @@ fn describe(group: GroupId, mirror: &Mirror) -> HeldCopy {
     }
 }
 
+/// Waits for a cut with all writes from before this call. Returns false if none comes in time.
+pub(super) async fn await_cut(mirror: &Mirror) -> bool {
+    let asked = clock::wall();
+    while mirror.cut().is_none_or(|cut| cut.at < asked) {
+        if asked.distance(clock::wall()) > CUT_TIMEOUT {
+            return false;
+        }
+        tokio::time::sleep(CUT_POLL).await;
+    }
+    true
+}
+
+/// The place of a point.
+#[derive(Clone, Debug)]
+pub(crate) enum PointSource {
+    History(PointId),
+    /// A group's snapshot at a backup's target.
+    Backup(Opened, GroupId, String),
+}
+
 impl Copier {
     /// The copies and points that this node has of a volume, or of all.
     pub(crate) async fn describe_copies(&self, volume: Option<VolumeName>) -> Vec<HeldCopy> {
@@ -112,12 +133,8 @@ impl Copier {
         let mut points = slot.run(Mirror::points).await?;
         match change {
             HistoryChange::Save => {
-                let asked = clock::wall();
-                while slot.mirror.cut().is_none_or(|cut| cut.at < asked) {
-                    if asked.distance(clock::wall()) > CUT_TIMEOUT {
-                        return Err(MoveFailure::Passing("the standby gets no cuts".to_owned()));
-                    }
-                    tokio::time::sleep(CUT_POLL).await;
+                if !await_cut(&slot.mirror).await {
+                    return Err(MoveFailure::Passing("the standby gets no cuts".to_owned()));
                 }
                 return Ok(vec![slot.run(|mirror| mirror.save_point(PointKind::Last)).await?]);
             }
@@ -138,37 +155,47 @@ impl Copier {
     pub(crate) async fn serve_point(self, incoming: Incoming) -> io::Result<()> {
         let mut stream = incoming.accept().await?;
         let (point, volumes) = stream.read_line(MAX_MESSAGE).await?;
-        self.send_point(point, volumes, Link::Remote(stream)).await;
+        self.send_point(PointSource::History(point), volumes, Link::Remote(stream)).await;
         Ok(())
     }
 
     /// The receiver learns of an error in the point.
-    async fn send_point(self, point: PointId, volumes: Vec<VolumeName>, link: Link) {
-        let Ok(slot) = self.slot(point.group).await else { return };
-        let result = link.run(move |channel| slot.mirror.send_point(&point.id, &volumes, channel)).await;
+    async fn send_point(self, source: PointSource, volumes: Vec<VolumeName>, link: Link) {
+        let result = match source {
+            PointSource::History(point) => {
+                let Ok(slot) = self.slot(point.group).await else { return };
+                link.run(move |channel| slot.mirror.send_point(&point.id, &volumes, channel)).await
+            }
+            PointSource::Backup(opened, group, id) => {
+                link.run(move |channel| opened.target().send(group, &id, &volumes, channel)).await
+            }
+        };
         tracing::debug!(?result, "a point of history was sent");
     }
 
     /// Makes roots of a point the copy of a mirror, and returns that cut.
     pub(super) async fn fetch_point(
         &self,
-        point: &PointId,
+        source: PointSource,
         group: GroupId,
         roots: Vec<Mirrored>,
     ) -> Result<(Cut, Turn), MoveFailure> {
         let slot = self.slot(group).await?;
         let turn = slot.take_turn().await;
-        let holder = point.node;
+        let holder = if let PointSource::History(point) = &source { point.node } else { self.me };
         let peer = self.ask(move |agent| agent.peer(holder)).await?;
         let volumes: Vec<VolumeName> = roots.iter().map(|root| root.name.clone()).collect();
-        let link = if holder == self.me {
-            let (near, far) = Link::pair().map_err(|error| peer.judge(error))?;
-            tokio::spawn(self.clone().send_point(point.clone(), volumes, far));
-            near
-        } else {
-            let mut stream = SEND_POINT.open(&self.net, holder, &()).await.map_err(|error| peer.judge(error))?;
-            stream.write_line(&(point, volumes)).await.map_err(|error| peer.judge(error))?;
-            Link::Remote(stream)
+        let link = match source {
+            PointSource::History(point) if holder != self.me => {
+                let mut stream = SEND_POINT.open(&self.net, holder, &()).await.map_err(|error| peer.judge(error))?;
+                stream.write_line(&(point, volumes)).await.map_err(|error| peer.judge(error))?;
+                Link::Remote(stream)
+            }
+            source => {
+                let (near, far) = Link::pair().map_err(|error| peer.judge(error))?;
+                tokio::spawn(self.clone().send_point(source, volumes, far));
+                near
+            }
         };
         let received = link.run(move |channel| {
             slot.mirror.clear(None)?;
@@ -181,10 +208,13 @@ impl Copier {
     /// Writes a volume of a point to a path of this host, where nothing but an empty folder may be.
     pub(crate) async fn export_point(
         &self,
-        point: &PointId,
+        source: PointSource,
         volume: VolumeName,
         path: &Path,
     ) -> Result<(), MoveFailure> {
+        if !path.is_absolute() || path.file_name().is_none() {
+            return Err(MoveFailure::Lasting(format!("{} is no absolute path of a new folder", path.display())));
+        }
         let group = GroupId(hash64(path.as_os_str().as_encoded_bytes()));
         let slot = self.slot(group).await?;
         let destination = path.to_owned();
@@ -195,11 +225,8 @@ impl Copier {
             false => dunlin_data::check_destination(&checked.0, &checked.1),
         };
         slot.run(check).await?;
-        let labels = [].into();
-        let options = [].into();
-        let root =
-            Mirrored { name: volume, since: Hlc(0), is_protected: false, is_marked: false, labels, options, staging };
-        let (cut, turn) = self.fetch_point(point, group, vec![root]).await?;
+        let root = Mirrored::passing(volume, Hlc(0), staging);
+        let (cut, turn) = self.fetch_point(source, group, vec![root]).await?;
         let install = move || {
             let _turn = turn;
             for member in &cut.members {

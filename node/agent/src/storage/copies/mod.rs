@@ -1,5 +1,6 @@
 //! Copies data between nodes, as the core commands: for standbys, moves, promotions and restores.
 
+mod backups;
 mod feed;
 pub(crate) mod history;
 pub(crate) mod lag;
@@ -61,7 +62,7 @@ impl Drop for Sending {
 pub(crate) struct Copier {
     pub(crate) me: NodeId,
     /// This node's name.
-    host: String,
+    pub(crate) host: String,
     folder: PathBuf,
     pub(crate) agent: AgentHandle,
     pub(crate) net: Net,

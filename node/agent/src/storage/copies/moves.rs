@@ -153,7 +153,8 @@ impl Attempt {
     ) -> Outcome {
         let Copier { drivers, .. } = &self.copier;
         let roots = drivers.accept_data(&drivers.offer_data(transfer, None).await?).await?;
-        let (cut, turn) = self.copier.fetch_point(point, transfer.group, roots).await?;
+        let source = self.copier.find_source(point).await?;
+        let (cut, turn) = self.copier.fetch_point(source, transfer.group, roots).await?;
         self.await_stop(finishing).await?;
         let present = drivers.find_data(&transfer.roots.keys().cloned().collect(), true).await?;
         let seal = Seal { id: self.id, group: transfer.group, renewed: Some(since), in_the_way: InTheWay::IsDeleted };

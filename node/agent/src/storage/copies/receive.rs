@@ -85,7 +85,9 @@ impl Copier {
 
     async fn send_offer(&self, peer: &Peer, offer: &Offer) -> Result<(Link, Option<Duration>), Refusal> {
         if peer.id == self.me {
-            let reception = self.accept(self.me, offer).await?;
+            let mut offer = offer.clone();
+            offer.is_to_itself = true;
+            let reception = self.accept(self.me, &offer).await?;
             let (near, far) = Link::pair().map_err(|error| peer.judge(error))?;
             let age = reception.copy_age;
             tokio::spawn(self.clone().receive(reception, far));

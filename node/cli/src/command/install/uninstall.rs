@@ -93,13 +93,7 @@ fn confirm(args: &Uninstall) -> Result<(), Failure> {
     if !stdin().is_terminal() {
         return Err(Failure::usage(format!("uninstalling {effect}"), "confirm it with --yes"));
     }
-    eprint!("Uninstalling {effect}. Volumes stay. Continue? [y/N] ");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer).map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::failed("cancelled; nothing has changed")),
-    }
+    crate::command::input::confirm(&format!("Uninstalling {effect}. Volumes stay. Continue?"))
 }
 
 /// Leaves the cluster. A failure ends the uninstall, unless `--force` is given: the node's keys are its only way back.

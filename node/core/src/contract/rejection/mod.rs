@@ -5,6 +5,7 @@
 
 mod address;
 mod agent;
+mod backup;
 mod image;
 mod network;
 mod node;
@@ -25,6 +26,7 @@ use core::fmt;
 
 pub use address::AddressRejection;
 pub use agent::AgentRejection;
+pub use backup::BackupRejection;
 pub use image::ImageRejection;
 pub use network::NetworkRejection;
 pub use node::NodeRejection;
@@ -112,6 +114,8 @@ rejection_subjects! {
     Address(AddressRejection),
     /// A volume.
     Volume(VolumeRejection),
+    /// A backup or its target.
+    Backup(BackupRejection),
     /// The service network.
     Network(NetworkRejection),
     /// An image in the nodes' stores.

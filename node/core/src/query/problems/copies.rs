@@ -14,6 +14,7 @@ use crate::contract::ProblemReason;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
 use crate::storage::failover::conditions::{Unarmed, awaits_takeover, find_heir, find_successor, is_outvoted};
+use crate::storage::protection::has_other_host;
 use crate::text::{listed, node_name};
 use crate::view::View;
 
@@ -63,12 +64,17 @@ fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
             let text = format!("is on {home}, which is down; {standby} takes over, unless an event says why not");
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin events # on {standby}")))
         }
+        _ if !view.is_up(group.home) && group.standby == Some(group.home) => None,
         CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_) if !view.is_up(group.home) => {
             let text = format!("is on {home}, which is down; {standby} is its standby");
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
         }
         _ if view.is_home_downgraded(group) => {
             Some(of_all(ProblemReason::StandbyBehind, format!("has no current copy on {standby}: {OLDER}"), list))
+        }
+        CopyState::Copying | CopyState::Current if group.standby == Some(group.home) && has_other_host(view) => {
+            let text = format!("has its copy only on {home}, because no other node in its LAN can take it");
+            Some(of_all(ProblemReason::NoStandby, text, "dunlin volume protect standby --on NODE"))
         }
         CopyState::Copying | CopyState::Current => None,
         CopyState::Missing(why) => Some(of_all(ProblemReason::NoStandby, format!("has no standby: {why}"), list)),

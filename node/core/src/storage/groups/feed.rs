@@ -10,7 +10,9 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Concern, CopyState, DataGroup, DriverKind, Marks, MoveState, NodeHeader, VolumeName};
+use dunlin_gossip::model::{
+    Concern, CopyState, DataGroup, DriverKind, Marks, MoveKind, MoveState, NodeHeader, VolumeName,
+};
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
 use super::plan::Plan;
@@ -64,7 +66,10 @@ impl Tick<'_> {
     fn is_moving(&self) -> bool {
         let view = self.cluster.view;
         view.moves().iter().any(|(id, order)| {
+            // A download from a backup may take hours, and does not touch the data.
+            let is_from_backup = matches!(&order.kind, MoveKind::Restore { point, .. } if point.target.is_some());
             order.state == MoveState::Wanted
+                && (!is_from_backup || self.mover.has_caught_up(*id))
                 && (order.worker() != view.me() || self.mover.is_sending(*id))
                 && view.is_up(order.to)
                 && view.stage_of(order) == Stage::AtSource
@@ -326,8 +331,8 @@ impl Feed {
         let recorded = tick.record.and_then(|record| record.standby);
         let current = recorded.filter(is_other_member);
         // Only this standby can say whether the data here is the right one.
-        if self.holds_services() && current.is_some() {
-            return current;
+        if self.holds_services() && (current.is_some() || recorded == Some(me)) {
+            return recorded;
         }
         let named = members.keys().find_map(|name| view.protection_of(name)?.standby);
         if let Some(named) = named.filter(is_other_member) {
@@ -338,7 +343,13 @@ impl Feed {
         let is_useless = current.is_none_or(|node| {
             self.refused.contains_key(&node) || view.is_drained(node) || (is_overdue && !view.is_up(node))
         });
-        let fallback = current.or_else(|| named.filter(|node| *node == me));
+        // A backup is made from a copy, so the home keeps one itself unless a former home is about to take it.
+        let backs_up_alone = || {
+            !view.backup_targets().is_empty()
+                && !live_headers(view).any(|(node, _)| view.awaits_release(node, members.keys()))
+        };
+        let kept = current.filter(|node| !(is_overdue && !view.is_up(*node) && backs_up_alone()));
+        let fallback = kept.or_else(|| (named == Some(me) || backs_up_alone()).then_some(me));
         if !(is_useless || is_overdue) || now < self.search_at {
             return fallback;
         }

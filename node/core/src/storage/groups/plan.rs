@@ -6,15 +6,14 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::{hash64, mix};
-use dunlin_gossip::model::{DataGroup, GroupId, Home, MovedData, StackName, VolumeName};
+use dunlin_gossip::model::{DataGroup, GroupId, MovedData, StackName, VolumeName};
 use dunlin_gossip::time::Wall;
 
 use crate::snapshot::Snapshot;
 use crate::storage::is_within;
 use crate::storage::moves::MAX_MEMBERS;
-use crate::storage::protection::has_other_host;
+use crate::storage::protection::{has_other_host, is_worth_copying};
 use crate::view::View;
-use crate::view::implicit::is_superseded;
 use crate::view::moves::{DataSet, Stage};
 
 /// A group as it should be.
@@ -27,21 +26,14 @@ pub(super) struct Plan {
     pub(super) set: DataSet,
 }
 
-/// False for data that no service waits for: there is none yet, or it is an unnamed volume of one of several replicas.
-fn is_worth_copying(view: &View, name: &VolumeName, home: &Home) -> bool {
-    let ties =
-        |service| view.services().get(service).is_some_and(|it| view.ties(service, &it.service.spec).contains(name));
-    let is_needed = || home.implicit.is_none() || view.group_of(name).is_some() || view.implicit_users(name).any(ties);
-    !home.vacant && !is_superseded(home) && is_needed()
-}
-
 /// The data on this node that should have a standby.
 fn find_protected(view: &View) -> BTreeSet<VolumeName> {
     // Where nobody has asked for protection, a single machine is not worth a warning that it has no standby.
-    let has_other_host = has_other_host(view);
+    let is_useful = has_other_host(view) || !view.backup_targets().is_empty();
     let is_wanted = |name: &VolumeName| {
         let protection = view.protection_of(name);
-        protection.is_some_and(|it| it.size_limit.is_none() || has_other_host || view.group_of(name).is_some())
+        let is_begun = view.group_of(name).is_some_and(|(_, group)| group.standby != Some(group.home));
+        protection.is_some_and(|it| it.size_limit.is_none() || is_useful || is_begun)
     };
     let here = view.volumes().iter().filter(|(_, home)| home.node == view.me());
     here.filter(|(name, home)| is_wanted(name) && is_worth_copying(view, name, home))

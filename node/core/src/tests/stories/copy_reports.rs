@@ -19,12 +19,12 @@ use crate::view::View;
 
 const GROUP: GroupId = GroupId(1);
 
-fn volume(name: &str) -> VolumeName {
+pub(super) fn volume(name: &str) -> VolumeName {
     VolumeName(name.to_string())
 }
 
 /// A service with volumes that have a home, and with writable host paths that have none.
-fn mounting(volumes: &[&str], paths: &[&str]) -> Service {
+pub(super) fn mounting(volumes: &[&str], paths: &[&str]) -> Service {
     let mut service = container();
     service.spec.constraints.extend(volumes.iter().map(|volume| Constraint::on_volume(volume)));
     let mounts = paths.iter().map(|path| {
@@ -37,7 +37,7 @@ fn mounting(volumes: &[&str], paths: &[&str]) -> Service {
     service
 }
 
-fn running(nodes: usize, db: Service) -> Cluster {
+pub(super) fn running(nodes: usize, db: Service) -> Cluster {
     let mut cluster = with_engines(nodes);
     cluster.deploy(0, &[("db", db)]);
     cluster.until("it is up", 20, |f| f.is_up("db", 1));

@@ -2,6 +2,7 @@
 
 mod acks;
 mod agents;
+mod backups;
 mod cluster;
 mod conflicts;
 mod copy_reports;

@@ -67,12 +67,12 @@ fn start_site() -> Site {
 }
 
 /// Deploys a stack whose service idles beside the folder `/root/STACK/data` of this host.
-fn deploy_idle(host: &Machine, stack: &str) {
+pub(crate) fn deploy_idle(host: &Machine, stack: &str) {
     host.deploy(stack, "services: {app: {image: busybox, command: [sleep, '86400'], volumes: ['./data:/data']}}");
 }
 
 /// A script that fills a folder with small files, a hundred to each subfolder.
-fn create_files(folder: &str, count: usize) -> String {
+pub(crate) fn create_files(folder: &str, count: usize) -> String {
     format!(
         "python3 -c \"import os
 for n in range({count}):
@@ -81,7 +81,7 @@ for n in range({count}):
     )
 }
 
-fn wait_for_rows(host: &Machine, route: &str, is_done: impl Fn(&Value) -> bool) {
+pub(crate) fn wait_for_rows(host: &Machine, route: &str, is_done: impl Fn(&Value) -> bool) {
     until("the copies", LONG, || {
         let rows = host.query(route)?;
         let mut protected = rows.as_array().into_iter().flatten().filter(|row| row["protect"] == "standby").peekable();

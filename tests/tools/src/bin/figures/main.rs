@@ -5,6 +5,7 @@
 //! It prints a table, or one JSON document. Timings depend on the machine and its load, so a missed goal is only
 //! reported and is no failure.
 
+mod backups;
 mod data;
 mod disturb;
 mod dns;
@@ -32,7 +33,7 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 25] = [
+const NAMES: [&str; 26] = [
     "deploy",
     "agent",
     "idle",
@@ -45,6 +46,7 @@ const NAMES: [&str; 25] = [
     "proxy",
     "routes",
     "copy",
+    "backup",
     "postgres",
     "drain",
     "groups",
@@ -136,6 +138,9 @@ fn measure(options: &Options) -> Vec<Figure> {
     }
     if is_wanted("routes") && dunlin_tests::https::can_run("figures of routes", &[]) {
         figures.extend(https::measure_changes(options.runs));
+    }
+    if is_wanted("backup") && dunlin_tests::s3::can_run("figures of backups") {
+        figures.extend(backups::figures(few));
     }
     if is_wanted("copy") && site::can_run("figures of first copies") {
         figures.extend(data::measure_first_copies(few));

@@ -1,0 +1,62 @@
+//! The places to which the cluster is backed up, and the progress of that.
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Calendar, Sealed, ZoneName};
+use crate::id::NodeId;
+use crate::time::Wall;
+
+/// A bucket or folder that gets backups. The key of its register is its name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BackupTarget {
+    /// When an operator added or changed it. Sealing it again keeps this time.
+    pub since: Wall,
+    /// An absolute path, or `s3:URL` as restic takes it.
+    pub location: String,
+    /// The node on whose host the path is. None for a bucket.
+    pub node: Option<NodeId>,
+    /// When a backup is due.
+    pub calendar: Calendar,
+    /// The time zone of the calendar.
+    pub zone: ZoneName,
+    /// The backups that stay.
+    pub keep: Retention,
+    /// The key of the backups and the bucket's credentials, bound to the location.
+    pub secrets: Sealed,
+}
+
+/// The backups that stay. Periods are in UTC, and only those with a backup count, so time alone removes none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Retention {
+    /// This many newest backups.
+    pub last: u16,
+    /// The newest of each of this many hours.
+    pub hourly: u16,
+    /// The newest of each of this many days.
+    pub daily: u16,
+    /// The newest of each of this many weeks.
+    pub weekly: u16,
+    /// The newest of each of this many months.
+    pub monthly: u16,
+}
+
+/// The progress of the backups to one target.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct BackupStatus {
+    /// The start of the last run that has saved a complete backup.
+    pub completed: Option<Wall>,
+    /// The start of the last run.
+    pub attempted: Option<Wall>,
+    /// The node that has begun that run, until it reports the end.
+    pub running_on: Option<NodeId>,
+    /// The runs that have begun since the last one without an error.
+    pub attempts: u32,
+    /// Why the last run that has ended failed.
+    pub error: Option<String>,
+    /// The damage that checks have found. Only a check of all data clears it.
+    pub damage: Option<String>,
+    /// The size of all backups together.
+    pub stored_bytes: u64,
+}

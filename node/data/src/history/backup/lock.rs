@@ -1,0 +1,183 @@
+//! Lets one node at a time finish or delete backups. Both sides of a partition may try, and so may two clusters.
+//!
+//! A node writes a file to `locks`, and then looks for others. It rewrites that file while it works. It stops all
+//! requests well before another node may take the file for stale.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::time::Wall;
+use serde::{Deserialize, Serialize};
+
+use super::Target;
+use crate::error::CopyError;
+use crate::history::repository::Location;
+use crate::history::{HistoryError, Storage, draw_password};
+use crate::now;
+
+const RENEW_EVERY: Duration = Duration::from_secs(20);
+/// How long after a renewal its holder may begin requests, and after how long others ignore the lock.
+const VALID_FOR: Duration = Duration::from_mins(2);
+const STALE_AFTER: Duration = Duration::from_mins(5);
+
+/// The right to send requests to a target. It has no end unless a [`Lock`] gives it one.
+#[derive(Debug)]
+pub struct Permit(AtomicU64);
+
+impl Default for Permit {
+    fn default() -> Self {
+        Self(AtomicU64::new(u64::MAX))
+    }
+}
+
+impl Permit {
+    /// Makes all further requests fail.
+    pub fn revoke(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+
+    /// Sets the end, unless it has passed.
+    fn extend(&self, until: Wall) {
+        let renew = |end| (now().0 < end).then_some(until.0);
+        let _has_ended = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, renew);
+    }
+}
+
+/// A storage that needs a permit.
+#[derive(Debug)]
+pub(super) struct Guarded {
+    pub(super) storage: Arc<dyn Storage>,
+    pub(super) permit: Arc<Permit>,
+}
+
+impl Guarded {
+    fn get(&self) -> io::Result<&dyn Storage> {
+        match now().0 < self.permit.0.load(Ordering::Relaxed) {
+            true => Ok(&*self.storage),
+            false => Err(io::Error::other("this node could not renew its lock there")),
+        }
+    }
+}
+
+impl Storage for Guarded {
+    fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        self.get()?.list(folder)
+    }
+
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> io::Result<Vec<u8>> {
+        self.get()?.read(name, range)
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.get()?.write(name, bytes)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.get()?.remove(name)
+    }
+
+    fn sync(&self, folder: &str) -> io::Result<()> {
+        self.get()?.sync(folder)
+    }
+
+    fn has_room(&self, bytes: u64) -> io::Result<bool> {
+        self.get()?.has_room(bytes)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct LockFile {
+    node: String,
+    host: String,
+    at: Wall,
+}
+
+struct Holder {
+    folder: Location,
+    name: String,
+    file: LockFile,
+    permit: Arc<Permit>,
+}
+
+impl Holder {
+    fn write(&mut self) -> Result<(), CopyError> {
+        self.file.at = now();
+        self.folder.write(&self.name, &serde_json::to_vec(&self.file).map_err(io::Error::from)?)?;
+        self.permit.extend(self.file.at.plus(VALID_FOR));
+        Ok(())
+    }
+
+    /// Fails if another node has a lock. Removes stale locks, and those of this node's earlier agents.
+    fn check_alone(&self) -> Result<(), CopyError> {
+        for (name, _) in self.folder.list("")?.into_iter().filter(|(name, _)| *name != self.name) {
+            let found = self.folder.find(&name)?.and_then(|bytes| serde_json::from_slice::<LockFile>(&bytes).ok());
+            let Some(other) = found else { continue };
+            if other.node != self.file.node && other.at.distance(now()) < STALE_AFTER {
+                return Err(HistoryError::Locked(other.host).into());
+            }
+            self.folder.remove(&name)?;
+        }
+        Ok(())
+    }
+
+    /// A missing file means that another node has broken the lock, or that the target's disk is no longer mounted.
+    fn renew(&mut self) -> Result<(), CopyError> {
+        if self.folder.find(&self.name)?.is_some() {
+            return self.write();
+        }
+        self.permit.revoke();
+        Ok(())
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        self.permit.revoke();
+        let _becomes_stale = self.folder.remove(&self.name);
+    }
+}
+
+/// A lock on a target. Its end also ends the target's [`Permit`]. Dropping it does not block.
+#[derive(Debug)]
+pub struct Lock {
+    holding: mpsc::Sender<()>,
+    thread: JoinHandle<()>,
+}
+
+impl Lock {
+    /// Ends the lock, and waits until its file is gone.
+    pub fn release(self) {
+        drop(self.holding);
+        let _has_panicked = self.thread.join();
+    }
+}
+
+impl Target {
+    /// Locks the target for a node, which must not hold another lock on it.
+    ///
+    /// # Errors
+    /// Another node has locked it.
+    pub fn lock(&self, node: NodeId, host: &str) -> Result<Lock, CopyError> {
+        let mut holder = Holder {
+            folder: Location { storage: Arc::clone(&self.storage), ..self.cluster.location.with_folder(super::LOCKS) },
+            name: draw_password()?,
+            file: LockFile { node: node.to_string(), host: host.to_owned(), at: now() },
+            permit: Arc::clone(&self.permit),
+        };
+        holder.write()?;
+        holder.check_alone()?;
+        let (holding, released) = mpsc::channel();
+        let thread = thread::Builder::new().name("backup-lock".to_owned()).spawn(move || {
+            while released.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+                let _is_tried_again = holder.renew();
+            }
+        })?;
+        Ok(Lock { holding, thread })
+    }
+}
