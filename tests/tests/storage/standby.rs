@@ -314,3 +314,27 @@ fn standby_that_was_replaced_while_its_home_ran_on_a_snapshot_sets_its_writes_as
     run(home, "/root", &["volume", "history", "shop_data", "--delete", &id]).unwrap();
     wait_for_problem(home, "writes-set-aside", false);
 }
+
+#[test]
+fn removed_volume_leaves_all_its_files_and_the_last_write_on_the_standby() {
+    if !can_run("removed_volume_leaves_all_its_files_and_the_last_write_on_the_standby") {
+        return;
+    }
+    let site = Site::start(2);
+    let compose = r#"services:
+  db:
+    image: busybox
+    command: [sh, -c, 'trap "touch /data/last; exit" TERM; while :; do sleep 0.1; done']
+    volumes: ['data:/data']
+    deploy: {placement: {constraints: [node.hostname == h1]}}
+volumes: {data: }"#;
+    let home = &site.hosts[0];
+    home.deploy("shop", compose);
+    // The engine needs longer for their deletion than the home for a cut.
+    inside(home, "shop/db", "cd /data; seq 20000 | xargs mkdir");
+    wait_for_writes(home, "shop_data");
+    home.sh("dunlin rm shop --volumes");
+    let point = find_point(home, "saved");
+    home.sh(&format!("dunlin volume restore shop_data --point {} --to old", point["id"]));
+    assert_eq!(home.sh("ls old | wc -l"), "20001");
+}

@@ -111,9 +111,7 @@ pub(super) fn rm(client: &Client, args: &Rm) -> CommandResult {
         let rows = volume::fetch_stack_volumes(client, &args.stack, timeout(&args.durability))?;
         let volumes: Vec<_> = rows.iter().map(|row| (VolumeName(row.volume.clone()), row.node.clone())).collect();
         volume::remove_all(&volumes, timeout(&args.durability), |volume| volume::remove(client, volume, false))?;
-        if let Some(row) = rows.iter().find(|row| row.standby.is_some()) {
-            volume::note_history(row);
-        }
+        rows.iter().for_each(volume::note_history);
     }
     Ok(code)
 }

@@ -44,14 +44,21 @@ pub(crate) struct Freezes {
     turn: Arc<RwLock<Freezer>>,
     /// True once this node makes cuts.
     are_expected: AtomicBool,
-    /// The data of each container that is being started.
-    starting: Mutex<BTreeMap<AllocId, BTreeSet<VolumeName>>>,
-    /// The number of such starts that have ended.
+    /// The data of each container that is being started, and the volumes that are being deleted.
+    starting: Mutex<BTreeMap<Activity, BTreeSet<VolumeName>>>,
+    /// The number of such activities that have ended.
     ended: AtomicU64,
 }
 
-/// A start of a container that is in progress until this is dropped.
-pub(crate) struct Starting<'a>(&'a Freezes, AllocId);
+/// Work of the engine that writes to data, and that no freeze would pause.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Activity {
+    Start(AllocId),
+    Removal(VolumeName),
+}
+
+/// An [`Activity`] that is in progress until this is dropped.
+pub(crate) struct Starting<'a>(&'a Freezes, Activity);
 
 impl Drop for Starting<'_> {
     fn drop(&mut self) {
@@ -61,17 +68,26 @@ impl Drop for Starting<'_> {
 }
 
 impl Freezes {
-    fn starting(&self) -> MutexGuard<'_, BTreeMap<AllocId, BTreeSet<VolumeName>>> {
+    fn starting(&self) -> MutexGuard<'_, BTreeMap<Activity, BTreeSet<VolumeName>>> {
         // A poisoned lock is safe to use: each entry is valid by itself.
         self.starting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn count_start(&self, spec: &StartSpec) -> Starting<'_> {
-        self.starting().insert(spec.alloc, spec.data.clone());
-        Starting(self, spec.alloc)
+        let mut all = self.starting();
+        // A removal whose end is unknown has failed if its volume is used again.
+        all.retain(|activity, _| !matches!(activity, Activity::Removal(name) if spec.data.contains(name)));
+        all.insert(Activity::Start(spec.alloc), spec.data.clone());
+        Starting(self, Activity::Start(spec.alloc))
     }
 
-    /// True while a container is being started with one of these roots.
+    /// Prevents cuts of a volume that is being deleted. The standby would keep half of it as its last state.
+    pub(crate) fn count_removal(&self, name: VolumeName) -> Starting<'_> {
+        self.starting().insert(Activity::Removal(name.clone()), [name.clone()].into());
+        Starting(self, Activity::Removal(name))
+    }
+
+    /// True while a container is being started with one of these roots, or one is being deleted.
     fn is_starting(&self, roots: &BTreeSet<VolumeName>) -> bool {
         self.starting().values().flatten().any(|name| roots.iter().any(|root| is_within(&name.0, &root.0)))
     }

@@ -4,9 +4,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DataGroup, GroupId, MovedData};
+use dunlin_gossip::model::{DataGroup, GroupId, MovedData, VolumeName};
 
+use super::Copier;
 use crate::run::Agent;
+
+/// How long a removal waits for a cut, and the pause between two looks. Even idle data has a cut every 5 s.
+const LAST_CUT_TIMEOUT: Duration = Duration::from_secs(10);
+const LAST_CUT_POLL: Duration = Duration::from_millis(50);
 
 /// The moment of the last cut of some roots that a standby has acknowledged.
 #[derive(Clone, Debug)]
@@ -29,6 +34,26 @@ impl LastCut {
 
     fn age(&self) -> Option<Duration> {
         self.moment.lock().unwrap_or_else(PoisonError::into_inner).map(|moment| moment.elapsed())
+    }
+}
+
+impl Copier {
+    /// Deletes a volume of this node, once its standby has the writes with which its services stopped.
+    pub(crate) async fn remove_volume(&self, volume: &VolumeName) -> Result<(), String> {
+        let asked = Instant::now();
+        while asked.elapsed() < LAST_CUT_TIMEOUT {
+            let volume = volume.clone();
+            let is_behind = self.ask(move |agent| {
+                let cuts = agent.transfers.feeds.values().map(|feeding| &feeding.last_cut);
+                let mut ages = cuts.filter(|cut| cut.roots.contains_key(&volume)).filter_map(LastCut::age);
+                ages.any(|age| age > asked.elapsed())
+            });
+            if !is_behind.await.unwrap_or(false) {
+                break;
+            }
+            tokio::time::sleep(LAST_CUT_POLL).await;
+        }
+        self.drivers.remove_volume(&volume.0).await
     }
 }
 
@@ -59,7 +84,6 @@ impl Agent {
 #[cfg(test)]
 mod tests {
     use dunlin_gossip::hlc::Hlc;
-    use dunlin_gossip::model::VolumeName;
 
     use super::*;
 

@@ -130,8 +130,13 @@ impl Engine {
         for id in holders.map_err(|error| describe_error(&error))?.into_iter().filter_map(|holder| holder.id) {
             remove_holder(&docker, &id).await.map_err(|error| describe_error(&error))?;
         }
+        let removal = self.freezes.count_removal(VolumeName(name.to_owned()));
         match call(docker.remove_volume(name, None::<RemoveVolumeOptions>)).await {
             Err(error) if status(&error) != Some(404) => {
+                if status(&error).is_none() {
+                    // The engine has not answered, and may still be deleting.
+                    std::mem::forget(removal);
+                }
                 // The volume stays, so it gets its holder back.
                 self.implicit.request_cleanup();
                 Err(describe_error(&error))
