@@ -9,7 +9,7 @@ use crate::site::{self, Site};
 
 /// The start of a script that uses the server. `$BUCKET` is the location of its bucket.
 pub const ENVIRONMENT: &str =
-    "export AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret BUCKET=s3:http://10.79.0.254:9000/bucket;";
+    "export AWS_ACCESS_KEY_ID=tester AWS_SECRET_ACCESS_KEY=secret BUCKET=s3:http://10.79.0.254:9000/bucket;";
 
 /// True if this machine can run a site with the server and `restic`. If not, it records the test as skipped.
 #[must_use]
@@ -32,7 +32,7 @@ pub fn start(site: &Site) {
     fs::copy(rclone.expect("rclone"), site.shared_folder().join("rclone")).expect("a copy of rclone");
     site.switch.sh("mkdir -p /srv/bucket");
     // It would hash all objects for each listing, where other servers store their hashes.
-    let options = ["--addr=:9000", "--auth-key=id,secret", "--etag-hash=", "--config="];
+    let options = ["--addr=:9000", "--auth-key=tester,secret", "--etag-hash=", "--config="];
     site.switch.start_daemon("s3", &[&["/shared/rclone", "serve", "s3", "/srv"][..], &options].concat());
     wait_for(&site.switch, "curl -sS http://127.0.0.1:9000/", "");
 }

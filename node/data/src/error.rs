@@ -69,7 +69,7 @@ pub enum CopyError {
     #[error(transparent)]
     History(#[from] crate::history::HistoryError),
     /// A backup's target refuses a request, or cannot be reached.
-    #[error("the target {}: {}", if is_full(.0) { "is full" } else { "fails" }, .0)]
+    #[error("the target {}: {}", if is_full(.0) { "is full, and needs room" } else { "fails" }, .0)]
     Target(io::Error),
     /// The copy would take the last tenth of a disk.
     #[error("the disk of {0:?} would have less than 10 % of its space or inodes free")]

@@ -104,9 +104,10 @@ fn single_node_restores_a_volume_and_a_removed_stack_and_reports_a_bad_target() 
 
     host.sh(&damage_largest("/mnt/groups"));
     assert_fails(host, "dunlin backup restore --volume shop_data --to other", "is damaged");
-    assert_fails(host, "dunlin backup check", "shop_data are missing in backup");
     wait_for_problem(host, "backup-damaged", true);
-    host.sh("dunlin backup now; dunlin backup check");
+    assert_fails(host, "dunlin backup restore --volume shop_data --yes", "is damaged");
+    assert_fails(host, "dunlin backup check", "shop_data are missing in backup");
+    host.sh("dunlin backup now; dunlin backup check; dunlin backup restore --volume shop_data --yes");
     wait_for_problem(host, "backup-damaged", false);
 
     inside(host, "shop/db", "head -c 5000000 /dev/urandom >/data/more");
@@ -115,7 +116,9 @@ fn single_node_restores_a_volume_and_a_removed_stack_and_reports_a_bad_target() 
     host.sh("mount -t tmpfs none /mnt");
     assert_fails(host, "dunlin backup now", "that its disk is mounted");
     assert_fails(host, "dunlin backup add folder --keep-last 5", "that its disk is mounted");
-    host.sh("umount /mnt; dunlin rm shop --volumes; dunlin backup now; dunlin backup restore --stack shop --yes");
+    host.sh("umount /mnt; dunlin rm shop --volumes; dunlin backup now");
+    assert_fails(host, "dunlin backup restore --stack shop", "h1 has /root/shop/uploads, which may be newer");
+    host.sh("dunlin backup restore --stack shop --yes");
     assert_eq!(read(host), "one / one");
     wait_for_problem(host, "backup-failed", false);
 }

@@ -117,6 +117,8 @@ impl Drop for Revoker {
 #[derive(Clone, Debug)]
 pub(crate) struct Opened {
     target: Arc<Target>,
+    /// Set if it is a target of the cluster.
+    pub(crate) name: Option<String>,
     _revoker: Arc<Revoker>,
 }
 
@@ -172,7 +174,7 @@ impl Backups {
         let permit = Arc::<Permit>::default();
         let revoker = Arc::new(Revoker(Arc::clone(&permit)));
         let target = on_thread(move || Target::open(storage, &label, &key.0, permit)).await??;
-        Ok(Opened { target: Arc::new(target), _revoker: revoker })
+        Ok(Opened { target: Arc::new(target), name: access.name.clone(), _revoker: revoker })
     }
 
     /// Checks the key of a target, or prepares an empty one. Returns the key of an empty one.

@@ -1,10 +1,11 @@
 //! Has a node do its part of a backup or a restore. That node may be this one.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use dunlin_core::backup::summary::Part;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::GroupId;
+use dunlin_gossip::model::{GroupId, VolumeName};
 use dunlin_peer::{Endpoint, Incoming};
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
@@ -26,6 +27,8 @@ pub(crate) enum Job {
     Coordinate(String, Task),
     /// For a standby. The answer is an `Upload`.
     Upload { access: Access, group: GroupId, awaits_cut: bool },
+    /// For a new home. The answer has those of these volumes and folders that hold other data there.
+    Find(BTreeSet<VolumeName>),
     /// For a new home. The answer has the new paths of the data that was in the way.
     Install { access: Access, part: Part },
 }
@@ -80,6 +83,7 @@ impl Backups {
                     let turns = self.turns.of(Work::Upload(access.location.clone()));
                     to_value(self.copier.upload(&self.open(&access).await?, group, awaits_cut, &turns).await?)?
                 }
+                Job::Find(names) => to_value(self.copier.find_occupied(&names).await?)?,
                 Job::Install { access, part } => {
                     to_value(self.copier.install_backup(self.open(&access).await?, &part).await?)?
                 }

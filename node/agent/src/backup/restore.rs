@@ -91,11 +91,32 @@ impl Restorer {
         });
         let (mut report, plan, saved) = planned.await??;
         report.backup = describe_backup(&self.id, &self.summary);
-        if !is_dry_run {
+        if is_dry_run {
+            self.note_later_data(&plan, &mut report).await?;
+        } else {
             self.carry_out(plan, &saved, &mut report).await;
             tracing::info!(backup = self.id, errors = report.errors.len(), "a restore has ended");
         }
         Ok(report)
+    }
+
+    /// Names the data that may be later than the backup's: at its place, or in this cluster's history.
+    async fn note_later_data(&self, plan: &RestorePlan, report: &mut BackupRestore) -> Result<(), Failure> {
+        let is_own = self.summary.cluster == self.backups.copier.net.credentials().cluster.to_string();
+        for (data, row) in plan.data.iter().zip(&report.data) {
+            let node = row.node.as_deref().unwrap_or_default();
+            let found: Vec<String> =
+                self.backups.ask(data.node, Job::Find(data.part.roots.keys().cloned().collect())).await?;
+            report.notes.extend(found.iter().map(|name| {
+                format!(
+                    "{node} has {name}, which may be newer and is set aside; \
+                     to use it, first run `dunlin volume home {name} {node}`"
+                )
+            }));
+            let gone = row.volumes.iter().find(|name| is_own && !found.contains(name));
+            report.notes.extend(gone.map(|name| format!("`dunlin volume history {name}` may have a later state")));
+        }
+        Ok(())
     }
 
     async fn carry_out(&self, plan: RestorePlan, saved: &ClusterState, report: &mut BackupRestore) {
@@ -158,7 +179,12 @@ impl Restorer {
     }
 
     async fn deploy(&self, stack: StackPlan) -> Result<Vec<String>, Failure> {
+        let stopped = stack.services.iter().filter(|(_, saved)| saved.is_stopped);
+        let stopped: Vec<String> = stopped.map(|(name, _)| format!("{}/{name}:", stack.name)).collect();
         let request = self.backups.copier.agent.run(move |agent| stack.to_request(agent.node.view(), WRITE_TIMEOUT));
-        self.write(request.await?).await
+        let mut warnings = self.write(request.await?).await?;
+        // A deploy warns of a job without replicas.
+        warnings.retain(|warning| !stopped.iter().any(|start| warning.starts_with(start)));
+        Ok(warnings)
     }
 }

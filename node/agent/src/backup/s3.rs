@@ -113,6 +113,10 @@ impl Bucket {
                     (error, may_pass)
                 }
                 Err(ureq::Error::Timeout(_)) => (io::Error::other("it does not answer in time"), true),
+                Err(ureq::Error::Io(error)) if error.kind() == ErrorKind::InvalidData => {
+                    let remedy = "trust its CA on each host, or write s3:http:// if it has no TLS";
+                    (io::Error::other(format!("TLS fails ({error}); {remedy}")), true)
+                }
                 Err(error) => (io::Error::other(web::describe(&error, TIMEOUT)), true),
             };
             if !may_pass || began.elapsed() + pause > if is_patient { READ_PATIENCE } else { PATIENCE } {

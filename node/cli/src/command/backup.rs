@@ -43,6 +43,7 @@ pub(super) fn run(client: &Client, args: &Backup) -> CommandResult {
         Backup::Ls { target, access } => {
             let rows = client.send(ListBackups, &locate(client, target.as_deref(), access)?, SHORT_TIMEOUT)?;
             if access.json { render::json(&rows) } else { print_backups(&rows) }?;
+            remark_on_damage(client, target.as_deref())?;
         }
         Backup::Rm { name, backup: None, json } => {
             let written = client.call(RemoveBackupTarget { id: name.clone() }, SHORT_TIMEOUT)?;
@@ -51,9 +52,20 @@ pub(super) fn run(client: &Client, args: &Backup) -> CommandResult {
         Backup::Rm { name, backup, json } => {
             let id = client.call(DeleteBackup { id: name.clone(), backup: backup.clone() }, LONG_TIMEOUT)?;
             if *json { render::json(&id) } else { render::print_line(&format!("deleted {}", shorten_id(&id))) }?;
+            remark_on_damage(client, Some(name))?;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the damage that the last check of a target has found.
+fn remark_on_damage(client: &Client, target: Option<&str>) -> Result<(), Failure> {
+    for row in client.get(ListBackupTargets)?.iter().filter(|row| row.state == "damaged") {
+        if target.is_none_or(|target| target == row.name || target == row.location) {
+            remark(&format!("until `dunlin backup check` passes, {} ", row.name), row.problems.first());
+        }
+    }
+    Ok(())
 }
 
 fn choose_target(client: &Client, named: Option<&str>) -> Result<String, Failure> {
@@ -172,7 +184,11 @@ fn back_up(client: &Client, name: String, json: bool) -> CommandResult {
     }
     if !backup.faults.is_empty() {
         remark("incomplete: ", &backup.faults);
-        return Err(Failure::new(Kind::Failed, format!("backup {id} is incomplete"), "dunlin tries again by itself"));
+        return Err(Failure::new(
+            Kind::Failed,
+            format!("backup {id} is incomplete"),
+            "mend that; dunlin then tries again",
+        ));
     }
     run.check.as_ref().map_or(Ok(ExitCode::SUCCESS), judge_check)
 }
@@ -200,7 +216,7 @@ fn judge_check(check: &BackupCheck) -> CommandResult {
     } else if check.damage.is_empty() {
         Ok(ExitCode::SUCCESS)
     } else {
-        let remedy = "run `dunlin backup now` and `check`; delete what stays damaged with `rm NAME --backup ID`";
+        let remedy = "`dunlin backup now`, and check again; `dunlin backup rm NAME --backup ID` deletes a backup";
         Err(Failure::new(Kind::Failed, "the target is damaged", remedy))
     }
 }

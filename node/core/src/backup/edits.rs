@@ -48,6 +48,8 @@ pub enum Progress {
     Saved(Wall),
     /// The run has ended, with this error if it has failed.
     Ended(Option<String>),
+    /// A restore has met this damage.
+    Damaged(String),
     /// A check has ended.
     Checked {
         /// The damage that it has found.
@@ -150,6 +152,7 @@ fn advance(mut status: BackupStatus, progress: Progress, me: NodeId, wall: Wall)
             status.attempts = if error.is_some() { status.attempts.max(1) } else { 0 };
             status.error = error.as_deref().map(shorten);
         }
+        Progress::Damaged(damage) => status.damage = Some(shorten(&damage)),
         Progress::Checked { damage, is_full, stored_bytes } => {
             status.damage = damage.as_deref().map(shorten).or_else(|| status.damage.filter(|_| !is_full));
             status.stored_bytes = stored_bytes;

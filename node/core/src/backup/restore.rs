@@ -254,8 +254,8 @@ impl Restore<'_> {
             } else if saved.has_run && !saved.is_stopped {
                 saved.is_stopped = !awaited.contains(name);
                 notes.push(match saved.is_stopped {
-                    true => format!("the job {key} has run, and stays stopped; `dunlin start {key}` runs it again"),
-                    false => format!("the job {key} runs again, because other services wait for it"),
+                    true => format!("{key} has run, and stays stopped; `dunlin start {key}` runs it again"),
+                    false => format!("{key} runs again, because other services wait for it"),
                 });
             }
         }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use dunlin_gossip::model::{
-    Credential, FileBytes, FloatingAddress, Home, NotifyTarget, Protection, RegistryLogin, RolloutPolicy,
+    Credential, FileBytes, FloatingAddress, Home, NotifyTarget, Phase, Protection, RegistryLogin, RolloutPolicy,
     RouteSettings, Service, ServiceKey, ServiceName, SiteCertificate, StackName, StoredSecret, VolumeName,
 };
 use dunlin_gossip::wire::{RecordId, codec};
@@ -102,7 +102,7 @@ pub struct SavedService {
     pub data: Vec<VolumeName>,
     /// True if an operator has stopped it.
     pub is_stopped: bool,
-    /// True for a job, other than a cron job, of which a slot has ended.
+    /// True for a job, other than a cron job, of which a slot has ended, and for a service that has exited for good.
     pub has_run: bool,
 }
 
@@ -154,13 +154,15 @@ fn capture_service(node: &Node, key: &ServiceKey) -> Option<SavedService> {
     if service.spec.labels.contains_key(RUN_OF_LABEL) || is_unnamed(&key.service, service) {
         return None;
     }
+    let phases = || view.of_service(key).map(|(.., alloc)| alloc.phase);
+    let has_exited = phases().next().is_some() && phases().all(|phase| phase == Phase::Exited);
     Some(SavedService {
         service: Encoded(service.clone()),
         policy: revision.policy,
         externals: revision.provenance.map(|provenance| provenance.externals).unwrap_or_default(),
         data: view.reach_of(key, &service.spec),
         is_stopped: view.stop_of(key).is_some(),
-        has_run: service.mode.cron().is_none() && view.finished(key).next().is_some(),
+        has_run: service.mode.cron().is_none() && (view.finished(key).next().is_some() || has_exited),
     })
 }
 

@@ -108,7 +108,7 @@ fn of_target(view: &View, name: &str, target: &BackupTarget, status: &BackupStat
     let run_now = format!("dunlin backup now {name}");
     let mut rows = Vec::new();
     if let Some(damage) = &status.damage {
-        let remedy = format!("{run_now}; dunlin backup check {name}");
+        let remedy = format!("dunlin backup check {name}");
         rows.push(row(ProblemReason::BackupDamaged, format!("is damaged: {damage}"), remedy));
     }
     if let Some(error) = &status.error {

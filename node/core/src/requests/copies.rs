@@ -27,7 +27,7 @@ use crate::storage::moves::{check_members, is_older, write_order};
 use crate::storage::{FoundHome, is_within};
 use crate::text::{listed, node_name};
 use crate::view::View;
-use crate::view::moves::DataSet;
+use crate::view::moves::{DataSet, Stage};
 
 fn write_protection(volume: Option<&VolumeName>, protection: Option<&Protection>) -> (RecordId, Option<Vec<u8>>) {
     (RecordId::protection(volume.map_or("", |volume| &volume.0)), protection.map(codec::encode))
@@ -167,14 +167,20 @@ pub(crate) fn restore(
     if header_of(view, home).is_some_and(is_older) {
         return Err(refuse("its node runs an older dunlin".to_string()).into());
     }
-    if let Some((_, order)) = find_order(view, volume) {
+    // A restore that has failed gives way.
+    let has_failed = |order: &MoveOrder| {
+        matches!((&order.kind, &order.state), (MoveKind::Restore { .. }, MoveState::Failed(_)))
+            && view.stage_of(order) == Stage::AtSource
+    };
+    let earlier = find_order(view, volume);
+    if let Some((_, order)) = earlier.filter(|(_, order)| !has_failed(order)) {
         return Err(VolumeRejection::IsMoving { volume: volume.clone(), to: node_name(view, order.to) }.into());
     }
     let is_restored = |name: &VolumeName| roots.iter().any(|root| is_within(&name.0, &root.0));
     let here = view.volumes().iter().filter(|(name, it)| it.node == home && is_restored(name));
     let members: MovedData = here.map(|(name, home)| (name.clone(), home.since)).collect_map();
     check_members(cluster, &DataSet { members: members.clone(), services: BTreeSet::new() }).map_err(refuse)?;
-    let id = new_id(cluster, volume, wall);
+    let id = earlier.map_or_else(|| new_id(cluster, volume, wall), |(id, _)| id);
     let kind = MoveKind::Restore { since: home_stamp(cluster, wall), point: point.clone() };
     let order = MoveOrder {
         from: home,

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_core::backup::edits::{BackupEdit, Progress};
 use dunlin_core::backup::summary::{Part, Root, Upload};
 use dunlin_core::contract::{BackupRejection, MoveFailure};
-use dunlin_data::{CopyError, Member, PointKind};
+use dunlin_data::{CopyError, HistoryError, Member, PointKind};
 use dunlin_drivers::{InTheWay, Seal};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId, VolumeName};
@@ -14,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::Copier;
 use super::history::{PointSource, await_cut};
-use crate::backup::{Failure, Opened};
+use crate::backup::{Failure, Opened, to_request};
 
 impl Copier {
     /// Saves a group's copy as a point at once, and uploads that when `turns` allows.
@@ -74,6 +75,22 @@ impl Copier {
         });
         sealed.await?;
         Ok(self.drivers.install_data(&data, slot.mirror).await?)
+    }
+
+    /// Makes an error of a restore a problem of its target, if it tells of damage there.
+    pub(super) async fn report_damage(&self, target: String, error: &CopyError) {
+        if matches!(
+            error,
+            CopyError::File { .. } | CopyError::History(HistoryError::Damaged(_) | HistoryError::Missing(_))
+        ) {
+            let request = to_request(BackupEdit::Report(target, Progress::Damaged(error.to_string())));
+            let _agent_stops = self.ask(|agent| agent.request_unattended(request)).await;
+        }
+    }
+
+    /// Those of these volumes and folders that hold data on this host.
+    pub(crate) async fn find_occupied(&self, names: &BTreeSet<VolumeName>) -> Result<Vec<VolumeName>, Failure> {
+        Ok(self.drivers.find_data(names, false).await?.into_iter().map(|(name, _)| name).collect())
     }
 
     /// Opens the place of the point that an order names.

@@ -167,7 +167,12 @@ impl Copier {
                 link.run(move |channel| slot.mirror.send_point(&point.id, &volumes, channel)).await
             }
             PointSource::Backup(opened, group, id) => {
-                link.run(move |channel| opened.target().send(group, &id, &volumes, channel)).await
+                let name = opened.name.clone();
+                let result = link.run(move |channel| opened.target().send(group, &id, &volumes, channel)).await;
+                if let (Some(name), Ok(Err(error))) = (name, &result) {
+                    self.report_damage(name, error).await;
+                }
+                result
             }
         };
         tracing::debug!(?result, "a point of history was sent");

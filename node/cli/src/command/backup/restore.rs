@@ -33,6 +33,7 @@ pub(super) fn run(client: &Client, args: &args::BackupRestore) -> CommandResult 
     let is_empty = plan.stacks.is_empty() && plan.data.is_empty() && plan.settings.is_empty();
     if !json {
         print_plan(&plan, is_empty)?;
+        remark("not in the backup: ", plan.backup.left_out.iter().filter(|_| args.all));
     } else if args.dry_run || is_empty {
         render::json(&plan)?;
     }
@@ -97,7 +98,6 @@ fn print_plan(plan: &BackupRestore, is_empty: bool) -> Result<(), Failure> {
     lines.extend(is_empty.then(|| "nothing to restore: the cluster lacks none of it".to_owned()));
     lines.iter().try_for_each(|line| render::print_line(&cell(line)))?;
     remark("warning: the backup is incomplete: ", &backup.faults);
-    remark("not in the backup: ", backup.left_out.iter().filter(|_| !plan.stacks.is_empty()));
     remark("note: ", &plan.notes);
     Ok(())
 }

@@ -28,7 +28,8 @@ rejections! {
                 remedy("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for this command; sudo needs -E"),
             NoKey => error("the backups need their key") remedy("give --key-file FILE, or set DUNLIN_BACKUP_KEY"),
             ShortKey =>
-                error("the key of a new target needs {} characters", MIN_KEY) remedy("give no key, and dunlin makes one"),
+                error("the key of a new target needs {} characters", MIN_KEY)
+                remedy("give no key, and dunlin makes one"),
         }
         /// Another backup target has the name or the location.
         "backup-target-exists" (BadRequest) {
@@ -48,7 +49,8 @@ rejections! {
         }
         /// The restore does not fit this cluster.
         "cannot-restore-backup" (BadRequest) {
-            UnknownNode { name: String, known: String } => error("the backup has no node {name}") remedy("it has {known}"),
+            UnknownNode { name: String, known: String } =>
+                error("the backup has no node {name}") remedy("it has {known}"),
             UnfitNode { name: String } =>
                 error("{name} is no live node with a container engine and this version") remedy("dunlin nodes"),
             InvalidScope =>
@@ -67,7 +69,8 @@ rejections! {
                 error("data in use can be replaced only from a target of this cluster")
                 remedy("first run `dunlin backup add TARGET --key-file FILE`, or give --to FOLDER"),
             Exists { what: String } => error("{what} was created during the restore, and stays as it is"),
-            Restoring => error("another restore is running on this node") remedy("wait for its end, and run this again"),
+            Restoring =>
+                error("another restore is running on this node") remedy("wait for its end, and run this again"),
         }
         /// A backup target fails, has another key or is damaged, or a node cannot do its part.
         "backup-unavailable" (Unavailable) {

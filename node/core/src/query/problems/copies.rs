@@ -66,7 +66,8 @@ fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
         }
         _ if !view.is_up(group.home) && group.standby == Some(group.home) => None,
         CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_) if !view.is_up(group.home) => {
-            let text = format!("is on {home}, which is down; {standby} is its standby");
+            let also = if group.standby.is_some_and(|node| view.is_up(node)) { "" } else { ", and is down too" };
+            let text = format!("is on {home}, which is down; {standby} is its standby{also}");
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
         }
         _ if view.is_home_downgraded(group) => {

@@ -232,6 +232,8 @@ fn restore_on_fewer_nodes_maps_the_data_and_its_constraints_and_replaces_nothing
 #[test]
 fn restore_starts_no_service_without_its_data_and_repeats_only_awaited_jobs() {
     let job = || Service { mode: Mode::Job(Job::default()), ..container() };
+    let mut seed = container();
+    seed.spec.restart.condition = dunlin_gossip::model::RestartCondition::None;
     let mut web = container();
     web.spec.depends_on.push(Dependency {
         service: key("migrate").service,
@@ -239,19 +241,22 @@ fn restore_starts_no_service_without_its_data_and_repeats_only_awaited_jobs() {
         revision: None,
     });
     let mut old = with_engines(1);
-    written(&old.deploy(0, &[("wipe", job()), ("migrate", job())]));
-    old.until("the jobs run", 20, |cluster| cluster.hosts[0].running.len() == 2);
+    written(&old.deploy(0, &[("wipe", job()), ("seed", seed.clone()), ("migrate", job())]));
+    old.until("the jobs run", 20, |cluster| cluster.hosts[0].running.len() == 3);
     for alloc in old.hosts[0].running.keys().copied().collect::<Vec<_>>() {
         old.exit(0, alloc, Exit::Code(0));
     }
-    written(&old.deploy(0, &[("wipe", job()), ("migrate", job()), ("web", web), ("db", mounting(&["data"], &[]))]));
+    written(&old.deploy(
+        0,
+        &[("wipe", job()), ("seed", seed.clone()), ("migrate", job()), ("web", web), ("db", mounting(&["data"], &[]))],
+    ));
     old.run(Duration::from_secs(10));
 
     let mut new = with_engines(1);
     let plan = plan(&new, &ClusterState::capture(node(&old, 0)), &Summary { parts: Vec::new(), ..summary(1) });
     written(&carry_out(&mut new, &plan));
     new.run(Duration::from_secs(10));
-    assert_eq!(["wipe", "migrate", "db"].map(|name| new.placed(name).len()), [0, 1, 0]);
+    assert_eq!(["wipe", "seed", "migrate", "db"].map(|name| new.placed(name).len()), [0, 0, 1, 0]);
     let services = [key("wipe"), key("db")].into();
     let power = crate::contract::Power::On;
     written(&send(&mut new, 0, Request::Switch { services, power, ack: Ack::All, timeout: Duration::from_secs(5) }));
