@@ -69,7 +69,7 @@ secrets: {{token: {{external: true}}}}"
     assert_fails(host, "DUNLIN_BACKUP_KEY=guess dunlin backup restore --all /mnt/usb", "the key is wrong");
     assert_fails(host, "dunlin backup add /mnt/usb", "holds backups already");
     let restore = format!("DUNLIN_BACKUP_KEY={key} dunlin backup restore --all /mnt/usb");
-    assert_fails(host, &restore, "`node.hostname == h2` becomes `node.hostname == h1`");
+    assert_fails(host, &restore, "`node.hostname==h2` becomes `node.hostname==h1`");
     host.sh("mv /mnt/usb/groups /mnt/groups");
     assert_fails(host, &format!("{restore} --yes"), "stack shop: it is not deployed without its data");
     assert_eq!(host.json(&["stacks"]).unwrap(), serde_json::json!([]));

@@ -143,3 +143,25 @@ impl Backups {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use dunlin_core::backup::summary::Summary;
+    use serde::Serialize;
+    use serde::de::DeserializeOwned;
+    use serde_json::Value;
+
+    use super::*;
+
+    fn assert_reads_whole<T: Serialize + DeserializeOwned>(json: &str) {
+        let read: T = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_value(read).unwrap(), serde_json::from_str::<Value>(json).unwrap());
+    }
+
+    /// A real cluster has written these files. Later versions must read them.
+    #[test]
+    fn first_format_of_a_backup_is_read_whole() {
+        assert_reads_whole::<Summary>(include_str!("fixtures/summary.json"));
+        assert_reads_whole::<ClusterState>(include_str!("fixtures/cluster.json"));
+    }
+}

@@ -180,7 +180,10 @@ fn back_up(client: &Client, name: String, json: bool) -> CommandResult {
     } else {
         remark("not in the backups: ", &backup.left_out);
         let added = render::bytes(run.added_bytes);
-        render::print_line(&format!("backup {id} has {} of data; {added} were new", count_bytes(backup)))?;
+        render::print_line(&format!(
+            "backup {id} has {} of volumes and folders, of which {added} were new",
+            count_bytes(backup)
+        ))?;
     }
     if !backup.faults.is_empty() {
         remark("incomplete: ", &backup.faults);

@@ -69,6 +69,9 @@ pub(super) fn run(client: &Client, args: &args::BackupRestore) -> CommandResult 
             None => "restored; the services start now, see `dunlin ps`".to_owned(),
         })?;
     }
+    if !result.stacks.is_empty() && body.nodes.iter().any(|(old, new)| old != new) {
+        eprintln!("note: before you deploy a Compose file again, put the new nodes into its constraints");
+    }
     if args.all && client.get(ListBackupTargets)?.is_empty() {
         let target = &body.location.target;
         eprintln!("note: this cluster makes no backups yet; go on with: dunlin backup add {target} --key-file FILE");

@@ -218,8 +218,8 @@ fn restore_on_fewer_nodes_maps_the_data_and_its_constraints_and_replaces_nothing
     let mut cluster = with_engines(2);
     let first = plan(&cluster, &saved, &summary(1));
     let expected = [
-        "shop/db: `node.hostname == n2` becomes `node.hostname == n0`",
-        "shop/db: `node.labels.zone == z2` is dropped, because the node with its data does not meet it",
+        "shop/db: `node.hostname==n2` becomes `node.hostname==n0`",
+        "shop/db: `node.labels.zone==z2` is dropped, because the node with its data does not meet it",
     ];
     assert_eq!(first.notes, expected);
     written(&carry_out(&mut cluster, &first));
