@@ -260,6 +260,8 @@ pub struct Sender {
     backlog: u64,
     /// True if the receiver's last cut is of this stream, and nothing has been sent since.
     is_committed: bool,
+    /// True if the receiver is to hear of the next cut, even if that is empty.
+    pub is_awaited: bool,
     /// True if the last freeze was too short.
     has_failed: bool,
     replied_at: Instant,
@@ -302,6 +304,7 @@ impl Sender {
             measured: (0, None),
             backlog: 0,
             is_committed: false,
+            is_awaited: false,
             has_failed: false,
             replied_at: Instant::now(),
             committed_at: Instant::now(),
@@ -403,7 +406,11 @@ impl Sender {
                 return Err(CopyError::MissedWrite(path));
             }
         }
-        if !outcome.is_empty || !matches!(self.check, Check::Routine) || self.committed_at.elapsed() >= self.quiet {
+        if std::mem::take(&mut self.is_awaited)
+            || !outcome.is_empty
+            || !matches!(self.check, Check::Routine)
+            || self.committed_at.elapsed() >= self.quiet
+        {
             self.commit(moment)?;
         }
         Ok(CutOutcome { moment: Some(moment), history_error: self.history_error.clone(), ..outcome })

@@ -39,7 +39,7 @@ use crate::storage::copies::Copier;
 /// How often the core is asked whether a backup is due, and whether one can go on.
 const POLL: Duration = Duration::from_secs(1);
 /// How often a node without targets looks for one.
-const IDLE_POLL: Duration = Duration::from_secs(5);
+const IDLE_POLL: Duration = Duration::from_secs(2);
 /// The most groups that one node uploads to a target at a time. Each holds four packs in memory.
 const MAX_UPLOADS: usize = 2;
 

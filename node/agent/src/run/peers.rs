@@ -83,6 +83,10 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         let drivers = Arc::clone(&agent.drivers);
         async move { drivers.fetch_images(&images).await }
     });
+    router.answer(&copies::HASTEN_CUT, |agent, group| {
+        agent.hasten_cut(group);
+        ready(())
+    });
     router.answer(&copies::MISSING_PATHS, |_, paths| copies::list_missing(paths));
     router.answer(&copies::PROGRESS, |agent, id| ready(agent.move_progress(id)));
     router.answer(&requests::ACCESS_LOG, |agent, lines| requests::read_own(agent.network.http_folder(), lines));
@@ -201,6 +205,7 @@ mod tests {
         let deleted = format!(r#"{{"Ok":[{point}]}}"#);
         golden.check_query(&copies::CHANGE_HISTORY, r#"{"change-history":[7,{"Delete":"0f"}]}"#, &deleted);
         golden.check_query(&copies::CHECK, r#"{"check-copy":7}"#, r#"{"Ok":"why"}"#);
+        golden.check_query(&copies::HASTEN_CUT, r#"{"hasten-cut":7}"#, "null");
         golden.check(&backup::peers::BACKUP, r#""backup""#);
         golden.check(&backup::folder::FOLDER, r#""backup-folder""#);
 

@@ -181,7 +181,7 @@ fn back_up(client: &Client, name: String, json: bool) -> CommandResult {
         remark("not in the backups: ", &backup.left_out);
         let added = render::bytes(run.added_bytes);
         render::print_line(&format!(
-            "backup {id} has {} of volumes and folders, of which {added} were new",
+            "backup {id} has {} of volumes and folders, and has uploaded {added} for them",
             count_bytes(backup)
         ))?;
     }

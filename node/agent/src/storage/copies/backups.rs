@@ -14,7 +14,7 @@ use dunlin_host::clock;
 use tokio::sync::Semaphore;
 
 use super::Copier;
-use super::history::{PointSource, await_cut};
+use super::history::PointSource;
 use crate::backup::{Failure, Opened, to_request};
 
 impl Copier {
@@ -27,7 +27,7 @@ impl Copier {
         turns: &Semaphore,
     ) -> Result<Upload, Failure> {
         let slot = self.slot(group).await?;
-        let is_fresh = awaits_cut && await_cut(&slot.mirror).await;
+        let is_fresh = awaits_cut && self.await_cut(group, &slot.mirror).await;
         let user_mapping = self.drivers.find_user_mapping().await;
         let mut kind = PointKind::Hourly;
         loop {

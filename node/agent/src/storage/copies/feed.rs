@@ -41,15 +41,27 @@ const MAX_BACK_OFF: Duration = Duration::from_secs(600);
 /// Gets the result of a check: the first difference, if there is one.
 type CheckReply = oneshot::Sender<Result<Option<String>, MoveFailure>>;
 
+#[derive(Debug)]
+enum FeedRequest {
+    Check(CheckReply),
+    /// Make the next cut as soon as the limits on freezes allow.
+    Cut,
+}
+
 /// The feed of one group.
 #[derive(Debug)]
 pub(super) struct Feeding {
     _sending: Sending,
-    checks: mpsc::Sender<CheckReply>,
+    requests: mpsc::Sender<FeedRequest>,
     pub(super) last_cut: LastCut,
 }
 
 impl Agent {
+    /// Spares a caller that needs a new cut the wait for the next one of idle data.
+    pub(crate) fn hasten_cut(&self, group: GroupId) {
+        let _has_ended = self.transfers.feeds.get(&group).map(|feeding| feeding.requests.send(FeedRequest::Cut));
+    }
+
     pub(crate) fn carry_out_copy(&mut self, command: CopyCommand) {
         let copier = self.copier();
         match command {
@@ -57,12 +69,14 @@ impl Agent {
                 let group = transfer.group;
                 let feed = Feed { copier, standby: self.peer(to), group, attempt };
                 let progress = Arc::<Progress>::default();
-                let (checks, asked) = mpsc::channel();
+                let (requests, asked) = mpsc::channel();
                 let earlier = self.transfers.feeds.get(&group).map(|feeding| &feeding.last_cut);
                 let last_cut = LastCut::resume(earlier, to, &transfer.roots);
                 let task =
                     tokio::spawn(feed.run(transfer, Arc::clone(&progress), asked, last_cut.clone())).abort_handle();
-                self.transfers.feeds.insert(group, Feeding { _sending: Sending { task, progress }, checks, last_cut });
+                self.transfers
+                    .feeds
+                    .insert(group, Feeding { _sending: Sending { task, progress }, requests, last_cut });
             }
             CopyCommand::Stop(group) => {
                 self.transfers.feeds.remove(&group);
@@ -91,7 +105,9 @@ impl Copier {
     /// Compares a group of this node with its copy, and returns the first difference.
     pub(crate) async fn check(&self, group: GroupId) -> Result<Option<String>, MoveFailure> {
         let (reply, result) = oneshot::channel();
-        let ask = move |agent: &mut Agent| agent.transfers.feeds.get(&group).map(|it| it.checks.send(reply).is_ok());
+        let ask = move |agent: &mut Agent| {
+            agent.transfers.feeds.get(&group).map(|it| it.requests.send(FeedRequest::Check(reply)).is_ok())
+        };
         self.ask(ask).await?;
         result.await.unwrap_or_else(|_| Err(MoveFailure::Passing("its home is not feeding a standby".to_owned())))
     }
@@ -130,10 +146,10 @@ impl Feed {
         self,
         transfer: Transfer,
         progress: Arc<Progress>,
-        checks: mpsc::Receiver<CheckReply>,
+        requests: mpsc::Receiver<FeedRequest>,
         last_cut: LastCut,
     ) {
-        let Err(end) = self.send(&transfer, progress, checks, last_cut).await;
+        let Err(end) = self.send(&transfer, progress, requests, last_cut).await;
         tracing::debug!(group = %self.group, ?end, "the feed of a standby has ended");
         self.report(end).await;
     }
@@ -142,7 +158,7 @@ impl Feed {
         &self,
         transfer: &Transfer,
         progress: Arc<Progress>,
-        checks: mpsc::Receiver<CheckReply>,
+        requests: mpsc::Receiver<FeedRequest>,
         last_cut: LastCut,
     ) -> Result<Infallible, FeedOutcome> {
         let drivers = &self.copier.drivers;
@@ -167,7 +183,7 @@ impl Feed {
             if !trusts_write_events {
                 sender.distrust_write_events();
             }
-            Cutter::new(sender, news, checks, last_cut).run()
+            Cutter::new(sender, news, requests, last_cut).run()
         });
         let forward = async {
             let mut is_marked = false;
@@ -199,7 +215,7 @@ impl Feed {
 struct Cutter {
     sender: Sender,
     news: UnboundedSender<FeedOutcome>,
-    checks: mpsc::Receiver<CheckReply>,
+    requests: mpsc::Receiver<FeedRequest>,
     last_cut: LastCut,
     /// The checks that wait for their result.
     waiting: Vec<CheckReply>,
@@ -214,13 +230,13 @@ impl Cutter {
     fn new(
         sender: Sender,
         news: UnboundedSender<FeedOutcome>,
-        checks: mpsc::Receiver<CheckReply>,
+        requests: mpsc::Receiver<FeedRequest>,
         last_cut: LastCut,
     ) -> Self {
         Self {
             sender,
             news,
-            checks,
+            requests,
             last_cut,
             waiting: Vec::new(),
             paid_until: Instant::now(),
@@ -266,14 +282,19 @@ impl Cutter {
         self.sender.check_some()?;
         loop {
             let now = Instant::now();
-            if now >= latest || (now >= earliest && (self.sender.has_changes() || self.sender.is_checking())) {
+            if now >= latest
+                || (now >= earliest
+                    && (self.sender.is_awaited || self.sender.has_changes() || self.sender.is_checking()))
+            {
                 return Ok(());
             }
             if self.sender.is_checking() && self.sender.check_some()? {
                 continue;
             }
-            match self.checks.recv_timeout(if now < earliest { earliest - now } else { IDLE_POLL.min(latest - now) }) {
-                Ok(reply) => {
+            match self.requests.recv_timeout(if now < earliest { earliest - now } else { IDLE_POLL.min(latest - now) })
+            {
+                Ok(FeedRequest::Cut) => self.sender.is_awaited = true,
+                Ok(FeedRequest::Check(reply)) => {
                     self.waiting.push(reply);
                     self.sender.begin_check();
                 }

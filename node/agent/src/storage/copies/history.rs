@@ -21,8 +21,9 @@ use serde::{Deserialize, Serialize};
 use super::Copier;
 use super::link::Link;
 use super::mirrors::Turn;
-use super::peers::{MAX_MESSAGE, SEND_POINT};
+use super::peers::{HASTEN_CUT, MAX_MESSAGE, SEND_POINT};
 use crate::backup::Opened;
+use crate::run::Agent;
 
 /// How long a point that is asked for waits for a cut of that moment, and the pause between two looks.
 const CUT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,18 +80,6 @@ fn describe(group: GroupId, mirror: &Mirror) -> HeldCopy {
     }
 }
 
-/// Waits for a cut with all writes from before this call. Returns false if none comes in time.
-pub(super) async fn await_cut(mirror: &Mirror) -> bool {
-    let asked = clock::wall();
-    while mirror.cut().is_none_or(|cut| cut.at < asked) {
-        if asked.distance(clock::wall()) > CUT_TIMEOUT {
-            return false;
-        }
-        tokio::time::sleep(CUT_POLL).await;
-    }
-    true
-}
-
 /// The place of a point.
 #[derive(Clone, Debug)]
 pub(crate) enum PointSource {
@@ -100,6 +89,25 @@ pub(crate) enum PointSource {
 }
 
 impl Copier {
+    /// Waits for a cut with all writes from before this call. Returns false if none comes in time.
+    pub(super) async fn await_cut(&self, group: GroupId, mirror: &Mirror) -> bool {
+        let asked = clock::wall();
+        while mirror.cut().is_none_or(|cut| cut.at < asked) {
+            if asked.distance(clock::wall()) > CUT_TIMEOUT {
+                return false;
+            }
+            let hasten_own = move |agent: &mut Agent| {
+                agent.hasten_cut(group);
+                agent.node.view().data_groups().get(&group).map(|it| it.home).filter(|home| *home != agent.me)
+            };
+            if let Ok(Some(home)) = self.ask(hasten_own).await {
+                let _comes_later = HASTEN_CUT.ask(&self.net, home, &group).await;
+            }
+            tokio::time::sleep(CUT_POLL).await;
+        }
+        true
+    }
+
     /// The copies and points that this node has of a volume, or of all.
     pub(crate) async fn describe_copies(&self, volume: Option<VolumeName>) -> Vec<HeldCopy> {
         let mut copies = Vec::new();
@@ -133,7 +141,7 @@ impl Copier {
         let mut points = slot.run(Mirror::points).await?;
         match change {
             HistoryChange::Save => {
-                if !await_cut(&slot.mirror).await {
+                if !self.await_cut(group, &slot.mirror).await {
                     return Err(MoveFailure::Passing("the standby gets no cuts".to_owned()));
                 }
                 return Ok(vec![slot.run(|mirror| mirror.save_point(PointKind::Last)).await?]);

@@ -9,7 +9,7 @@ use dunlin_gossip::model::{DataGroup, GroupId, MovedData, VolumeName};
 use super::Copier;
 use crate::run::Agent;
 
-/// How long a removal waits for a cut, and the pause between two looks. Even idle data has a cut every 5 s.
+/// How long a removal waits for a cut, and the pause between two looks.
 const LAST_CUT_TIMEOUT: Duration = Duration::from_secs(10);
 const LAST_CUT_POLL: Duration = Duration::from_millis(50);
 
@@ -44,9 +44,9 @@ impl Copier {
         while asked.elapsed() < LAST_CUT_TIMEOUT {
             let volume = volume.clone();
             let is_behind = self.ask(move |agent| {
-                let cuts = agent.transfers.feeds.values().map(|feeding| &feeding.last_cut);
-                let mut ages = cuts.filter(|cut| cut.roots.contains_key(&volume)).filter_map(LastCut::age);
-                ages.any(|age| age > asked.elapsed())
+                let is_behind = |cut: &LastCut| cut.roots.contains_key(&volume) && cut.age() > Some(asked.elapsed());
+                let behind = agent.transfers.feeds.iter().find(|(_, feeding)| is_behind(&feeding.last_cut));
+                behind.inspect(|(group, _)| agent.hasten_cut(**group)).is_some()
             });
             if !is_behind.await.unwrap_or(false) {
                 break;
