@@ -121,6 +121,8 @@ fn single_node_restores_a_volume_and_a_removed_stack_and_reports_a_bad_target() 
     host.sh("dunlin backup restore --stack shop --yes");
     assert_eq!(read(host), "one / one");
     wait_for_problem(host, "backup-failed", false);
+    assert_fails(host, "dunlin backup now; rm /mnt/cluster/snapshots/*; dunlin backup check", "has no backups");
+    wait_for_problem(host, "backup-failed", true);
 }
 
 #[test]

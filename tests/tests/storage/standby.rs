@@ -330,10 +330,22 @@ fn removed_volume_leaves_all_its_files_and_the_last_write_on_the_standby() {
 volumes: {data: }"#;
     let home = &site.hosts[0];
     home.deploy("shop", compose);
-    // The engine needs longer for their deletion than the home for a cut.
     inside(home, "shop/db", "cd /data; seq 20000 | xargs mkdir");
     wait_for_writes(home, "shop_data");
-    home.sh("dunlin rm shop --volumes");
+    // The engine halts in the middle of the deletion.
+    home.sh("cd /var/lib/docker/volumes/shop_data/_data; first=$(ls -U | head -1); engine=$(cat /run/engine.pid)
+        dunlin rm shop --volumes >/root/log 2>&1 &
+        timeout 60 sh -c \"while [ -e $first ]; do :; done; kill -STOP $engine\"");
+    until("the home to make a cut, or to miss one", TIMEOUT, || {
+        let rows = home.json(&["volume", "ls"])?;
+        let copied: u32 = site.hosts[1].sh("ls /var/lib/docker/dunlin-copies/*/data | wc -l").parse().unwrap();
+        if copied < 20_000 || rows[0]["copy"]["behind_ms"].as_u64() > Some(7_000) {
+            Ok(())
+        } else {
+            Err(rows.to_string())
+        }
+    });
+    home.signal("engine", Signal::SIGCONT);
     let point = find_point(home, "saved");
     home.sh(&format!("dunlin volume restore shop_data --point {} --to old", point["id"]));
     assert_eq!(home.sh("ls old | wc -l"), "20001");

@@ -11,6 +11,7 @@ use dunlin_core::backup::summary::{Catalog, Part, Summary, Upload, shorten_id};
 use dunlin_core::text::listed;
 use dunlin_data::{CopyError, Depth, Findings, Target};
 use dunlin_gossip::model::{BackupTarget, GroupId, Requester};
+use dunlin_gossip::time::Wall;
 use dunlin_host::clock;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
@@ -156,11 +157,13 @@ impl Backups {
             self.copier.agent.run(|it| it.node.view().data_groups().keys().copied().collect()).await?;
         // A backup whose save has failed for this node may have arrived, so the list is read again.
         let mut catalog = target.read_catalog().await?;
-        let since = catalog.known_since();
+        let since = catalog.known_since().unwrap_or(Wall(u64::MAX));
         catalog.backups.retain(|(id, _)| !ids.contains(id));
-        let since = since.filter(|_| catalog.unreadable.iter().all(|id| ids.contains(id)));
+        let since = Some(since).filter(|_| catalog.unreadable.iter().all(|id| ids.contains(id)));
         let remove = move |target: &Target| {
-            target.remove_backups(&ids)?;
+            if sweeps || !ids.is_empty() {
+                target.remove_backups(&ids)?;
+            }
             let Some(since) = since else { return Ok(()) };
             let mut points = catalog.list_points();
             for group in target.list_groups()? {
@@ -183,6 +186,9 @@ impl Backups {
     pub(super) async fn check(&self, name: &str) -> Result<BackupCheck, Failure> {
         let check = |_, target: Opened| async move {
             let check = self.verify(name, target.clone(), Depth::All).await?;
+            if check.backups == 0 {
+                self.report(name, Progress::Ended(Some("the target has no backups".to_owned()))).await?;
+            }
             if check.damage.is_empty() {
                 self.remove(&target, Vec::new(), true).await?;
             }

@@ -32,6 +32,8 @@ use crate::Drivers;
 const LIST_PAUSE: Duration = Duration::from_secs(300);
 /// The pause between two looks whether a container has started. The engine has a time limit for that.
 const START_POLL: Duration = Duration::from_millis(50);
+/// A deletion that the engine does not confirm prevents cuts for this long.
+const REMOVAL_LIMIT: Duration = Duration::from_mins(5);
 /// The freezer has this long for an answer.
 const ANSWER_TIMEOUT: Duration = FREEZE_LIMIT.saturating_mul(4);
 
@@ -54,7 +56,8 @@ pub(crate) struct Freezes {
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Activity {
     Start(AllocId),
-    Removal(VolumeName),
+    /// The deletion of a volume, since this time.
+    Removal(VolumeName, Instant),
 }
 
 /// An [`Activity`] that is in progress until this is dropped.
@@ -76,20 +79,23 @@ impl Freezes {
     pub(crate) fn count_start(&self, spec: &StartSpec) -> Starting<'_> {
         let mut all = self.starting();
         // A removal whose end is unknown has failed if its volume is used again.
-        all.retain(|activity, _| !matches!(activity, Activity::Removal(name) if spec.data.contains(name)));
+        all.retain(|activity, _| !matches!(activity, Activity::Removal(name, _) if spec.data.contains(name)));
         all.insert(Activity::Start(spec.alloc), spec.data.clone());
         Starting(self, Activity::Start(spec.alloc))
     }
 
     /// Prevents cuts of a volume that is being deleted. The standby would keep half of it as its last state.
     pub(crate) fn count_removal(&self, name: VolumeName) -> Starting<'_> {
-        self.starting().insert(Activity::Removal(name.clone()), [name.clone()].into());
-        Starting(self, Activity::Removal(name))
+        let now = Instant::now();
+        self.starting().insert(Activity::Removal(name.clone(), now), [name.clone()].into());
+        Starting(self, Activity::Removal(name, now))
     }
 
     /// True while a container is being started with one of these roots, or one is being deleted.
     fn is_starting(&self, roots: &BTreeSet<VolumeName>) -> bool {
-        self.starting().values().flatten().any(|name| roots.iter().any(|root| is_within(&name.0, &root.0)))
+        let mut all = self.starting();
+        all.retain(|activity, _| !matches!(activity, Activity::Removal(_, since) if since.elapsed() > REMOVAL_LIMIT));
+        all.values().flatten().any(|name| roots.iter().any(|root| is_within(&name.0, &root.0)))
     }
 
     /// Waits for the end of a freeze. No other begins while the result lives. None if this node makes no cuts.

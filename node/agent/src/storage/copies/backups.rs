@@ -77,12 +77,10 @@ impl Copier {
         Ok(self.drivers.install_data(&data, slot.mirror).await?)
     }
 
-    /// Makes an error of a restore a problem of its target, if it tells of damage there.
+    /// Makes an error of a restore a problem of its target, if it tells of damage there. A file that has vanished
+    /// does not, because a prune may have replaced it.
     pub(super) async fn report_damage(&self, target: String, error: &CopyError) {
-        if matches!(
-            error,
-            CopyError::File { .. } | CopyError::History(HistoryError::Damaged(_) | HistoryError::Missing(_))
-        ) {
+        if matches!(error, CopyError::History(HistoryError::Damaged(_) | HistoryError::Missing(_))) {
             let request = to_request(BackupEdit::Report(target, Progress::Damaged(error.to_string())));
             let _agent_stops = self.ask(|agent| agent.request_unattended(request)).await;
         }

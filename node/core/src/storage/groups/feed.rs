@@ -21,6 +21,7 @@ use crate::contract::{CopyCommand, FeedOutcome, Transfer};
 use crate::forecast::data_move::find_obstacle;
 use crate::network::open_ports::{header_of, live_headers};
 use crate::snapshot::Snapshot;
+use crate::storage::failover::conditions::is_in_force;
 use crate::storage::moves::{Mover, is_older};
 use crate::text::node_name;
 use crate::view::moves::Stage;
@@ -348,7 +349,9 @@ impl Feed {
             !view.backup_targets().is_empty()
                 && !live_headers(view).any(|(node, _)| view.awaits_release(node, members.keys()))
         };
-        let kept = current.filter(|node| !(is_overdue && !view.is_up(*node) && backs_up_alone()));
+        // A standby that seems down may have taken over, and a backup of the data here would then be out of date.
+        let may_be_replaced = view.successions().get(&tick.plan.id).is_some_and(|record| is_in_force(view, record));
+        let kept = current.filter(|node| !is_overdue || view.is_up(*node) || may_be_replaced || !backs_up_alone());
         let fallback = kept.or_else(|| (named == Some(me) || backs_up_alone()).then_some(me));
         if !(is_useless || is_overdue) || now < self.search_at {
             return fallback;

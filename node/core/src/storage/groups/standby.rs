@@ -7,7 +7,9 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CopyState, GroupId, Marks, MoveKind, MoveOrder, MoveState, MovedData, VolumeName};
+use dunlin_gossip::model::{
+    CopyState, DataGroup, GroupId, Marks, MoveKind, MoveOrder, MoveState, MovedData, VolumeName,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::storage::failover::conditions::find_successor;
@@ -128,11 +130,16 @@ pub fn has_later_writes(view: &View, group: GroupId, held: &HeldCut, roots: &[Of
     has_forked(view, group, held) || held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_replaced(name))
 }
 
+/// True if a group's copy can replace this node's. A copy on another node that is the home is lost with the data.
+fn has_successor(view: &View, group: &DataGroup) -> bool {
+    group.state == CopyState::Current && (group.standby != Some(group.home) || group.home == view.me())
+}
+
 /// True if one of these roots is in a group whose standby has no current copy yet, as after two groups have merged.
 #[must_use]
 pub fn lacks_other_copy(view: &View, roots: &MovedData) -> bool {
     roots.iter().any(|(name, since)| {
-        view.group_of(name).is_some_and(|(_, it)| it.members.get(name) == Some(since) && it.state != CopyState::Current)
+        view.group_of(name).is_some_and(|(_, it)| it.members.get(name) == Some(since) && !has_successor(view, it))
     })
 }
 
@@ -141,7 +148,7 @@ pub fn lacks_other_copy(view: &View, roots: &MovedData) -> bool {
 #[must_use]
 pub fn is_copy_needed(view: &View, group: GroupId) -> bool {
     let is_needed = view.data_groups().get(&group).is_some_and(|record| {
-        let has_successor = record.state == CopyState::Current || planted(Bug::CopyDroppedEarly);
+        let has_successor = has_successor(view, record) || planted(Bug::CopyDroppedEarly);
         record.standby == Some(view.me()) || !(has_successor || record.members.is_empty())
     });
     let mut own_old_data = view.copies.old_data.values().filter(|old| old.node == view.me() && !old.is_released);

@@ -13,7 +13,7 @@ use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
 use crate::requests::copies::protect;
 use crate::storage::failover::conditions::{Unarmed, find_heir, is_outvoted};
-use crate::storage::groups::standby::{HeldCut, has_forked};
+use crate::storage::groups::standby::{HeldCut, has_forked, is_copy_needed};
 use crate::storage::{Decided, Note};
 use crate::view::View;
 
@@ -285,4 +285,15 @@ fn standby_is_asked_for_a_host_path_as_soon_as_a_deploy_adds_it() {
     cluster.deploy(0, &[("db", mounting(&["data"], &["/etc/db.conf"]))]);
     cluster.run(Duration::from_secs(10));
     assert_eq!(count_surveys(&cluster, 1), 1);
+}
+
+#[test]
+fn former_standby_keeps_its_copy_while_only_the_home_has_another() {
+    let (mut view, ..) = with_standby(&["data"]);
+    for (standby, is_needed) in [(1, true), (2, false)] {
+        let group = view.copies.groups.get_mut(&GROUP).expect("the group");
+        group.home = id(1);
+        group.standby = Some(id(standby));
+        assert_eq!(is_copy_needed(&view, GROUP), is_needed);
+    }
 }

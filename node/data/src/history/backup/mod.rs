@@ -99,10 +99,10 @@ impl Target {
         list_groups(&self.cluster.location)
     }
 
-    /// Deletes backups, and the data of the cluster's repository that only they use. It needs the [`Lock`].
+    /// Deletes backups, and the data of the cluster's repository that no other uses. It needs the [`Lock`].
     pub fn remove_backups(&self, ids: &[String]) -> Result<(), CopyError> {
         let ids = ids.iter().map(|id| parse_id(id)).collect::<Result<Vec<_>, _>>()?;
-        if ids.is_empty() { Ok(()) } else { remove_snapshots(&self.cluster, &ids) }
+        remove_snapshots(&self.cluster, &ids)
     }
 
     /// Deletes the other points of a group from `since` on, and the data that only they use. It needs the [`Lock`].

@@ -81,12 +81,13 @@ impl Target {
             let is_intact = |blob: &Blob| bytes.as_ref().is_some_and(|it| index.open(blob, blob.slice(it, 0)).is_ok());
             blobs.retain(|blob| blob.pack as usize != pack || is_intact(blob));
             index.blobs = blobs;
-            match bytes {
-                _ if !repairs => {}
-                Some(bytes) => set_aside(&repository, &index, pack, &bytes)?,
+            // A target without room for the repair must still get its report.
+            let _is_found_again = match bytes {
+                _ if !repairs => Ok(()),
+                Some(bytes) => set_aside(&repository, &index, pack, &bytes),
                 // Without its index file, the pack counts again only once it can be read.
-                None => repository.remove(INDEX, index_file.as_slice())?,
-            }
+                None => repository.remove(INDEX, index_file.as_slice()),
+            };
         }
         if findings.damaged.len() > known {
             let index = if repairs { Index::load(&repository)? } else { index };
