@@ -232,7 +232,7 @@ fn restore_on_fewer_nodes_maps_the_data_and_its_constraints_and_replaces_nothing
 #[test]
 fn restore_starts_no_service_without_its_data_and_repeats_only_awaited_jobs() {
     let mut seed = container();
-    seed.spec.restart.condition = dunlin_gossip::model::RestartCondition::None;
+    seed.spec.restart.condition = RestartCondition::None;
     let job = || Service { mode: Mode::Job(Job::default()), ..seed.clone() };
     let mut web = container();
     web.spec.depends_on.push(Dependency {
