@@ -1,5 +1,7 @@
 //! Checks that data directories written by earlier builds open without loss. `tests/fixtures/make` created them.
 
+mod standby;
+
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -28,7 +30,9 @@ const RELEASED: &str = "395752e";
 const LAST_WITH_TAILS: &str = "412cbeb";
 /// Release 0.2.0: format version 1 with extension fields, the image store and the service network.
 const SECOND_RELEASE: &str = "898bf389";
-const FIXTURES: [&str; 3] = [RELEASED, LAST_WITH_TAILS, SECOND_RELEASE];
+/// Release 0.3.0. It also has the fixture of [`standby`].
+const THIRD_RELEASE: &str = "cd941127";
+const FIXTURES: [&str; 4] = [RELEASED, LAST_WITH_TAILS, SECOND_RELEASE, THIRD_RELEASE];
 
 fn unpack(name: &str) -> TempDir {
     let folder = TempDir::new().unwrap();
@@ -43,11 +47,13 @@ struct Stored(Vec<Record>);
 
 impl Stored {
     fn open(name: &str) -> Self {
-        let folder = unpack(name);
-        let data = folder.path().join("data");
-        assert!(NodeKeys::load(&data).unwrap().is_some());
-        let cluster = Credentials::load(&data).unwrap().expect("credentials").cluster;
-        let (_disk, loaded) = Disk::open(&data, cluster, Wall(0), 0).unwrap();
+        Self::read(&unpack(name).path().join("data"))
+    }
+
+    fn read(data: &Path) -> Self {
+        assert!(NodeKeys::load(data).unwrap().is_some());
+        let cluster = Credentials::load(data).unwrap().expect("credentials").cluster;
+        let (_disk, loaded) = Disk::open(data, cluster, Wall(0), 0).unwrap();
         assert_eq!(loaded.skipped, [""; 0]);
         Self(loaded.records)
     }

@@ -94,6 +94,12 @@ impl Machine {
         self.kill_everything();
     }
 
+    /// Turns the machine off, and moves an image of ext4 into the place of its disk.
+    pub(super) fn replace_disk(&mut self, image: &Path) {
+        self.kill_everything();
+        fs::rename(image, self.dir.join("disk")).expect("an image in the temporary directory");
+    }
+
     fn kill_everything(&mut self) {
         if let Some((mut init, _)) = self.init.take() {
             // Process 1 exits at the end of its input.

@@ -213,6 +213,13 @@ impl Site {
         self.hosts[n].power_off();
     }
 
+    /// Boots a host from an image of ext4, which it takes over. Starts nothing on it.
+    pub fn boot_from(&mut self, n: usize, image: &Path) {
+        self.hosts[n].replace_disk(image);
+        self.hosts[n].power_on(self.root.path());
+        self.connect(&self.hosts[n]);
+    }
+
     /// Boots a host after a power cut, with the same disk and a new boot id. Starts its engine, then its agent.
     pub fn boot(&mut self, n: usize) {
         self.hosts[n].power_on(self.root.path());
