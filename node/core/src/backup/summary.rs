@@ -248,7 +248,8 @@ impl Catalog {
     }
 
     /// The ids of a cluster's backups that no rule keeps. The rules also apply to the complete ones alone, so failures
-    /// displace no good backup. Backups from the future and those of other clusters stay.
+    /// displace no good backup. Backups from the future and those of other clusters stay. So does the oldest, while a
+    /// rule has room: a later one of its day must not leave that day's mistake as the only state.
     #[must_use]
     pub fn list_expired(&self, cluster: &str, keep: Retention, now: Wall) -> Vec<String> {
         let own = || self.backups.iter().rev().filter(|(_, summary)| summary.cluster == cluster && summary.at <= now);
@@ -256,12 +257,17 @@ impl Catalog {
         let mut kept = BTreeSet::new();
         for needs_complete in [true, false] {
             let mut seen: [BTreeSet<u64>; 5] = Default::default();
+            let mut oldest = None;
             for (id, summary) in own().filter(|(_, summary)| !needs_complete || summary.faults.is_empty()) {
+                oldest = Some(id);
                 for ((seen, count), period) in seen.iter_mut().zip(counts).zip(number_periods(summary.at)) {
                     if seen.len() < usize::from(count) && seen.insert(period) {
                         kept.insert(id);
                     }
                 }
+            }
+            if seen.iter().zip(counts).any(|(seen, count)| seen.len() < usize::from(count)) {
+                kept.extend(oldest);
             }
         }
         own().filter(|(id, _)| !kept.contains(id)).map(|(id, _)| id.clone()).collect()

@@ -4,6 +4,7 @@ mod access;
 mod acks;
 mod agents;
 mod autoscale;
+mod backup_expiry;
 mod backups;
 mod cluster;
 mod conflicts;
