@@ -13,6 +13,12 @@ const ZFS: u32 = 0x2fc1_2fc1;
 /// NFS, three kinds of SMB, Ceph, 9P and FUSE.
 const NOT_LOCAL: [u32; 7] = [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997, 0x6573_5546];
 
+/// True if a path lies on a network or FUSE file system.
+#[must_use]
+pub fn is_on_network(path: &Path) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|found| NOT_LOCAL.contains(&(found.f_type as u32)))
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileSystem(u32);
 

@@ -4,6 +4,7 @@
 //! of its final place. The staging folders, with the journal replayed, always hold one whole cut.
 
 mod apply;
+mod deletions;
 mod journal;
 mod points;
 mod receive;
@@ -21,6 +22,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apply::Applier;
+pub use deletions::UnfinishedDeletion;
+use deletions::{Deletions, Position};
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::VolumeName;
@@ -94,7 +97,11 @@ impl Member {
         let _can_have_no_standby = self.mark(0);
     }
 
-    fn mark(&self, number: u64) -> Result<(), CopyError> {
+    /// Gives the copy the number of a cut.
+    ///
+    /// # Errors
+    /// The mark cannot be written.
+    pub fn mark(&self, number: u64) -> Result<(), CopyError> {
         let copy = Entry::open_root(&self.root.staging).and_then(|folder| folder.open(Path::new(DATA)));
         copy.and_then(|copy| write_mark(&copy, number)).at(&self.root.staging)
     }
@@ -139,6 +146,18 @@ struct Ledger {
     unapplied: Range<u64>,
 }
 
+impl Ledger {
+    /// Finds the copies whose staging folders have been renamed.
+    fn follow_renames(&mut self) {
+        for member in self.cut.iter_mut().flat_map(|cut| &mut cut.members) {
+            let mut namesakes = self.stagings.iter().filter(|it| it.file_name() == member.root.staging.file_name());
+            if let Some(found) = namesakes.find(|staging| identify(staging).is_ok_and(|id| id == member.id)) {
+                member.root.staging.clone_from(found);
+            }
+        }
+    }
+}
+
 /// The right to read or change the files of the last cut.
 #[derive(Debug)]
 struct Files {
@@ -156,6 +175,7 @@ pub struct Mirror {
     stream: Mutex<()>,
     history: Mutex<()>,
     files: Mutex<Files>,
+    deletions: Mutex<Deletions>,
     ledger: Mutex<Ledger>,
     history_error: Mutex<Option<String>>,
     /// The number of threads that wait in [`Self::take_files`].
@@ -188,12 +208,14 @@ impl Mirror {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).at(&journal),
             Ok(None) | Err(_) => {}
         }
+        ledger.follow_renames();
         Ok(Self {
             folder: folder.to_owned(),
             host: host.to_owned(),
             stream: Mutex::default(),
             history: Mutex::default(),
             files: Mutex::new(Files { is_replay: true }),
+            deletions: Mutex::new(Deletions::open(folder, &ledger)?),
             ledger: Mutex::new(ledger),
             history_error: Mutex::default(),
             waiting: AtomicUsize::new(0),
@@ -228,11 +250,15 @@ impl Mirror {
     ) -> Result<(), CopyError> {
         // An earlier stream ends as soon as its thread notices that.
         let _stream = lock(&self.stream);
-        let result = (|| {
-            last_point.map_or(Ok(()), |kind| self.save_last_point(kind))?;
-            Receiver::new(self, &mut channel, roots)?.run()?;
+        let result = std::thread::scope(|scope| {
+            self.save_before_deletion()?;
+            if let Some(kind) = last_point {
+                self.save_last_point(kind)?;
+                lock(&self.deletions).forget()?;
+            }
+            Receiver::new(self, &mut channel, roots, last_point.is_some())?.run(scope)?;
             seal(&self.settle()?)
-        })();
+        });
         let reply = result.as_ref().map_or_else(
             |error| Reply::Failed { why: error.to_string(), is_full: matches!(error, CopyError::NoRoom(_)) },
             |()| Reply::Done,
@@ -241,7 +267,9 @@ impl Mirror {
         drop(channel);
         let _is_dropped_later = self.drop_journal_tail();
         if let Err(CopyError::NoRoom(disk)) = &result {
-            self.drop_oldest_point(disk)?;
+            self.make_room(disk)?;
+        } else if matches!(result, Err(CopyError::Peer(_))) {
+            self.save_before_deletion()?;
         }
         result.and(told)
     }
@@ -302,6 +330,7 @@ impl Mirror {
         self.forget_cut(stagings)?;
         staging::discard(staging)?;
         let folder = Staging::open(staging)?;
+        tracing::info!(from = ?data, to = ?staging, "takes old data out of its place; the history has had it");
         fs::rename(data, staging.join(DATA)).at(data)?;
         folder.sync()
     }
@@ -315,8 +344,14 @@ impl Mirror {
     }
 
     /// Saves the last cut as a point, unless it is gone or has been saved so already.
-    fn save_last_point(&self, kind: PointKind) -> Result<(), CopyError> {
+    ///
+    /// # Errors
+    /// The history cannot be read or written.
+    pub fn save_last_point(&self, kind: PointKind) -> Result<(), CopyError> {
         let Some(cut) = self.cut() else { return Ok(()) };
+        if kind == PointKind::Last && self.is_remnant()? {
+            return Ok(());
+        }
         if self.points()?.iter().any(|point| point.kind == kind && point.at == cut.at) {
             return Ok(());
         }
@@ -328,6 +363,7 @@ impl Mirror {
 
     /// Puts the last cut on the disk, with its marks.
     fn settle(&self) -> Result<Cut, CopyError> {
+        self.save_before_deletion()?;
         let mut files = self.take_files();
         let cut = self.cut().ok_or(CopyError::Incomplete)?;
         cut.check_present()?;
@@ -346,6 +382,7 @@ impl Mirror {
         self.empty_journal(&mut files)?;
         let wanted: Vec<PathBuf> = roots.iter().map(|root| root.staging.clone()).collect();
         let unwanted: Vec<PathBuf> = before.into_iter().filter(|staging| !wanted.contains(staging)).collect();
+        self.rename_stagings(&unwanted, &wanted)?;
         let mut ledger = lock(&self.ledger).clone();
         if let Some(cut) = &mut ledger.cut {
             cut.members.retain(|member| wanted.contains(&member.root.staging));
@@ -359,12 +396,39 @@ impl Mirror {
         Ok(journal)
     }
 
-    /// Applies the cuts that wait in the journal.
-    fn catch_up(&self, files: &mut Files) -> Result<(), CopyError> {
+    /// Takes staging folders to their new parents, as those that version 0.3.0 made beside the data. The journal must
+    /// be empty. A copy that cannot be renamed is sent again.
+    fn rename_stagings(&self, old: &[PathBuf], new: &[PathBuf]) -> Result<(), CopyError> {
+        for from in old {
+            let Some(to) = new.iter().find(|to| to.file_name() == from.file_name()) else { continue };
+            let mut ledger = lock(&self.ledger).clone();
+            ledger.stagings.push(to.clone());
+            self.replace_ledger(ledger)?;
+
+            let empty = Staging::open(to)?;
+            let result = fs::rename(from, to);
+            tracing::info!(?from, ?to, ?result, "renames a copy");
+            lock(&self.ledger).follow_renames();
+            empty.sync()?;
+        }
+        Ok(())
+    }
+
+    /// Applies the cuts that wait in the journal. It stops before a mass deletion that has no point yet, and then
+    /// returns that position.
+    fn catch_up(&self, files: &mut Files) -> Result<Option<Position>, CopyError> {
+        let mut deletions = lock(&self.deletions);
         let ledger = lock(&self.ledger).clone();
+        let unsaved = deletions.find_unsaved();
+        if unsaved.is_none() {
+            deletions.on_applied(&ledger);
+        }
+        drop(deletions);
+
+        let end = unsaved.map_or(ledger.unapplied.end, |before| before.offset);
         if ledger.unapplied.is_empty() {
             files.is_replay = false;
-            return Ok(());
+            return Ok(unsaved);
         }
         ledger.cut.iter().try_for_each(Cut::check_present)?;
         let stagings: Vec<Staging> = ledger.stagings.iter().map(|it| Staging::open(it)).collect::<Result<_, _>>()?;
@@ -373,7 +437,7 @@ impl Mirror {
         let mut applier = Applier::new(std::mem::replace(&mut files.is_replay, true));
         let mut selected = None;
         let mut payload = Vec::new();
-        while journal.offset < ledger.unapplied.end {
+        while journal.offset < end {
             let record = journal.next(&mut payload).map_err(io::Error::other).at(&path)?;
             match record {
                 Record::Change(Command::Select(root)) => selected = stagings.get(root as usize),
@@ -387,19 +451,22 @@ impl Mirror {
             }
         }
         files.is_replay = false;
-        Ok(())
+        Ok(unsaved)
     }
 
     /// Puts the last cut on the disk, and starts the journal again. Only the stream's thread may call it.
     fn empty_journal(&self, files: &mut Files) -> Result<JournalWriter, CopyError> {
         self.drop_journal_tail()?;
-        self.catch_up(files)?;
+        if self.catch_up(files)?.is_some() {
+            return Err(CopyError::Busy);
+        }
         let ledger = lock(&self.ledger).clone();
         for member in ledger.cut.iter().flat_map(|cut| &cut.members).filter(|_| ledger.unapplied.end > 0) {
             Staging::open(&member.root.staging)?.sync()?;
         }
         let epoch = ledger.epoch + 1;
         self.replace_ledger(Ledger { epoch, unapplied: 0..0, ..ledger })?;
+        lock(&self.deletions).on_applied(&lock(&self.ledger));
         JournalWriter::create(&self.folder.join(JOURNAL), epoch)
     }
 
@@ -416,6 +483,7 @@ impl Mirror {
     fn forget_cut(&self, stagings: Vec<PathBuf>) -> Result<(), CopyError> {
         let epoch = lock(&self.ledger).epoch + 1;
         self.replace_ledger(Ledger { stagings, cut: None, epoch, unapplied: 0..0 })?;
+        lock(&self.deletions).forget()?;
         ignore_missing(fs::remove_file(self.folder.join(JOURNAL))).at(&self.folder)
     }
 

@@ -576,10 +576,13 @@ impl Sender {
         if matches!(self.read_reply()?, Reply::Done) { Ok(()) } else { Err(CopyError::Protocol) }
     }
 
-    /// Returns the error to report. If the copy was wrong, first tells the receiver, whose history may be wrong too.
+    /// Returns the error to report. It first tells the receiver if the copy was wrong, because the history may be wrong
+    /// too. It also tells of a root that is gone, because the last cuts may be from the middle of its deletion.
     fn give_up(&mut self, error: CopyError) -> CopyError {
         if matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_)) {
             let _is_told = self.channel.call(&Command::Suspect);
+        } else if let Some(gone) = self.sources.iter().find_map(|source| source.open().err()) {
+            let _is_told = self.channel.call(&Command::Fail(gone.to_string()));
         }
         self.channel.explain(error)
     }

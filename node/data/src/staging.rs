@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
+use crate::old_copy::{NOTE, remove_note};
 use crate::tree::Entry;
 
 /// The name of the copy in its staging folder.
@@ -62,13 +63,11 @@ impl Staging {
     }
 
     fn try_rename(&self, destination: &Path) -> Result<(), CopyError> {
-        let folder = parent(destination).ancestors().find(|path| path.is_dir()).unwrap_or(destination);
+        let folder = find_folder(parent(destination));
         let probe = self.path.join(PROBE);
         let _is_left_over = fs::remove_dir_all(&probe);
         fs::create_dir(&probe).at(&self.path)?;
-        // Linux compares the mounts before it looks at the name, which is too long to exist.
-        let into_destination = fs::rename(&probe, destination.join("x".repeat(256)));
-        if into_destination.is_err_and(|error| error.kind() == ErrorKind::CrossesDevices) {
+        if are_on_different_mounts(&self.path, destination) {
             return Err(CopyError::OtherMount(destination.to_owned()));
         }
         match fs::rename(&probe, folder.join(PROBE)) {
@@ -104,6 +103,33 @@ impl Staging {
         }
         check_room(&self.folder, label, bytes + entries * disk.f_frsize.min(MAX_WASTE))
     }
+}
+
+/// The innermost folder that exists on the way to a path.
+fn find_folder(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.is_dir()).unwrap_or(path)
+}
+
+/// The device on which a folder lies, or would be created.
+pub(crate) fn find_device(path: &Path) -> Option<u64> {
+    fs::metadata(find_folder(path)).map(|folder| folder.dev()).ok()
+}
+
+fn are_on_different_mounts(one: &Path, other: &Path) -> bool {
+    // Linux compares the mounts before it looks at the name, which is too long to exist.
+    let name = "x".repeat(256);
+    fs::rename(one.join(&name), other.join(&name)).is_err_and(|error| error.kind() == ErrorKind::CrossesDevices)
+}
+
+/// Chooses the folder that gets the staging folder for a host path: `own`, or else the top of that path's file system.
+/// Beside the path, the copy would end up in images, commits and web roots.
+#[must_use]
+pub fn choose_staging_parent<'a>(destination: &'a Path, own: &'a Path) -> &'a Path {
+    let folder = find_folder(parent(destination));
+    // Each subvolume of Btrfs has a device of its own.
+    let can_rename =
+        |from: &Path| find_device(from) == find_device(folder) && !are_on_different_mounts(find_folder(from), folder);
+    if can_rename(own) { own } else { folder.ancestors().take_while(|it| can_rename(it)).last().unwrap_or(folder) }
 }
 
 /// Checks that a copy could be renamed from a staging folder to `destination`, once the folders above that exist.
@@ -142,13 +168,15 @@ fn find(path: &Path) -> io::Result<Option<fs::Metadata>> {
     }
 }
 
-/// True if there is anything but an empty folder at a path.
+/// True if there is anything but an empty folder at a path. The note of an old copy does not count.
 ///
 /// # Errors
 /// The path cannot be read.
 pub fn is_occupied(path: &Path) -> Result<bool, CopyError> {
     match find(path).at(path)? {
-        Some(found) if found.is_dir() => Ok(fs::read_dir(path).at(path)?.next().is_some()),
+        Some(found) if found.is_dir() => {
+            Ok(fs::read_dir(path).at(path)?.any(|it| !it.is_ok_and(|it| it.file_name() == NOTE)))
+        }
         found => Ok(found.is_some()),
     }
 }
@@ -164,12 +192,19 @@ pub fn install(staging: &Path, id: CopyId, destination: &Path, aside: Option<&Pa
     if has_copy(&copy)? {
         if is_occupied(destination)? {
             let free = aside.filter(|aside| find(aside).is_ok_and(|found| found.is_none()));
-            fs::rename(destination, free.ok_or_else(|| CopyError::Occupied(destination.to_owned()))?)
-                .at(destination)?;
+            let free = free.ok_or_else(|| CopyError::Occupied(destination.to_owned()))?;
+            tracing::info!(from = ?destination, to = ?free, "renames data that is in the way of a copy");
+            fs::rename(destination, free).at(destination)?;
         } else if find(destination).at(destination)?.is_some() {
+            remove_note(destination)?;
             fs::remove_dir(destination).at(destination)?;
         }
+        if !parent(destination).is_dir() {
+            fs::create_dir_all(parent(destination)).at(destination)?;
+        }
+        tracing::info!(from = ?staging, to = ?destination, "puts a copy in its place");
         fs::rename(&copy, destination).at(destination)?;
+        remove_note(destination)?;
     } else if !has_copy(destination)? {
         return Err(CopyError::Lost(staging.to_owned()));
     }
@@ -185,5 +220,6 @@ pub(crate) fn discard(staging: &Path) -> Result<(), CopyError> {
         return Ok(());
     }
     let _is_ours = Staging::open(staging)?;
+    tracing::info!(?staging, "deletes a copy");
     fs::remove_dir_all(staging).at(staging)
 }

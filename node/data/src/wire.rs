@@ -24,7 +24,7 @@ const MAX_MESSAGE: usize = 1 << 20;
 const CHUNK: usize = 256 * 1024;
 
 /// A path below a root, which need not be UTF-8. The empty path is the root.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct WirePath(Vec<u8>);
 
 impl From<&Path> for WirePath {

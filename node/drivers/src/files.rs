@@ -101,6 +101,11 @@ impl AllocDirs {
         self.root.with_file_name("moves")
     }
 
+    /// The folder with a standby's copies of the host paths on this file system.
+    pub(crate) fn folder_copies(&self) -> PathBuf {
+        self.root.with_file_name("folder-copies")
+    }
+
     /// The folder that names the data that has the mark of a cut.
     pub(crate) fn marked(&self) -> PathBuf {
         self.root.with_file_name("marked")

@@ -214,7 +214,7 @@ impl World {
                 });
                 return self.feed(no, Input::Copy(Box::new(CopyReport::Inspected(group, copy))));
             }
-            Work::Copy(CopyCommand::Stop(_) | CopyCommand::Prepare { .. }) => return,
+            Work::Copy(CopyCommand::Stop(_) | CopyCommand::Prepare { .. } | CopyCommand::WriteNotes { .. }) => return,
         }
         self.schedule_task(id, task);
         if let Some(input) = news {

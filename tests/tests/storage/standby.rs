@@ -7,7 +7,7 @@ use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::support::{IDLE, host_of, inside, remedy, run, until_shown, wait_for_copy, wait_for_writes};
+use super::support::{IDLE, host_of, inside, remedy, run, stop, until_shown, wait_for_copy, wait_for_writes};
 
 /// Deploys `db` with a volume and a folder on the first host, and writes `one` to both.
 pub(super) fn deploy_shop(site: &Site) {
@@ -115,7 +115,7 @@ fn home_that_returns_with_old_or_no_data_starts_nothing_and_overwrites_nothing()
         until_shown(&site.hosts[0], &["ps", "shop/db"], "h2 has later data");
         wait_for_problem(&site.hosts[1], "data-diverged", true);
         assert_eq!(site.hosts[0].sh("docker ps --quiet"), "");
-        assert_eq!(site.hosts[1].sh("cat shop/.dunlin-copy-*/data/rows"), "one\ntwo");
+        assert_eq!(site.hosts[1].sh("cat /var/lib/dunlin/folder-copies/.dunlin-copy-*/data/rows"), "one\ntwo");
     };
     site.hosts[0].sh("cp -a shop/uploads snapshot");
     write(&site.hosts[0], "two");
@@ -191,7 +191,8 @@ fn history_returns_all_data_of_a_stack_to_a_point_and_restic_reads_it() {
     let purge = &remedy(&said, "dunlin volume history")[1..];
     until("the purge to leave nothing", TIMEOUT, || {
         run(home, "/root", purge)?;
-        let left = standby.sh("find /var/lib/dunlin/copies /var/lib/docker/dunlin-copies shop -mindepth 1");
+        let left = standby
+            .sh("find /var/lib/dunlin/copies /var/lib/docker/dunlin-copies /var/lib/dunlin/folder-copies -mindepth 1");
         if left.is_empty() { Ok(()) } else { Err(left) }
     });
 }
@@ -205,13 +206,13 @@ fn damaged_copy_and_full_standby_are_problems_until_they_are_mended() {
     let [home, standby] = &site.hosts[..] else { unreachable!() };
     let check = || run(standby, "/root", &["volume", "check", "shop_data"]);
     check().unwrap();
-    standby.sh("printf O | dd of=$(echo shop/.dunlin-copy-*/data/rows) conv=notrunc");
+    standby.sh("printf O | dd of=$(echo /var/lib/dunlin/folder-copies/.dunlin-copy-*/data/rows) conv=notrunc");
     let finding = check().unwrap_err();
     assert!(finding.contains("/root/shop/uploads/rows\" was damaged"), "{finding}");
     wait_for_problem(standby, "check-failed", true);
     until("the repair", TIMEOUT, check);
     wait_for_problem(standby, "check-failed", false);
-    assert_eq!(standby.sh("cat shop/.dunlin-copy-*/data/rows"), "one");
+    assert_eq!(standby.sh("cat /var/lib/dunlin/folder-copies/.dunlin-copy-*/data/rows"), "one");
 
     standby.sh("fallocate -l $(($(df --output=avail -B1 / | tail -1) - 400000000)) /filler");
     write(home, "two");
@@ -220,7 +221,7 @@ fn damaged_copy_and_full_standby_are_problems_until_they_are_mended() {
     standby.sh("rm /filler");
     wait_for_problem(home, "standby-full", false);
     wait_for_writes(home, "shop_data");
-    assert_eq!(standby.sh("cat shop/.dunlin-copy-*/data/rows"), "one\ntwo\nthree");
+    assert_eq!(standby.sh("cat /var/lib/dunlin/folder-copies/.dunlin-copy-*/data/rows"), "one\ntwo\nthree");
 }
 
 #[test]
@@ -376,4 +377,28 @@ volumes: {data: }"#;
     site.hosts[1].stop("agent", Signal::SIGKILL);
     assert!(home.sh("dunlin volume rm shop_data 2>&1 || true").contains("may lack the last writes"));
     assert_eq!(home.sh("docker volume ls -q"), "");
+}
+
+#[test]
+fn promotion_after_a_slow_removal_of_the_volume_returns_all_files() {
+    if !can_run("promotion_after_a_slow_removal_of_the_volume_returns_all_files") {
+        return;
+    }
+    let site = start_shop(2);
+    let home = &site.hosts[0];
+    inside(home, "shop/db", "cd /data; touch $(seq 500)");
+    wait_for_writes(home, "shop_data");
+    stop(&site, "shop/db");
+
+    // The standby gets a cut from the middle of the removal.
+    let folder = "/var/lib/docker/volumes/shop_data/_data";
+    home.sh(&format!("cd {folder}; rm $(seq 300); for n in $(seq 301 500); do rm $n; sleep 1; done >&- 2>&- &"));
+    wait_for_writes(home, "shop_data");
+    home.sh(&format!("rm -rf {folder}"));
+
+    let listed = until_shown(home, &["volume", "ls"], "dunlin volume promote");
+    run(home, "/root", &remedy(&listed, "dunlin volume promote")[1..]).unwrap();
+    home.sh("dunlin scale shop/db=1");
+    assert_eq!(inside(home, "shop/db", "ls /data | wc -l"), "501");
+    assert_eq!(read(home), "one / one");
 }

@@ -11,6 +11,7 @@ use dunlin_core::contract::{
     AccessRejection, MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection,
 };
 use dunlin_core::requests::copies::may_promotion_fork;
+use dunlin_core::storage::groups::standby::should_undo_deletion;
 use dunlin_core::{Node, query};
 use dunlin_data::{Point, PointKind};
 use dunlin_gossip::id::NodeId;
@@ -52,6 +53,7 @@ struct Held {
 impl Held {
     fn describe(&self, point: &Point) -> PointRow {
         let kind = match point.kind {
+            PointKind::Hourly if point.precedes_deletion => "before-deletion",
             PointKind::Hourly => "hourly",
             PointKind::Last => "saved",
             PointKind::SetAside => "set-aside",
@@ -191,14 +193,18 @@ async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejectio
         }
         let mut problems = query::problems(node, clock::wall()).into_iter();
         let down = problems.find(|row| row.reason == ProblemReason::NodeDown.code() && row.subject == from);
-        Ok((newest, from, down))
+        let undoes_deletion = newest.copy.is_half_deleted && should_undo_deletion(node.view(), newest.copy.group);
+        Ok((newest, from, down, undoes_deletion))
     });
-    let (newest, from, down) = found.await??;
+    let (newest, from, down, undoes_deletion) = found.await??;
     let behind_ms = newest.age_ms(newest.copy.at);
     let down_for_ms = down.and_then(|row| row.since_ms).map(|since| clock::wall().0.saturating_sub(since));
     let without = body.without.iter().map(|name| volume_name(name)).collect();
     let promotion = Promotion { volume, to: newest.node, group: newest.copy.group, held: newest.copy.roots, without };
-    let written = call.submit(Request::Promote(promotion)).await?;
+    let mut written = call.submit(Request::Promote(promotion)).await?;
+    if undoes_deletion {
+        written.notes.push(format!("files were being deleted on {from}, so the data returns to just before that"));
+    }
     Ok(Promoted { written, from, to: newest.name, behind_ms, down_for_ms })
 }
 

@@ -61,6 +61,9 @@ pub(super) fn promote(client: &Client, args: &VolumePromote) -> CommandResult {
     for warning in &promoted.written.warnings {
         eprintln!("warning: {}", cell(warning));
     }
+    for note in &promoted.written.notes {
+        eprintln!("note: {}", cell(note));
+    }
     if args.json {
         render::json(&promoted)?;
     } else {

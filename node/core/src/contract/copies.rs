@@ -39,6 +39,13 @@ pub enum CopyCommand {
         /// The files, folders and devices that its host must have.
         paths: BTreeSet<String>,
     },
+    /// Says in each of these old folders where its data went. The shell reports nothing.
+    WriteNotes {
+        /// The folders and files.
+        folders: Vec<VolumeName>,
+        /// The name of their new home.
+        to: String,
+    },
     /// Works on old data of this node.
     OldData {
         /// Its record.
@@ -55,7 +62,7 @@ pub enum CopyCommand {
 pub enum OldDataStep {
     /// Saves these roots as a point. The shell reports `Saved`.
     Save(Vec<VolumeName>, Fate),
-    /// Takes these roots out of their places. The shell reports `Released`.
+    /// Takes these roots out of their places, except for a user's folders. The shell reports `Released`.
     Release(Vec<VolumeName>),
     /// Looks for these volumes and folders. The shell reports `Remaining`.
     Find(Vec<VolumeName>),

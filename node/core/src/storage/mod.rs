@@ -47,7 +47,7 @@ pub use facts::{
     is_within, normalize,
 };
 pub use mounts::{is_cache, is_provided, unnamed_targets};
-pub use notes::{Note, check_home};
+pub use notes::{Note, check_home, quoted};
 pub use obstacles::Obstacle;
 use paths::{Rules, Treatment};
 pub use unnamed::{UnnamedVolumes, describe_unnamed};

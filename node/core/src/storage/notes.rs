@@ -277,7 +277,8 @@ pub(super) fn place(node: &Option<String>) -> &str {
 }
 
 /// Quotes a word for a shell, if necessary.
-pub(super) fn quoted(word: &str) -> String {
+#[must_use]
+pub fn quoted(word: &str) -> String {
     let is_plain = word.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b));
     if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }

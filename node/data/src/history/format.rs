@@ -303,6 +303,9 @@ fn join_raw(text: &str, raw: Option<&Base64>) -> Vec<u8> {
     raw.map_or(text.as_bytes(), |raw| &raw.0).to_vec()
 }
 
+/// The tag for [`Point::precedes_deletion`].
+const BEFORE_DELETION: &str = "before-deletion";
+
 /// A snapshot. A point's own facts are tags, because restic drops unknown fields when it copies a snapshot.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Snapshot {
@@ -320,16 +323,18 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     pub(super) fn new(point: &Point, host: &str, tree: Id) -> Self {
+        let mut tags = vec![
+            format_kind(point.kind).to_owned(),
+            format!("saved={}", point.saved_at.0),
+            format!("bytes={}", point.bytes),
+        ];
+        tags.extend(point.precedes_deletion.then(|| BEFORE_DELETION.to_owned()));
         Self {
             time: Time::from_wall(point.at),
             tree,
             paths: point.volumes.iter().map(format_path).collect(),
             hostname: host.to_owned(),
-            tags: vec![
-                format_kind(point.kind).to_owned(),
-                format!("saved={}", point.saved_at.0),
-                format!("bytes={}", point.bytes),
-            ],
+            tags,
             summary: None,
         }
     }
@@ -350,6 +355,7 @@ impl Snapshot {
             at: Wall(self.time.0.as_millisecond().try_into().ok()?),
             saved_at: Wall(find_number("saved=")?),
             kind: kinds.find(|kind| self.tags.iter().any(|tag| tag == format_kind(*kind)))?,
+            precedes_deletion: self.tags.iter().any(|tag| tag == BEFORE_DELETION),
             is_suspect: false,
             volumes: names.map(|name| Some(VolumeName(name?.to_owned()))).collect::<Option<_>>()?,
             bytes: find_number("bytes=")?,

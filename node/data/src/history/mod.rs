@@ -33,7 +33,7 @@ use self::crypto::draw_random;
 use self::format::{Id, Snapshot};
 pub(crate) use self::read::send_volumes;
 use self::repository::{DATA, INDEX, Location, Repository, SNAPSHOTS};
-pub(crate) use self::retention::expired;
+pub(crate) use self::retention::Ages;
 pub use self::storage::{FolderStorage, Storage};
 use crate::error::{AtPath as _, CopyError};
 
@@ -41,6 +41,8 @@ use crate::error::{AtPath as _, CopyError};
 const CHUNK: u64 = 64 * 1024;
 /// The file beside the repository that lists the ids of suspect points, one a line.
 const SUSPECT: &str = "suspect";
+/// The file beside the repository with the [`Ages`] of its points.
+const AGES: &str = "ages.json";
 const REPOSITORY: &str = "repository";
 const PASSWORD: &str = "password";
 
@@ -55,12 +57,24 @@ pub struct Point {
     pub saved_at: Wall,
     /// Why it was saved.
     pub kind: PointKind,
+    /// True for an hourly point that has the state from just before a mass deletion. That is no kind of its own,
+    /// because version 0.3.0 could not list it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub precedes_deletion: bool,
     /// True if the copy that it was saved from may have been wrong.
     pub is_suspect: bool,
     /// The roots.
     pub volumes: Vec<VolumeName>,
     /// The room that the files took on their disk, without holes.
     pub bytes: u64,
+}
+
+impl Point {
+    /// A point that is not saved yet.
+    pub(crate) const fn new(at: Wall, kind: PointKind) -> Self {
+        let id = String::new();
+        Self { id, at, saved_at: at, kind, precedes_deletion: false, is_suspect: false, volumes: Vec::new(), bytes: 0 }
+    }
 }
 
 /// Why a point was saved. This decides when it expires.
@@ -149,7 +163,23 @@ impl History {
         Self { folder: folder.to_owned(), repository }.list_points()
     }
 
-    fn list_points(&self) -> Result<Vec<Point>, CopyError> {
+    /// Brings the ages of the points up to date. Ages that cannot be read begin anew, which only keeps points longer.
+    pub(crate) fn count_ages(&mut self, points: &[Point], has_copy: bool) -> Ages {
+        let stored = fs::read(self.folder.join(AGES)).unwrap_or_default();
+        let before: Ages = serde_json::from_slice(&stored).unwrap_or_default();
+        let ages = before.advance(points, has_copy, crate::now());
+
+        // A full disk must not keep points from making room.
+        if ages != before
+            && let Ok(bytes) = serde_json::to_vec(&ages)
+            && let Err(error) = FolderStorage(self.folder.clone()).write(AGES, &bytes)
+        {
+            tracing::warn!(folder = ?self.folder, %error, "cannot record the ages of points");
+        }
+        ages
+    }
+
+    pub(crate) fn list_points(&self) -> Result<Vec<Point>, CopyError> {
         let path = self.folder.join(SUSPECT);
         let suspects = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -179,7 +209,7 @@ impl History {
         }
     }
 
-    /// Saves folders and single files, which must not change meanwhile, as the state of the moment `at`.
+    /// Saves folders and single files, which must not change meanwhile, as a new point.
     ///
     /// A point that is not hourly may become the only copy of its data. So its save verifies each stored chunk that it
     /// uses again, and replaces damaged ones.
@@ -189,8 +219,7 @@ impl History {
     /// stored until then, unless [`Self::remove`] deletes them first.
     pub(crate) fn save(
         &mut self,
-        at: Wall,
-        kind: PointKind,
+        new: Point,
         host: &str,
         roots: &[(VolumeName, PathBuf)],
         is_cancelled: &dyn Fn() -> bool,
@@ -202,9 +231,9 @@ impl History {
             Some(point) => Some((self.load_snapshot(parse_id(&point.id)?)?.tree, point.saved_at)),
             None => None,
         };
-        let (tree, bytes) = save::save_roots(&self.repository, roots, kind, previous, is_cancelled)?;
+        let (tree, bytes) = save::save_roots(&self.repository, roots, new.kind, previous, is_cancelled)?;
         let volumes = roots.iter().map(|(volume, _)| volume.clone()).collect();
-        let point = Point { id: String::new(), at, saved_at, kind, is_suspect: false, volumes, bytes };
+        let point = Point { saved_at, volumes, bytes, ..new };
         let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?;
         Ok(Point { id: id.to_string(), ..point })
     }

@@ -1,57 +1,109 @@
-//! Decides which points expire.
+//! Decides which points expire, and which one makes room on a full disk.
+//!
+//! A point stands for all the time until its successor, so the successor's age counts and not its own.
+
+#[cfg(test)]
+mod tests;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use dunlin_gossip::time::Wall;
+use serde::{Deserialize, Serialize};
 
 use super::{Point, PointKind};
 
-/// Spans of time, in milliseconds.
-const HOUR: u64 = 3_600_000;
-const DAY: u64 = 24 * HOUR;
+const HOUR_MS: u64 = 3_600_000;
+/// Spans of time, in hours.
+const DAY: u64 = 24;
 const WEEK: u64 = 7 * DAY;
-/// A longer time without any point is taken for a jump of the clock, and counts as one hour.
-const MAX_GAP: u64 = 90 * DAY;
+/// A full disk leaves this many points from before deletions.
+const MIN_DELETION_POINTS: usize = 5;
 
-/// Returns the ids of the points that are no longer kept, in the order of `points`.
-///
-/// | kind | kept |
-/// |---|---|
-/// | hourly | the newest of each hour for a day, and of each day in UTC for a week |
-/// | hourly | the newest of all, unless a last point follows it |
-/// | last | for a week from its save |
-/// | set aside | always |
-///
-/// Points from the future do not age, and a jump of the clock far ahead ages all points by one hour.
-#[must_use]
-pub(crate) fn expired(points: &[Point], now: Wall) -> Vec<String> {
-    let moments = points.iter().flat_map(|point| [point.at, point.saved_at]);
-    let moments: BTreeSet<_> = moments.filter(|moment| *moment < now).chain([now]).collect();
-    let measure_age = |since: Wall| -> u64 {
-        let later = moments.range(since..);
-        let gaps = later.clone().zip(later.skip(1)).map(|(start, end)| end.0 - start.0);
-        gaps.map(|gap| if gap > MAX_GAP { HOUR } else { gap }).sum()
-    };
+/// The ages of the points of one history, in hours that this host has seen begin. So a jump of the clock, or a week
+/// without power, counts as one hour.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Ages {
+    /// The hours since 1970 at the last count.
+    counted_at: u64,
+    points: BTreeMap<String, u64>,
+    /// The time since this host has had a copy. The newest point stands until then.
+    without_copy: u64,
+}
 
-    let mut hourly: Vec<_> = points.iter().filter(|point| point.kind == PointKind::Hourly).collect();
-    hourly.sort_by_key(|point| Reverse((point.at, point.saved_at)));
-    let mut kept = BTreeSet::new();
-    for (period, span) in [(HOUR, DAY), (DAY, WEEK)] {
-        let newest = hourly.chunk_by(|left, right| left.at.0 / period == right.at.0 / period).map(|points| points[0]);
-        kept.extend(newest.filter(|point| measure_age(point.at) < span).map(|point| &point.id));
-    }
-    // A point from the future must not take the place of the newest real one.
-    if let Some(newest) = hourly.iter().find(|point| point.at <= now)
-        && !points.iter().any(|point| point.kind == PointKind::Last && point.at >= newest.at)
-    {
-        kept.insert(&newest.id);
+impl Ages {
+    /// The ages at a later look at the history.
+    pub(crate) fn advance(&self, points: &[Point], has_copy: bool, now: Wall) -> Self {
+        let counted_at = now.0 / HOUR_MS;
+        let passed = u64::from(counted_at != self.counted_at);
+        let ages = points.iter().map(|it| (it.id.clone(), self.points.get(&it.id).map_or(0, |age| age + passed)));
+        let without_copy = if has_copy { 0 } else { self.without_copy + passed };
+        Self { counted_at, points: ages.collect(), without_copy }
     }
 
-    let is_expired = |point: &&Point| match point.kind {
-        PointKind::Hourly => !kept.contains(&point.id),
-        PointKind::Last => measure_age(point.saved_at) >= WEEK,
-        PointKind::SetAside => false,
-    };
-    points.iter().filter(is_expired).map(|point| point.id.clone()).collect()
+    fn of(&self, point: &Point) -> u64 {
+        self.points.get(&point.id).copied().unwrap_or(0)
+    }
+
+    /// The hourly points in the order of their saves.
+    fn list_hourly<'a>(&self, points: &'a [Point]) -> Vec<&'a Point> {
+        let mut hourly: Vec<_> = points.iter().filter(|point| point.kind == PointKind::Hourly).collect();
+        hourly.sort_by_key(|point| (Reverse(self.of(point)), point.saved_at));
+        hourly
+    }
+
+    /// The ids of the points that are no longer kept.
+    ///
+    /// | point | kept |
+    /// |---|---|
+    /// | hourly | until its successor is an hour old |
+    /// | hourly: the last of its hour | until its successor is a day old |
+    /// | hourly: the last of its day in UTC, the oldest, or one before a deletion | until its successor is a week old |
+    /// | hourly: the newest | until the copy has been gone for a week |
+    /// | last | for a week |
+    /// | set aside | always |
+    pub(crate) fn list_expired(&self, points: &[Point]) -> Vec<String> {
+        let mut expired: Vec<&Point> =
+            points.iter().filter(|point| point.kind == PointKind::Last && self.of(point) > WEEK).collect();
+
+        let hourly = self.list_hourly(points);
+        for (index, point) in hourly.iter().enumerate() {
+            let is_expired = match hourly.get(index + 1) {
+                Some(successor) if index == 0 => self.of(successor) > WEEK,
+                Some(successor) => self.of(successor) > choose_span(point, successor),
+                None => self.without_copy > WEEK,
+            };
+            if is_expired {
+                expired.push(point);
+            }
+        }
+        expired.into_iter().map(|point| point.id.clone()).collect()
+    }
+
+    /// The point to delete when the disk is full. The history gets thinner, and never shorter: the oldest and the
+    /// newest point stay, and so does each that has stood for two days.
+    pub(crate) fn choose_for_room<'a>(&self, points: &'a [Point]) -> Option<&'a Point> {
+        let hourly = self.list_hourly(points);
+        let brief = hourly.windows(2).skip(1).filter(|pair| self.of(pair[0]) - self.of(pair[1]) < 2 * DAY);
+        let (before_deletions, regular): (Vec<&Point>, Vec<&Point>) =
+            brief.map(|pair| pair[0]).partition(|point| point.precedes_deletion);
+
+        if regular.is_empty() && before_deletions.len() > MIN_DELETION_POINTS {
+            return before_deletions.into_iter().min_by_key(|point| point.bytes);
+        }
+        regular.first().copied()
+    }
+}
+
+/// The hours for which a point outlives the save of its successor.
+const fn choose_span(point: &Point, successor: &Point) -> u64 {
+    let hour = point.at.0 / HOUR_MS;
+    let next_hour = successor.at.0 / HOUR_MS;
+    if point.precedes_deletion || hour / DAY != next_hour / DAY {
+        WEEK
+    } else if hour != next_hour {
+        DAY
+    } else {
+        1
+    }
 }

@@ -53,6 +53,9 @@ pub(super) fn save_roots(
     for (place, source) in roots {
         let root = Entry::open_root(source).at(source)?;
         walk(&root, source, |path, entry| {
+            if path == crate::old_copy::NOTE && entry.metadata.is_file() {
+                return Ok(());
+            }
             let label = if path.as_os_str().is_empty() { source.to_owned() } else { source.join(path) };
             saver.add(&place.join(path), entry, &label)
         })?;

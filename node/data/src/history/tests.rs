@@ -47,7 +47,7 @@ impl Fixture {
     fn save_as(&mut self, kind: PointKind, roots: &[(&str, &str)]) -> Result<Point, CopyError> {
         let roots: Vec<_> = roots.iter().map(|(name, path)| (VolumeName((*name).into()), self.path(path))).collect();
         let count = History::list(&self.path("history")).unwrap().len() as u64;
-        self.history.save(Wall(START + count * HOUR), kind, "oslo", &roots, &|| false)
+        self.history.save(Point::new(Wall(START + count * HOUR), kind), "oslo", &roots, &|| false)
     }
 
     fn save(&mut self) -> Point {
@@ -286,7 +286,9 @@ fn cancelled_save_leaves_no_point_and_prune_deletes_its_packs() {
     fs::write(fixture.path("data/db"), make_noise(1, 140)).unwrap();
     let roots = [(VolumeName("data".into()), fixture.path("data"))];
     let calls = Cell::new(0);
-    let saved = fixture.history.save(Wall(0), PointKind::Hourly, "", &roots, &|| calls.replace(calls.get() + 1) > 135);
+    let saved = fixture
+        .history
+        .save(Point::new(Wall(0), PointKind::Hourly), "", &roots, &|| calls.replace(calls.get() + 1) > 135);
     assert!(matches!(saved, Err(CopyError::Cancelled)));
     assert_eq!(History::list(&fixture.path("history")).unwrap(), []);
     let partial = fixture.list_files(DATA)[0].with_extension("partial");
@@ -396,44 +398,16 @@ fn restic_lists_checks_and_restores_points() {
     fixture.run_restic(&["check", "--read-data"]);
 }
 
-fn make_point(kind: PointKind, at: u64) -> Point {
-    let id = format!("{kind:?} {at}");
-    Point { id, at: Wall(at), saved_at: Wall(at), kind, is_suspect: false, volumes: Vec::new(), bytes: 0 }
-}
-
-/// Adds a point for each of these hours after [`START`], and removes the expired ones each time.
-fn pass_hours(points: &mut Vec<Point>, hours: std::ops::Range<u64>) {
-    for now in hours.map(|hour| START + hour * HOUR) {
-        points.push(make_point(PointKind::Hourly, now));
-        let ids = expired(points, Wall(now));
-        points.retain(|point| !ids.contains(&point.id));
+#[test]
+fn only_point_of_quiet_data_outlives_the_next_change() {
+    let mut fixture = Fixture::new();
+    let roots = [(VolumeName("data".into()), fixture.path("data"))];
+    let now = crate::now();
+    for at in [Wall(now.0 - 8 * DAY), now] {
+        fixture.history.save(Point::new(at, PointKind::Hourly), "oslo", &roots, &|| false).unwrap();
     }
-}
 
-#[test]
-fn hourly_points_thin_out_to_24_hours_and_7_days() {
-    let mut points = Vec::new();
-    pass_hours(&mut points, 0..240);
-    let hours: Vec<_> = points.iter().map(|point| (point.at.0 - START) / HOUR).collect();
-    assert_eq!(hours, [95, 119, 143, 167, 191, 215].into_iter().chain(216..240).collect::<Vec<_>>());
-    assert_eq!(expired(&points, Wall(START + 30 * DAY)).len(), points.len() - 1);
-}
-
-#[test]
-fn last_point_stays_a_week_from_its_save_and_set_aside_point_for_ever() {
-    let last = Point { saved_at: Wall(START + 20 * DAY), ..make_point(PointKind::Last, START + HOUR) };
-    let points = [make_point(PointKind::Hourly, START), last, make_point(PointKind::SetAside, START)];
-    assert_eq!(expired(&points, Wall(START + 27 * DAY - 1)), [points[0].id.clone()]);
-    assert_eq!(expired(&points, Wall(START + 27 * DAY)), [points[0].id.clone(), points[1].id.clone()]);
-}
-
-#[test]
-fn jump_of_the_clock_drops_no_more_than_an_hour_would() {
-    let mut points = Vec::new();
-    pass_hours(&mut points, 0..240);
-    assert_eq!(expired(&points, Wall(0)), [""; 0]);
-    pass_hours(&mut points, 100_000..100_001);
-    assert!(points.len() >= 30);
-    pass_hours(&mut points, 100_001..100_240);
-    assert!(points.iter().all(|point| point.at.0 > START + 100_000 * HOUR));
+    let mirror = crate::Mirror::open(fixture.folder.path(), "oslo").unwrap();
+    mirror.maintain_history().unwrap();
+    assert_eq!(mirror.points().unwrap().len(), 2);
 }

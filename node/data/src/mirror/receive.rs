@@ -6,11 +6,13 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::thread::{Builder, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::time::Wall;
 
 use super::apply::{Applier, label};
+use super::deletions::Amount;
 use super::journal::{JournalWriter, Record};
 use super::rehearsal::Rehearsal;
 use super::{Cut, Member, Mirror, Mirrored, lock};
@@ -18,9 +20,9 @@ use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::packing::Unpacker;
-use crate::staging::{DATA, Staging, identify};
+use crate::staging::{DATA, Staging, find_device, identify};
 use crate::tree::{Entry, Summary, walk};
-use crate::wire::{Channel, Command, Commit, Description, Reply, Shape, read_frame, read_payload};
+use crate::wire::{Channel, Command, Commit, Description, Kind, Reply, Shape, read_frame, read_payload};
 
 /// The most hashes in one reply.
 const HASHES_PER_REPLY: usize = 1_024;
@@ -37,8 +39,19 @@ struct Unapplied {
     bytes: u64,
 }
 
+/// For each host path among some roots, the device to which its copy would be renamed.
+fn list_devices(roots: &[Mirrored]) -> Vec<(&Path, Option<u64>)> {
+    let places = roots.iter().filter(|root| root.name.is_folder()).map(|root| Path::new(&root.name.0));
+    places.map(|place| (place, find_device(place))).collect()
+}
+
 pub(super) struct Receiver<'a> {
     mirror: &'a Mirror,
+    /// The thread that saves the state from before a mass deletion, while the stream goes on.
+    saving: Option<ScopedJoinHandle<'a, Result<(), CopyError>>>,
+    /// True if a point has the last cut.
+    is_saved: bool,
+    devices: Vec<(&'a Path, Option<u64>)>,
     channel: &'a mut Channel,
     roots: &'a [Mirrored],
     stagings: Vec<Staging>,
@@ -60,12 +73,20 @@ pub(super) struct Receiver<'a> {
 }
 
 impl<'a> Receiver<'a> {
-    pub(super) fn new(mirror: &'a Mirror, channel: &'a mut Channel, roots: &'a [Mirrored]) -> Result<Self, CopyError> {
+    pub(super) fn new(
+        mirror: &'a Mirror,
+        channel: &'a mut Channel,
+        roots: &'a [Mirrored],
+        is_saved: bool,
+    ) -> Result<Self, CopyError> {
         let journal = mirror.prepare(roots)?;
         let cut = mirror.cut();
         let members = || cut.iter().flat_map(|cut| &cut.members);
         Ok(Self {
             mirror,
+            saving: None,
+            is_saved,
+            devices: list_devices(roots),
             channel,
             roots,
             stagings: roots.iter().map(|root| Staging::open(&root.staging)).collect::<Result<_, _>>()?,
@@ -85,7 +106,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Returns at [`Command::Seal`].
-    pub(super) fn run(&mut self) -> Result<(), CopyError> {
+    pub(super) fn run(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
         self.reply(&Reply::Ready(self.mirror.cut().map_or(0, |cut| cut.number)))?;
         let mut payload = Vec::new();
         for count in 1_u64.. {
@@ -97,7 +118,10 @@ impl<'a> Receiver<'a> {
                 Command::Describe { path, blocks, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => {
                     self.describe(&PathBuf::from(path), &blocks, size)?;
                 }
-                Command::Commit(commit) => self.commit(commit)?,
+                Command::Commit(commit) => {
+                    self.commit(commit)?;
+                    self.keep_saving(scope)?;
+                }
                 Command::Suspect => {
                     self.mirror.mark_suspect()?;
                     self.reply(&Reply::Done)?;
@@ -107,12 +131,16 @@ impl<'a> Receiver<'a> {
                     self.reply(&Reply::Done)?;
                 }
                 Command::Summarize => {
+                    self.mirror.save_before_deletion()?;
                     self.mirror.catch_up(&mut self.mirror.take_files())?;
                     let root = self.find(Path::new(""))?.ok_or(CopyError::Protocol)?;
                     let summary = Summary::of(&root, &label(self.staging(), Path::new("")))?;
                     self.reply(&Reply::Outline(summary.outline()))?;
                 }
-                Command::Fail(why) => return Err(CopyError::Peer(why)),
+                Command::Fail(why) => {
+                    lock(&self.mirror.deletions).demand_point()?;
+                    return Err(CopyError::Peer(why));
+                }
                 Command::Seal if self.number.is_some() => break,
                 Command::Select(_) | Command::List { .. } | Command::Describe { .. } | Command::Seal => {
                     return Err(CopyError::Protocol);
@@ -123,6 +151,40 @@ impl<'a> Receiver<'a> {
             if count % COMMANDS_PER_CHECK == 0 {
                 self.staging().check_room(0)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Starts to save the state from before a mass deletion. A failure ends the stream, because a takeover would fail.
+    fn keep_saving(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
+        if let Some(saving) = self.saving.take_if(|saving| saving.is_finished()) {
+            saving.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        }
+        let mirror = self.mirror;
+        if self.saving.is_none() && lock(&mirror.deletions).find_unsaved().is_some() {
+            self.saving =
+                Some(Builder::new().spawn_scoped(scope, || mirror.save_before_deletion()).at(&mirror.folder)?);
+        }
+        Ok(())
+    }
+
+    /// Counts what a change of protected data removes or writes.
+    fn count_change(&self, change: &Command) -> Result<(), CopyError> {
+        let root = &self.roots[self.selected];
+        if !root.is_protected || self.is_saved {
+            return Ok(());
+        }
+        let Mirror { deletions, ledger, .. } = self.mirror;
+        match change {
+            Command::Remove(path) => {
+                let found = self.find(&PathBuf::from(path.clone()))?;
+                let amount = found.map(|entry| Amount::measure(&entry, &root.staging, |_| false)).transpose()?;
+                lock(deletions).on_removal(&root.name, amount, &lock(ledger));
+            }
+            // A removal changes the time of its folder.
+            Command::Open(_, Kind::Folder) => {}
+            Command::Open(..) | Command::HardLink { .. } => lock(deletions).on_write(1, 0),
+            other => lock(deletions).on_write(0, other.count_written()),
         }
         Ok(())
     }
@@ -147,6 +209,7 @@ impl<'a> Receiver<'a> {
         if let Command::WritePacked { size, .. } = change {
             self.unpacker.unpack(payload, size).map_err(|_| CopyError::Protocol)?;
         }
+        self.count_change(&change)?;
         self.unapplied.entries += u64::from(matches!(change, Command::Open(..)));
         self.unapplied.bytes += change.count_written();
         if matches!(change, Command::HardLink { .. }) && !std::mem::replace(&mut self.has_barrier, true) {
@@ -168,6 +231,13 @@ impl<'a> Receiver<'a> {
         }
         // Somebody may have deleted a staging folder.
         last.iter().try_for_each(Cut::check_present)?;
+        // A copy cannot be renamed to a disk that was mounted after the start of the stream.
+        if let Some((place, _)) = self.devices.iter().find(|(place, device)| find_device(place) != *device) {
+            return Err(CopyError::Replaced(place.to_path_buf()));
+        }
+        lock(&self.mirror.deletions).on_cut(self.roots)?;
+        self.is_saved = false;
+
         if self.number != Some(number) {
             for (staging, is_whole) in self.stagings.iter().zip(&mut self.is_whole) {
                 match std::mem::replace(is_whole, true) {
@@ -191,8 +261,11 @@ impl<'a> Receiver<'a> {
         let history_error = lock(&self.mirror.history_error).clone();
         self.reply(&Reply::Committed { history_error })?;
         // While a point is being saved, the cuts wait in the journal.
-        if let Ok(mut files) = self.mirror.files.try_lock() {
-            self.mirror.catch_up(&mut files)?;
+        let is_held = lock(&self.mirror.deletions).holds_cuts() && self.journal.length() <= MAX_JOURNAL;
+        if !is_held
+            && let Ok(mut files) = self.mirror.files.try_lock()
+            && self.mirror.catch_up(&mut files)?.is_none()
+        {
             self.unapplied = Unapplied::default();
             let length = self.journal.length();
             if length > MAX_JOURNAL || (length > 0 && self.emptied_at.elapsed() > MAX_JOURNAL_AGE) {
@@ -204,6 +277,9 @@ impl<'a> Receiver<'a> {
     }
 
     fn describe(&mut self, path: &Path, blocks: &Range<u32>, block_size: u64) -> Result<(), CopyError> {
+        if lock(&self.mirror.deletions).holds_cuts() {
+            return self.reply(&Reply::Held);
+        }
         let Ok(mut files) = self.mirror.files.try_lock() else { return self.reply(&Reply::Held) };
         self.mirror.catch_up(&mut files)?;
         let described = self.find(path)?.map(|entry| Description::of(&entry, blocks, block_size)).transpose();

@@ -10,6 +10,7 @@ use crate::tests::{Hosts, Tree, describe, make_cut};
 impl Mirror {
     /// Returns once the files are those of the last cut.
     pub(crate) fn apply_journal(&self) {
+        self.save_before_deletion().unwrap();
         self.catch_up(&mut self.take_files()).unwrap();
     }
 
@@ -32,6 +33,8 @@ impl Crashed {
     /// Calls `change` with the original and the index of each cut, before that cut.
     fn new(count: usize, mut change: impl FnMut(&Path, usize)) -> Self {
         let mut hosts = Hosts::new();
+        // The point before a deletion would apply a part of the journal.
+        hosts.is_protected = false;
         let original = hosts.path("original");
         let mirror = Arc::clone(&hosts.mirror);
         let mut sender = hosts.connect();

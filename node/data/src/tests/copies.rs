@@ -225,3 +225,45 @@ fn mirror_is_not_cleared_during_a_stream() {
     let _sender = hosts.connect();
     assert!(matches!(hosts.mirror.clear(None), Err(CopyError::Busy)));
 }
+
+#[test]
+fn copy_follows_its_staging_folder_to_another_parent_and_stays_whole() {
+    let mut hosts = Hosts::new();
+    write_blocks(&hosts.path("original/table"), 4);
+    make_cut(&mut hosts.connect());
+    hosts.join();
+
+    let staging = hosts.path("elsewhere/staging");
+    let root = Mirrored { staging: staging.clone(), ..hosts.mirror.cut().unwrap().members[0].root.clone() };
+    let (near, far) = UnixStream::pair().unwrap();
+    drop(near);
+    hosts.mirror.receive(&[root], None, open_channel(far), |_| Ok(())).unwrap_err();
+
+    hosts.restart();
+    assert_eq!(hosts.mirror.seal().unwrap().members[0].root.staging, staging);
+    assert_eq!(describe(&staging.join("data")), describe(&hosts.path("original")));
+    assert!(!hosts.path("standby/staging").exists());
+}
+
+#[test]
+fn old_copy_is_replaceable_only_by_its_group_once_saved_and_while_unchanged() {
+    if lacks_root("old_copy_is_replaceable_only_by_its_group_once_saved_and_while_unchanged") {
+        return;
+    }
+    let hosts = Hosts::new();
+    let place = hosts.path("original");
+    let [group, other] = [1, 2].map(dunlin_gossip::model::GroupId);
+    fs::write(place.join("rows"), "one").unwrap();
+    old_copy::write_note(&place, "moved").unwrap();
+    assert!(!old_copy::is_replaceable(&place, group));
+
+    old_copy::record_saved(&place, group).unwrap();
+    assert!(old_copy::is_replaceable(&place, group));
+    assert!(!old_copy::is_replaceable(&place, other));
+
+    let_stamps_settle();
+    fs::write(place.join("rows"), "two").unwrap();
+    assert!(!old_copy::is_replaceable(&place, group));
+    old_copy::record_saved(&place, group).unwrap();
+    assert!(!old_copy::is_replaceable(&place, group), "the new home never got that edit");
+}

@@ -192,3 +192,13 @@ fn cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk() {
         assert_eq!(hosts.describe_copy(), last);
     });
 }
+
+#[test]
+fn copy_of_a_folder_on_another_disk_lies_at_the_top_of_that_disk() {
+    with_small_disk("copy_of_a_folder_on_another_disk_lies_at_the_top_of_that_disk", |hosts| {
+        let own = hosts.path("own");
+        fs::create_dir_all(hosts.path("standby/apps/shop")).unwrap();
+        assert_eq!(choose_staging_parent(&hosts.path("standby/apps/shop/data"), &own), hosts.path("standby"));
+        assert_eq!(choose_staging_parent(&hosts.path("apps/shop/data"), &own), own);
+    });
+}

@@ -3,6 +3,7 @@
 mod checks;
 mod copies;
 mod cuts;
+mod deletions;
 mod disks;
 mod exact;
 pub(crate) mod model;
@@ -97,6 +98,8 @@ pub(crate) struct Hosts {
     folder: TempDir,
     /// For each root of the next stream, the end of the names `original` and `staging`.
     suffixes: &'static [&'static str],
+    /// False if the roots of the next stream have no history.
+    pub(crate) is_protected: bool,
     pub(crate) mirror: Arc<Mirror>,
     sent: Arc<AtomicU64>,
     progress: Arc<Progress>,
@@ -108,7 +111,7 @@ impl Hosts {
         let folder = TempDir::new().unwrap();
         fs::create_dir(folder.path().join("original")).unwrap();
         let mirror = Arc::new(Mirror::open(&folder.path().join("standby/mirror"), "bergen").unwrap());
-        Self { folder, suffixes: &[""], mirror, sent: Arc::default(), progress: Arc::default(), receiver: None }
+        Self { folder, suffixes: &[""], is_protected: true, mirror, sent: Arc::default(), progress: Arc::default(), receiver: None }
     }
 
     pub(crate) fn path(&self, path: &str) -> PathBuf {
@@ -137,7 +140,7 @@ impl Hosts {
         let mirrored = |suffix| Mirrored {
             name: VolumeName(format!("data{suffix}")),
             since: Hlc::default(),
-            is_protected: true,
+            is_protected: self.is_protected,
             is_marked: is_root(),
             labels: BTreeMap::new(),
             options: BTreeMap::new(),

@@ -19,6 +19,7 @@ mod marks;
 pub(crate) mod moves;
 pub(crate) mod network;
 pub(crate) mod offers;
+mod old_data;
 mod operations;
 pub(crate) mod options;
 pub(crate) mod peers;

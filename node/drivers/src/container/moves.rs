@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bollard::models::VolumeCreateRequest;
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::contract::MoveFailure;
-use dunlin_data::{CopyError, Member, Mirror, Mirrored};
+use dunlin_data::{CopyError, Member, Mirror, Mirrored, old_copy};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, VolumeName};
@@ -87,15 +87,26 @@ impl Arrival {
     }
 
     /// Renames the copy to the folder of its volume, or else to its path. Returns the new path of other data. Blocks.
-    fn install(self, volume_folder: Option<PathBuf>, dirs: &AllocDirs) -> Result<Option<String>, MoveFailure> {
+    fn install(
+        self,
+        volume_folder: Option<PathBuf>,
+        mirror: &Mirror,
+        dirs: &AllocDirs,
+    ) -> Result<Option<String>, MoveFailure> {
         let Member { root: Mirrored { name, staging, .. }, id } = &self.member;
         let destination = volume_folder.unwrap_or_else(|| resolve(&name.0));
+        if name.is_folder() && old_copy::is_replaceable(&destination, self.seal.group) {
+            // The services need not wait for its deletion: the mirror clears it once the next standby is current.
+            mirror.absorb(&destination, &staging.with_added_extension("old")).map_err(lasting)?;
+        }
+
         let beside = if name.is_folder() { &destination } else { staging };
         let aside = format!("{}.replaced-{}", beside.display(), self.seal.id);
         let may_replace = self.seal.in_the_way != InTheWay::Stays;
         let installed = dunlin_data::install(staging, *id, &destination, may_replace.then_some(aside.as_ref()));
         let mut set_aside = installed.map_err(lasting)?.then_some(aside);
         if let Some(path) = set_aside.take_if(|_| self.seal.in_the_way == InTheWay::IsDeleted) {
+            tracing::info!(%name, path, "deletes the data that a restore has replaced; a point has it");
             std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path)).map_err(lasting)?;
         }
         Self { is_installed: true, ..self }.save(dirs).map_err(lasting)?;
@@ -145,10 +156,11 @@ impl Drivers {
             return Err(MoveFailure::Passing(format!("this node is not the home of {} yet", other.name())));
         }
         let stagings: Vec<PathBuf> = sealed.iter().map(|arrival| arrival.member.root.staging.clone()).collect();
-        on_thread(move || mirror.release(&stagings)).await?.map_err(lasting)?;
+        let releasing = Arc::clone(&mirror);
+        on_thread(move || releasing.release(&stagings)).await?.map_err(lasting)?;
         let mut set_aside = Vec::new();
         for arrival in sealed {
-            set_aside.extend(engine.install_arrival(arrival).await?);
+            set_aside.extend(engine.install_arrival(arrival, Arc::clone(&mirror)).await?);
         }
         Ok(set_aside)
     }
@@ -168,7 +180,7 @@ impl Engine {
         crate::blocking::blocking(remove).await.map_err(lasting)
     }
 
-    async fn install_arrival(&self, arrival: Arrival) -> Result<Option<String>, MoveFailure> {
+    async fn install_arrival(&self, arrival: Arrival, mirror: Arc<Mirror>) -> Result<Option<String>, MoveFailure> {
         let Mirrored { name, labels, options, .. } = arrival.member.root.clone();
         let (docker, _) = self.connect_for_copy().await?;
         let mut volume_folder = None;
@@ -189,7 +201,7 @@ impl Engine {
         self.set_arriving(&name, None).await;
         self.forget_mark(&name).await;
         let dirs = self.dirs.clone();
-        let set_aside = on_thread(move || arrival.install(volume_folder, &dirs)).await??;
+        let set_aside = on_thread(move || arrival.install(volume_folder, &mirror, &dirs)).await??;
         // The volume needs its holder.
         self.implicit.request_cleanup();
         Ok(set_aside)

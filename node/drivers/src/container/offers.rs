@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, SystemInfo, Volume};
@@ -13,7 +11,7 @@ use dunlin_core::backup::summary::Part;
 use dunlin_core::contract::{FetchOutcome, MoveFailure, StartFailure, Transfer};
 use dunlin_core::storage::groups::standby::OfferedData;
 use dunlin_core::storage::is_within;
-use dunlin_data::{CopyError, Examined, Mirror, Mirrored, Original};
+use dunlin_data::{CopyError, Examined, Mirrored, Original, choose_staging_parent, old_copy};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, VolumeName};
 use futures_util::future::join_all;
@@ -24,6 +22,7 @@ use super::engine::Engine;
 use super::report::{OURS, container_name, is_local, label, writes};
 use super::volumes::sees_host;
 use crate::Drivers;
+use crate::files::AllocDirs;
 
 /// The folder for copies of volumes, in the engine's root. The engine takes each folder in `volumes` for a volume.
 const ENGINE_STAGING: &str = "dunlin-copies";
@@ -151,10 +150,16 @@ pub(super) fn resolve(path: &str) -> PathBuf {
 }
 
 /// The final place of a volume or folder, and the staging folder of its copy on the same file system. Blocks.
-fn find_places(name: &VolumeName, group: GroupId, info: &SystemInfo) -> (PathBuf, PathBuf) {
+pub(super) fn find_places(
+    name: &VolumeName,
+    group: GroupId,
+    info: &SystemInfo,
+    dirs: &AllocDirs,
+) -> (PathBuf, PathBuf) {
     if name.is_folder() {
         let place = resolve(&name.0);
-        let staging = place.with_file_name(format!(".dunlin-copy-{:016x}", hash64(name.0.as_bytes()) ^ group.0));
+        let folder = format!(".dunlin-copy-{:016x}", hash64(name.0.as_bytes()) ^ group.0);
+        let staging = choose_staging_parent(&place, &dirs.folder_copies()).join(folder);
         return (place, staging);
     }
     let root = Path::new(info.docker_root_dir.as_deref().unwrap_or_default());
@@ -196,15 +201,29 @@ fn examine(roots: &mut [OfferedRoot], size_limits: &BTreeMap<VolumeName, Option<
 }
 
 /// Checks that a copy could take its place. Blocks.
-fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo) -> Result<Mirrored, MoveFailure> {
+fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDirs) -> Result<Mirrored, MoveFailure> {
     let OfferedRoot { data: OfferedData { name, since, .. }, is_protected, is_marked, labels, options, .. } =
         root.clone();
-    let (destination, staging) = find_places(&name, offer.group, info);
-    if !offer.may_replace && dunlin_data::is_occupied(&destination).map_err(lasting)? {
+    let (destination, mut staging) = find_places(&name, offer.group, info, dirs);
+    if !offer.may_replace
+        && dunlin_data::is_occupied(&destination).map_err(lasting)?
+        && !old_copy::is_replaceable(&destination, offer.group)
+    {
         let name = name.describe();
-        return Err(lasting(format!("{name} exists there already; remove it, or use `dunlin volume move --replace`")));
+        return Err(lasting(match old_copy::find_note(&destination) {
+            Some(_) => format!("its old copy of {name} may have edits; `dunlin volume move --replace` renames that"),
+            None => format!("{name} exists there already; remove it, or use `dunlin volume move --replace`"),
+        }));
     }
-    if !offer.is_to_itself {
+
+    if !offer.is_to_itself
+        && let Err(error) = dunlin_data::check_destination(&staging, &destination)
+    {
+        if !(name.is_folder() && matches!(error, CopyError::OtherMount(_))) {
+            return Err(lasting(error));
+        }
+        // A project quota or an encrypted folder also forbids renames within one mount.
+        staging = destination.with_file_name(staging.file_name().unwrap_or_default());
         dunlin_data::check_destination(&staging, &destination).map_err(lasting)?;
     }
     Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging })
@@ -312,35 +331,6 @@ impl Drivers {
         Ok(found)
     }
 
-    /// Takes old data out of its place. It becomes the base of the next copy that the mirror receives.
-    ///
-    /// # Errors
-    /// A container writes to it, or it cannot be renamed.
-    pub async fn release_data(
-        &self,
-        group: GroupId,
-        names: &BTreeSet<VolumeName>,
-        mirror: &Arc<Mirror>,
-    ) -> Result<(), MoveFailure> {
-        let (_, info) = self.shared.engine.connect_for_copy().await?;
-        for (name, path) in self.find_data(names, true).await? {
-            let mirror = Arc::clone(mirror);
-            let info = info.clone();
-            let absorb = move || {
-                mirror.absorb(&path, &find_places(&name, group, &info).1).map_err(io::Error::other)?;
-                // The engine expects a volume to have its folder.
-                if name.is_folder() { Ok(()) } else { std::fs::create_dir(&path) }
-            };
-            on_thread(absorb).await?.map_err(lasting)?;
-        }
-        for name in names.iter().filter(|name| !name.is_folder()) {
-            if let Err(why) = self.remove_volume(&name.0).await {
-                tracing::warn!(%name, why, "cannot remove a volume whose old data is saved; it stays, empty");
-            }
-        }
-        Ok(())
-    }
-
     /// Fetches images, each with whether it may be pulled. Returns false if some are still on their way.
     ///
     /// # Errors
@@ -407,7 +397,8 @@ impl Drivers {
         }
         self.unseal_data(offer.group, None).await?;
         let offer = offer.clone();
-        on_thread(move || offer.roots.iter().map(|root| prepare(&offer, root, &info)).collect()).await?
+        let dirs = self.shared.engine.dirs.clone();
+        on_thread(move || offer.roots.iter().map(|root| prepare(&offer, root, &info, &dirs)).collect()).await?
     }
 }
 

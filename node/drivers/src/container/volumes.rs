@@ -19,6 +19,8 @@ use dunlin_gossip::model::{
 use super::arrivals::Arrival;
 use super::calls::{call, describe_error, status};
 use super::engine::{Engine, with_default_tag};
+use super::old_data::check_old_copies;
+use crate::blocking::blocking;
 
 /// The engine's built-in volume driver, which is the default.
 const LOCAL_DRIVER: &str = "local";
@@ -234,6 +236,11 @@ impl Engine {
         for name in &spec.data {
             self.check_mark(docker, name).await.map_err(StartFailure::Other)?;
             self.await_arrival(docker, name).await.map_err(StartFailure::Other)?;
+        }
+        if spec.workload.mounts().iter().any(|mount| matches!(mount.source, MountSource::Host(_))) {
+            let spec = spec.clone();
+            let checked = blocking(move || check_old_copies(&spec));
+            checked.await.map_err(|error| StartFailure::Other(error.to_string()))?;
         }
         let mut spec = self.unpack(spec).await?;
         close_stack_folders(&spec).await.map_err(|error| StartFailure::Other(format!("{}: {error}", folders::ROOT)))?;

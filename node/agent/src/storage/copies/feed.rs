@@ -90,6 +90,13 @@ impl Agent {
             CopyCommand::Prepare { group, attempt, to, images, paths } => {
                 tokio::spawn(Feed { copier, standby: self.peer(to), group, attempt }.prepare_standby(images, paths));
             }
+            CopyCommand::WriteNotes { folders, to } => {
+                tokio::spawn(async move {
+                    if let Err(error) = copier.drivers.write_notes(&folders, &copier.host, &to).await {
+                        tracing::warn!(%error, "cannot leave a note in a folder whose data has moved");
+                    }
+                });
+            }
             CopyCommand::OldData { id, group, step } => {
                 tokio::spawn(async move {
                     let result = copier.work_on_old_data(group, step).await;

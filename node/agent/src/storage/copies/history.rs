@@ -42,6 +42,9 @@ pub(crate) struct HeldCopy {
     pub(crate) checked_at: Wall,
     pub(crate) now: Wall,
     pub(crate) bytes: u64,
+    /// True if that cut is from the middle of a mass deletion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_half_deleted: bool,
     pub(crate) points: Vec<Point>,
     /// The folder with the repository and its password.
     pub(crate) history: PathBuf,
@@ -74,6 +77,7 @@ fn describe(group: GroupId, mirror: &Mirror) -> HeldCopy {
         checked_at: cut.as_ref().map_or(Wall(0), |cut| cut.checked_at),
         now: clock::wall(),
         bytes: cut.as_ref().map_or(0, |cut| cut.bytes),
+        is_half_deleted: mirror.is_half_deleted(),
         // The home learns of a history that cannot be read.
         points: mirror.points().unwrap_or_default(),
         history: mirror.history_folder(),

@@ -110,6 +110,7 @@ impl Copier {
         let (is_spare, is_forked) = self.ask(judge).await?;
         if is_spare {
             let point = if is_forked { Some(PointKind::SetAside) } else { keeps_last.then_some(PointKind::Last) };
+            tracing::info!(%group, saved_as = ?point, "gives up a copy that no node needs");
             self.drivers.unseal_data(group, None).await?;
             slot.run(move |mirror| mirror.clear(point).map(|()| drop(turn))).await?;
         }

@@ -7,12 +7,15 @@ use std::time::{Duration, Instant};
 use dunlin_core::contract::{Input, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
 use dunlin_core::query::{self, MoveProgress};
 use dunlin_core::storage::groups::MAX_LAG;
-use dunlin_data::{CopyError, Member, PointKind, Progress, Sender};
+use dunlin_core::storage::groups::standby::should_undo_deletion;
+use dunlin_data::{CopyError, Member, Mirror, Mirrored, PointKind, Progress, Sender};
 use dunlin_drivers::{InTheWay, Seal};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId};
 use tokio::sync::oneshot;
 
+use super::history::PointSource;
+use super::mirrors::Slot;
 use super::peers::FETCH_IMAGES;
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
@@ -126,14 +129,16 @@ impl Attempt {
 
     /// Seals this node's copy.
     async fn promote(&self, since: Hlc, transfer: Transfer, finishing: oneshot::Receiver<()>) -> Outcome {
-        self.await_stop(finishing).await?;
         let slot = self.copier.slot(transfer.group).await?;
+        let earlier = self.fetch_before_deletion(transfer.group, &slot).await?;
+        self.await_stop(finishing).await?;
         let turn = slot.take_turn().await;
         let seal = Seal { id: self.id, group: transfer.group, renewed: Some(since), in_the_way: InTheWay::IsRenamed };
         let drivers = Arc::clone(&self.copier.drivers);
         let sealed = slot.run(move |mirror| {
             let _turn = turn;
-            let mut members: Vec<Member> = mirror.seal()?.members;
+            let last = mirror.seal()?.members;
+            let mut members = earlier.unwrap_or(last);
             members.retain(|member| transfer.roots.get(&member.root.name) == Some(&member.root.since));
             if members.len() < transfer.roots.len() {
                 return Err(CopyError::Incomplete);
@@ -141,6 +146,34 @@ impl Attempt {
             drivers.seal_data(seal, &members)
         });
         sealed.await.map(|()| MoveOutcome::Sealed)
+    }
+
+    /// Builds a copy from the point before a deletion, if the last cut is from its middle and must not be promoted.
+    async fn fetch_before_deletion(&self, group: GroupId, slot: &Slot) -> Result<Option<Vec<Member>>, MoveFailure> {
+        if !self.copier.ask(move |agent| should_undo_deletion(agent.node.view(), group)).await? {
+            return Ok(None);
+        }
+        let deletion = slot.run(Mirror::find_unfinished_deletion).await?;
+        let Some((deletion, last)) = deletion.zip(slot.mirror.cut()) else { return Ok(None) };
+        tracing::info!(%group, point = deletion.point, "promotes the state from before a deletion");
+        if deletion.has_later_writes {
+            slot.run(|mirror| mirror.save_last_point(PointKind::SetAside)).await?;
+        }
+
+        let protected = last.members.into_iter().map(|member| member.root).filter(|root| root.is_protected);
+        let roots = protected.map(|root| {
+            let staging = root.staging.with_added_extension(self.id.to_string());
+            Mirrored { staging, is_protected: false, ..root }
+        });
+        let point = PointId { node: self.copier.me, group, id: deletion.point, target: None };
+        let (cut, _) =
+            self.copier.fetch_point(PointSource::History(point), GroupId(self.id.0), roots.collect()).await?;
+
+        let marked = slot.run(move |_| {
+            cut.members.iter().filter(|it| it.root.is_marked).try_for_each(|member| member.mark(last.number))?;
+            Ok(Some(cut.members))
+        });
+        marked.await
     }
 
     /// Fetches a point, saves the present data as another, and seals the first.

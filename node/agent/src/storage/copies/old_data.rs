@@ -25,6 +25,8 @@ impl Copier {
             }
             OldDataStep::Release(names) => {
                 let _turn = slot.take_turn().await;
+                // The first attempt may have failed.
+                self.drivers.write_notes(&names, &self.host, "another host").await?;
                 let names = names.into_iter().collect();
                 // The data may have changed since its point was saved, and that point may be gone.
                 let roots = self.drivers.find_data(&names, true).await?;

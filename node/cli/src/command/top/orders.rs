@@ -134,6 +134,7 @@ pub(super) fn describe_point(point: &PointRow, now_ms: u64) -> String {
     let doubt = if point.suspect { "suspect, " } else { "" };
     let kind = match point.kind.as_str() {
         "saved" => "on request",
+        "before-deletion" => "before a deletion",
         "set-aside" => "set aside",
         kind => kind,
     };

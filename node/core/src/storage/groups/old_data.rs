@@ -21,7 +21,9 @@ use dunlin_placement::{Misfit, WaitingReplica, misfit};
 
 use super::{CopyEffects, shorten};
 use crate::contract::{CopyCommand, OldDataOutcome, OldDataStep};
+use crate::forecast::misses::home_name;
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::failover::conditions::overlaps;
 use crate::view::View;
 use crate::view::moves::roots_of;
 
@@ -76,8 +78,22 @@ fn should_run_with(view: &View, key: &ServiceKey, volume: &VolumeName) -> bool {
     matches!(force.service.mode, Mode::Replicated(1..)) && !is_excluded
 }
 
+/// The command that says in each old folder where its data went. None before all homes have changed, or while a
+/// container here may still write to the data.
+fn plan_notes(cluster: Snapshot<'_>, old: &OldData) -> Option<CopyCommand> {
+    let view = cluster.view;
+    let members = view.old_members(old);
+    let folders: Vec<VolumeName> = roots_of(&members).into_keys().filter(VolumeName::is_folder).collect();
+    let to = home_name(view, view.volumes().get(folders.first()?)?.node);
+
+    let is_home = old.members.iter().any(|(name, since)| view.is_home_of(old.node, name, *since));
+    let is_used = cluster.owned.map.values().any(|own| own.may_run() && overlaps(&members, &own.reach(view)));
+    (!old.is_released && !is_home && !is_used).then_some(CopyCommand::WriteNotes { folders, to })
+}
+
 #[derive(Clone, Debug, Default)]
 struct Task {
+    has_notes: bool,
     is_running: bool,
     outcome: Option<OldDataOutcome>,
     next_at: Option<Instant>,
@@ -133,6 +149,12 @@ impl OldDataKeeper {
         self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
         for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.node == cluster.me) {
             let task = self.tasks.entry(*id).or_default();
+            if !task.has_notes
+                && let Some(command) = plan_notes(cluster, old)
+            {
+                task.has_notes = true;
+                effects.commands.push(command);
+            }
             if let Some(outcome) = task.outcome.take() {
                 let is_failure = matches!(outcome, OldDataOutcome::Failed(_));
                 let next = apply(old.clone(), outcome);

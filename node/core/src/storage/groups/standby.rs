@@ -130,6 +130,16 @@ pub fn has_later_writes(view: &View, group: GroupId, held: &HeldCut, roots: &[Of
     has_forked(view, group, held) || held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_replaced(name))
 }
 
+/// True if a promotion should return to the state from before an unfinished deletion: the home has lost the data, and
+/// an operator wants it back. A takeover always uses the last cut.
+#[must_use]
+pub fn should_undo_deletion(view: &View, group: GroupId) -> bool {
+    view.data_groups().get(&group).is_some_and(|record| {
+        let names: Vec<VolumeName> = record.members.keys().cloned().collect();
+        matches!(record.state, CopyState::Diverged(_)) && find_successor(view, record.home, &names).is_none()
+    })
+}
+
 /// True if a group's copy can replace this node's. A copy on another node that is the home is lost with the data.
 fn has_successor(view: &View, group: &DataGroup) -> bool {
     group.state == CopyState::Current && (group.standby != Some(group.home) || group.home == view.me())
@@ -152,5 +162,7 @@ pub fn is_copy_needed(view: &View, group: GroupId) -> bool {
         record.standby == Some(view.me()) || !(has_successor || record.members.is_empty())
     });
     let mut own_old_data = view.copies.old_data.values().filter(|old| old.node == view.me() && !old.is_released);
-    is_needed || view.moves().values().any(|order| order.group == group) || own_old_data.any(|old| old.group == group)
+    // An order may build a copy under its own id.
+    let is_ordered = view.moves().iter().any(|(id, order)| order.group == group || id.0 == group.0);
+    is_needed || is_ordered || own_old_data.any(|old| old.group == group)
 }

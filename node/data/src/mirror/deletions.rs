@@ -1,0 +1,279 @@
+//! Notices a mass deletion among the cuts, so that the state from before it becomes a point.
+//!
+//! A deletion may span many cuts, and its first cut may remove one file. So cuts wait in the journal from the first
+//! removal on, for as long as the data shrinks. They are acknowledged as always.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
+use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::time::Wall;
+use serde::{Deserialize, Serialize};
+
+use super::{Ledger, Mirrored};
+use crate::blocks::count_bytes;
+use crate::error::{AtPath as _, CopyError};
+use crate::staging::DATA;
+use crate::tree::{Entry, walk};
+
+const FILE: &str = "deletion.json";
+/// A *mass deletion* removes this many files or bytes of a root, or more than half of it. Both are guesses.
+const MASS_FILES: u64 = 100;
+const MASS_BYTES: u64 = 1 << 30;
+/// A file counts as this many bytes more than it has.
+const FILE_WEIGHT: u64 = 4_096;
+/// A walk for the size of a root gives up after this many files.
+const MAX_MEASURED: u64 = 10_000;
+/// A deletion is over once the data has not shrunk for this long.
+const WINDOW: Duration = Duration::from_secs(10);
+/// Caches and queues delete all day. So a deletion gets no point if this many in the last day got one, and each was
+/// more than half as large.
+const DAILY_POINTS: usize = 5;
+const DAY: Duration = Duration::from_hours(24);
+
+/// The size of some files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Amount {
+    files: u64,
+    weight: u64,
+}
+
+impl Amount {
+    /// Measures the files of a tree, until `is_enough`.
+    pub(super) fn measure(root: &Entry, label: &Path, is_enough: impl Fn(Self) -> bool) -> Result<Self, CopyError> {
+        let mut amount = Self::default();
+        let walked = walk(root, label, |_, entry| {
+            if !entry.metadata.is_dir() {
+                amount.files += 1;
+                amount.weight += FILE_WEIGHT + count_bytes(entry).min(entry.metadata.len());
+            }
+            if is_enough(amount) { Err(CopyError::Cancelled) } else { Ok(()) }
+        });
+        match walked {
+            Ok(()) | Err(CopyError::Cancelled) => Ok(amount),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// True if the removal of this much from a root is a mass deletion. The root's copy must still have it.
+    fn is_mass(self, root: &Mirrored) -> Result<bool, CopyError> {
+        if self.files >= MASS_FILES || self.weight >= MASS_BYTES {
+            return Ok(true);
+        }
+        let copy = Entry::open_root(&root.staging).and_then(|folder| folder.open(Path::new(DATA))).at(&root.staging)?;
+        let is_far_more = |whole: Self| whole.weight >= 2 * self.weight || whole.files > MAX_MEASURED;
+        Ok(!is_far_more(Self::measure(&copy, &root.staging, is_far_more)?))
+    }
+}
+
+/// The end of a cut in the journal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Position {
+    epoch: u64,
+    pub(super) offset: u64,
+    /// The first moment of that state.
+    pub(super) at: Wall,
+}
+
+impl Position {
+    fn of_last_cut(ledger: &Ledger) -> Self {
+        let at = ledger.cut.as_ref().map_or_else(crate::now, |cut| cut.changed_at);
+        Self { epoch: ledger.epoch, offset: ledger.unapplied.end, at }
+    }
+}
+
+/// The last mass deletion, as the disk has it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct MassDeletion {
+    before: Position,
+    /// None while the state from before is not saved. No later cut is applied until then.
+    point: Option<String>,
+    is_over: bool,
+    has_later_writes: bool,
+}
+
+/// A mass deletion that was going on at the last cut.
+#[derive(Clone, Debug)]
+pub struct UnfinishedDeletion {
+    /// The id of the point from before it.
+    pub point: String,
+    /// True if the last cut has writes that this point lacks.
+    pub has_later_writes: bool,
+}
+
+/// A run of cuts that shrink the data.
+#[derive(Debug)]
+struct Run {
+    before: Position,
+    began: Instant,
+    cuts: u64,
+    removed: BTreeMap<VolumeName, Amount>,
+    has_writes: bool,
+    /// The start of the current [`WINDOW`], and the weight by which the data has shrunk since.
+    window: Instant,
+    shrinkage: i64,
+}
+
+/// The deletions in the cuts of one mirror.
+#[derive(Debug)]
+pub(super) struct Deletions {
+    file: PathBuf,
+    last: Option<MassDeletion>,
+    run: Option<Run>,
+    /// The weight of the writes since the last cut.
+    written: u64,
+    /// The removals of the runs that got a point in the last day, by their starts.
+    recent: BTreeMap<Instant, BTreeMap<VolumeName, Amount>>,
+}
+
+impl Deletions {
+    pub(super) fn open(folder: &Path, ledger: &Ledger) -> Result<Self, CopyError> {
+        let file = folder.join(FILE);
+        let mut last: Option<MassDeletion> = match fs::read(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).at(&file)?,
+        };
+        // Version 0.3.0 does not know this file, and may have applied the journal meanwhile.
+        last.take_if(|last| last.point.is_none() && last.before.epoch != ledger.epoch);
+        Ok(Self { file, last, run: None, written: 0, recent: BTreeMap::new() })
+    }
+
+    /// The cut that has to become a point before any later one is applied.
+    pub(super) fn find_unsaved(&self) -> Option<Position> {
+        self.last.as_ref().filter(|last| last.point.is_none()).map(|last| last.before)
+    }
+
+    pub(super) fn find_unfinished(&self) -> Option<UnfinishedDeletion> {
+        let last = self.last.as_ref().filter(|last| !last.is_over)?;
+        Some(UnfinishedDeletion { point: last.point.clone()?, has_later_writes: last.has_later_writes })
+    }
+
+    pub(super) fn is_under_way(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| !last.is_over)
+    }
+
+    /// True if cuts should wait in the journal, because they are or may become a mass deletion without a point.
+    pub(super) fn holds_cuts(&self) -> bool {
+        self.find_unsaved().is_some() || (self.run.is_some() && !self.is_under_way())
+    }
+
+    /// Records that the journal is applied up to its last cut. No earlier state can be saved afterwards.
+    pub(super) fn on_applied(&mut self, ledger: &Ledger) {
+        if let Some(run) = &mut self.run {
+            run.before = Position::of_last_cut(ledger);
+        }
+    }
+
+    /// Records a removal in the coming cut. `amount` is none for an entry that only the journal has.
+    pub(super) fn on_removal(&mut self, root: &VolumeName, amount: Option<Amount>, ledger: &Ledger) {
+        let now = Instant::now();
+        let run = self.run.get_or_insert_with(|| Run {
+            before: Position::of_last_cut(ledger),
+            began: now,
+            cuts: 0,
+            removed: BTreeMap::new(),
+            has_writes: false,
+            window: now,
+            shrinkage: 0,
+        });
+
+        let amount = amount.unwrap_or(Amount { files: 1, weight: FILE_WEIGHT });
+        let sum = run.removed.entry(root.clone()).or_default();
+        sum.files += amount.files;
+        sum.weight += amount.weight;
+        run.shrinkage = run.shrinkage.saturating_add_unsigned(amount.weight);
+    }
+
+    /// Records files or bytes that the coming cut writes.
+    pub(super) const fn on_write(&mut self, files: u64, bytes: u64) {
+        self.written += files * FILE_WEIGHT + bytes;
+    }
+
+    /// Judges a cut before it is committed.
+    pub(super) fn on_cut(&mut self, roots: &[Mirrored]) -> Result<(), CopyError> {
+        let written = std::mem::take(&mut self.written);
+        let Some(run) = &mut self.run else { return self.update(|last| last.is_over = true) };
+        run.cuts += 1;
+        run.has_writes |= written > 0;
+        run.shrinkage = run.shrinkage.saturating_sub_unsigned(written);
+
+        let is_window_over = run.window.elapsed() >= WINDOW;
+        let is_over = run.cuts > 1 && run.shrinkage <= 0 && (written > 0 || is_window_over);
+        if is_window_over {
+            run.window = Instant::now();
+            run.shrinkage = 0;
+        }
+
+        self.recent.retain(|began, _| began.elapsed() < DAY);
+        if !self.is_under_way() && self.deserves_point(roots)? {
+            self.demand_point()?;
+        }
+        if self.is_under_way() {
+            self.recent.extend(self.run.as_ref().map(|run| (run.began, run.removed.clone())));
+            self.update(|last| {
+                last.has_later_writes |= written > 0;
+                last.is_over = is_over;
+            })?;
+        }
+        if is_over {
+            self.run = None;
+        }
+        Ok(())
+    }
+
+    fn deserves_point(&self, roots: &[Mirrored]) -> Result<bool, CopyError> {
+        for root in roots {
+            let Some(removed) = self.run.as_ref().and_then(|run| run.removed.get(&root.name)) else { continue };
+            let earlier = self.recent.values().filter_map(|earlier| earlier.get(&root.name));
+            let similar = earlier.filter(|earlier| 2 * earlier.weight > removed.weight).count();
+            if similar < DAILY_POINTS && removed.is_mass(root)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Treats the removals in the last cuts as a mass deletion, whatever their size.
+    pub(super) fn demand_point(&mut self) -> Result<(), CopyError> {
+        let Some(run) = self.run.as_ref().filter(|run| run.cuts > 0) else { return Ok(()) };
+        if self.is_under_way() {
+            return Ok(());
+        }
+        // A point that is still being saved serves this deletion too.
+        let unsaved = self.find_unsaved();
+        self.store(MassDeletion {
+            before: unsaved.unwrap_or(run.before),
+            point: None,
+            is_over: false,
+            has_later_writes: run.has_writes || unsaved.is_some(),
+        })
+    }
+
+    pub(super) fn record_point(&mut self, id: String) -> Result<(), CopyError> {
+        self.update(|last| last.point = Some(id))
+    }
+
+    /// Forgets the deletions in a copy that is given up or replaced.
+    pub(super) fn forget(&mut self) -> Result<(), CopyError> {
+        ignore_missing(fs::remove_file(&self.file)).at(&self.file)?;
+        self.last = None;
+        self.run = None;
+        Ok(())
+    }
+
+    fn update(&mut self, change: impl FnOnce(&mut MassDeletion)) -> Result<(), CopyError> {
+        let Some(mut next) = self.last.clone() else { return Ok(()) };
+        change(&mut next);
+        if self.last.as_ref() == Some(&next) { Ok(()) } else { self.store(next) }
+    }
+
+    fn store(&mut self, deletion: MassDeletion) -> Result<(), CopyError> {
+        let bytes = serde_json::to_vec(&deletion).at(&self.file)?;
+        AtomicFile::new(&self.file).private().write(&bytes, Durability::New).at(&self.file)?;
+        self.last = Some(deletion);
+        Ok(())
+    }
+}

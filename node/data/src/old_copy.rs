@@ -1,0 +1,111 @@
+//! A user's folder or file whose data has moved to another host. It stays in its place, with a note that says so.
+//!
+//! Only the data that returns replaces it, and only if the history has had it and nobody has changed it since.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use dunlin_gossip::model::GroupId;
+use rustix::fs::XattrFlags;
+
+use crate::error::{AtPath as _, CopyError};
+use crate::tree::{Entry, changed_at, has_vanished, walk};
+
+/// The name of the note in a folder. The note of a file lies beside it, and ends with this name.
+pub const NOTE: &str = "DUNLIN-MOVED.txt";
+/// The attribute of a note that describes the state which the history has had. Containers cannot write it.
+const SAVED: &str = "trusted.dunlin.saved";
+
+fn locate_note(place: &Path) -> PathBuf {
+    if place.is_dir() { place.join(NOTE) } else { place.with_added_extension(NOTE) }
+}
+
+/// The note of a folder or file that exists, or of a folder around it.
+#[must_use]
+pub fn find_note(place: &Path) -> Option<PathBuf> {
+    fs::canonicalize(place).ok()?.ancestors().map(locate_note).find(|note| note.is_file())
+}
+
+/// Gives a folder or file its note, unless it has one or is gone.
+///
+/// # Errors
+/// The note cannot be written.
+pub fn write_note(place: &Path, text: &str) -> Result<(), CopyError> {
+    let before = match fs::metadata(place) {
+        Err(error) if has_vanished(&error) => return Ok(()),
+        found => found.at(place)?,
+    };
+    let path = locate_note(place);
+    let mut note = match File::create_new(&path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
+        created => created.at(&path)?,
+    };
+
+    // The note is no change of the data.
+    if before.is_dir() {
+        File::open(place).and_then(|folder| folder.set_modified(before.modified()?)).at(place)?;
+    }
+    note.write_all(text.as_bytes()).and_then(|()| note.sync_all()).at(&path)
+}
+
+/// Removes the note of a folder or file that is in use again.
+///
+/// # Errors
+/// The note cannot be removed.
+pub fn remove_note(place: &Path) -> Result<(), CopyError> {
+    let note = locate_note(place);
+    if note.is_file() { fs::remove_file(&note).at(&note) } else { Ok(()) }
+}
+
+/// The time of the last change of a tree, apart from its note and its mark.
+pub(crate) fn find_last_change(place: &Path) -> Result<SystemTime, CopyError> {
+    let mut last = UNIX_EPOCH;
+    walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
+        if path.as_os_str().is_empty() && entry.metadata.is_dir() {
+            last = changed_at(entry).min(entry.metadata.modified().at(place)?);
+        } else if path != NOTE {
+            last = last.max(changed_at(entry));
+        }
+        Ok(())
+    })?;
+    Ok(last)
+}
+
+/// A digest that changes with each write to a tree, whatever the clock does.
+fn fingerprint(place: &Path, group: GroupId) -> Result<[u8; 32], CopyError> {
+    let mut digest = blake3::Hasher::new();
+    digest.update(&group.0.to_be_bytes());
+    walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
+        if path != NOTE {
+            digest.update(path.as_os_str().as_encoded_bytes()).update(&[0]);
+            // Probes for renames change the times of folders.
+            let changed = if entry.metadata.is_dir() { UNIX_EPOCH } else { changed_at(entry) };
+            digest.update(&changed.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().to_be_bytes());
+        }
+        Ok(())
+    })?;
+    Ok(digest.finalize().into())
+}
+
+/// Records that the history of a group has this old copy, unless somebody has changed it since it got its note.
+///
+/// # Errors
+/// It has no note, or cannot be read.
+pub fn record_saved(place: &Path, group: GroupId) -> Result<(), CopyError> {
+    let note = locate_note(place);
+    let saved = fingerprint(place, group)?;
+    if find_last_change(place)? > fs::symlink_metadata(&note).and_then(|note| note.modified()).at(&note)? {
+        return Ok(());
+    }
+    rustix::fs::lsetxattr(&note, SAVED, &saved, XattrFlags::empty()).at(&note)
+}
+
+/// True if the data of a group may replace this old copy. False in any doubt.
+#[must_use]
+pub fn is_replaceable(place: &Path, group: GroupId) -> bool {
+    let mut saved = [0; 32];
+    rustix::fs::lgetxattr(locate_note(place), SAVED, &mut saved).is_ok()
+        && fingerprint(place, group).is_ok_and(|present| present == saved)
+}

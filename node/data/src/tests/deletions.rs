@@ -1,0 +1,136 @@
+//! The standby keeps the state from before a mass deletion.
+
+use std::ops::Range;
+
+use super::*;
+
+fn create_files(hosts: &Hosts, numbers: Range<u32>) {
+    for number in numbers {
+        fs::write(hosts.path(&format!("original/{number}")), number.to_string()).unwrap();
+    }
+}
+
+fn delete_files(hosts: &Hosts, numbers: Range<u32>) {
+    for number in numbers {
+        fs::remove_file(hosts.path(&format!("original/{number}"))).unwrap();
+    }
+}
+
+/// Copies this many files. Also returns their state.
+fn start(files: u32) -> (Hosts, Sender, Tree) {
+    let mut hosts = Hosts::new();
+    create_files(&hosts, 0..files);
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    let whole = describe(&hosts.path("original"));
+    (hosts, sender, whole)
+}
+
+/// Ends the stream, and restores each point.
+fn restore_points(hosts: &mut Hosts, sender: Sender) -> Vec<Tree> {
+    drop(sender);
+    hosts.join();
+    let mut trees = Vec::new();
+    for point in hosts.mirror.points().unwrap() {
+        let mut other = Hosts::new();
+        hosts.mirror.send_point(&point.id, &point.volumes, open_channel(other.listen())).unwrap();
+        trees.push(other.describe_copy());
+    }
+    trees
+}
+
+#[test]
+fn deletion_over_many_cuts_leaves_one_point_with_all_files() {
+    let (mut hosts, mut sender, whole) = start(600);
+    for numbers in [0..1, 1..60, 60..200, 200..400, 400..600] {
+        delete_files(&hosts, numbers);
+        make_cut(&mut sender);
+    }
+    assert!(restore_points(&mut hosts, sender) == [whole]);
+    hosts.assert_same();
+}
+
+#[test]
+fn deletion_of_the_only_file_leaves_a_point() {
+    let (mut hosts, mut sender, whole) = start(1);
+    delete_files(&hosts, 0..1);
+    make_cut(&mut sender);
+    assert_eq!(restore_points(&mut hosts, sender), [whole]);
+}
+
+#[test]
+fn deletion_while_the_standby_is_away_leaves_a_point() {
+    let (mut hosts, sender, whole) = start(300);
+    drop(sender);
+    hosts.restart();
+    delete_files(&hosts, 0..120);
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    assert!(restore_points(&mut hosts, sender) == [whole]);
+}
+
+#[test]
+fn small_deletion_leaves_no_point() {
+    let (mut hosts, mut sender, _) = start(50);
+    delete_files(&hosts, 0..5);
+    make_cut(&mut sender);
+    assert_eq!(restore_points(&mut hosts, sender), []);
+    hosts.assert_same();
+}
+
+#[test]
+fn small_deletion_leaves_a_point_if_the_root_vanishes_next() {
+    let (mut hosts, mut sender, whole) = start(50);
+    delete_files(&hosts, 0..5);
+    make_cut(&mut sender);
+    fs::remove_dir_all(hosts.path("original")).unwrap();
+    try_cut(&mut sender).unwrap_err();
+    assert!(restore_points(&mut hosts, sender) == [whole]);
+}
+
+#[test]
+fn deletion_during_a_save_keeps_the_cuts_before_it() {
+    let (mut hosts, mut sender, _) = start(200);
+    let saving = hosts.mirror.hold();
+    create_files(&hosts, 200..210);
+    make_cut(&mut sender);
+    let whole = describe(&hosts.path("original"));
+    delete_files(&hosts, 0..210);
+    make_cut(&mut sender);
+    drop(saving);
+    assert!(restore_points(&mut hosts, sender) == [whole]);
+}
+
+#[test]
+fn deletion_waits_for_its_point_across_a_failed_save_and_a_restart() {
+    let (mut hosts, mut sender, whole) = start(200);
+    fs::write(hosts.mirror.history_folder(), "in the way").unwrap();
+    delete_files(&hosts, 0..200);
+    make_cut(&mut sender);
+    drop(sender);
+    hosts.restart();
+    hosts.mirror.seal().unwrap_err();
+
+    fs::remove_file(hosts.mirror.history_folder()).unwrap();
+    let sender = hosts.connect();
+    assert!(restore_points(&mut hosts, sender) == [whole]);
+    hosts.assert_same();
+}
+
+#[test]
+fn routine_deletions_get_five_points_a_day_and_a_larger_one_gets_another() {
+    let (mut hosts, mut sender, _) = start(400);
+    for _ in 0..7 {
+        delete_files(&hosts, 0..100);
+        make_cut(&mut sender);
+        hosts.mirror.apply_journal();
+        create_files(&hosts, 0..100);
+        make_cut(&mut sender);
+    }
+    assert_eq!(hosts.mirror.points().unwrap().len(), 5);
+
+    let whole = describe(&hosts.path("original"));
+    delete_files(&hosts, 0..400);
+    make_cut(&mut sender);
+    assert!(restore_points(&mut hosts, sender)[5..] == [whole]);
+}

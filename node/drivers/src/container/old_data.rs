@@ -1,0 +1,107 @@
+//! Puts away the data whose home this node has ceased to be. A user's folder stays in its place, as an old copy.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use dunlin_core::access::folders;
+use dunlin_core::contract::{MoveFailure, StartSpec};
+use dunlin_core::storage::{normalize, quoted};
+use dunlin_data::{Mirror, old_copy};
+use dunlin_gossip::model::{GroupId, MountSource, Slot, VolumeName};
+
+use super::offers::{find_places, lasting, on_thread, resolve};
+use crate::Drivers;
+use crate::files::AllocDirs;
+
+/// True for a host path, unless dunlin has made it in a place of its own.
+fn belongs_to_user(name: &VolumeName, dirs: &AllocDirs) -> bool {
+    let path = Path::new(&name.0);
+    name.is_folder() && !path.starts_with(folders::ROOT) && !path.starts_with(dirs.copies())
+}
+
+fn format_note(name: &VolumeName, host: &str, to: &str) -> String {
+    let word = quoted(&name.0);
+    format!(
+        "This is an old copy. dunlin has moved {name} from {host} to {to}.\n\
+         No service uses this copy, and it lacks all later changes. You may delete it.\n\
+         \n\
+         See where the data is now:  dunlin volume ls\n\
+         Bring it back to that path: dunlin volume move {word} {host}\n"
+    )
+}
+
+/// Refuses a start that would write to an old copy. If an operator has made that copy the data again, its note goes.
+/// Blocks.
+pub(super) fn check_old_copies(spec: &StartSpec) -> io::Result<()> {
+    let homes = || spec.data.iter().filter(|name| name.is_folder());
+    for name in homes() {
+        old_copy::remove_note(&resolve(&name.0)).map_err(io::Error::other)?;
+    }
+
+    let shipments = spec.workload.shipments();
+    for mount in spec.workload.mounts().iter().filter(|mount| !mount.read_only) {
+        let MountSource::Host(host) = &mount.source else { continue };
+        let path = normalize(&host.path);
+        let is_shipped = shipments.iter().any(|it| it.source == path && it.tree.as_file().is_some());
+        let is_new = !is_shipped && !homes().any(|name| Path::new(&path).starts_with(&name.0));
+        // A global service uses whatever each host has.
+        if is_new
+            && !matches!(spec.replica.slot, Slot::Node(_))
+            && let Some(note) = old_copy::find_note(Path::new(&path))
+        {
+            return Err(io::Error::other(format!("{path} is an old copy on its host; see {}", note.display())));
+        }
+    }
+    Ok(())
+}
+
+impl Drivers {
+    /// Leaves a note in each of a user's folders among these, which says that its data has moved from `host` to `to`.
+    ///
+    /// # Errors
+    /// A note cannot be written.
+    pub async fn write_notes(&self, names: &[VolumeName], host: &str, to: &str) -> Result<(), MoveFailure> {
+        for name in names.iter().filter(|name| belongs_to_user(name, &self.shared.engine.dirs)).cloned() {
+            let text = format_note(&name, host, to);
+            on_thread(move || old_copy::write_note(&resolve(&name.0), &text)).await?.map_err(lasting)?;
+        }
+        Ok(())
+    }
+
+    /// Gives up old data that a point has. A volume leaves its place, and becomes the base of the next copy that the
+    /// mirror receives. A user's folder stays, and must have its note.
+    ///
+    /// # Errors
+    /// A container writes to the data, or it cannot be renamed.
+    pub async fn release_data(
+        &self,
+        group: GroupId,
+        names: &BTreeSet<VolumeName>,
+        mirror: &Arc<Mirror>,
+    ) -> Result<(), MoveFailure> {
+        let (_, info) = self.shared.engine.connect_for_copy().await?;
+        for (name, path) in self.find_data(names, true).await? {
+            let mirror = Arc::clone(mirror);
+            let info = info.clone();
+            let dirs = self.shared.engine.dirs.clone();
+            let release = move || {
+                if belongs_to_user(&name, &dirs) {
+                    return old_copy::record_saved(&path, group).map_err(io::Error::other);
+                }
+                mirror.absorb(&path, &find_places(&name, group, &info, &dirs).1).map_err(io::Error::other)?;
+                // The engine expects a volume to have its folder.
+                if name.is_folder() { Ok(()) } else { std::fs::create_dir(&path) }
+            };
+            on_thread(release).await?.map_err(lasting)?;
+        }
+
+        for name in names.iter().filter(|name| !name.is_folder()) {
+            if let Err(why) = self.remove_volume(&name.0).await {
+                tracing::warn!(%name, why, "cannot remove a volume whose old data is saved; it stays, empty");
+            }
+        }
+        Ok(())
+    }
+}
