@@ -112,7 +112,7 @@ impl Subject {
             | DesiredKind::SiteCertificate
             | DesiredKind::CertificateOrder => None,
             // The later target wins, and the status with the latest backup.
-            DesiredKind::BackupTarget | DesiredKind::BackupStatus => None,
+            DesiredKind::BackupTarget | DesiredKind::BackupStatus | DesiredKind::HostName => None,
             // An operator's size wins, and then the larger one.
             DesiredKind::Sizing => None,
             // The later settings win. The other registers are written once.

@@ -71,7 +71,7 @@ impl Touched {
     fn add_desired(&mut self, id: &RecordId) {
         use DesiredKind::*;
         match DesiredKind::of(id) {
-            Some(Finish | Failure | Incident | Secret | Provenance | User | Audit) => return,
+            Some(Finish | Failure | Incident | Secret | Provenance | User | Audit | HostName) => return,
             Some(Voters | FloatingAddress) => {
                 self.everything = true;
                 return;

@@ -49,6 +49,7 @@ fn site(name: &str, image: &str, networks: &[&str], nodes: &[NodeId]) -> Site {
             node: *node,
             location: Location::Container(Ipv4Addr::new(10, 64, 0, number)),
             readiness: Readiness::Ready,
+            host_name: None,
             is_suspect: false,
             is_cut_off: false,
         };

@@ -15,6 +15,7 @@ mod health;
 mod images;
 pub mod keeper;
 mod logs;
+pub mod mount_points;
 pub mod paths;
 mod ports;
 mod probe;

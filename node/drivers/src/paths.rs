@@ -13,6 +13,7 @@ use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
 
 use crate::keeper::record;
+use crate::mount_points::find_mount_point;
 
 /// Files that only keep an empty folder in a repository.
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
@@ -41,8 +42,13 @@ pub fn inspect(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
     };
     let tree = read_tree(path, &metadata);
     let identity = format!("{}:{}:{}", record::boot_id().unwrap_or_default(), metadata.dev(), metadata.ino());
-    let finding =
-        Finding { kind, identity, digest: tree.as_ref().map(FileTree::digest), is_changing: false, is_foreign: false };
+    let finding = Finding {
+        digest: tree.as_ref().map(FileTree::digest),
+        is_on_network: Some(dunlin_data::is_on_network(path)),
+        mount_point: find_mount_point(path),
+        moved_note: dunlin_data::old_copy::find_note(path).map(|note| note.display().to_string()),
+        ..Finding::new(kind, identity)
+    };
     Ok(Some((finding, tree)))
 }
 

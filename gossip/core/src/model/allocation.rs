@@ -229,6 +229,8 @@ pub struct Allocation {
     pub last_exit: Option<Box<LastExit>>,
     /// The ports of its routes. `None` if it has no routes, or its node has not looked yet.
     pub route_ports: Option<Box<super::RoutePorts>>,
+    /// The default host name of its container, if the replica keeps one for the sake of its data.
+    pub host_name: Option<AllocId>,
 }
 
 impl Allocation {
@@ -256,6 +258,7 @@ impl Allocation {
             routed: Vec::new(),
             last_exit: None,
             route_ports: None,
+            host_name: None,
         }
     }
 
@@ -287,6 +290,7 @@ impl Allocation {
             && self.endpoint == other.endpoint
             && self.last_exit == other.last_exit
             && self.route_ports == other.route_ports
+            && self.host_name == other.host_name
     }
 }
 

@@ -101,6 +101,6 @@ pub use service::{
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
 pub use stopped::Stopped;
 pub use succession::{Arming, Succession, Term};
-pub use volume::{DataOwner, Home, HostPath, ImplicitData, Mount, MountSource, Volume, VolumeName};
+pub use volume::{DataOwner, Home, HostPath, HostPathFacts, ImplicitData, Mount, MountSource, Volume, VolumeName};
 pub use voters::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};
 pub use wave::{Outcome, Verdict, Wave, WaveSize, Waves};

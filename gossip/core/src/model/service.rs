@@ -126,6 +126,8 @@ pub struct ServiceSpec {
     pub http: Vec<String>,
     /// Set if the number of replicas follows the load.
     pub autoscale: Option<super::Autoscale>,
+    /// The findings of deploys about its host paths, where there are any.
+    pub host_paths: BTreeMap<String, super::HostPathFacts>,
 }
 
 impl ServiceSpec {
@@ -163,6 +165,7 @@ impl ServiceSpec {
             restarted_ms: 0,
             networks: ServiceNetworks::default(),
             caches: Vec::new(),
+            host_paths: BTreeMap::new(),
             cluster_ports: Vec::new(),
             docker_view: DockerView::default(),
             cased_container_name: None,

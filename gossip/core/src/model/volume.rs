@@ -256,6 +256,17 @@ pub struct HostPath {
     pub relabel: String,
 }
 
+/// The findings of a deploy about a host path that a service mounts.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct HostPathFacts {
+    /// True if it is written and needs no home: the file marks it as shared, or it is a socket or a device.
+    pub is_shared: bool,
+    /// True if a node has it on a network file system.
+    pub is_on_network: bool,
+    /// The mount point of its share or disk. A host on which that is bare does not start the container.
+    pub mount_point: Option<String>,
+}
+
 /// A volume of an engine.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Volume {

@@ -1005,3 +1005,10 @@ fn autoscaling_keeps_its_bytes() {
     let sizing = Sizing { replicas: 3, is_pinned: true, decisions, deployed: Hlc(8), ..Sizing::default() };
     assert_eq!(codec::encode(&sizing), [3, 1, 0, 1, 7, 2, 3, 1, 9, 4, 8, 0]);
 }
+
+#[test]
+fn host_name_and_facts_about_host_paths_keep_their_bytes() {
+    extends(&claim(), &[], |a| a.host_name = Some(AllocId(7)), "eeeeef0106020107");
+    let facts = HostPathFacts { is_shared: false, is_on_network: true, mount_point: Some("/".into()) };
+    extends(&hello(), &[], |s| s.host_paths = [("/a".into(), facts.clone())].into(), "eeeeef01080901022f61000101012f");
+}

@@ -36,7 +36,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 144 to 255.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 145 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -120,6 +120,8 @@ declare_kinds! {
             audit(author: u64, at: Wall, nonce: u64) => [author, at.0, nonce].map(u64::to_be_bytes).concat();
         /// The size of a service that follows its load.
         SIZING = 143, Sizing(Sizing), sizing(key: &ServiceKey) => key.to_string();
+        /// The host name of a replica that has had data: the id of its first allocation with that data.
+        HOST_NAME = 144, HostName(AllocId), host_name(replica: &ReplicaKey) => replica.to_string();
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -212,6 +214,7 @@ impl DesiredKind {
             | Self::Access
             | Self::User
             | Self::Audit
+            | Self::HostName
             | Self::RegistryLogin => false,
         }
     }

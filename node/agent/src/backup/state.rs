@@ -33,7 +33,7 @@ fn convert_sealed(setting: &mut Setting, convert: impl Fn(&[u8], &Sealed) -> Opt
             login.sealed = converted.bytes;
             return Some(());
         }
-        Setting::Routes(_) | Setting::Address(..) | Setting::Protection(..) => return Some(()),
+        Setting::Routes(_) | Setting::Address(..) | Setting::Protection(..) | Setting::HostName(..) => return Some(()),
     };
     *field = convert(&context, field)?;
     Some(())

@@ -13,7 +13,7 @@ use super::Agent;
 use super::exec_events::ExecRequest;
 use super::samples;
 use crate::http::requests;
-use crate::storage::copies::peers as copies;
+use crate::storage::copies::{host_paths, peers as copies};
 use crate::storage::survey;
 use crate::{backup, docker, engines, images, relay, upgrade};
 
@@ -89,7 +89,8 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         agent.hasten_cut(group);
         ready(())
     });
-    router.answer(&copies::MISSING_PATHS, |_, paths| copies::list_missing(paths));
+    router.answer(&copies::MISSING_PATHS, |_, paths| host_paths::list_missing(paths));
+    router.answer(&copies::BARE_MOUNT_POINT, |_, mount_points| host_paths::find_bare_mount_point(mount_points));
     router.answer(&copies::PROGRESS, |agent, id| ready(agent.move_progress(id)));
     router.answer(&requests::ACCESS_LOG, |agent, lines| requests::read_own(agent.network.http_folder(), lines));
     router.serve(&backup::peers::BACKUP, |agent, (), incoming| agent.backups().serve(incoming));
@@ -202,6 +203,7 @@ mod tests {
         golden.check(&copies::RECEIVE, r#""receive-data""#);
         golden.check_query(&copies::FETCH_IMAGES, r#"{"fetch-images":{"a":true}}"#, r#"{"Err":{"Lasting":"why"}}"#);
         golden.check_query(&copies::MISSING_PATHS, r#"{"missing-paths":["/a","/b"]}"#, r#"["/b"]"#);
+        golden.check_query(&copies::BARE_MOUNT_POINT, r#"{"bare-mount-point":{"/a/b":"/a"}}"#, r#""/a""#);
         let progress = r#"{"state":"copying","detail":"","copied_bytes":1,"total_bytes":2}"#;
         golden.check_query(&copies::PROGRESS, r#"{"move-progress":7}"#, progress);
         golden.check(&copies::SEND_POINT, r#""send-point""#);

@@ -109,12 +109,14 @@ fn find_shipment<'a>(host: &HostPath, spec: &'a ServiceSpec) -> Option<&'a Shipm
 /// Writes a bind mount. A shipped path gets a copy in the project, and keeps its name through `deployed_from`.
 fn write_bind(host: &HostPath, spec: &ServiceSpec, project: &mut Project<'_>) -> Mapping {
     let path = normalize(&host.path);
+    let level = project.levels.get(&VolumeName(path.clone()));
     let item = Mapping::default()
         .with("type", "bind")
         .with("bind.create_host_path", host.create)
         .with("bind.propagation", host.propagation.clone())
         .with("bind.selinux", host.relabel.clone())
-        .with("x-dunlin.protect", project.levels.get(&VolumeName(path.clone())).map(|level| level.as_str()));
+        .with("x-dunlin.shared", level.is_none() && spec.host_paths.get(&path).is_some_and(|facts| facts.is_shared))
+        .with("x-dunlin.protect", level.map(|level| level.as_str()));
     let Some(shipment) = find_shipment(host, spec) else {
         return item.with("source", host.path.clone());
     };

@@ -320,6 +320,7 @@ impl Node {
             && !implicit::has_other_writer(self.snapshot(), id)
             && !own.spec().is_some_and(is_held)
             && self.failover.allows_start(self.situation(now), own);
+        let host_name = crate::storage::host_names::choose(self.snapshot(), id, own);
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {
             self.scheduler.mark(own.record.replica.clone());
@@ -339,6 +340,7 @@ impl Node {
             own.start_at = now + LAZY_DELAY;
             return;
         }
+        own.record.host_name = host_name;
         own.step(Trigger::Start);
         own.attempt = own.attempt.saturating_add(1);
         own.resends = 0;
@@ -374,6 +376,7 @@ impl Node {
             pids_limit: spec.pids_limit,
             devices: device_numbers(&own.record, &self.config.header),
             data: homes::data_here(self.snapshot(), &own.record.replica, spec),
+            mount_points: crate::storage::mounts::list_mount_points(spec),
             implicit: implicit::mounts_for_start(self.snapshot(), &own.record.replica, &service),
             peers: own.joined.iter().map(|(service, run)| (service.clone(), run.alloc)).collect(),
             has_cluster_socket: spec.docker_view != dunlin_gossip::model::DockerView::Host,

@@ -15,7 +15,11 @@ use crate::view::InForce;
 /// The names for the start of an allocation.
 pub(super) fn names_for_start(cluster: Snapshot<'_>, own: &OwnAllocation) -> ContainerNames {
     let stack = &own.record.replica.service.stack;
-    let mut names = ContainerNames { custom: custom_name(own).map(String::from), ..ContainerNames::default() };
+    let mut names = ContainerNames {
+        custom: custom_name(own).map(String::from),
+        host: own.record.host_name,
+        ..ContainerNames::default()
+    };
     if own.start_address().is_some() {
         let others = || cluster.view.services().iter().filter(|(key, _)| key.stack != *stack);
         names.custom.take_if(|name| others().any(|service| uses_name(service, name)));

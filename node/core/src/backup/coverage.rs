@@ -10,6 +10,7 @@ use dunlin_gossip::model::{CopyState, DataGroup, GroupId, Home, MovedData, Volum
 
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
+use crate::storage::host_paths::list_written;
 use crate::storage::moves::is_older;
 use crate::storage::protection::{is_worth_copying, list_homeless};
 use crate::view::View;
@@ -29,11 +30,10 @@ fn judge(view: &View, volume: &VolumeName, home: &Home) -> Coverage {
     let mut groups = view.data_groups().values().filter(|group| group.home == home.node);
     if view.group_of(volume).is_some() {
         Coverage::Wanted
+    } else if is_declined(view, volume) {
+        Coverage::Declined
     } else if view.protection_of(volume).is_none() {
-        match view.copies.protections.contains_key(&Some(volume.clone())) {
-            true => Coverage::Declined,
-            false => Coverage::Missing("backups are made from a standby, and it has none".to_string()),
-        }
+        Coverage::Missing("backups are made from a standby, and it has none".to_string())
     } else if header_of(view, home.node).is_some_and(is_older) {
         Coverage::Missing("its node runs an older dunlin".to_string())
     } else {
@@ -45,6 +45,21 @@ fn judge(view: &View, volume: &VolumeName, home: &Home) -> Coverage {
 pub(crate) fn judge_all(view: &View) -> impl Iterator<Item = (&VolumeName, Coverage)> {
     let used = view.volumes().iter().filter(|(volume, home)| is_worth_copying(view, volume, home));
     used.map(|(volume, home)| (volume, judge(view, volume, home)))
+}
+
+/// The written data that no backup can have: it has no home, or is an unnamed volume of one of several replicas.
+pub(crate) fn list_uncopied(view: &View) -> BTreeSet<VolumeName> {
+    let written = view.services().iter().flat_map(|(key, force)| list_written(&key.stack, &force.service));
+    let unnamed = view.volumes().iter().filter(|(name, home)| {
+        home.implicit.is_some() && !is_worth_copying(view, name, home) && view.implicit_users(name).next().is_some()
+    });
+    let homeless = written.map(VolumeName).filter(|name| !view.volumes().contains_key(name));
+    homeless.chain(unnamed.map(|(name, _)| name.clone())).collect()
+}
+
+/// True if an operator or a Compose file has turned the protection of this very data off.
+pub(crate) fn is_declined(view: &View, volume: &VolumeName) -> bool {
+    view.protection_of(volume).is_none() && view.copies.protections.contains_key(&Some(volume.clone()))
 }
 
 /// Describes the data and the images that backups lack.

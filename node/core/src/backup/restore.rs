@@ -9,7 +9,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Home, Protection, Service, ServiceName, StackName, VolumeName};
+use dunlin_gossip::model::{
+    Home, Protection, ReplicaKey, Service, ServiceKey, ServiceName, Slot, StackName, VolumeName,
+};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::codec;
@@ -228,6 +230,16 @@ impl Restore<'_> {
                 _ => {}
             }
             plan.settings.push(setting);
+        }
+
+        for stack in &plan.stacks {
+            for (name, saved) in &stack.services {
+                let service = ServiceKey { stack: stack.name.clone(), service: name.clone() };
+                for (slot, host_name) in &saved.host_names {
+                    let replica = ReplicaKey { service: service.clone(), slot: Slot::Number(*slot) };
+                    plan.settings.push(Setting::HostName(replica, *host_name));
+                }
+            }
         }
     }
 

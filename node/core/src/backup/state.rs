@@ -6,8 +6,9 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use dunlin_gossip::model::{
-    Credential, FileBytes, FloatingAddress, Home, NotifyTarget, Phase, Protection, RegistryLogin, RolloutPolicy,
-    RouteSettings, Service, ServiceKey, ServiceName, SiteCertificate, StackName, StoredSecret, VolumeName,
+    AllocId, Credential, FileBytes, FloatingAddress, Home, NotifyTarget, Phase, Protection, RegistryLogin, ReplicaKey,
+    RolloutPolicy, RouteSettings, Service, ServiceKey, ServiceName, SiteCertificate, Slot, StackName, StoredSecret,
+    VolumeName,
 };
 use dunlin_gossip::wire::{RecordId, codec};
 use serde::de::{DeserializeOwned, Error as _};
@@ -21,6 +22,7 @@ use crate::images::stored::needed_by;
 use crate::notify::targets;
 use crate::requests::some_services::is_unnamed;
 use crate::secrets::{self, SecretKey};
+use crate::storage::host_names;
 use crate::{history, registries};
 
 /// A value that JSON holds as the hexadecimal bytes of its record, which have a stable format.
@@ -59,6 +61,9 @@ pub enum Setting {
     Address(IpAddr, Encoded<FloatingAddress>),
     /// The protection of a volume, or else of the cluster.
     Protection(Option<VolumeName>, Encoded<Protection>),
+    /// The host name of a replica. Backups have it in [`SavedService`], because version 0.3.0 could not read it here.
+    #[serde(skip)]
+    HostName(ReplicaKey, AllocId),
 }
 
 impl Setting {
@@ -73,6 +78,7 @@ impl Setting {
             Self::Certificate(key, it) => (RecordId::site_certificate(key), codec::encode(&it.0)),
             Self::Routes(it) => (RecordId::route_settings(), codec::encode(&it.0)),
             Self::Address(ip, it) => (RecordId::floating_address(*ip), codec::encode(&it.0)),
+            Self::HostName(replica, name) => (RecordId::host_name(replica), codec::encode(name)),
             Self::Protection(volume, it) => {
                 (RecordId::protection(volume.as_ref().map_or("", |volume| &volume.0)), codec::encode(&it.0))
             }
@@ -104,6 +110,9 @@ pub struct SavedService {
     pub is_stopped: bool,
     /// True for a job, other than a cron job, of which a slot has ended, and for a service that has exited for good.
     pub has_run: bool,
+    /// The host names of its replicas with data, by slot.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_names: BTreeMap<u32, AllocId>,
 }
 
 /// Everything but the data.
@@ -156,6 +165,10 @@ fn capture_service(node: &Node, key: &ServiceKey) -> Option<SavedService> {
     }
     let phases = || view.of_service(key).map(|(.., alloc)| alloc.phase);
     let has_exited = phases().next().is_some() && phases().all(|phase| phase == Phase::Exited);
+    let read_host_name = |slot| {
+        let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(slot) };
+        Some((slot, host_names::read(node.gossip().state(), &replica)?))
+    };
     Some(SavedService {
         service: Encoded(service.clone()),
         policy: revision.policy,
@@ -163,6 +176,7 @@ fn capture_service(node: &Node, key: &ServiceKey) -> Option<SavedService> {
         data: view.reach_of(key, &service.spec),
         is_stopped: view.stop_of(key).is_some(),
         has_run: service.mode.cron().is_none() && (view.finished(key).next().is_some() || has_exited),
+        host_names: (1..=service.mode.count().unwrap_or(0).max(1)).filter_map(read_host_name).collect(),
     })
 }
 

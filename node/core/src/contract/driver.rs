@@ -164,6 +164,8 @@ pub struct StartSpec {
     pub devices: Vec<(String, u32)>,
     /// Volumes that were already used on this node. The start must fail if one of them would be created empty.
     pub data: BTreeSet<VolumeName>,
+    /// Host paths, each with the mount point of its share or disk. The start must fail if that is bare.
+    pub mount_points: BTreeMap<String, String>,
     /// How to provide its unnamed volumes and its shipped files.
     pub implicit: ImplicitMounts,
     /// The allocations on this node whose namespaces or volumes it uses, by their service.
@@ -181,11 +183,13 @@ pub struct StartSpec {
     pub keeps_lease: bool,
 }
 
-/// The names from `container_name` that a start concerns.
+/// The names that a start concerns.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ContainerNames {
     /// The name that the container gets instead of the standard one, if it is available.
     pub custom: Option<String>,
+    /// The default host name, if the replica keeps one for the sake of its data.
+    pub host: Option<AllocId>,
     /// Names that this node's containers must give up, because the starting stack means its own services by them.
     pub revoked: BTreeSet<String>,
 }

@@ -1,6 +1,6 @@
 //! The commands by which a node has its shell copy and install data, and the shell's reports.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -76,6 +76,8 @@ pub struct Transfer {
     pub may_replace: bool,
     /// The images that the target needs, each with whether it may be pulled.
     pub images: BTreeMap<String, bool>,
+    /// The files, folders and devices that the target of a move must have by itself.
+    pub host_paths: BTreeSet<String>,
 }
 
 /// The result of a [`MoveCommand`].

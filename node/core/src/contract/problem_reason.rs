@@ -109,6 +109,8 @@ coded_enum! {
         "standby-behind" => StandbyBehind,
         /// Data should fail over by itself, and would not.
         "no-failover" => NoFailover,
+        /// A service writes to a host path that has no home, and would start without that data on another host.
+        "no-home" => NoHome,
         /// The cluster has backups, and they lack some data.
         "not-backed-up" => NotBackedUp,
         /// A node cannot save a point of history.

@@ -42,6 +42,7 @@ impl Node {
         self.update_health(now, wall, out);
         self.merge_contested(now, wall);
         self.update_homes(now, wall);
+        self.record_host_names(now, wall);
         self.update_copies(now, wall, out);
         self.update_failover(now, wall, out);
         self.update_moves(now, wall, out);

@@ -11,7 +11,7 @@ use crate::contract::{DesiredEvent, DriverCommand, Output, Outputs, Rejection, W
 use crate::requests::volumes;
 use crate::snapshot::snapshot;
 use crate::storage::homes::{self, HomeUpdate, VolumeHomes};
-use crate::storage::implicit;
+use crate::storage::{host_names, implicit};
 
 impl Node {
     /// The node that has the data of a volume that no service mounts.
@@ -38,6 +38,17 @@ impl Node {
         }
         if let Some(update) = self.homes.plan_release(self.snapshot()) {
             self.write_homes(update, now, wall);
+        }
+    }
+
+    /// Records the host names of the containers with data.
+    pub(super) fn record_host_names(&mut self, now: Instant, wall: Wall) {
+        if !self.homes.are_names_stale || self.failed || !self.gossip.is_synced() {
+            return;
+        }
+        let batch = host_names::plan_records(self.snapshot());
+        if batch.is_empty() || self.gossip.write_internal(now, wall, batch, &mut self.gossip_out).is_ok() {
+            self.homes.are_names_stale = false;
         }
     }
 

@@ -5,13 +5,26 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Home, Mode, ReplicaKey, Slot};
+use dunlin_gossip::model::{Home, Mode, ReplicaKey, ServiceKey, Slot};
 use dunlin_placement::{self as placement, Room, WaitingReplica};
 
 use super::misses::describe_misfit;
 use super::whatif::predict_moves;
+use crate::storage::host_paths::list_written;
+use crate::storage::is_within;
 use crate::view::View;
 use crate::view::moves::{DataSet, are_nested};
+
+/// A service on a node that writes to a path without a home, within a folder of a set.
+fn find_other_writer<'a>(view: &'a View, set: &DataSet, node: NodeId) -> Option<(&'a ServiceKey, String)> {
+    set.members.keys().find(|name| name.is_folder())?;
+    let others = view.services().iter().filter(|(key, it)| !set.services.contains(key) && !it.service.mode.is_global());
+    let mut there = others.filter(|(key, _)| view.of_service(key).any(|(at, _, it)| at == node && it.phase.is_live()));
+    there.find_map(|(key, force)| {
+        let mut paths = list_written(&key.stack, &force.service).into_iter();
+        Some((key, paths.find(|path| set.members.keys().any(|name| is_within(path, &name.0)))?))
+    })
+}
 
 /// Why the services of a set could not run on a node. None if they all could.
 pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<String> {
@@ -21,6 +34,9 @@ pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<St
     let mut there = view.volumes().iter().filter(|(_, home)| home.node == to).map(|(name, _)| name);
     if let Some(other) = there.find(|other| set.members.keys().any(|name| are_nested(name, other))) {
         return Some(format!("{other} is in use there, and overlaps the data that would move"));
+    }
+    if let Some((service, path)) = find_other_writer(view, set, to) {
+        return Some(format!("{service} has its own {path} there, which the data would replace"));
     }
     let mut needed = Room::default();
     // This also covers the services that do not run now, such as scheduled jobs.

@@ -14,6 +14,7 @@ use super::data_loss::DataChange;
 use super::{Move, UrlChange};
 use crate::lease::terms::LEASE;
 use crate::storage::failover::conditions::{Unarmed, find_heir, is_armed};
+use crate::storage::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::view::View;
 
 /// The time until other nodes start the replicas of a silent host that need no lease, in seconds.
@@ -131,6 +132,11 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
             Some(Risk {
                 why: format!("{name} would have no node: {reasons}"),
                 remedy: format!("dunlin explain {name}.1"),
+            })
+        } else if is_interrupted && let Some(path) = list_left_behind(&key.stack, &force.service).first() {
+            Some(Risk {
+                why: format!("{name} would start without its data in {path}"),
+                remedy: HOME_REMEDY.to_string(),
             })
         } else if is_down(view, key, force.service.mode) {
             Some(Risk {

@@ -105,6 +105,7 @@ fn replica(view: &View, node: NodeId, id: AllocId, alloc: &Allocation, is_on_hos
     let is_unwatched = alloc.address.is_some() && known.stated().is_some_and(has_engine_down);
     Some(Replica {
         alloc: id,
+        host_name: alloc.host_name,
         slot: alloc.replica.slot,
         node,
         location: alloc.address.map_or(without_address, Location::Container),

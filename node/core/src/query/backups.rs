@@ -14,6 +14,7 @@ use crate::backup::coverage::{self, Coverage};
 use crate::backup::schedule;
 use crate::contract::ProblemReason;
 use crate::engine::Node;
+use crate::storage::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::text::node_name;
 use crate::view::View;
 
@@ -97,6 +98,16 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         let text = format!("is in no backup: {why}");
         let row = ProblemRow::new(&ProblemReason::NotBackedUp, "volume", volume.to_string(), text);
         rows.push(ProblemRow { remedy: format!("dunlin volume protect standby {volume} # or: off"), ..row });
+    }
+    for volume in coverage::list_uncopied(view).iter().filter(|volume| !coverage::is_declined(view, volume)) {
+        let text = "is in no backup: a file server has it, or each host or replica has its own".to_string();
+        let row = ProblemRow::new(&ProblemReason::NotBackedUp, "volume", volume.to_string(), text);
+        let mut services = view.services().iter();
+        let remedy = match services.any(|(key, it)| list_left_behind(&key.stack, &it.service).contains(&volume.0)) {
+            true => HOME_REMEDY.to_string(),
+            false => format!("dunlin volume protect off {volume} # if it needs no backup by dunlin"),
+        };
+        rows.push(ProblemRow { remedy, ..row });
     }
     rows
 }

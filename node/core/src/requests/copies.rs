@@ -16,6 +16,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use super::moves::{find_order, new_id};
 use super::volumes::home_of;
+use crate::backup::coverage::list_uncopied;
 use crate::contract::{Promotion, Rejection, VolumeRejection};
 use crate::forecast::data_move::find_obstacle;
 use crate::forecast::misses::home_name;
@@ -42,8 +43,13 @@ pub(crate) fn protect(
 ) -> Result<(Batch, Vec<String>), Rejection> {
     let mut warnings = Vec::new();
     if let Some(volume) = volume {
-        let home = home_of(view, volume)?.node;
-        if standby == Some(home) && view.nodes().len() > 1 {
+        // The level `off` also says that backups may lack data without a home.
+        let is_uncopied = level == ProtectionLevel::Off && volume.is_valid() && list_uncopied(view).contains(volume);
+        let home = if is_uncopied { None } else { Some(home_of(view, volume)?.node) };
+        if let Some(home) = home
+            && standby == Some(home)
+            && view.nodes().len() > 1
+        {
             warnings.push(format!("{} is the home, so dunlin chooses another standby", home_name(view, home)));
         }
         if let Some(stack) = view.copies.protections.get(&Some(volume.clone())).and_then(|it| it.stack.as_ref()) {

@@ -7,21 +7,28 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{
-    Constraint, ContainerOption, FileTree, MountSource, Purpose, RevisionId, Service, ServiceName, Shipment, Workload,
+    Constraint, ContainerOption, FileTree, HostPathFacts, MountSource, Purpose, RevisionId, Service, ServiceName,
+    Shipment, Workload,
 };
 use dunlin_gossip::wire::codec;
 
 use super::facts::normalize;
+use super::mounts::binds;
 use super::paths::Treatment;
 
-/// Adds home constraints and shipped file contents to the services. A service keeps its revision if all its paths are
-/// [`Treatment::Own`].
+/// Adds home constraints, shipped file contents and the facts about host paths to the services.
 pub(super) fn apply(
     services: &BTreeMap<ServiceName, Service>,
     treatments: &BTreeMap<String, Treatment>,
+    facts: &BTreeMap<String, HostPathFacts>,
 ) -> BTreeMap<ServiceName, Service> {
     let mut services = services.clone();
-    services.values_mut().for_each(|service| apply_to(service, treatments));
+    for service in services.values_mut() {
+        apply_to(service, treatments);
+        let own: Vec<_> = binds(&service.spec).filter_map(|(path, ..)| facts.get_key_value(&path)).collect();
+        service.spec.host_paths.extend(own.into_iter().map(|(path, facts)| (path.clone(), facts.clone())));
+        service.spec.host_paths.retain(|_, facts| *facts != HostPathFacts::default());
+    }
     renew_dependents(&mut services);
     services
 }

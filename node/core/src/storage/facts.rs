@@ -131,9 +131,33 @@ pub struct Finding {
     /// True for a volume that no Compose project has created. No stack deletes it.
     #[serde(default)]
     pub is_foreign: bool,
+    /// Whether a path lies on a network file system. Version 0.3.0 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_on_network: Option<bool>,
+    /// The mount point of the share or disk that provides a folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mount_point: Option<String>,
+    /// For an old copy, the path of the note that says where its data went.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_note: Option<String>,
 }
 
 impl Finding {
+    /// A finding without further details.
+    #[must_use]
+    pub const fn new(kind: Kind, identity: String) -> Self {
+        Self {
+            kind,
+            identity,
+            digest: None,
+            is_changing: false,
+            is_foreign: false,
+            is_on_network: None,
+            mount_point: None,
+            moved_note: None,
+        }
+    }
+
     /// True for a file or folder that holds something.
     pub(super) const fn has_content(&self) -> bool {
         matches!(self.kind, Kind::File | Kind::Folder)

@@ -26,15 +26,26 @@ pub(super) fn is_same(a: &Finding, b: &Finding) -> bool {
     a.identity == b.identity || (a.digest.is_some() && a.digest == b.digest)
 }
 
+/// Refuses a path whose data has moved away from a host.
+pub(super) fn refuse_old_copy(path: &str, found: &Finding, host: &str) -> Result<(), Obstacle> {
+    match found.moved_note.clone() {
+        Some(note) => Err(Obstacle::OldCopy { path: path.into(), note, host: host.into() }),
+        None => Ok(()),
+    }
+}
+
 /// Returns the node on which the volume or path has content. If it is empty everywhere, returns the only node that has
 /// it, or else `None`.
 ///
 /// # Errors
-/// Several nodes have different content.
+/// Several nodes have different content, or the only content is an old copy.
 pub(super) fn sole_holder(name: &VolumeName, cluster: &Cluster, survey: &Survey) -> Result<Option<NodeId>, Obstacle> {
     let all = holders(name, cluster, survey);
-    let filled: Vec<_> = all.iter().filter(|(_, found)| found.kind != Kind::EmptyFolder).collect();
+    let filled: Vec<_> = all.iter().filter(|(_, it)| it.kind != Kind::EmptyFolder && it.moved_note.is_none()).collect();
     let Some((node, first)) = filled.first() else {
+        for (node, found) in &all {
+            refuse_old_copy(&name.0, found, &cluster.name(*node))?;
+        }
         let first = all.first().filter(|(_, first)| all.iter().all(|(_, other)| other.identity == first.identity));
         return Ok(first.map(|(node, _)| *node));
     };

@@ -40,6 +40,8 @@ pub(crate) struct VolumeHomes {
     protected: Option<BTreeSet<VolumeName>>,
     /// True if a home or a service has changed since `protected` was computed.
     is_protection_stale: bool,
+    /// True if a container with data may lack the record of its [host name](super::host_names).
+    pub(crate) are_names_stale: bool,
 }
 
 /// A set of home records to write. If the write is accepted, the caller passes the update to [`VolumeHomes::commit`].
@@ -92,18 +94,24 @@ impl VolumeHomes {
         };
         let homes = cluster.view.volumes().keys().filter(|volume| vacant_home(cluster, volume).is_some());
         let (occupied, vacant) = homes.cloned().partition(is_occupied);
-        Self { vacant, occupied, is_protection_stale: true, ..Self::default() }
+        Self { vacant, occupied, is_protection_stale: true, are_names_stale: true, ..Self::default() }
     }
 
     /// True if no home record can need a write, and the driver knows which volumes to protect.
     pub(crate) fn is_settled(&self) -> bool {
-        self.vacant.is_empty() && self.occupied.is_empty() && self.forgotten.is_empty() && !self.is_protection_stale
+        self.vacant.is_empty()
+            && self.occupied.is_empty()
+            && self.forgotten.is_empty()
+            && !self.is_protection_stale
+            && !self.are_names_stale
     }
 
     /// Records that a volume's home has changed.
     pub(crate) fn mark_home(&mut self, cluster: Snapshot<'_>, volume: &VolumeName) {
         let was_protected = self.protected.as_ref().is_some_and(|protected| protected.contains(volume));
-        self.is_protection_stale |= was_protected || has_data_here(cluster, volume);
+        let is_here = has_data_here(cluster, volume);
+        self.is_protection_stale |= was_protected || is_here;
+        self.are_names_stale |= is_here;
     }
 
     /// Records that a volume has lost its home.
@@ -135,6 +143,7 @@ impl VolumeHomes {
     pub(crate) fn on_started(&mut self, cluster: Snapshot<'_>, id: AllocId) {
         let Some(own) = cluster.owned.map.get(&id) else { return };
         let Some(spec) = own.spec() else { return };
+        self.are_names_stale |= own.record.host_name.is_some();
         for volume in placement::required_volumes(&own.record.replica, spec) {
             self.vacant.remove(&volume);
             if vacant_home(cluster, &volume).is_some() {

@@ -4,7 +4,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 
-use dunlin_gossip::model::{Constraint, FileTree, Purpose, Service};
+use dunlin_gossip::model::{Constraint, FileTree, HostPathFacts, Purpose, Service};
 
 use super::facts::{Cluster, lineage};
 use super::mounts::binds;
@@ -22,6 +22,8 @@ pub(super) struct LastDeploy<'a> {
     pub(super) created: BTreeSet<String>,
     /// Paths that each node must already have, and that a started replica has mounted.
     pub(super) own: BTreeSet<String>,
+    /// The findings about shares, disks and sockets.
+    pub(super) facts: BTreeMap<&'a str, &'a HostPathFacts>,
 }
 
 impl<'a> LastDeploy<'a> {
@@ -29,6 +31,7 @@ impl<'a> LastDeploy<'a> {
         let mut before = Self::default();
         for service in cluster.in_force.values() {
             before.data.extend(data_folders(service).map(ToString::to_string));
+            before.facts.extend(service.spec.host_paths.iter().map(|(path, facts)| (path.as_str(), facts)));
             for shipment in service.spec.workload.shipments() {
                 let trees = match shipment.purpose {
                     Purpose::Copy => &mut before.copies,

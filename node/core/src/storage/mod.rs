@@ -18,6 +18,8 @@ pub mod failover;
 pub mod groups;
 mod holders;
 pub(crate) mod homes;
+pub(crate) mod host_names;
+pub(crate) mod host_paths;
 pub(crate) mod implicit;
 mod last_deploy;
 mod layout;
@@ -169,7 +171,8 @@ impl Deploy {
     fn treat_paths(&mut self, cluster: &Cluster, survey: &Survey) -> Result<Treated, Vec<Obstacle>> {
         loop {
             let treatments = Rules::new(self, cluster, survey).treat_all()?;
-            let services = apply::apply(&self.services, &treatments);
+            let facts = Rules::new(self, cluster, survey).list_facts(&treatments);
+            let services = apply::apply(&self.services, &treatments, &facts);
             let oversized = services.values().filter(|service| codec::encode(&service.spec).len() > MAX_SPEC);
             let largest = oversized.filter_map(|service| {
                 service.spec.workload.shipments().iter().max_by_key(|shipment| codec::encode(shipment).len())

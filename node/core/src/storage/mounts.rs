@@ -1,5 +1,6 @@
 //! Reads from a specification which paths it mounts, and which of them can become implicit data.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use dunlin_gossip::model::{
@@ -17,6 +18,11 @@ pub(super) fn binds(spec: &ServiceSpec) -> impl Iterator<Item = (String, &HostPa
         MountSource::Host(host) => Some((normalize(&host.path), host, mount)),
         MountSource::Volume(_) | MountSource::Memory { .. } => None,
     })
+}
+
+/// Returns the host paths that lie on a share or disk, each with its mount point.
+pub(crate) fn list_mount_points(spec: &ServiceSpec) -> BTreeMap<String, String> {
+    spec.host_paths.iter().filter_map(|(path, facts)| Some((path.clone(), facts.mount_point.clone()?))).collect()
 }
 
 /// Returns the mount at a path of the container.

@@ -7,9 +7,10 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ConstraintOp, FileTree, Service, ServiceKey, ServiceName, StackName, VolumeName};
+use dunlin_gossip::model::{FileTree, Service, ServiceKey, ServiceName, StackName, VolumeName};
 
 use super::facts::{Cluster, Kind, LocalPath, Report, Survey};
+use super::host_paths::{is_pinned, list_left_behind};
 use super::mounts::{binds, is_cache, mount_at, shipped_files};
 use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle};
@@ -92,10 +93,17 @@ pub(super) fn about_paths(
         about_path(rules, path.clone(), treatment, rules.deploy.paths.get(path).filter(|local| !local.usage.is_shared)?)
     };
     let mut notes: Vec<Note> = treatments.iter().filter_map(of_path).collect();
-    for (name, service) in services.iter().filter(|(_, service)| may_move(service)) {
+    for (name, service) in services {
+        let left_behind = list_left_behind(&rules.deploy.stack, service);
         let is_own_folder = |path: &String| {
             let folders = rules.holders(path).into_iter().filter(|(_, found)| found.kind != Kind::Special);
-            treatments.get(path) == Some(&Treatment::Own) && folders.count() > 1
+            let is_new = treatments.get(path) == Some(&Treatment::Own) && !rules.before.own.contains(path);
+            let is_shared = rules.deploy.paths.get(path).is_some_and(|local| local.usage.is_shared)
+                || service.spec.host_paths.get(path).is_some_and(|facts| facts.is_on_network);
+            match folders.count() {
+                0 => false,
+                count => left_behind.contains(path) || (count > 1 && is_new && !is_shared && may_move(service)),
+            }
         };
         let written = binds(&service.spec).filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path);
         let service = ServiceKey { stack: rules.deploy.stack.clone(), service: name.clone() };
@@ -181,12 +189,8 @@ fn about_copy(rules: &Rules<'_>, path: String, shipped: &FileTree, local: &Local
 
 /// True if a service's replicas are not tied to a node, so they can move.
 fn may_move(service: &Service) -> bool {
-    let mut constraints = service.spec.constraints.iter();
-    let is_tied = constraints.any(|constraint| {
-        let names_node = matches!(constraint.attribute.as_str(), "node.id" | "node.hostname");
-        (names_node && constraint.op == ConstraintOp::Equal) || constraint.data().is_some()
-    });
-    !service.mode.is_global() && !is_tied
+    let has_data = service.spec.constraints.iter().any(|constraint| constraint.data().is_some());
+    !service.mode.is_global() && !has_data && !is_pinned(service)
 }
 
 /// Returns the notes on volumes and folders that had no home. `found` maps each to the node that has it, if any.

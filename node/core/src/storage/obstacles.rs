@@ -23,6 +23,8 @@ pub enum Obstacle {
     /// A path is too large to ship, or unreadable. The message suggests copying it to the node `target`, or making the
     /// node `here` its home.
     CannotTravel { path: String, target: String, here: Option<String> },
+    /// The data of a path has moved away from this host, as the file `note` there says.
+    OldCopy { path: String, note: String, host: String },
     /// A folder's path is too long for the key of its record.
     PathTooLong { path: String },
     /// Containers of Docker Compose still write to data that the deploy would mount.
@@ -66,6 +68,10 @@ impl Obstacle {
                     copy + stay.as_deref().unwrap_or_default(),
                 )
             }
+            Self::OldCopy { path, note, host } => (
+                format!("{path} is an old copy: its data has moved away from {host}"),
+                format!("{note} says how to get the data back; delete that file to use the old copy"),
+            ),
             Self::PathTooLong { path } => (
                 format!("{path} is too long for a folder with a home"),
                 format!("use a path of at most {MAX_FOLDER} bytes"),

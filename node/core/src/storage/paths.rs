@@ -1,5 +1,7 @@
 //! Decides how to treat each mounted host path. `docs/src/design/storage.md` shows the rules as a table.
 
+mod existing;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -11,9 +13,10 @@ use dunlin_gossip::limits::MAX_FOLDER;
 use dunlin_gossip::model::{DataOwner, FileTree, VolumeName};
 
 use super::facts::{Cluster, Finding, Kind, LocalPath, Survey, is_within, lineage};
-use super::holders::{holders, is_missing_somewhere, is_same, sole_holder};
+use super::holders::{holders, is_missing_somewhere, is_same, refuse_old_copy, sole_holder};
+use super::host_paths::{PathOwner, is_pinned, is_single};
 use super::last_deploy::LastDeploy;
-use super::mounts::binds;
+use super::mounts::{binds, is_cache};
 use super::{Deploy, Obstacle};
 
 /// The first bytes of an SQLite database.
@@ -48,6 +51,12 @@ pub(super) struct Usage {
     has_replicas: bool,
     /// True if some service that mounts the path has constraints that the user wrote.
     is_constrained: bool,
+    /// True if such a constraint names a node.
+    is_pinned: bool,
+    /// True if a service with one replica may write data to the path.
+    has_single_writer: bool,
+    /// True if a service with several replicas may write to the path.
+    has_replicated_writer: bool,
 }
 
 /// The input of the path rules.
@@ -73,6 +82,10 @@ impl<'a> Rules<'a> {
                 usage.is_written |= !mount.read_only;
                 usage.is_state |= !mount.read_only && !service.mode.is_global();
                 usage.has_replicas |= service.mode.count().is_some_and(|count| count > 1);
+                usage.has_single_writer |=
+                    !mount.read_only && is_single(service) && !is_cache(&service.spec.caches, &mount.target);
+                usage.has_replicated_writer |= !mount.read_only && !is_single(service) && !service.mode.is_global();
+                usage.is_pinned |= is_pinned(service);
                 usage.is_constrained |= service.spec.constraints.iter().any(|constraint| constraint.data().is_none());
             }
         }
@@ -85,8 +98,13 @@ impl<'a> Rules<'a> {
     /// Returns the paths whose treatment depends on what the nodes have, so the nodes must be queried.
     pub(super) fn open_paths(&self) -> Vec<String> {
         let is_open = |path: &str| {
-            let Some(local) = self.deploy.paths.get(path).filter(|local| !local.usage.is_shared) else { return false };
+            let Some(local) = self.deploy.paths.get(path) else { return false };
             let usage = self.usage_of(path);
+            // A path of the nodes may have become a share, or may need a home by now.
+            let is_of_nodes = self.before.own.contains(path) || (self.before.created.contains(path) && usage.is_state);
+            if local.usage.is_shared || (is_of_nodes && PathOwner::of(path) != PathOwner::System) {
+                return true;
+            }
             if self.before.copies.contains_key(path) {
                 return !self.is_content(path, usage, local) || (local.found.is_some() && local.tree.is_none());
             }
@@ -124,16 +142,28 @@ impl<'a> Rules<'a> {
     /// Applies the first rule that matches.
     fn treat(&self, path: &str) -> Result<Treatment, Obstacle> {
         let local = self.deploy.paths.get(path);
-        if local.is_some_and(|local| local.usage.is_shared) {
+        if local.is_some_and(|local| local.usage.is_shared) || self.has_foreign_home(path) {
             return Ok(Treatment::Own);
         }
-        if let Some(unchanged) = self.in_folder_with_home(path).or_else(|| self.as_before(path)) {
+        if let Some(unchanged) = self.in_folder_with_home(path) {
             return Ok(unchanged);
         }
+        if let Some(unchanged) = self.as_before(path) {
+            let home = self.find_writing_node(path).filter(|node| self.holders(path).iter().any(|(it, _)| it == node));
+            return if home.is_some() && self.needs_home(path) {
+                self.new_data(path, home, None)
+            } else {
+                Ok(unchanged)
+            };
+        }
+
         let Some(local) = local else { return Ok(Treatment::Own) };
         let usage = self.usage_of(path);
         if self.is_state_file(path, usage, local) {
+            local.found.iter().try_for_each(|found| refuse_old_copy(path, found, "this host"))?;
             self.new_data(path, Some(self.cluster.me), None)
+        } else if !local.usage.is_beside && !self.is_shipped(path) && self.needs_home(path) {
+            self.new_data(path, self.choose_home(path)?, None)
         } else if self.is_provided_by_nodes(path, usage, local) {
             Ok(Treatment::Own)
         } else if self.is_content(path, usage, local) {
@@ -235,18 +265,22 @@ impl<'a> Rules<'a> {
     fn is_state_file(&self, path: &str, usage: Usage, local: &LocalPath) -> bool {
         let bytes = local.tree.as_ref().and_then(FileTree::as_file);
         let is_state = |bytes: &[u8]| matches!(bytes.trim_ascii(), b"" | b"{}" | b"[]") || bytes.starts_with(SQLITE);
-        let is_shipped = self.before.copies.contains_key(path) || self.changed_file(path).is_some();
         usage.is_state
             && kind(local) == Some(Kind::File)
             && bytes.is_none_or(is_state)
-            && !is_shipped
+            && !self.is_shipped(path)
             && self.is_on_this_node(path, local)
+    }
+
+    /// True if an earlier deploy has shipped the path.
+    fn is_shipped(&self, path: &str) -> bool {
+        self.before.copies.contains_key(path) || self.changed_file(path).is_some()
     }
 
     /// True if the user has put the path on the nodes that need it, so that each mounts its own.
     fn is_provided_by_nodes(&self, path: &str, usage: Usage, local: &LocalPath) -> bool {
         let holders = self.holders(path);
-        if self.before.copies.contains_key(path) || self.changed_file(path).is_some() {
+        if self.is_shipped(path) {
             return kind(local) == Some(Kind::Special);
         }
         if holders.is_empty() && local.found.is_none() && !local.usage.may_create {
@@ -256,7 +290,7 @@ impl<'a> Rules<'a> {
         if !local.usage.is_beside {
             let is_missing_somewhere = is_missing_somewhere(&VolumeName(path.to_string()), self.survey);
             let is_data_of_one_node = holders.len() == 1 && are_folders && usage.is_state;
-            return !(is_missing_somewhere && (holders.is_empty() || is_data_of_one_node));
+            return self.is_on_network(path) || !(is_missing_somewhere && (holders.is_empty() || is_data_of_one_node));
         }
         let is_written_folder = are_folders && usage.is_written;
         if is_written_folder {
@@ -310,6 +344,7 @@ impl<'a> Rules<'a> {
         if self.holders(path).iter().any(|(_, found)| found.kind != Kind::EmptyFolder) {
             return self.new_data(path, holder, None);
         }
+        local.found.iter().try_for_each(|found| refuse_old_copy(path, found, "this host"))?;
         if is_too_large {
             return Err(Obstacle::cannot_ship(path, false, self.cluster, self.survey));
         }

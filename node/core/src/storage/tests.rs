@@ -13,6 +13,7 @@ use dunlin_gossip::model::{
 use super::*;
 
 mod continuity;
+mod existing;
 
 const BESIDE: PathUse = PathUse { is_beside: true, may_create: true, is_shared: false };
 const ABSOLUTE: PathUse = PathUse { is_beside: false, ..BESIDE };
@@ -46,7 +47,7 @@ fn tree(kind: Kind, content: &[u8]) -> FileTree {
 /// A finding on machine `n`. Machine 0 is a laptop outside the cluster.
 fn finding(n: u8, kind: Kind, content: &[u8]) -> Finding {
     let digest = (content.len() <= MAX_SPEC).then(|| tree(kind, content).digest());
-    Finding { kind, identity: format!("machine {n}"), digest, is_changing: false, is_foreign: false }
+    Finding { digest, is_on_network: Some(false), ..Finding::new(kind, format!("machine {n}")) }
 }
 
 struct World {

@@ -163,7 +163,8 @@ const LOADED: [Kind; 34] = [
 ];
 
 /// The kinds that are read from the state when they are needed.
-const NOT_LOADED: [Kind; 19] = [
+const NOT_LOADED: [Kind; 20] = [
+    Kind::HOST_NAME,
     Kind::USER,
     Kind::AUDIT,
     Kind::PROVENANCE,
@@ -293,7 +294,9 @@ impl View {
             DesiredKind::Provenance | DesiredKind::BackupStatus | DesiredKind::User | DesiredKind::Audit => {
                 Change::Nothing
             }
-            DesiredKind::Voters | DesiredKind::RegistryLogin | DesiredKind::Secret => Change::Nothing,
+            DesiredKind::Voters | DesiredKind::RegistryLogin | DesiredKind::Secret | DesiredKind::HostName => {
+                Change::Nothing
+            }
             DesiredKind::NotifyTarget | DesiredKind::NotifyStatus | DesiredKind::Incident => Change::Nothing,
         }
     }

@@ -118,6 +118,7 @@ impl View {
             trusts_write_events: record.is_none_or(|record| !record.concerns.contains_key(&Concern::MissedWrite)),
             may_replace: true,
             images: self.images_of(set),
+            host_paths: self.host_paths_of(set),
         }
     }
 

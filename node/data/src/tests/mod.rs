@@ -111,7 +111,15 @@ impl Hosts {
         let folder = TempDir::new().unwrap();
         fs::create_dir(folder.path().join("original")).unwrap();
         let mirror = Arc::new(Mirror::open(&folder.path().join("standby/mirror"), "bergen").unwrap());
-        Self { folder, suffixes: &[""], is_protected: true, mirror, sent: Arc::default(), progress: Arc::default(), receiver: None }
+        Self {
+            folder,
+            suffixes: &[""],
+            is_protected: true,
+            mirror,
+            sent: Arc::default(),
+            progress: Arc::default(),
+            receiver: None,
+        }
     }
 
     pub(crate) fn path(&self, path: &str) -> PathBuf {

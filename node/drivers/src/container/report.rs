@@ -150,7 +150,7 @@ fn inspect_volume(listed: &[Volume], engine: &str, name: &VolumeName, watch: boo
     let kind = if is_local(volume) && !paths::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
     let identity = format!("{engine}:{}", volume.mountpoint);
     let is_foreign = !volume.labels.contains_key(PROJECT);
-    Some(Finding { kind, identity, digest: None, is_changing: watch && paths::is_changing(&folder), is_foreign })
+    Some(Finding { is_changing: watch && paths::is_changing(&folder), is_foreign, ..Finding::new(kind, identity) })
 }
 
 async fn running(docker: &Docker) -> Vec<ContainerSummary> {

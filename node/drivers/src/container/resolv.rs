@@ -51,10 +51,11 @@ impl Engine {
             && (settings.servers.is_empty() || !spec.workload.is_on_host_network());
         settings.pass_to_engine(body.host_config.get_or_insert_default());
         let is_attached = self.resolvers.is_attached(spec.alloc);
-        if is_attached && !own.contains(&ContainerOption::HostUts) {
+        let keeps_name = spec.names.host.is_some() && !spec.workload.is_on_host_network();
+        if (is_attached || keeps_name) && !own.contains(&ContainerOption::HostUts) {
             // Kafka and Hadoop advertise their host name, and other hosts cannot resolve the default (the container
             // id).
-            body.hostname.get_or_insert_with(|| spec.alloc.to_string());
+            body.hostname.get_or_insert_with(|| spec.names.host.unwrap_or(spec.alloc).to_string());
         }
         let names = self.resolvers.conf_for_container(spec.alloc, &spec.replica.service.stack, own);
         if let Some(names) = names.filter(|_| asks_this_node) {

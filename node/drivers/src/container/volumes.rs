@@ -21,6 +21,7 @@ use super::calls::{call, describe_error, status};
 use super::engine::{Engine, with_default_tag};
 use super::old_data::check_old_copies;
 use crate::blocking::blocking;
+use crate::mount_points::find_bare;
 
 /// The engine's built-in volume driver, which is the default.
 const LOCAL_DRIVER: &str = "local";
@@ -239,7 +240,10 @@ impl Engine {
         }
         if spec.workload.mounts().iter().any(|mount| matches!(mount.source, MountSource::Host(_))) {
             let spec = spec.clone();
-            let checked = blocking(move || check_old_copies(&spec));
+            let checked = blocking(move || match find_bare(&spec.mount_points) {
+                Some(path) => Err(std::io::Error::other(format!("its host has not mounted {path}; mount it there"))),
+                None => check_old_copies(&spec),
+            });
             checked.await.map_err(|error| StartFailure::Other(error.to_string()))?;
         }
         let mut spec = self.unpack(spec).await?;

@@ -263,6 +263,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
         pids_limit: 0,
         devices: Vec::new(),
         data: BTreeSet::new(),
+        mount_points: [].into(),
         implicit: Default::default(),
         peers: BTreeMap::new(),
         default_variables: BTreeSet::new(),

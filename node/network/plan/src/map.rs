@@ -122,6 +122,8 @@ pub struct PortAlias {
 pub struct Replica {
     /// The allocation.
     pub alloc: AllocId,
+    /// The default host name, if the replica keeps one for the sake of its data.
+    pub host_name: Option<AllocId>,
     /// Its slot.
     pub slot: Slot,
     /// Its node.

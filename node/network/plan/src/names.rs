@@ -23,7 +23,8 @@ pub struct NetworkNames {
     on_host: BTreeMap<String, Asker>,
     /// For each network, the services that each name refers to.
     names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>>,
-    /// The service of each container. A container's default host name is its allocation's id.
+    /// The service of each container. A container's default host name is the id of its allocation, or of an earlier
+    /// one.
     allocations: BTreeMap<AllocId, ServiceKey>,
 }
 
@@ -56,6 +57,7 @@ impl NetworkNames {
                 if let Some(address) = map.address_from(me, replica) {
                     add_service(containers.entry(address).or_insert_with(|| client(Some(address))), key);
                     allocations.insert(replica.alloc, key.clone());
+                    allocations.extend(replica.host_name.map(|name| (name, key.clone())));
                 } else if replica.location == Location::Host && replica.node == me && has_subnet {
                     let stack = key.stack.as_str().to_ascii_lowercase();
                     add_service(on_host.entry(stack).or_insert_with(|| client(None)), key);
@@ -140,7 +142,7 @@ impl NetworkNames {
             Selection::Slot(slot) => {
                 all.filter(|r| r.slot == slot && (r.is_running() || is_client(client, r))).collect()
             }
-            Selection::Allocation(alloc) => all.filter(|replica| replica.alloc == alloc).collect(),
+            Selection::Allocation(alloc) => all.filter(|it| it.alloc == alloc || it.host_name == Some(alloc)).collect(),
         };
         let is_outside = !selected.is_empty() && selected.iter().all(|replica| replica.address().is_none());
         if selection == Selection::Service && !is_outside {

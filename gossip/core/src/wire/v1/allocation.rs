@@ -30,6 +30,7 @@ record!(Allocation {
         3 => routed,
         4 => last_exit,
         5 => route_ports,
+        6 => host_name,
     }
 });
 

@@ -51,6 +51,7 @@ record!(ServiceSpec {
         5 => cased_container_name,
         6 => http,
         7 => autoscale,
+        8 => host_paths,
     }
 });
 

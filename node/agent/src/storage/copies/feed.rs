@@ -15,7 +15,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::lag::LastCut;
-use super::peers::{FETCH_IMAGES, MISSING_PATHS, list_missing};
+use super::peers::FETCH_IMAGES;
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
 use crate::run::Agent;
@@ -135,16 +135,13 @@ impl Feed {
     }
 
     async fn prepare_standby(self, images: BTreeMap<String, bool>, paths: BTreeSet<String>) {
-        // A path that this agent does not see either is no reason to stay here.
-        let paths = &paths - &list_missing(paths.clone()).await;
-        let net = &self.copier.net;
-        let missing = MISSING_PATHS.ask(net, self.standby.id, &paths).await.ok();
+        let lack = self.copier.find_lack(&self.standby, paths).await;
         // A missing path must not wait for the images, whose pull can outlast the request.
-        if let Some(path) = missing.iter().flatten().next() {
-            self.report(FeedOutcome::Concern(Concern::NoImage, Some(format!("that host has no {path}")))).await;
+        if let Ok(Some(why)) = &lack {
+            self.report(FeedOutcome::Concern(Concern::NoImage, Some(why.clone()))).await;
         }
-        let Ok(fetched) = FETCH_IMAGES.ask(net, self.standby.id, &images).await else { return };
-        if missing.is_some_and(|paths| paths.is_empty()) {
+        let Ok(fetched) = FETCH_IMAGES.ask(&self.copier.net, self.standby.id, &images).await else { return };
+        if lack == Ok(None) {
             self.report(FeedOutcome::Concern(Concern::NoImage, fetched.err().map(|why| why.to_string()))).await;
         }
     }

@@ -3,6 +3,7 @@
 mod backups;
 mod feed;
 pub(crate) mod history;
+pub(crate) mod host_paths;
 pub(crate) mod lag;
 mod link;
 pub(crate) mod mirrors;

@@ -220,6 +220,9 @@ impl Attempt {
         finishing: oneshot::Receiver<()>,
     ) -> Outcome {
         let Copier { drivers, net, .. } = &self.copier;
+        if let Some(why) = self.copier.find_lack(target, transfer.host_paths.clone()).await? {
+            return Err(target.blame(MoveFailure::Lasting(why)));
+        }
         let offer = drivers.offer_data(transfer, Some(self.id)).await?;
         let originals = drivers.find_originals(&offer, transfer).await?;
         loop {

@@ -28,6 +28,9 @@ pub(crate) const FETCH_IMAGES: Query<BTreeMap<String, bool>, Result<bool, MoveFa
 /// Asks which of these paths the peer's host lacks.
 pub(crate) const MISSING_PATHS: Query<BTreeSet<String>, BTreeSet<String>> =
     Query::new("missing-paths", MAX_MESSAGE, Duration::from_secs(10));
+/// Names paths with their mount points, and asks for a mount point that is bare on the peer's host.
+pub(crate) const BARE_MOUNT_POINT: Query<BTreeMap<String, String>, Option<String>> =
+    Query::new("bare-mount-point", MAX_MESSAGE, Duration::from_secs(10));
 /// Asks for the peer's progress with a move.
 pub(crate) const PROGRESS: Query<MoveId, Option<MoveProgress>> =
     Query::new("move-progress", MAX_MESSAGE, Duration::from_secs(2));
@@ -42,14 +45,3 @@ pub(crate) const HASTEN_CUT: Query<GroupId, ()> = Query::new("hasten-cut", MAX_M
 /// Has a home compare a group with its copy. The answer has the first difference, if there is one.
 pub(crate) const CHECK: Query<GroupId, Result<Option<String>, MoveFailure>> =
     Query::new("check-copy", MAX_MESSAGE, READ_ALL);
-
-/// Those of these paths that this host lacks. A path that the agent may not look at counts as present.
-pub(crate) async fn list_missing(paths: BTreeSet<String>) -> BTreeSet<String> {
-    let mut missing = BTreeSet::new();
-    for path in paths {
-        if matches!(tokio::fs::try_exists(&path).await, Ok(false)) {
-            missing.insert(path);
-        }
-    }
-    missing
-}

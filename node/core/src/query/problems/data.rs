@@ -1,4 +1,4 @@
-//! The problems of a service's unnamed volumes and changed files.
+//! The problems of a service's unnamed volumes, changed files and host paths.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -9,12 +9,29 @@ use dunlin_gossip::model::{DataOwner, Home, ServiceKey, Slot};
 use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::forecast::misses::home_name;
+use crate::storage::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::storage::is_provided;
+use crate::storage::protection::has_other_host;
+use crate::text::listed;
 use crate::view::implicit::{is_superseded, may_tie};
 use crate::view::{InForce, View};
 
 pub(super) fn problems(view: &View, key: &ServiceKey, force: &InForce) -> impl Iterator<Item = ProblemRow> {
-    of_unused_data(view, key, force).into_iter().chain(of_separate_file(view, key, force))
+    of_unused_data(view, key, force)
+        .into_iter()
+        .chain(of_separate_file(view, key, force))
+        .chain(of_host_paths(view, key, force))
+}
+
+/// The problem of a service that would leave written data behind on its host.
+fn of_host_paths(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
+    let paths = list_left_behind(&key.stack, &force.service);
+    if paths.is_empty() || !has_other_host(view) {
+        return None;
+    }
+    let text = format!("would start on another host without its data in {}", listed(paths.into_iter().collect()));
+    let row = ProblemRow::new(&ProblemReason::NoHome, "service", key.to_string(), text);
+    Some(ProblemRow { remedy: HOME_REMEDY.to_string(), ..row })
 }
 
 /// The problem of a service that has written data which no service uses.

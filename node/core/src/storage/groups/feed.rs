@@ -406,6 +406,7 @@ impl Feed {
         let wanted = to.filter(|_| self.holds_services() || !tick.is_moving()).map(|to| {
             let mut transfer = view.transfer_of(*id, members, set);
             transfer.images.clear();
+            transfer.host_paths.clear();
             transfer.trusts_write_events = !self.concerns.contains_key(&Concern::MissedWrite);
             (to, transfer)
         });

@@ -185,6 +185,7 @@ impl Host {
             pids_limit: 0,
             devices: Vec::new(),
             data: BTreeSet::new(),
+            mount_points: [].into(),
             implicit: Default::default(),
             peers: BTreeMap::new(),
             default_variables: BTreeSet::new(),

@@ -55,6 +55,7 @@ fn service(number: u8, networks: &[&str], addresses: &[Ipv4Addr]) -> Service {
         node: NodeId([address.octets()[2]; 16]),
         location: Location::Container(*address),
         readiness: Readiness::Ready,
+        host_name: None,
         is_suspect: false,
         is_cut_off: false,
     };

@@ -1,0 +1,89 @@
+//! Tells the host paths that hold a service's data from those that belong to the host, and finds written ones without
+//! a home.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+
+use dunlin_gossip::model::{ConstraintOp, Service, StackName};
+
+use super::facts::is_within;
+use super::mounts::{binds, is_cache};
+use super::protection::list_homeless_of;
+
+/// The remedy for a path that [`list_left_behind`] names.
+pub(crate) const HOME_REMEDY: &str = "dunlin deploy # gives it a home, or says how; or mount it with :ro";
+
+/// Devices, sockets, programs and the host's own settings. Files often mount them without `:ro`.
+#[rustfmt::skip]
+const SYSTEM_TREES: [&str; 29] = [
+    "/bin", "/boot", "/dev", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/tmp",
+    "/etc/group", "/etc/hostname", "/etc/hosts", "/etc/localtime", "/etc/machine-id", "/etc/os-release", "/etc/passwd",
+    "/etc/resolv.conf", "/etc/ssl/certs", "/etc/timezone", "/usr/bin", "/usr/lib", "/usr/share/zoneinfo",
+    "/var/lib/containerd", "/var/lib/containers", "/var/lib/dbus", "/var/lib/docker", "/var/run", "/var/tmp",
+];
+/// Folders of the system, in which an operator may also make one for a service.
+const SYSTEM_FOLDERS: [&str; 5] = ["/etc", "/usr", "/var/cache", "/var/log", "/var/spool"];
+/// Folders that every host has, and that hold the files of many programs.
+const COMMON_FOLDERS: [&str; 9] =
+    ["/home", "/media", "/mnt", "/opt", "/root", "/srv", "/var", "/var/lib", "/var/lib/dunlin"];
+
+/// The owner of a host path, as far as its name tells.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PathOwner {
+    /// It holds no data of a service.
+    System,
+    /// It belongs to a service if it is still empty.
+    Unknown,
+    /// A move must not replace it on another host, whatever a service writes there.
+    Several,
+    Service,
+}
+
+impl PathOwner {
+    pub(crate) fn of(path: &str) -> Self {
+        let is_users_home = path.strip_prefix("/home/").is_some_and(|user| !user.contains('/'));
+        if path == "/" || SYSTEM_FOLDERS.contains(&path) || SYSTEM_TREES.iter().any(|tree| is_within(path, tree)) {
+            Self::System
+        } else if COMMON_FOLDERS.contains(&path) || is_users_home || path.split('/').any(|part| part == ".ssh") {
+            Self::Several
+        } else if SYSTEM_FOLDERS.iter().any(|folder| is_within(path, folder)) {
+            Self::Unknown
+        } else {
+            Self::Service
+        }
+    }
+}
+
+/// True if a service has one replica at most.
+pub(super) fn is_single(service: &Service) -> bool {
+    service.mode.count().is_some_and(|count| count <= 1) && service.spec.autoscale.is_none()
+}
+
+/// True if a constraint of a service names its node.
+pub(super) fn is_pinned(service: &Service) -> bool {
+    let mut equalities = service.spec.constraints.iter().filter(|constraint| constraint.op == ConstraintOp::Equal);
+    equalities.any(|constraint| matches!(constraint.attribute.as_str(), "node.id" | "node.hostname"))
+}
+
+/// The volumes and paths without a home that a service writes data to, apart from caches and shared paths.
+pub(crate) fn list_written(stack: &StackName, service: &Service) -> BTreeSet<String> {
+    let spec = &service.spec;
+    let mut written = list_homeless_of(stack, &[service]);
+    for (path, _, mount) in binds(spec) {
+        let is_shared = spec.host_paths.get(&path).is_some_and(|facts| facts.is_shared);
+        if is_shared || is_cache(&spec.caches, &mount.target) || PathOwner::of(&path) == PathOwner::System {
+            written.remove(&path);
+        }
+    }
+    written
+}
+
+/// The local paths whose data a single replica would leave behind on its host.
+pub(crate) fn list_left_behind(stack: &StackName, service: &Service) -> BTreeSet<String> {
+    if !is_single(service) || is_pinned(service) {
+        return BTreeSet::new();
+    }
+    let mut paths = list_written(stack, service);
+    paths.retain(|path| path.starts_with('/') && service.spec.host_paths.get(path).is_none_or(|it| !it.is_on_network));
+    paths
+}

@@ -1,0 +1,99 @@
+//! Tests the rules for absolute paths that the nodes have already, and for old copies.
+
+use super::*;
+
+const PATH: &str = "/srv/config";
+
+fn on_each_node(path: &str, kind: Kind, content: impl Fn(u8) -> u8) -> World {
+    (1..=3).fold(World::new().mount("db", path, ABSOLUTE), |world, n| world.on(n, path, kind, &[content(n)]))
+}
+
+fn empty_on_each_node() -> World {
+    on_each_node(PATH, Kind::EmptyFolder, |_| 0)
+}
+
+impl World {
+    fn change_finding(mut self, n: u8, path: &str, change: impl FnOnce(&mut Finding)) -> Self {
+        change(self.survey.get_mut(&node(n)).unwrap().findings.get_mut(&volume(path)).unwrap().as_mut().unwrap());
+        self
+    }
+
+    /// Lets the services run on a node as the file has them, without a home.
+    fn running_on(self, n: u8) -> Self {
+        let services = self.deploy.services.clone();
+        let mut world = self.after(&services);
+        world.cluster.runs_on.insert(name("db"), node(n));
+        world
+    }
+}
+
+fn list_left_behind(decided: &Decided) -> Vec<String> {
+    host_paths::list_left_behind(&shop(), &decided.services[&name("db")]).into_iter().collect()
+}
+
+#[test]
+fn folder_that_is_empty_on_each_node_gets_its_home_at_the_first_claim() {
+    let decided = empty_on_each_node().decide();
+    assert_eq!(decided.folders("db"), [PATH]);
+    assert_eq!(decided.found(), []);
+}
+
+#[test]
+fn only_node_with_content_becomes_the_home() {
+    assert_eq!(empty_on_each_node().on(2, PATH, Kind::Folder, b"a").decide().found(), [(PATH, node(2))]);
+    let file = World::new().mount("db", "/srv/db.sqlite", ABSOLUTE).on(3, "/srv/db.sqlite", Kind::File, b"a");
+    assert_eq!(file.decide().found(), [("/srv/db.sqlite", node(3))]);
+}
+
+#[test]
+fn different_content_on_the_nodes_is_refused_for_a_single_writer_only() {
+    let world = on_each_node(PATH, Kind::Folder, |n| n);
+    assert!(world.refusal().contains("has different data on n1, n2"));
+    assert_eq!(world.with("db", |db| db.mode = Mode::Replicated(2)).decide().folders("db"), [""; 0]);
+}
+
+#[test]
+fn running_service_gets_its_home_where_it_runs() {
+    let world = on_each_node(PATH, Kind::Folder, |n| n).running_on(2);
+    assert_eq!(host_paths::list_left_behind(&shop(), &world.cluster.in_force[&name("db")]).len(), 1);
+    let decided = world.decide();
+    assert_eq!(decided.found(), [(PATH, node(2))]);
+    assert_eq!(list_left_behind(&decided), [""; 0]);
+}
+
+#[test]
+fn running_service_does_not_follow_the_home_of_another_stack() {
+    let mut world = on_each_node(PATH, Kind::Folder, |n| n).running_on(2);
+    world.cluster.homes.insert(volume(PATH), Home::new(Hlc(1), node(3), StackName::new("blog").ok()));
+    assert_eq!(world.decide().folders("db"), [""; 0]);
+}
+
+#[test]
+fn paths_of_the_host_get_no_home_and_only_those_with_data_are_named() {
+    for (path, is_named) in [("/var/log", false), ("/etc/localtime", false), ("/home/ann", true), ("/etc/ssh", true)] {
+        let decided = on_each_node(path, Kind::Folder, |_| 0).decide();
+        assert_eq!(decided.folders("db"), [""; 0], "{path}");
+        assert_eq!(!list_left_behind(&decided).is_empty(), is_named, "{path}");
+    }
+}
+
+#[test]
+fn share_gets_no_home_and_stays_a_share_while_it_is_unmounted() {
+    let mounted = empty_on_each_node().change_finding(2, PATH, |found| {
+        found.is_on_network = Some(true);
+        found.mount_point = Some("/srv".into());
+    });
+    let decided = mounted.decide();
+    assert_eq!(decided.folders("db"), [""; 0]);
+    assert_eq!(list_left_behind(&decided), [""; 0]);
+    assert_eq!(decided.spec("db").host_paths[PATH].mount_point.as_deref(), Some("/srv"));
+    assert_eq!(empty_on_each_node().after(&decided.services).decide().services, decided.services);
+}
+
+#[test]
+fn old_copy_is_refused_and_gives_way_to_the_moved_data() {
+    let world = data().on(1, "/p/data", Kind::Folder, b"old");
+    let world = world.change_finding(1, "/p/data", |found| found.moved_note = Some("/p/data/note".into()));
+    assert!(world.refusal().starts_with("/p/data is an old copy"));
+    assert_eq!(world.on(2, "/p/data", Kind::Folder, b"new").decide().found(), [("/p/data", node(2))]);
+}

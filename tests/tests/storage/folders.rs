@@ -1,0 +1,115 @@
+//! Folders of the hosts: they stay the user's, and a service finds its data in them or waits.
+
+use dunlin_tests::cluster::TIMEOUT;
+use dunlin_tests::site::{Machine, Site, can_run};
+use dunlin_tests::wait::until;
+
+use super::standby::wait_for_problem;
+use super::support::{IDLE, host_of, inside, remedy, run, until_shown, wait_for_writes};
+
+fn deploy(host: &Machine, stack: &str, mounts: &str) {
+    host.deploy(stack, &format!("services:\n  db: {{image: busybox, {IDLE}, volumes: [{mounts}]}}"));
+}
+
+#[test]
+fn project_stays_whole_when_its_data_leaves_and_compose_gets_the_data_back() {
+    if !can_run("project_stays_whole_when_its_data_leaves_and_compose_gets_the_data_back") {
+        return;
+    }
+    let site = Site::start(2);
+    let [first, second] = &site.hosts[..] else { unreachable!() };
+    for (stack, source, folder) in [("site", ".", "/root/site"), ("wiki", "./data", "/root/wiki/data")] {
+        deploy(first, stack, &format!("'{source}:/data'"));
+        inside(first, &format!("{stack}/db"), "echo one >/data/rows");
+        wait_for_writes(first, folder);
+    }
+
+    first.sh("dunlin node drain h1 --wait && dunlin node undrain h1");
+    for (stack, folder) in [("site", "/root/site"), ("wiki", "/root/wiki/data")] {
+        inside(second, &format!("{stack}/db"), "echo two >>/data/rows");
+        assert_eq!(wait_for_writes(second, folder), "h1");
+    }
+    assert_eq!(first.sh("LC_ALL=C ls -A site"), "DUNLIN-MOVED.txt\ncompose.yaml\nrows");
+    assert!(first.sh("cat wiki/data/DUNLIN-MOVED.txt").contains("h2"));
+
+    first.sh("dunlin rm wiki && mv wiki notes");
+    let refusal = run(first, "/root/notes", &["deploy"]).unwrap_err();
+    assert!(refusal.contains("/root/notes/data is an old copy"), "{refusal}");
+    first.sh("mv notes wiki");
+
+    // The way back, as the manual has it.
+    first.sh("cd wiki && dunlin volume move ./data h1 && dunlin volume rm ./data --forget && docker-compose up -d");
+    assert_eq!(first.sh("cd wiki && docker-compose exec -T db cat /data/rows"), "one\ntwo");
+    assert_eq!(first.sh("cd wiki && find . -type f | sort"), "./compose.yaml\n./data/rows");
+
+    // An edit of the old copy is never deleted.
+    first.sh("echo SECRET=1 >site/.env");
+    let refusal = run(first, "/root", &["volume", "move", "/root/site", "h1"]).unwrap_err();
+    assert!(refusal.contains("--replace"), "{refusal}");
+    first.sh("dunlin volume move /root/site h1 --replace");
+    assert_eq!(first.sh("cat site/rows site.replaced-*/.env"), "one\ntwo\nSECRET=1");
+}
+
+#[test]
+fn folder_that_was_made_on_each_host_gets_a_home_and_a_copy_outside_the_project() {
+    if !can_run("folder_that_was_made_on_each_host_gets_a_home_and_a_copy_outside_the_project") {
+        return;
+    }
+    let site = Site::start(2);
+    let [home, standby] = &site.hosts[..] else { unreachable!() };
+    for host in &site.hosts {
+        host.sh("mkdir -p /srv/config shop");
+    }
+    deploy(home, "shop", "'./data:/data', '/srv/config:/config'");
+    inside(home, "shop/db", "echo one | tee /data/rows /config/rows");
+
+    wait_for_writes(home, "/root/shop/data");
+    assert_eq!(standby.sh("ls -A shop"), "");
+
+    home.sh("dunlin node drain h1 --wait");
+    assert_eq!(host_of(&site, "shop/db"), 1);
+    assert_eq!(inside(home, "shop/db", "cat /config/rows"), "one");
+}
+
+#[test]
+fn backup_of_one_host_has_its_existing_folder_and_names_what_it_lacks() {
+    if !can_run("backup_of_one_host_has_its_existing_folder_and_names_what_it_lacks") {
+        return;
+    }
+    let site = Site::start(1);
+    let host = &site.hosts[0];
+    host.sh("mkdir -p /srv/db /etc/shop; echo old | tee /srv/db/rows /etc/shop/rows");
+    deploy(host, "shop", "'/srv/db:/data', '/etc/shop:/settings'");
+    host.sh("dunlin backup add /mnt/usb --on h1");
+    until("a backup", 2 * TIMEOUT, || run(host, "/root", &["backup", "now"]));
+    host.sh("dunlin backup restore --volume /srv/db --to /tmp/back --yes");
+    assert_eq!(host.sh("cat /tmp/back/rows"), "old");
+
+    wait_for_problem(host, "not-backed-up", true);
+    host.sh("dunlin volume protect off /etc/shop");
+    wait_for_problem(host, "not-backed-up", false);
+}
+
+#[test]
+fn bare_mount_point_gets_neither_the_service_nor_its_data() {
+    if !can_run("bare_mount_point_gets_neither_the_service_nor_its_data") {
+        return;
+    }
+    let site = Site::start(2);
+    let [home, standby] = &site.hosts[..] else { unreachable!() };
+    let mount = "mount -t tmpfs nas /mnt/nas; echo film >/mnt/nas/film";
+    standby.sh("mkdir -p /mnt/nas/empty");
+    home.sh(&format!("mkdir -p /mnt/nas; {mount}"));
+    deploy(home, "shop", "'./data:/data', '/mnt/nas:/media:ro'");
+    wait_for_writes(home, "/root/shop/data");
+
+    let refusal = run(home, "/root", &["volume", "move", "./shop/data", "h2"]).unwrap_err();
+    assert!(refusal.contains("has not mounted /mnt/nas"), "{refusal}");
+    home.sh(&remedy(&refusal, "dunlin volume move").join(" "));
+    until_shown(home, &["whatif", "--lose", "node=h1"], "has not mounted /mnt/nas");
+
+    home.sh("umount /mnt/nas; docker kill $(docker ps --quiet)");
+    until_shown(home, &["ps", "shop/db"], "has not mounted /mnt/nas");
+    home.sh(mount);
+    assert_eq!(inside(home, "shop/db", "cat /media/film"), "film");
+}
