@@ -3,6 +3,8 @@
 mod backups;
 mod databases;
 mod failover;
+mod folders;
+mod leaving;
 mod moves;
 mod power;
 mod remedies;

@@ -141,10 +141,17 @@ impl World {
     }
 
     pub(crate) fn carry_out_copy(&mut self, no: HostNo, command: CopyCommand) {
+        let is_feed = |task: &Task, group| {
+            task.host == no
+                && matches!(&task.work, Work::Copy(CopyCommand::Feed { transfer, .. }) if transfer.group == group)
+        };
         if let CopyCommand::Stop(group) | CopyCommand::Feed { transfer: Transfer { group, .. }, .. } = command {
-            let is_feed =
-                |work: &Work| matches!(work, Work::Copy(CopyCommand::Feed { transfer, .. }) if transfer.group == group);
-            self.data.tasks.retain(|_, task| task.host != no || !is_feed(&task.work));
+            self.data.tasks.retain(|_, task| !is_feed(task, group));
+        }
+        if let CopyCommand::Cut(group) = command {
+            for task in self.data.tasks.values_mut().filter(|task| is_feed(task, group)) {
+                task.reported = None;
+            }
         }
         // Every host has every image.
         if matches!(command, CopyCommand::Feed { .. } | CopyCommand::OldData { .. } | CopyCommand::Inspect(_)) {
@@ -214,7 +221,12 @@ impl World {
                 });
                 return self.feed(no, Input::Copy(Box::new(CopyReport::Inspected(group, copy))));
             }
-            Work::Copy(CopyCommand::Stop(_) | CopyCommand::Prepare { .. } | CopyCommand::WriteNotes { .. }) => return,
+            Work::Copy(
+                CopyCommand::Cut(_)
+                | CopyCommand::Stop(_)
+                | CopyCommand::Prepare { .. }
+                | CopyCommand::WriteNotes { .. },
+            ) => return,
         }
         self.schedule_task(id, task);
         if let Some(input) = news {

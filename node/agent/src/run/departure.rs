@@ -37,7 +37,9 @@ impl Agent {
         self.is_departing = true;
         self.handle(Input::Stopping { is_shutdown });
         let end = self.run(sources, signals).await;
-        if self.node.has_armed_data() {
+        if self.node.has_armed_data() && is_shutdown {
+            tracing::warn!("some data has not moved: its standby takes over");
+        } else if self.node.has_armed_data() {
             tracing::warn!("failover is still armed: its containers are killed unless an agent returns within 9 s");
         }
         end

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{AllocationRow, ListNodes, NodeRow, OrderNode, OrderNodeBody, OrderWord, OrderedNode, Topic};
+use dunlin_api::{
+    AllocationRow, ListAllocations, ListNodes, ListVolumes, NodeRow, OrderNode, OrderNodeBody, OrderWord, OrderedNode,
+    Topic, VolumeRow,
+};
 use dunlin_core::amount::{Dialect, parse_duration};
 use dunlin_gossip::model::Taint;
 use dunlin_gossip::time::millis;
@@ -21,6 +24,8 @@ use crate::render::progress;
 
 /// The longest deadline of a drain.
 const MAX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
+/// The least time that a service gets to become ready at the new home of its data.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a replica must fit nowhere before a drain counts as stuck. Records of a finished move arrive sooner.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
@@ -46,14 +51,24 @@ pub(super) fn drain(client: &Client, args: &NodeDrain) -> CommandResult {
     let mut body = body(node, OrderWord::Drain, options)?;
     body.deadline_ms = deadline.map(millis);
     let started = Instant::now();
+    let before = if *wait { client.get(ListAllocations::default())? } else { Vec::new() };
     let ordered = send(client, body, options)?;
     let code = report(&ordered, "is draining: its replicas move to other nodes", options.json)?;
-    volume_move::move_used(client, &ordered.id, *move_data)?;
+
+    // The drain has ordered the moves of data with a standby, unless the agent has version 0.3.0.
+    let client = &client.at_least(Some(ordered.written.hlc));
+    let should_move = |row: &VolumeRow| {
+        row.node_id == ordered.id && !row.mounted_by.is_empty() && (*move_data || volume_move::has_standby(row))
+    };
+    volume_move::move_away(client, should_move, &ordered.written.warnings)?;
+
     if *wait {
         volume_move::wait_for_all(client, &ordered.name)?;
         let moving = started.elapsed();
         let within = moving + write::timeout(&options.durability) + deadline.unwrap_or_default();
         wait_until_empty(client, &ordered, started, within, deadline.is_some())?;
+        wait_for_moved_services(client, &ordered.id, &before, write::timeout(&options.durability).max(START_TIMEOUT))?;
+        eprintln!("node {} is empty after {:.1} s", ordered.name, started.elapsed().as_secs_f64());
     }
     Ok(code)
 }
@@ -146,7 +161,6 @@ fn wait_until_empty(
                     let text = format!("node {} is down; its replicas may still be running", node.name);
                     return Err(Failure::new(Kind::Failed, text, "restart its agent, or power off that host"));
                 }
-                eprintln!("node {} is empty after {:.1} s", node.name, started.elapsed().as_secs_f64());
                 return Ok(());
             }
             let text = left.iter().map(|(replica, why)| format!("{replica}: {why}")).collect::<Vec<_>>().join("\n");
@@ -171,6 +185,41 @@ fn wait_until_empty(
             watch.wait(TICK)?;
         }
     })
+}
+
+/// Waits until the replicas that were ready on a node `before`, and whose data has left it, are ready elsewhere. Other
+/// replicas stop only once their successors are ready, or at the drain's deadline.
+pub(super) fn wait_for_moved_services(
+    client: &Client,
+    node_id: &str,
+    before: &[AllocationRow],
+    within: Duration,
+) -> Result<(), Failure> {
+    let elsewhere = client.get(ListVolumes)?.into_iter().filter(|row| row.node_id != node_id);
+    let services: Vec<String> = elsewhere.flat_map(|row| row.mounted_by).collect();
+    let moved = before.iter().filter(|row| row.node_id == node_id && row.ready && services.contains(&row.service));
+    let mut awaited: Vec<&String> = moved.map(|row| &row.replica).collect();
+
+    let started = Instant::now();
+    let mut watch = Watch::new(client, &[Topic::Allocations], None);
+    while !awaited.is_empty() {
+        let rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
+        // A replica without any such row has finished, or is no longer wanted.
+        let open = |replica: &String| {
+            let is_open = |row: &&AllocationRow| row.replica == *replica && row.phase != "exited";
+            rows.iter().filter(is_open).collect::<Vec<_>>()
+        };
+        awaited.retain(|replica| !open(replica).is_empty() && open(replica).iter().all(|row| !row.ready));
+        match awaited.first() {
+            Some(replica) if started.elapsed() > within => {
+                let text = format!("{replica} has moved with its data, but is not ready");
+                return Err(Failure::new(Kind::TimedOut, text, format!("dunlin explain {replica}")));
+            }
+            Some(_) => watch.wait(TICK)?,
+            None => break,
+        };
+    }
+    Ok(())
 }
 
 /// True if the node is down. Its replicas restart elsewhere, but nothing confirms that they have stopped on it.

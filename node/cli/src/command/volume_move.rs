@@ -1,4 +1,4 @@
-//! `dunlin volume move`, and the moves of `dunlin node drain --move-data`.
+//! `dunlin volume move`, and the moves of `dunlin node drain` and `dunlin uninstall`.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -84,25 +84,39 @@ fn cancel(client: &Client, name: &VolumeName, home: &VolumeRow, json: bool) -> C
     }
 }
 
-/// Orders moves for the data that services use on a node: all of it, or only that which has a standby. Data that cannot
-/// move gets a warning.
-pub(super) fn move_used(client: &Client, node_id: &str, moves_all: bool) -> Result<(), Failure> {
-    let mut moving = BTreeSet::new();
-    for row in client.get(ListVolumes)?.into_iter().filter(|row| row.node_id == node_id && !row.mounted_by.is_empty()) {
-        if moving.contains(&row.volume) || !(moves_all || row.standby.as_ref().is_some_and(|node| *node != row.node)) {
+/// True if another node keeps a copy of this data.
+pub(super) fn has_standby(row: &VolumeRow) -> bool {
+    row.standby.as_ref().is_some_and(|node| *node != row.node)
+}
+
+/// Names the moves of some data, and orders those that no drain has ordered. Data that cannot move gets a warning,
+/// unless that is among the `warnings` which the user has seen.
+pub(super) fn move_away(
+    client: &Client,
+    is_wanted: impl Fn(&VolumeRow) -> bool,
+    warnings: &[String],
+) -> Result<(), Failure> {
+    // The moves come first, so that data which has just arrived elsewhere does not move on. An older agent has none.
+    let mut under_way = client.get(ListMoves).unwrap_or_default();
+    under_way.retain(|row| row.progress.state != MoveProgress::FAILED);
+
+    let mut named = BTreeSet::new();
+    for row in client.get(ListVolumes)?.into_iter().filter(is_wanted) {
+        if named.contains(&row.volume) {
             continue;
         }
-        let written = match start(client, &row.volume, None, false) {
-            Ok(written) => written,
-            Err(failure) => {
-                eprintln!("warning: {}", failure.message());
-                continue;
+        let mut found = under_way.iter().find(|it| it.volumes.contains(&row.volume)).cloned();
+        if found.is_none() {
+            match start(client, &row.volume, None, row.armed) {
+                Ok(written) => found = find_move(&client.at_least(Some(written.hlc)), &row.volume)?,
+                Err(failure) if warnings.iter().any(|seen| seen.starts_with(failure.message())) => {}
+                Err(failure) => eprintln!("warning: {}", failure.message()),
             }
-        };
-        if let Some(found) = find_move(&client.at_least(Some(written.hlc)), &row.volume)? {
+        }
+        if let Some(found) = found {
             eprintln!("{}", cell(&format!("moving {} to {}", found.volumes.join(", "), found.to)));
             warn_of_not_copied(&found);
-            moving.extend(found.volumes);
+            named.extend(found.volumes);
         }
     }
     Ok(())
@@ -208,5 +222,5 @@ fn describe_old_copy(volumes: &[String], node: &str) -> String {
     let mut steps = Vec::new();
     steps.extend((!named.is_empty()).then(|| format!("run `docker volume rm {}`", named.join(" "))));
     steps.extend((!folders.is_empty()).then(|| format!("delete {}", folders.join(", "))));
-    cell(&format!("note: {node} keeps its old copy; once all works, {} there", steps.join(" and ")))
+    cell(&format!("note: {node} keeps its old copy; once all works, you may {} there", steps.join(" and ")))
 }

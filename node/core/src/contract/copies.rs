@@ -22,6 +22,8 @@ pub enum CopyCommand {
         /// The group and its data.
         transfer: Transfer,
     },
+    /// Has the feed of a group make its next cut soon, and report it.
+    Cut(GroupId),
     /// Ends the feed of a group.
     Stop(GroupId),
     /// Looks at this node's copy of a group. The shell reports [`CopyReport::Inspected`].

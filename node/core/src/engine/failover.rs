@@ -50,7 +50,9 @@ impl Node {
         if !self.may_move_data() {
             return;
         }
-        let Some(effects) = self.failover.update(situation!(self, now), self.durable, wall) else { return };
+        let Some(effects) = self.failover.update(situation!(self, now), &self.protector, self.durable, wall) else {
+            return;
+        };
         self.set_wishes(&effects.wishes, now);
         // The next update repeats a record whose write is refused.
         if !effects.batch.is_empty()
@@ -69,6 +71,9 @@ impl Node {
         }
         for fence in effects.fences {
             self.fence(&fence, now, out);
+        }
+        for id in effects.stops {
+            self.stop_at_once(id, "its host shuts down", now, out);
         }
         for (group, why) in effects.unguarded {
             self.protector.on_unguarded(group, &why, now);

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::data_move::find_obstacle;
-use crate::requests::moves::choose_target;
+use crate::requests::moves::{choose_target, moves_with_drain};
 use crate::storage::failover::conditions::{has_majority_without, is_armed};
 use crate::text::node_name;
 use crate::view::View;
@@ -168,11 +168,7 @@ pub(super) fn move_protected(view: &View, after: &mut View, drained: &BTreeSet<N
         let from = group.home;
         let set = after.data_set(from, group.members.keys());
         let may_move = after.is_up(from) && !matches!(group.state, CopyState::Diverged(_));
-        if !may_move
-            || group.standby.is_none_or(|node| node == from)
-            || set.services.is_empty()
-            || set.members.is_empty()
-        {
+        if !may_move || !moves_with_drain(view, group) || set.members.is_empty() {
             continue;
         }
         let preferred = choose_target(after, &set, from, group.standby.filter(|node| *node != from));

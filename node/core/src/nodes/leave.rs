@@ -93,6 +93,7 @@ impl Node {
             ack => self.wanted_copies(ack).min(most),
         };
         let lost = volumes::warn_of_loss(&self.view, node).into_iter().chain(self.majority_loss_warning(node));
+        let lost = lost.chain(volumes::warn_of_set_aside(&self.view, node));
         let warnings = self.absent(keep.ack, Some(node)).into_iter().chain(lost).collect();
         let write = WriteWait { hlc, seq, wanted, warnings, revisions: BTreeMap::new() };
         self.acks.write(id, Acks::deadline(now, keep.timeout), write);

@@ -20,6 +20,7 @@ use dunlin_gossip::wire::{Coverage, Kind, RecordId, codec};
 
 use crate::contract::{DesiredEvent, NodeRejection, OrderEdit, Outputs, Reply};
 use crate::engine::Node;
+use crate::requests::moves::order_drain;
 use crate::snapshot::snapshot;
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage::groups::old_data::forget_removed;
@@ -35,7 +36,8 @@ const MAX_TEXT: usize = 253;
 const CLEANUP_DELAY: Duration = Duration::from_secs(10);
 
 impl Node {
-    /// Builds the batch that edits a node's orders, and the warnings for the requester.
+    /// Builds the batch that edits a node's orders, and the warnings for the requester. A drain also orders the moves
+    /// of data.
     pub(crate) fn edit_orders(
         &self,
         node: NodeId,
@@ -48,12 +50,14 @@ impl Node {
         let held = self.gossip.state().upcoming(&register);
         let mut orders = merged_orders(&held).unwrap_or_default();
         let mut warnings = Vec::new();
+        let mut batch = Batch::new();
         match edit {
             OrderEdit::Cordon => orders.cordoned = true,
             OrderEdit::Uncordon => orders.cordoned = false,
             OrderEdit::Drain { deadline } => {
                 // A repeated drain restarts the deadline.
                 orders.drain = Some(Drain { since: wall, deadline: *deadline });
+                (batch, warnings) = order_drain(self.snapshot(), node, wall);
                 warnings.extend(self.warn_if_last_node(node));
             }
             OrderEdit::Undrain => orders.drain = None,
@@ -74,7 +78,8 @@ impl Node {
         // decoded.
         let is_known = held.iter().all(|record| self.config.wire.coverage(record) == Coverage::Whole);
         let value = (orders != *NodeOrders::none() || !is_known).then(|| codec::encode(&orders));
-        Ok((Vec::from([(register, value)]), warnings))
+        batch.push((register, value));
+        Ok((batch, warnings))
     }
 
     /// The warning for a drain of the last node that accepts replicas. The drain is allowed, but nothing will move.

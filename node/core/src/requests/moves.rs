@@ -6,8 +6,9 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use dunlin_gossip::hash::{hash64, mix};
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CopyState, GroupId, MoveId, MoveKind, MoveOrder, MoveState, VolumeName};
+use dunlin_gossip::model::{CopyState, DataGroup, GroupId, MoveId, MoveKind, MoveOrder, MoveState, VolumeName};
 use dunlin_gossip::time::Wall;
 
 use crate::contract::{Rejection, VolumeRejection};
@@ -82,6 +83,35 @@ pub(crate) fn order(
     let state = MoveState::Wanted;
     let order = MoveOrder { from, to, group, members: set.members, may_replace, kind: MoveKind::Move, state };
     Ok([write_order(id, Some(&order))].into())
+}
+
+/// True if a drain of its home takes a group along: it is in use, and has a standby on another node.
+pub(crate) fn moves_with_drain(view: &View, group: &DataGroup) -> bool {
+    let is_used = |(name, since): (&VolumeName, &Hlc)| {
+        view.is_home_of(group.home, name, *since) && view.services_mounting(name).next().is_some()
+    };
+    group.standby.is_some_and(|node| node != group.home) && group.members.iter().any(is_used)
+}
+
+/// The orders that go with the drain of a node, and a warning for each group that cannot move.
+pub(crate) fn order_drain(cluster: Snapshot<'_>, node: NodeId, wall: Wall) -> (Batch, Vec<String>) {
+    let view = cluster.view;
+    let mut batch = Batch::new();
+    let mut warnings = Vec::new();
+    for group in view.data_groups().values().filter(|group| group.home == node && moves_with_drain(view, group)) {
+        let Some((volume, _)) = group.members.iter().find(|(name, at)| view.is_home_of(node, name, **at)) else {
+            continue;
+        };
+        if find_order(view, volume).is_some_and(|(_, it)| it.kind == MoveKind::Move && it.state == MoveState::Wanted) {
+            continue;
+        }
+        // A takeover renames what is in its way, and a drain must not do worse.
+        match order(cluster, volume, None, view.wants_failover(group), wall) {
+            Ok(order) => batch.extend(order),
+            Err(rejection) => warnings.push(rejection.to_string()),
+        }
+    }
+    (batch, warnings)
 }
 
 /// One write may have orders about several volumes.

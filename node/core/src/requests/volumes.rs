@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    CopyState, DataOwner, Home, ImplicitData, Phase, ReplicaKey, ServiceKey, StackName, VolumeName,
+    CopyState, DataOwner, Fate, Home, ImplicitData, Phase, ReplicaKey, ServiceKey, StackName, VolumeName,
 };
 use dunlin_gossip::time::Wall;
 
@@ -175,4 +175,13 @@ pub(crate) fn warn_of_loss(view: &View, node: NodeId) -> Option<String> {
             listed(names)
         )
     })
+}
+
+/// The warning about the writes that only a node has, which is being removed. No problem names them afterwards.
+pub(crate) fn warn_of_set_aside(view: &View, node: NodeId) -> Option<String> {
+    let set_aside = view.copies.old_data.values().filter(|old| old.node == node && old.fate == Fate::SetAside);
+    let armed = view.successions().values().filter(|record| record.home == node && is_in_force(view, record));
+    let data = set_aside.map(|old| &old.members).chain(armed.map(|record| &record.members));
+    let names: Vec<String> = data.flatten().map(|(name, _)| name.to_string()).collect();
+    (!names.is_empty()).then(|| format!("only its disk may have the last writes to {}; keep that", listed(names)))
 }

@@ -17,7 +17,7 @@ use conditions::{Unarmed, binds, find_heir, find_successor, overlaps};
 use departure::Departure;
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Epoch, GroupId, MovedData, Succession, VolumeName};
+use dunlin_gossip::model::{AllocId, Arming, Epoch, GroupId, MoveKind, MoveOrder, Succession, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 use guards::Guards;
@@ -30,6 +30,7 @@ use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, DriverCommand};
 use crate::lease::tenure::{Tenure, Tenures, Wish};
 use crate::lease::terms::MIN_TO_START;
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage::groups::Protector;
 use crate::view::View;
 
 /// The pause between updates while this node is the home or the heir of a group.
@@ -66,6 +67,8 @@ pub(crate) struct FailoverEffects {
     /// The allocations whose guards get a later deadline.
     pub(crate) extensions: Vec<AllocId>,
     pub(crate) fences: Vec<Fence>,
+    /// The allocations to stop because the host shuts down.
+    pub(crate) stops: Vec<AllocId>,
     /// The groups with a container that cannot get a guard, each with the reason.
     pub(crate) unguarded: Vec<(GroupId, String)>,
     /// True if containers that have waited for a group may start now.
@@ -196,10 +199,10 @@ impl Failover {
         }
     }
 
-    /// Disarms all groups, so that their containers outlive the agent. With `hands_over`, they move to their heirs.
-    pub(crate) fn depart(&mut self, view: &View, hands_over: bool, now: Instant) {
+    /// Disarms all groups, so that their containers outlive the agent. At a shutdown, they leave this node instead.
+    pub(crate) fn depart(&mut self, view: &View, is_shutdown: bool, now: Instant) {
         if self.departure.is_none() && !self.duties.is_empty() {
-            self.departure = Some(Departure::new(view, hands_over, now));
+            self.departure = Some(Departure::new(view, is_shutdown, now));
             self.wake(now);
         }
     }
@@ -218,14 +221,24 @@ impl Failover {
         self.duties.values().any(|duty| duty.is_guarding() && overlaps(&duty.members, names))
     }
 
-    /// True if another node may take some of this data over, or has done so. It must not move meanwhile.
-    pub(crate) fn is_contested(&self, situation: Situation<'_>, data: &MovedData) -> bool {
-        let names: Vec<VolumeName> = data.keys().cloned().collect();
-        let view = situation.cluster.view;
-        let mut bound = view.successions().values().filter(|record| binds(view, situation.voters, record));
-        self.is_guarded(&names)
-            || find_successor(view, view.me(), &names).is_some()
-            || bound.any(|record| overlaps(&record.members, &names))
+    /// True if another node may take some data of an order over, or has done so. The order has to wait meanwhile. Under
+    /// the lease, a move to the standby need not: it leads where a takeover would.
+    pub(crate) fn is_contested(&self, situation: Situation<'_>, order: &MoveOrder) -> bool {
+        let Situation { cluster: Snapshot { view, .. }, voters, tenures, now } = situation;
+        let names: Vec<VolumeName> = order.members.keys().cloned().collect();
+        let is_safe = |id: &GroupId| {
+            view.successions().get(id).zip(tenures.get(id)).is_some_and(|(record, tenure)| {
+                order.kind == MoveKind::Move
+                    && record.state == Arming::Armed(order.to)
+                    && tenure.is_chosen(record.term, now)
+            })
+        };
+
+        let guarded = self.duties.iter().filter(|(_, duty)| duty.is_guarding() && overlaps(&duty.members, &names));
+        let bound =
+            view.successions().iter().filter(|(_, it)| binds(view, voters, it) && overlaps(&it.members, &names));
+        find_successor(view, view.me(), &names).is_some()
+            || !guarded.map(|(id, _)| id).chain(bound.map(|(id, _)| id)).all(is_safe)
     }
 
     /// True if the failover of its data lets an allocation start now.
@@ -235,6 +248,9 @@ impl Failover {
             return true;
         }
         let names = own.reach(view);
+        if self.departure.as_ref().is_some_and(|departure| departure.bars(&names)) {
+            return false;
+        }
         let is_confirmed = |id: &GroupId, record: &Succession| {
             self.duties.get(id).is_some_and(Duty::is_guarding)
                 && tenures.get(id).is_some_and(|tenure| tenure.is_chosen(record.term, now))
@@ -263,6 +279,7 @@ impl Failover {
     pub(crate) fn update(
         &mut self,
         situation: Situation<'_>,
+        protector: &Protector,
         durable: Option<PersistSeq>,
         wall: Wall,
     ) -> Option<FailoverEffects> {
@@ -287,10 +304,13 @@ impl Failover {
             let tenure = tenures.get(&id);
             let mut tick =
                 Tick { situation, id, record, tenure, must_wait, effects: &mut effects, due: &mut due, wall };
-            let heir = heirs.get(&id).filter(|_| self.departure.is_none());
+            let heir = match &self.departure {
+                Some(departure) => departure.find_standby(view, id).map(Ok),
+                None => heirs.get(&id).cloned(),
+            };
             let mut duty = self.duties.remove(&id).unwrap_or_default();
             let mut watch = self.watches.remove(&id).unwrap_or_else(|| Watch::new(self.booted, now));
-            if let Some(wish) = duty.update(&mut tick, heir, &self.guards) {
+            if let Some(wish) = duty.update(&mut tick, heir.as_ref(), &self.guards) {
                 effects.wishes.insert(id, wish);
                 self.duties.insert(id, duty);
             } else if let Some(wish) = watch.update(&mut tick) {
@@ -300,20 +320,24 @@ impl Failover {
         }
         self.guards.update(situation, &self.duties, &mut effects);
         if let Some(departure) = &mut self.departure {
-            let next = departure.update(situation, self.duties.is_empty(), must_wait, wall, &mut effects.batch);
-            due = earliest(due, next);
+            if !must_wait {
+                departure.advance(situation, protector, wall, &mut effects);
+            }
+            let is_writing = must_wait || !effects.batch.is_empty();
+            due = earliest(due, departure.check_end(self.duties.keys(), is_writing, now));
         }
         self.due = due;
         Some(effects)
     }
 
-    /// Chooses the heirs, and removes the records of groups that are gone.
+    /// Chooses the heirs, and removes the records of groups that are gone and of handovers that came too late.
     fn plan(&mut self, situation: Situation<'_>, must_wait: bool, wall: Wall, effects: &mut FailoverEffects) {
         let Situation { cluster: Snapshot { me, view, gossip, .. }, voters, now, .. } = situation;
         self.plan_at = now + PLAN_PAUSE;
         let own = view.data_groups().iter().filter(|(_, group)| group.home == me && view.wants_failover(group));
         self.heirs = Some(own.map(|(id, group)| (*id, find_heir(view, voters, *id, group, Some(wall)))).collect());
         for (id, record) in view.successions().iter().filter(|_| !must_wait) {
+            effects.batch.extend(heir::overrule_late_handover(situation.cluster, record));
             let is_mine = record.home == me || (gossip.roster().is_removed(record.home) && voters.contains(&me));
             let is_used = view.data_groups().contains_key(id) || self.duties.contains_key(id);
             if is_mine && !is_used && !conditions::is_in_force(view, record) {

@@ -121,6 +121,11 @@ impl Protector {
         held.map(|(_, group)| group)
     }
 
+    /// True if the standby of a group is known to have a cut from this moment or later.
+    pub(crate) fn has_cut_since(&self, group: GroupId, moment: Instant) -> bool {
+        self.feeds.get(&group).is_some_and(|feed| feed.last_cut >= Some(moment))
+    }
+
     /// Records a report of the shell. [`Self::update`] acts on it.
     pub(crate) fn on_report(&mut self, report: CopyReport, now: Instant) {
         let is_news = match report {

@@ -327,7 +327,7 @@ fn vacant_home<'a>(cluster: Snapshot<'a>, volume: &VolumeName) -> Option<&'a Hom
 
 /// Returns all concurrent homes of a volume, including writes that are not on disk yet. Each side of a partition can
 /// have written one.
-fn all_homes(cluster: Snapshot<'_>, volume: &VolumeName) -> Vec<Home> {
+pub(super) fn all_homes(cluster: Snapshot<'_>, volume: &VolumeName) -> Vec<Home> {
     cluster.gossip.state().upcoming(&RecordId::volume(volume)).iter().filter_map(Record::read_as).collect()
 }
 

@@ -9,7 +9,7 @@
 mod handover;
 mod step;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -23,6 +23,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 use step::Step;
 
+use crate::allocation::OwnAllocation;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep};
 use crate::network::open_ports::live_headers;
 use crate::snapshot::{Batch, Snapshot};
@@ -82,6 +83,17 @@ pub(crate) fn check_members(cluster: Snapshot<'_>, set: &DataSet) -> Result<(), 
         }
     }
     Ok(())
+}
+
+/// Those of these allocations that should stop now: services stop before the services on which they depend.
+pub(crate) fn list_due_stops(view: &View, users: &[(AllocId, &OwnAllocation)]) -> Vec<AllocId> {
+    let services: BTreeSet<&ServiceKey> = users.iter().map(|(_, own)| &own.record.replica.service).collect();
+    let is_needed = |service: &ServiceKey| services.iter().any(|other| view.depends_on(other, service));
+    // A rollback of one service can make a cycle of dependencies.
+    let has_cycle = services.iter().all(|service| is_needed(service));
+
+    let due = users.iter().filter(|(_, own)| has_cycle || !is_needed(&own.record.replica.service));
+    due.filter(|(_, own)| own.record.phase.is_live()).map(|(id, _)| *id).collect()
 }
 
 /// The progress of one move on this node.
@@ -333,7 +345,7 @@ impl Mover {
                 run: &mut run,
                 mover: self,
                 protector: holds.protector,
-                is_contested: holds.failover.is_contested(situation, &order.members),
+                is_contested: holds.failover.is_contested(situation, order),
                 effects: &mut effects,
                 is_overdue,
                 now,

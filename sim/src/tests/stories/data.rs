@@ -6,7 +6,56 @@ use crate::search::story::{Crash, Cut, DiskState, HostFault, Order, Start, Story
 const DB: &str = r#"{name: db, on: [0],
     spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}}"#;
 
+/// Host 0 is the home of armed data, and host 1 its standby.
+fn start_armed(seed: u64) -> Story {
+    let story = Story::cluster(3).seed(seed).start(Start::Running).service(DB);
+    let story = story.at("5s").order(Order::Data(DataOrder::FailOver), [0]);
+    story.at("6s").order(Order::Data(DataOrder::NameStandby), [1])
+}
+
+/// Runs a story for each of 30 moments after the first minute. Together they cover all steps of a move.
+fn at_each_step(tell: impl Fn(Story, &str) -> Result<(), String>) -> Result<(), String> {
+    (0..30).try_for_each(|step| {
+        let moment = format!("{}ms", 60_100 + 200 * step);
+        tell(start_armed(step).at("60s"), &moment).map_err(|why| format!("at {moment}: {why}"))
+    })
+}
+
 stories! {
+    /// The unit of a VPN stops before the agent.
+    standby_takes_over_when_a_shutdown_loses_its_link {
+        at_each_step(|story, moment| {
+            let story = story.order(Order::Data(DataOrder::Reboot), [0]).at(moment).cut(Cut::Clog, [0]);
+            story.at("70s").crash(Crash::Hosts, [0]).settle("25s", [])
+        })
+    }
+
+    /// The home may have written a handover that no other node has seen.
+    home_that_returns_after_a_failed_shutdown_leaves_no_conflict {
+        at_each_step(|story, moment| {
+            let story = story.order(Order::Data(DataOrder::Reboot), [0]).at(moment).cut(Cut::Clog, [0]);
+            story.at("130s").heal([0]).settle("160s", [])
+        })
+    }
+
+    /// No command line takes part, as with a drain from the page.
+    drain_takes_data_with_a_standby_along {
+        Story::cluster(3)
+            .start(Start::Running)
+            .service(DB)
+            .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("60s").order(Order::Drain(None), [0])
+            .at("90s").crash(Crash::Hosts, [0])
+            .settle("30s", [])
+    }
+
+    /// The operator does not wait for the move.
+    standby_takes_over_when_power_fails_during_a_move_to_it {
+        at_each_step(|story, moment| {
+            story.order(Order::Data(DataOrder::Move), [1]).at(moment).crash(Crash::Hosts, [0]).settle("25s", [])
+        })
+    }
+
     /// A home returns with an old disk while its standby is down. Its cuts for another node then raise its mark above
     /// the number of that standby's last cut.
     former_standby_saves_later_data_when_chosen_again {

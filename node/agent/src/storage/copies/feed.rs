@@ -44,7 +44,7 @@ type CheckReply = oneshot::Sender<Result<Option<String>, MoveFailure>>;
 #[derive(Debug)]
 enum FeedRequest {
     Check(CheckReply),
-    /// Make the next cut as soon as the limits on freezes allow.
+    /// Make the next cut as soon as the limits on freezes allow, and report it.
     Cut,
 }
 
@@ -78,6 +78,7 @@ impl Agent {
                     .feeds
                     .insert(group, Feeding { _sending: Sending { task, progress }, requests, last_cut });
             }
+            CopyCommand::Cut(group) => self.hasten_cut(group),
             CopyCommand::Stop(group) => {
                 self.transfers.feeds.remove(&group);
             }
@@ -297,7 +298,10 @@ impl Cutter {
             }
             match self.requests.recv_timeout(if now < earliest { earliest - now } else { IDLE_POLL.min(latest - now) })
             {
-                Ok(FeedRequest::Cut) => self.sender.is_awaited = true,
+                Ok(FeedRequest::Cut) => {
+                    self.sender.is_awaited = true;
+                    self.reported = None;
+                }
                 Ok(FeedRequest::Check(reply)) => {
                     self.waiting.push(reply);
                     self.sender.begin_check();

@@ -6,15 +6,17 @@ use std::time::{Duration, Instant};
 use dunlin_agent::uninstall::has_peers;
 use dunlin_api::{
     AddressRow, Endpoint as _, Events, GetStatus, LeaveCluster, ListAddresses, ListAllocations, ListEvents, ListNodes,
-    NodeRow, OrderNode, OrderNodeBody, OrderWord, WhatIf, WhatIfBody, default_timeout_ms,
+    ListVolumes, NodeRow, OrderNode, OrderNodeBody, OrderWord, VolumeRow, WhatIf, WhatIfBody, default_timeout_ms,
 };
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
 
 use super::{POLL_INTERVAL, is_agent_running};
+use crate::args::Uninstall;
 use crate::client::Client;
 use crate::command::address::HOOK_TIMEOUT;
-use crate::command::node_edit::remaining_replicas;
+use crate::command::node_edit::{remaining_replicas, wait_for_moved_services};
+use crate::command::volume_move::{has_standby, move_away, wait_for_all};
 use crate::failure::{Failure, Kind};
 use crate::render;
 
@@ -27,7 +29,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a removed agent may take to stop its workloads and exit: the node's own limit, and a margin.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Leaves the cluster, and returns once the agent has exited. Waits at most `timeout` for the drain.
+/// Leaves the cluster, and returns once the agent has exited.
 ///
 /// # Errors
 /// The node is still a member.
@@ -36,12 +38,19 @@ pub(super) fn leave(
     data_dir: &Path,
     me: &NodeRow,
     nodes: &[NodeRow],
-    timeout: Duration,
+    args: &Uninstall,
 ) -> Result<(), Failure> {
     if !nodes.iter().any(is_live_peer) {
+        list_kept_data(client, me)?;
         return Err(Failure::failed("no other node is up"));
     }
-    drain(client, me, timeout)?;
+    // The data goes first, so that a refusal leaves the node as it was.
+    match hand_over_data(client, me, has_standby, args) {
+        Err(failure) if args.force => eprintln!("warning: {}", failure.message()),
+        other => other?,
+    }
+    drain(client, me, Duration::from_secs(args.timeout.into()))?;
+    list_kept_data(client, me)?;
     let stays_drained = |why: &str| {
         eprintln!("warning: {0} stays drained; `dunlin node undrain {0}` ends that", me.name);
         Failure::failed(why)
@@ -63,6 +72,47 @@ pub(super) fn leave(
     }
     wait_until(EXIT_TIMEOUT, has_exited)?;
     render::print_line(&format!("node {} has left the cluster", me.name))
+}
+
+/// Moves some of this node's data to other nodes, and waits for its services there.
+///
+/// # Errors
+/// Some of that data is still here.
+pub(super) fn hand_over_data(
+    client: &Client,
+    me: &NodeRow,
+    is_wanted: fn(&VolumeRow) -> bool,
+    args: &Uninstall,
+) -> Result<(), Failure> {
+    let own = client.get(ListVolumes)?.into_iter().filter(|row| row.node_id == me.id && is_wanted(row));
+    let names: Vec<String> = own.map(|row| row.volume).collect();
+    let is_left = |row: &VolumeRow| row.node_id == me.id && names.contains(&row.volume);
+    let before = client.get(ListAllocations::default())?;
+
+    move_away(client, is_left, &[])?;
+    wait_for_all(client, &me.name)?;
+    if let Some(row) = client.get(ListVolumes)?.into_iter().find(is_left) {
+        return Err(Failure::failed(format!(
+            "{} has not moved, so its standby would lack its last writes",
+            row.volume
+        )));
+    }
+
+    if let Err(failure) = wait_for_moved_services(client, &me.id, &before, Duration::from_secs(args.timeout.into())) {
+        eprintln!("warning: {}", failure.message());
+    }
+    Ok(())
+}
+
+/// Prints the data whose home stays here. Once the node has left, a repeated command could not find it.
+pub(super) fn list_kept_data(client: &Client, me: &NodeRow) -> Result<(), Failure> {
+    for volume in client.get(ListVolumes)?.iter().filter(|volume| volume.node_id == me.id) {
+        render::print_line(&match &volume.volume {
+            folder if folder.starts_with('/') => format!("kept folder {folder}"),
+            name => format!("kept volume {name}: see `docker volume inspect {name}`"),
+        })?;
+    }
+    Ok(())
 }
 
 /// Says why no peer has removed this node. `nodes` is empty if the agent does not answer.

@@ -3,11 +3,11 @@
 use std::io::{IsTerminal as _, stdin};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dunlin_agent::network::RemovalError;
 use dunlin_agent::uninstall::{UninstallError, delete_state, has_peers, remove_workloads_and_network};
-use dunlin_api::{ListNodes, ListVolumes, NodeRow};
+use dunlin_api::{ListNodes, NodeRow};
 use dunlin_transport::{Credentials, NodeKeys};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
@@ -31,7 +31,9 @@ pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
     if !args.yes {
         confirm(args)?;
     }
-    if !args.keep_state {
+    if args.keep_state {
+        hand_over_armed_data(&data_dir, args);
+    } else {
         as_agent_user(&layout, || leave_cluster(&data_dir, args))?;
     }
     let has_services = layout.is_this_host() && system::has_systemd();
@@ -96,10 +98,19 @@ fn confirm(args: &Uninstall) -> Result<(), Failure> {
     crate::command::input::confirm(&format!("Uninstalling {effect}. Volumes stay. Continue?"))
 }
 
+/// Moves the data with failover away. An agent that stops disarms it, so nothing would take over.
+fn hand_over_armed_data(data_dir: &Path, args: &Uninstall) {
+    let client = crate::client::local(data_dir);
+    let Some(me) = client.get(ListNodes).unwrap_or_default().into_iter().find(|node| node.me) else { return };
+    if let Err(failure) = leave::hand_over_data(&client, &me, |row| row.armed, args) {
+        eprintln!("warning: {}", failure.message());
+    }
+}
+
 /// Leaves the cluster. A failure ends the uninstall, unless `--force` is given: the node's keys are its only way back.
 fn leave_cluster(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
     let (Ok(Some(keys)), Ok(Some(_))) = (NodeKeys::load(data_dir), Credentials::load(data_dir)) else { return Ok(()) };
-    let Err(failure) = try_to_leave(data_dir, Duration::from_secs(args.timeout.into())) else { return Ok(()) };
+    let Err(failure) = try_to_leave(data_dir, args) else { return Ok(()) };
     let what = format!("this node cannot leave its cluster: {}", failure.message());
     let removal = format!("dunlin node rm {}", keys.id());
     if !args.force {
@@ -112,7 +123,7 @@ fn leave_cluster(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
 }
 
 /// Lists the node's volumes, and leaves the cluster unless the node is alone or was removed.
-fn try_to_leave(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
+fn try_to_leave(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
     let client = crate::client::local(data_dir);
     let nodes = read_nodes(&client, data_dir)?.unwrap_or_default();
     let Some(me) = nodes.iter().find(|node| node.me) else {
@@ -123,17 +134,11 @@ fn try_to_leave(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
         }
         return Ok(());
     };
-    // Print them now: once the node has left, a repeated command could not find them.
-    for volume in client.get(ListVolumes)?.iter().filter(|volume| volume.node_id == me.id) {
-        render::print_line(&match &volume.volume {
-            folder if folder.starts_with('/') => format!("kept folder {folder}"),
-            name => format!("kept volume {name}: see `docker volume inspect {name}`"),
-        })?;
-    }
     if nodes.iter().all(|node| node.me || node.state.as_deref() == Some("left")) {
+        leave::list_kept_data(&client, me)?;
         return render::print_line(&format!("{} is the last node, so its cluster ends", me.name));
     }
-    leave::leave(&client, data_dir, me, &nodes, timeout)
+    leave::leave(&client, data_dir, me, &nodes, args)
 }
 
 /// Asks the agent for all nodes, and waits for one that is slow or restarts. Returns `None` if no agent runs.

@@ -6,7 +6,8 @@ use core::fmt;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Arming, Concern, CopyState, DataGroup, GroupId, MoveState, MovedData, Succession, VolumeName, VoterList,
+    Arming, Concern, CopyState, DataGroup, GroupId, MoveKind, MoveOrder, MoveState, MovedData, Succession, VolumeName,
+    VoterList,
 };
 use dunlin_gossip::time::{Duration, Wall};
 
@@ -125,7 +126,11 @@ pub(crate) fn find_heir(
         return Err(Unarmed::OlderVoter(node_name(view, *older)));
     }
     let is_moved = |members: &MovedData| members.keys().any(|name| group.members.contains_key(name));
-    let mut orders = view.moves().values().filter(|order| is_moved(&order.members));
+    // The standby goes on getting cuts while the data moves there.
+    let feeds_standby = |order: &MoveOrder| {
+        order.kind == MoveKind::Move && group.standby == Some(order.to) && view.stage_of(order) == Stage::AtSource
+    };
+    let mut orders = view.moves().values().filter(|order| is_moved(&order.members) && !feeds_standby(order));
     if orders.any(|order| order.state == MoveState::Wanted && view.stage_of(order) != Stage::Void) {
         return Err(Unarmed::Moving);
     }

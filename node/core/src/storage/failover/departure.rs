@@ -1,94 +1,180 @@
-//! Prepares a home for the end of its agent. If the host shuts down, it moves each armed group to its heir.
+//! Prepares a home for the end of its agent.
+//!
+//! If the host shuts down, its link or its disks may go at any moment. So each armed group stays armed, its containers
+//! stop at once, and the standby gets a last cut. Only then does the group move. If that fails, the standby takes over.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Arming, MoveState, VolumeName};
+use dunlin_gossip::model::{Arming, GroupId, MoveState, MovedData, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
-use super::Situation;
-use super::conditions::is_in_force;
+use super::conditions::{is_in_force, overlaps};
+use super::guards::list_users;
+use super::{FailoverEffects, Situation};
+use crate::contract::CopyCommand;
 use crate::requests::moves;
-use crate::snapshot::{Batch, Snapshot};
+use crate::storage::groups::Protector;
+use crate::storage::moves::list_due_stops;
 use crate::view::View;
 use crate::view::moves::Stage;
 
 /// How long an agent waits for the voters before it stops. Peers take its other replicas over only after its exit.
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
-/// A move is cancelled after this time. systemd kills an agent after 90 s.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between two looks at the orders.
-const POLL: Duration = Duration::from_millis(200);
+/// The longest shutdown. A standby takes over only with a copy from the last minute.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(50);
+/// How long a move waits for the last cut.
+const CUT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A move first reads all data, while the services are down. After this time, a takeover is the quicker way.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause between two looks at the containers, the cuts and the orders.
+const POLL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Stopping,
+    /// The containers had ended by this time.
+    AwaitingCut(Instant),
+    /// The move is cancelled at this time.
+    Moving(Instant),
+    Done,
+}
+
+/// An armed group on a host that shuts down.
+#[derive(Clone, Debug)]
+struct LeavingGroup {
+    members: MovedData,
+    standby: NodeId,
+    phase: Phase,
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Departure {
-    /// A volume of each group that is to move, with its heir.
-    moves: Vec<(VolumeName, NodeId)>,
-    is_ordered: bool,
-    cancel_at: Instant,
+    groups: BTreeMap<GroupId, LeavingGroup>,
+    deadline: Instant,
     is_over: bool,
 }
 
 impl Departure {
-    pub(super) fn new(view: &View, hands_over: bool, now: Instant) -> Self {
-        let own = view
-            .successions()
-            .values()
-            .filter(|record| hands_over && record.home == view.me() && is_in_force(view, record));
-        let armed = own.filter_map(|record| match record.state {
-            Arming::Armed(heir) => Some((record.members.keys().next()?.clone(), heir)),
-            _ => None,
-        });
-        let moves: Vec<_> = armed.collect();
-        let cancel_at = if moves.is_empty() { now } else { now + MOVE_TIMEOUT };
-        Self { moves, is_ordered: false, cancel_at, is_over: false }
+    pub(super) fn new(view: &View, is_shutdown: bool, now: Instant) -> Self {
+        let mut groups = BTreeMap::new();
+        for (id, record) in view.successions() {
+            if let Arming::Armed(standby) = record.state
+                && is_shutdown
+                && record.home == view.me()
+                && is_in_force(view, record)
+            {
+                groups.insert(*id, LeavingGroup { members: record.members.clone(), standby, phase: Phase::Stopping });
+            }
+        }
+        let deadline = now + if groups.is_empty() { DISARM_TIMEOUT } else { SHUTDOWN_TIMEOUT };
+        Self { groups, deadline, is_over: false }
     }
 
     pub(super) const fn is_over(&self) -> bool {
         self.is_over
     }
 
-    /// Orders or cancels the moves. Returns when to look again.
-    pub(super) fn update(
+    /// The standby with which a group stays armed, for as long as its data is here.
+    pub(super) fn find_standby(&self, view: &View, id: GroupId) -> Option<NodeId> {
+        let group = self.groups.get(&id)?;
+        group.is_here(view).then_some(group.standby)
+    }
+
+    /// True if no container may start with this data any more.
+    pub(super) fn bars(&self, names: &[VolumeName]) -> bool {
+        self.groups.values().any(|group| overlaps(&group.members, names))
+    }
+
+    /// Takes each group one step further. All earlier writes must be on the disk.
+    pub(super) fn advance(
         &mut self,
         situation: Situation<'_>,
-        is_disarmed: bool,
-        must_wait: bool,
+        protector: &Protector,
         wall: Wall,
-        batch: &mut Batch,
-    ) -> Option<Instant> {
-        let Situation { cluster, now, .. } = situation;
-        if !must_wait {
-            if core::mem::replace(&mut self.is_ordered, true) {
-                self.follow_moves(cluster, now, batch);
-            } else {
-                self.order_moves(cluster, wall, batch);
+        effects: &mut FailoverEffects,
+    ) {
+        for (id, group) in &mut self.groups {
+            group.phase = group.advance(*id, situation, protector, wall, effects);
+            if let Phase::Moving(until) = &mut group.phase {
+                // The cancellation needs time to reach the disk.
+                *until = (*until).min(situation.now + self.deadline.since(situation.now + 10 * POLL));
             }
         }
-        if self.moves.is_empty() {
-            self.cancel_at = self.cancel_at.min(now);
+    }
+
+    /// Decides whether the agent may stop, and otherwise returns when to look again. `duties` are the groups that are
+    /// not disarmed yet.
+    pub(super) fn check_end<'a>(
+        &mut self,
+        mut duties: impl Iterator<Item = &'a GroupId>,
+        is_writing: bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        let are_done = self.groups.values().all(|group| group.phase == Phase::Done);
+        if are_done {
+            self.deadline = self.deadline.min(now + DISARM_TIMEOUT);
         }
-        self.is_over = (is_disarmed && self.moves.is_empty() && !must_wait) || self.cancel_at + DISARM_TIMEOUT <= now;
+        let is_ready = are_done && !is_writing && duties.all(|id| self.groups.contains_key(id));
+        self.is_over = is_ready || self.deadline <= now;
         (!self.is_over).then(|| now + POLL)
     }
+}
 
-    /// Data that cannot move stays.
-    fn order_moves(&self, cluster: Snapshot<'_>, wall: Wall, batch: &mut Batch) {
-        for (volume, heir) in &self.moves {
-            batch.extend(moves::order(cluster, volume, Some(*heir), true, wall).unwrap_or_default());
-        }
+impl LeavingGroup {
+    fn is_here(&self, view: &View) -> bool {
+        self.members.iter().all(|(name, since)| view.is_home_of(view.me(), name, *since))
     }
 
-    /// Forgets the moves that have ended, and cancels those that will not end in time.
-    fn follow_moves(&mut self, cluster: Snapshot<'_>, now: Instant, batch: &mut Batch) {
+    /// Returns the next phase.
+    fn advance(
+        &self,
+        id: GroupId,
+        situation: Situation<'_>,
+        protector: &Protector,
+        wall: Wall,
+        effects: &mut FailoverEffects,
+    ) -> Phase {
+        let Situation { cluster, now, .. } = situation;
         let view = cluster.view;
-        self.moves.retain(|(volume, heir)| {
-            let Some((_, order)) = moves::find_order(view, volume) else { return false };
-            let is_hopeless = self.cancel_at <= now || !view.is_up(*heir) || order.state != MoveState::Wanted;
-            if is_hopeless && view.stage_of(order) == Stage::AtSource && order.state != MoveState::Cancelled {
-                batch.extend(moves::cancel(cluster, volume).unwrap_or_default());
+        let Some(volume) = self.members.keys().next() else { return Phase::Done };
+        let order = moves::find_order(view, volume).map(|(_, order)| order);
+
+        match self.phase {
+            Phase::Stopping => {
+                let users: Vec<_> = list_users(cluster, &self.members).collect();
+                if users.is_empty() {
+                    effects.copy_commands.push(CopyCommand::Cut(id));
+                    return Phase::AwaitingCut(now);
+                }
+                effects.stops.extend(list_due_stops(view, &users));
+                Phase::Stopping
             }
-            !is_hopeless
-        });
+            Phase::AwaitingCut(since) => {
+                let is_moving = order.is_some_and(|order| order.state == MoveState::Wanted);
+                if !is_moving && !protector.has_cut_since(id, since) && now < since + CUT_TIMEOUT {
+                    return self.phase;
+                }
+                if !is_moving && self.is_here(view) {
+                    // Data that cannot move is left to the takeover.
+                    effects
+                        .batch
+                        .extend(moves::order(cluster, volume, Some(self.standby), true, wall).unwrap_or_default());
+                }
+                Phase::Moving(now + MOVE_TIMEOUT)
+            }
+            Phase::Moving(until) => {
+                let Some(order) = order.filter(|order| order.worker() == cluster.me) else { return Phase::Done };
+                if now < until && view.is_up(self.standby) && order.state == MoveState::Wanted {
+                    return self.phase;
+                }
+                if view.stage_of(order) == Stage::AtSource && order.state != MoveState::Cancelled {
+                    effects.batch.extend(moves::cancel(cluster, volume).unwrap_or_default());
+                }
+                Phase::Done
+            }
+            Phase::Done => Phase::Done,
+        }
     }
 }

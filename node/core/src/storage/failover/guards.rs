@@ -58,7 +58,10 @@ pub(super) fn find_deadline(
 }
 
 /// The allocations that may be running with some of this data.
-fn list_users<'a>(cluster: Snapshot<'a>, data: &'a MovedData) -> impl Iterator<Item = (AllocId, &'a OwnAllocation)> {
+pub(super) fn list_users<'a>(
+    cluster: Snapshot<'a>,
+    data: &'a MovedData,
+) -> impl Iterator<Item = (AllocId, &'a OwnAllocation)> {
     let running = cluster.owned.map.iter().filter(|(_, own)| own.may_run());
     running.filter(move |(_, own)| overlaps(data, &own.reach(cluster.view))).map(|(id, own)| (*id, own))
 }

@@ -2,10 +2,11 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::model::{Arming, Succession};
+use dunlin_gossip::model::{Arming, Home, Succession};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Tick;
@@ -14,7 +15,8 @@ use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, Promotion};
 use crate::lease::tenure::Wish;
 use crate::lease::terms::{HELD, LEASE, STOP_AHEAD};
 use crate::requests::copies::order_promotion;
-use crate::snapshot::Batch;
+use crate::snapshot::{Batch, Snapshot};
+use crate::storage::homes::{all_homes, batch_of};
 use crate::storage::moves::check_members;
 use crate::text::node_name;
 use crate::view::moves::DataSet;
@@ -169,9 +171,29 @@ impl Watch {
     }
 }
 
-/// Ends a takeover that this node has begun. It has not used its copy yet, so that needs neither lease nor majority.
+/// The writes that confirm this node's homes against those of a move. The old home may have written these just before
+/// it fell silent, so that they arrive only after the takeover.
+pub(super) fn overrule_late_handover(cluster: Snapshot<'_>, record: &Succession) -> Batch {
+    let mut confirmed = Vec::new();
+    for (name, replaced) in &record.replaced {
+        let (late, current): (Vec<Home>, Vec<Home>) =
+            all_homes(cluster, name).into_iter().partition(|home| home.since == *replaced);
+        if let ([_], [home]) = (&late[..], &current[..])
+            && home.node == cluster.me
+            && home.since > *replaced
+        {
+            confirmed.push((name.clone(), Some(home.clone())));
+        }
+    }
+    batch_of(&confirmed)
+}
+
+/// Ends a takeover that this node has begun, or its right to one after a move has brought the data here. It has not
+/// taken its copy, so that needs neither lease nor majority.
 fn give_back(tick: &mut Tick<'_>, record: &Succession) {
-    if matches!(record.state, Arming::Taken(_)) && !tick.must_wait {
+    let view = tick.situation.cluster.view;
+    let has_arrived = record.members.iter().all(|(name, since)| view.is_home_of(view.me(), name, *since));
+    if (has_arrived || matches!(record.state, Arming::Taken(_))) && !tick.must_wait {
         tick.write(&record.followed_by(record.term.epoch, Arming::Off));
     }
 }

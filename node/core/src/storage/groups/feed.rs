@@ -118,7 +118,7 @@ pub(super) struct Feed {
     failures: u32,
     error: Option<String>,
     /// The moment of the standby's last cut that has all members.
-    last_cut: Option<Instant>,
+    pub(super) last_cut: Option<Instant>,
     /// Until then the record may go on calling the copy current without a cut, if the stream has no trouble. An agent
     /// that has started does not know the lag.
     trusted_until: Instant,

@@ -1,20 +1,21 @@
 //! Takes one move as far as it can go now, at its source or at its target.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{
-    AllocId, CopyState, Mode, MoveId, MoveKind, MoveOrder, MoveState, NodeOrders, ReplicaKey, ServiceKey, ServiceSpec,
-    Slot, VolumeName,
+    AllocId, CopyState, Mode, MoveId, MoveKind, MoveOrder, MoveState, NodeOrders, ReplicaKey, ServiceSpec, Slot,
+    VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_placement::orders_misfit;
 
 use super::handover::hand_over;
-use super::{MoveEffects, Mover, Phase, Run, START_ORDER_TIME, check_members, check_undisputed, write_order};
+use super::{
+    MoveEffects, Mover, Phase, Run, START_ORDER_TIME, check_members, check_undisputed, list_due_stops, write_order,
+};
 use crate::allocation::OwnAllocation;
 use crate::claims::judge::cannot_stay;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
@@ -210,7 +211,7 @@ impl Step<'_> {
             Phase::Waiting(at) if at <= self.now && is_target_up && self.cluster.gossip.is_synced() => self.start(),
             Phase::Waiting(_) | Phase::Failed(_) => Ok(()),
             _ if !is_target_up => Err(MoveFailure::Passing(format!("{} is down", node_name(view, self.order.to)))),
-            Phase::CaughtUp if self.is_contested && self.order.worker() == self.order.from => Ok(()),
+            Phase::CaughtUp | Phase::Sealed if self.is_contested && self.order.worker() == self.order.from => Ok(()),
             Phase::CaughtUp if !self.users().any(|(_, own)| own.job().is_some()) => {
                 self.run.set = self.checked_set()?;
                 self.check_target()?;
@@ -306,8 +307,8 @@ impl Step<'_> {
     /// Stops the services, those first that depend on others. Once all have ended, has the last changes sent.
     fn stop_users(&mut self) -> Result<(), MoveFailure> {
         let view = self.cluster.view;
-        let services: BTreeSet<&ServiceKey> = self.users().map(|(_, own)| &own.record.replica.service).collect();
-        if services.is_empty() || planted(Bug::MoveSkipsStop) {
+        let users: Vec<_> = self.users().collect();
+        if users.is_empty() || planted(Bug::MoveSkipsStop) {
             // A container may have written to an unnamed volume for the first time as it stopped.
             self.run.set = self.checked_set()?;
             let sealing = Phase::Sealing(self.now + STOP_TIMEOUT);
@@ -319,17 +320,12 @@ impl Step<'_> {
             self.command(MoveStep::Finish);
             return Ok(());
         }
-        let is_needed = |service: &ServiceKey| services.iter().any(|other| view.depends_on(other, service));
-        // A rollback of one service can make a cycle of dependencies.
-        let has_cycle = services.iter().all(|service| is_needed(service));
-        let due = self.users().filter(|(_, own)| has_cycle || !is_needed(&own.record.replica.service));
+        let due = list_due_stops(view, &users);
         let why = match self.order.kind {
             MoveKind::Move => format!("its data moves to {}", node_name(view, self.order.to)),
             MoveKind::Promotion { .. } | MoveKind::Restore { .. } => "its data is being restored".to_string(),
         };
-        let stops: Vec<_> =
-            due.filter(|(_, own)| own.record.phase.is_live()).map(|(id, _)| (id, why.clone())).collect();
-        self.effects.stops.extend(stops);
+        self.effects.stops.extend(due.into_iter().map(|id| (id, why.clone())));
         Ok(())
     }
 
