@@ -126,6 +126,37 @@ fn single_node_restores_a_volume_and_a_removed_stack_and_reports_a_bad_target() 
 }
 
 #[test]
+fn cluster_neither_restores_nor_expires_nor_counts_the_backups_of_a_rehearsal() {
+    if !can_run("cluster_neither_restores_nor_expires_nor_counts_the_backups_of_a_rehearsal") {
+        return;
+    }
+    let sites = [Site::start(1), Site::start(1)];
+    let host = &sites[0].hosts[0];
+    let drill = &sites[1].hosts[0];
+    let add = "dunlin backup add /mnt/usb --keep-last 1 --keep-daily 0 --keep-weekly 0 --keep-monthly 0";
+    deploy_shop(&sites[0]);
+    let key = host.sh(add);
+    host.sh("dunlin backup now");
+
+    copy_folder(host, drill, "/mnt/usb");
+    let plan = drill.sh(&format!("DUNLIN_BACKUP_KEY={key} dunlin backup restore --all /mnt/usb --yes 2>&1"));
+    write(drill, "drill");
+    drill.sh(&format!("DUNLIN_BACKUP_KEY={key} {add}; dunlin backup now"));
+    host.sh("rm -r /mnt/usb");
+    copy_folder(drill, host, "/mnt/usb");
+
+    assert_eq!(host.sh("dunlin backup restore --volume shop_data --to own >&2; cat own/rows"), "one");
+    assert!(plan.contains("another cluster has made this backup"), "{plan}");
+    assert!(host.sh("dunlin backup ls folder 2>&1").contains("backups of another cluster"));
+
+    let backups = host.json(&["backup", "ls", "folder"]).unwrap();
+    host.sh(&format!("dunlin backup rm folder --backup {}; dunlin backup check", backups[0]["id"]));
+    until_shown(host, &["backup", "ls"], "no backups of this cluster");
+    host.sh(&format!("dunlin backup restore --volume shop_data --backup {} --to other", backups[1]["id"]));
+    assert_eq!(host.sh("cat other/rows"), "one\ndrill");
+}
+
+#[test]
 #[ignore = "takes five minutes, and needs rclone and the image of `.ci/debian-apps`"]
 fn two_new_hosts_get_a_busy_database_back_from_a_bucket() {
     if !s3::can_run("two_new_hosts_get_a_busy_database_back_from_a_bucket") {

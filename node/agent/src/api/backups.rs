@@ -165,7 +165,8 @@ async fn restore(mut call: ApiCall<RestoreBackup>) -> Result<BackupRestore, Reje
     let (backups, access) = resolve(context, body.location.clone()).await?;
     let target = backups.open(&access).await?;
     let catalog = target.read_catalog().await?;
-    let (id, summary) = catalog.choose(&scope, body.backup.as_deref(), body.until_ms.map(Wall))?.clone();
+    let cluster = backups.cluster_id();
+    let (id, summary) = catalog.choose(&cluster, &scope, body.backup.as_deref(), body.until_ms.map(Wall))?.clone();
     let restorer = Restorer { backups, by: call.by.name.clone(), access, target, id, summary };
     let mut node = None;
     if let Scope::Volume(volume) = scope.clone() {
@@ -181,6 +182,9 @@ async fn restore(mut call: ApiCall<RestoreBackup>) -> Result<BackupRestore, Reje
             task.await.map_err(|_| AgentRejection::Stopping)??
         }
     };
+    if report.backup.cluster != cluster {
+        report.notes.insert(0, format!("another cluster has made this backup; this one is {cluster:.8}"));
+    }
     report
         .notes
         .extend(catalog.unreadable.iter().map(|id| format!("backup {id:.8} is damaged, and may be a later one")));

@@ -118,6 +118,11 @@ pub(crate) fn to_request(edit: BackupEdit) -> Request {
 }
 
 impl Backups {
+    /// The id of this cluster, as summaries have it.
+    pub(crate) fn cluster_id(&self) -> String {
+        self.copier.net.credentials().cluster.to_string()
+    }
+
     /// Begins the backups that are due, for as long as the agent runs.
     pub(crate) async fn maintain(self) {
         let list_due = |Agent { node, .. }: &mut Agent| {

@@ -102,7 +102,7 @@ impl Restorer {
 
     /// Names the data that may be later than the backup's: at its place, or in this cluster's history.
     async fn note_later_data(&self, plan: &RestorePlan, report: &mut BackupRestore) -> Result<(), Failure> {
-        let is_own = self.summary.cluster == self.backups.copier.net.credentials().cluster.to_string();
+        let is_own = self.summary.cluster == self.backups.cluster_id();
         for (data, row) in plan.data.iter().zip(&report.data) {
             let node = row.node.as_deref().unwrap_or_default();
             let found: Vec<String> =

@@ -79,7 +79,7 @@ impl Backups {
 
     async fn save_and_expire(&self, name: &str, access: Access, target: Opened) -> Result<BackupRun, Failure> {
         let mut catalog = target.read_catalog().await?;
-        let cluster = self.copier.net.credentials().cluster.to_string();
+        let cluster = self.cluster_id();
         let saved = self.save(name, &access, &target, &catalog, cluster.clone()).await;
         if let Ok((id, summary, _)) = &saved {
             catalog.backups.push((id.clone(), summary.clone()));
@@ -186,8 +186,11 @@ impl Backups {
     pub(super) async fn check(&self, name: &str) -> Result<BackupCheck, Failure> {
         let check = |_, target: Opened| async move {
             let check = self.verify(name, target.clone(), Depth::All).await?;
-            if check.backups == 0 {
-                self.report(name, Progress::Ended(Some("the target has no backups".to_owned()))).await?;
+            let cluster = self.cluster_id();
+            let catalog = target.read_catalog().await?;
+            if catalog.unreadable.is_empty() && catalog.backups.iter().all(|(_, summary)| summary.cluster != cluster) {
+                let error = "the target has no backups of this cluster".to_owned();
+                self.report(name, Progress::Ended(Some(error))).await?;
             }
             if check.damage.is_empty() {
                 self.remove(&target, Vec::new(), true).await?;

@@ -137,6 +137,8 @@ pub(crate) struct BackupRestore {
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["all", "stack", "node"])]
     pub(crate) to: Option<String>,
     /// Take the backup with this id [default: the newest that has what you ask for]
+    ///
+    /// A cluster that has its own backups at the target takes another cluster's only by this id.
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
     /// Take the newest backup up to this time: 3d, 14:30 or '2026-03-01 14:30' (UTC)

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dunlin_api::{
     AddBackupTarget, BackupCheck, BackupLocation, BackupRow, BackupTargetBody, BackupTargetRow, CheckBackups,
-    DeleteBackup, ListBackupTargets, ListBackups, MakeBackup, Password, RemoveBackupTarget,
+    DeleteBackup, GetStatus, ListBackupTargets, ListBackups, MakeBackup, Password, RemoveBackupTarget,
 };
 use dunlin_core::backup::summary::shorten_id;
 use dunlin_core::text::{listed, span};
@@ -42,7 +42,7 @@ pub(super) fn run(client: &Client, args: &Backup) -> CommandResult {
         }
         Backup::Ls { target, access } => {
             let rows = client.send(ListBackups, &locate(client, target.as_deref(), access)?, SHORT_TIMEOUT)?;
-            if access.json { render::json(&rows) } else { print_backups(&rows) }?;
+            if access.json { render::json(&rows) } else { print_backups(&rows, &client.get(GetStatus)?.node.cluster) }?;
             remark_on_damage(client, target.as_deref())?;
         }
         Backup::Rm { name, backup: None, json } => {
@@ -243,7 +243,7 @@ fn print_targets(rows: &[BackupTargetRow]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print_backups(rows: &[BackupRow]) -> Result<(), Failure> {
+fn print_backups(rows: &[BackupRow], cluster: &str) -> Result<(), Failure> {
     let mut table = Table::new(&["BACKUP", "TIME", "AGE", "CLUSTER", "SAVED", "SIZE", "STACKS", "DATA"]);
     for row in rows {
         let state = match row.at_ms {
@@ -263,6 +263,9 @@ fn print_backups(rows: &[BackupRow]) -> Result<(), Failure> {
         ]);
     }
     table.print("the target has no backups yet")?;
+    if rows.iter().any(|row| row.at_ms.is_some() && row.cluster != cluster) {
+        eprintln!("note: the target has backups of another cluster; this one is {}", shorten_id(cluster));
+    }
     for row in rows {
         remark(&format!("{} is incomplete: ", shorten_id(&row.id)), &row.faults);
     }

@@ -209,42 +209,60 @@ impl Catalog {
         }
     }
 
-    /// The newest backup that has something of a scope, among those with an id or up to a time. So neither a wrong
+    /// The backup with an id, or else the newest one up to a time that has something of a scope. So neither a wrong
     /// `rm` nor the backup of a new, empty cluster hides the last good one.
     ///
+    /// Once `cluster` has backed up a stack here, only an id selects another cluster's backup. Nothing tells the
+    /// cluster's predecessor from a rehearsal that shares the target.
+    ///
     /// # Errors
-    /// There is none, or everything is wanted and several clusters have one.
+    /// There is none, or the operator has to choose a cluster.
     pub fn choose(
         &self,
+        cluster: &str,
         scope: &Scope,
         id: Option<&str>,
         until: Option<Wall>,
     ) -> Result<&(String, Summary), BackupRejection> {
         let id = id.map(|start| self.complete_id(start)).transpose()?;
-        let allowed = || {
-            let named = self.backups.iter().filter(|(other, _)| id.is_none_or(|id| id == other));
-            named.filter(|(_, summary)| until.is_none_or(|until| summary.at <= until))
+        let mut candidates: Vec<_> = self.backups.iter().collect();
+        candidates.retain(|(other, _)| id.is_none_or(|id| id == other));
+        candidates.retain(|(_, summary)| until.is_none_or(|until| summary.at <= until));
+        let has_stacks = candidates.iter().any(|(_, summary)| !summary.stacks.is_empty());
+        candidates.retain(|(_, summary)| match scope {
+            Scope::All => !has_stacks || !summary.stacks.is_empty(),
+            Scope::Stack(stack) => summary.stacks.contains(stack),
+            Scope::Volume(volume) => summary.find_part(volume).is_some(),
+        });
+
+        let Some(last) = candidates.last() else {
+            return Err(self.explain_absence(scope, id.is_some() || until.is_some()));
         };
-        let with_stacks = allowed().filter(|(_, it)| !it.stacks.is_empty());
-        let newest: BTreeMap<_, _> = with_stacks.map(|(id, it)| (&it.cluster, shorten_id(id).to_string())).collect();
-        if *scope == Scope::All && newest.len() > 1 {
-            return Err(BackupRejection::SeveralClusters { newest: listed(newest.into_values().collect()) });
+        if id.is_some() {
+            return Ok(last);
         }
-        let (found, wanted) = match scope {
-            Scope::All => {
-                let with_stacks = allowed().rfind(|(_, it)| !it.stacks.is_empty());
-                (with_stacks.or_else(|| allowed().next_back()), String::new())
-            }
-            Scope::Stack(stack) => (allowed().rfind(|(_, it)| it.stacks.contains(stack)), format!(" of stack {stack}")),
-            Scope::Volume(volume) => {
-                (allowed().rfind(|(_, it)| it.find_part(volume).is_some()), format!(" of {}", volume.describe()))
-            }
+
+        let by_cluster: BTreeMap<_, _> = candidates.iter().map(|backup| (backup.1.cluster.as_str(), *backup)).collect();
+        let newest = listed(by_cluster.values().map(|(id, _)| shorten_id(id).to_string()).collect());
+        let is_established = self.backups.iter().any(|(_, it)| it.cluster == cluster && !it.stacks.is_empty());
+        match by_cluster.get(cluster) {
+            // A cluster that is half rebuilt has backups of its own, which lack the rest.
+            Some(own) if *scope != Scope::All || by_cluster.len() == 1 => Ok(own),
+            None if is_established => Err(BackupRejection::OtherCluster { newest }),
+            None if by_cluster.len() == 1 => Ok(last),
+            Some(_) | None => Err(BackupRejection::SeveralClusters { newest }),
+        }
+    }
+
+    fn explain_absence(&self, scope: &Scope, has_filter: bool) -> BackupRejection {
+        let wanted = match scope {
+            Scope::All => String::new(),
+            Scope::Stack(stack) => format!(" of stack {stack}"),
+            Scope::Volume(volume) => format!(" of {}", volume.describe()),
         };
-        let such = if id.is_some() || until.is_some() { " such" } else { "" };
+        let such = if has_filter { " such" } else { "" };
         let damage = if self.unreadable.is_empty() { "" } else { ", but a damaged one" };
-        found.ok_or_else(|| BackupRejection::NoSuchBackup {
-            what: format!("the target has no{such} backup{wanted}{damage}"),
-        })
+        BackupRejection::NoSuchBackup { what: format!("the target has no{such} backup{wanted}{damage}") }
     }
 
     /// The ids of a cluster's backups that no rule keeps. The rules also apply to the complete ones alone, so failures

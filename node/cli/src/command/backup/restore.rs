@@ -87,7 +87,9 @@ fn parse_pair(pair: &str) -> Result<(String, String), Failure> {
 fn print_plan(plan: &BackupRestore, is_empty: bool) -> Result<(), Failure> {
     let backup = &plan.backup;
     let at = backup.at_ms.unwrap_or_default();
-    let mut lines = vec![format!("backup {} of {} ({} ago)", shorten_id(&backup.id), format_time(at), render::age(at))];
+    let id = shorten_id(&backup.id);
+    let cluster = shorten_id(&backup.cluster);
+    let mut lines = vec![format!("backup {id} of {} ({} ago), by cluster {cluster}", format_time(at), render::age(at))];
     let renamed = plan.nodes.iter().filter(|(old, new)| old != new && !is_empty);
     lines.extend(renamed.map(|(old, new)| format!("  node     {old} becomes {new}")));
     lines.extend(plan.settings.iter().map(|setting| format!("  setting  {setting}")));

@@ -64,6 +64,9 @@ rejections! {
             SeveralClusters { newest: String } =>
                 error("several clusters have backups at the target; their newest are {newest}")
                 remedy("choose one with --backup ID; `dunlin backup ls TARGET` describes them"),
+            OtherCluster { newest: String } =>
+                error("this cluster has no such backup, but another cluster has: {newest}")
+                remedy("take it with --backup ID; `dunlin backup ls TARGET` describes it"),
             NoEngine => error("no live node has a container engine for the data") remedy("dunlin doctor"),
             NotAdded =>
                 error("data in use can be replaced only from a target of this cluster")

@@ -189,10 +189,10 @@ fn incomplete_foreign_and_future_backups_displace_no_complete_one() {
 fn restore_takes_the_last_backup_from_before_a_removal() {
     let all = catalog([summary(1), summary(2), Summary { stacks: [].into(), parts: Vec::new(), ..summary(3) }]);
     for scope in [Scope::All, Scope::Stack(stack()), Scope::Volume(volume("data"))] {
-        assert_eq!(all.choose(&scope, None, None).expect("a backup").0, "2");
-        assert_eq!(all.choose(&scope, None, Some(Wall(DAY))).expect("a backup").0, "1");
+        assert_eq!(all.choose(&summary(0).cluster, &scope, None, None).expect("a backup").0, "2");
+        assert_eq!(all.choose(&summary(0).cluster, &scope, None, Some(Wall(DAY))).expect("a backup").0, "1");
     }
-    assert!(all.choose(&Scope::Stack(stack()), Some("3"), None).is_err());
+    assert!(all.choose(&summary(0).cluster, &Scope::Stack(stack()), Some("3"), None).is_err());
 }
 
 #[test]
@@ -205,7 +205,8 @@ fn group_that_fails_keeps_its_last_point_and_makes_the_backup_incomplete() {
         [(upload(true), "new", 0), (upload(false), "new", 1), (Err("down".into()), "old", 1)]
     {
         let mut new = Summary { parts: Vec::new(), ..summary(2) };
-        new.add_parts(&sources, [(GroupId(1), result)].into(), &catalog([summary(1)]));
+        let drill = Summary { cluster: "drill".into(), parts: vec![part("drill")], ..summary(2) };
+        new.add_parts(&sources, [(GroupId(1), result)].into(), &catalog([summary(1), drill]));
         assert_eq!(new.parts, [part(snapshot)]);
         assert_eq!(new.faults.len(), faults);
     }
@@ -266,8 +267,36 @@ fn restore_starts_no_service_without_its_data_and_repeats_only_awaited_jobs() {
 #[test]
 fn restore_of_everything_needs_an_id_if_two_clusters_have_backups() {
     let all = catalog([summary(1), Summary { cluster: "new".into(), ..summary(2) }]);
-    assert!(all.choose(&Scope::All, None, None).is_err());
-    assert!(all.choose(&Scope::All, Some("1"), None).is_ok());
+    assert!(all.choose(&summary(0).cluster, &Scope::All, None, None).is_err());
+    assert!(all.choose(&summary(0).cluster, &Scope::All, Some("1"), None).is_ok());
+}
+
+#[test]
+fn cluster_with_backups_takes_those_of_another_only_by_id() {
+    let own = summary(0).cluster;
+    let drill = |day| Summary { cluster: "drill".into(), ..summary(day) };
+    let all = catalog([drill(1), summary(2), drill(3)]);
+    for scope in [Scope::Stack(stack()), Scope::Volume(volume("data"))] {
+        assert_eq!(all.choose(&own, &scope, None, None).expect("a backup").0, "2");
+    }
+    for scope in [Scope::All, Scope::Stack(stack()), Scope::Volume(volume("data"))] {
+        assert!(all.choose(&own, &scope, None, Some(Wall(DAY))).is_err());
+        assert_eq!(all.choose(&own, &scope, Some("3"), None).expect("a backup").0, "3");
+    }
+
+    let without_data = catalog([Summary { parts: Vec::new(), ..summary(2) }, drill(3)]);
+    assert!(without_data.choose(&own, &Scope::Volume(volume("data")), None, None).is_err());
+}
+
+#[test]
+fn new_cluster_takes_the_backups_of_its_predecessor_unless_there_are_two() {
+    let empty = Summary { cluster: "new".into(), stacks: [].into(), parts: Vec::new(), ..summary(3) };
+    let one = catalog([summary(1), empty.clone()]);
+    let two = catalog([summary(1), Summary { cluster: "drill".into(), ..summary(2) }, empty]);
+    for scope in [Scope::All, Scope::Stack(stack()), Scope::Volume(volume("data"))] {
+        assert_eq!(one.choose("new", &scope, None, None).expect("a backup").0, "1");
+        assert!(two.choose("new", &scope, None, None).is_err());
+    }
 }
 
 #[test]
