@@ -11,6 +11,7 @@ mod remedies;
 mod spare_images;
 mod standby;
 mod support;
+mod times;
 mod versions;
 
 use std::fs;

@@ -524,7 +524,7 @@ pub(crate) struct Durability {
     pub(crate) ack: Option<String>,
     /// Give up waiting after this many seconds, at most 3600
     #[arg(long, default_value_t = Self::default().timeout, value_name = "SECONDS")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=3_600))]
+    #[arg(value_parser = crate::times::parse_seconds(1..=3_600))]
     pub(crate) timeout: u32,
 }
 

@@ -14,6 +14,7 @@ mod manual;
 mod remote;
 mod render;
 mod signals;
+mod times;
 
 use std::process::ExitCode;
 

@@ -36,14 +36,14 @@ pub fn wall_nanos() -> u64 {
     unix_nanos(SystemTime::now())
 }
 
-/// How many seconds the local time zone (`TZ`, else `/etc/localtime`) is ahead of UTC now.
+/// How many seconds the local time zone (`TZ`, else `/etc/localtime`) is ahead of UTC, at a second since 1970.
 #[must_use]
-pub fn utc_offset_seconds() -> i32 {
+pub fn utc_offset_seconds(at: i64) -> i32 {
+    let at = at as libc::time_t;
     // SAFETY: all zeros are a valid `tm`, and both pointers are valid during the calls. A failure leaves the offset 0.
     let local = unsafe {
         let mut local: libc::tm = std::mem::zeroed();
-        let now = libc::time(std::ptr::null_mut());
-        libc::localtime_r(&raw const now, &raw mut local);
+        libc::localtime_r(&raw const at, &raw mut local);
         local
     };
     i32::try_from(local.tm_gmtoff).unwrap_or(0)

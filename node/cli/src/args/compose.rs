@@ -6,6 +6,7 @@ use clap::{ArgAction, Args, Subcommand, ValueEnum};
 
 use super::logs::{parse_tail, parse_time};
 use super::{BuildFlags, ProjectOptions};
+use crate::times::parse_seconds;
 
 /// Run a command of Docker Compose on the cluster, for this folder's project
 ///
@@ -209,7 +210,7 @@ pub(crate) struct Readiness {
     #[arg(long)]
     pub(crate) wait: bool,
     /// Give up waiting after this many seconds [default: 600]
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds(0..=u32::MAX))]
     pub(crate) wait_timeout: Option<u32>,
 }
 
@@ -224,7 +225,7 @@ pub(crate) struct Stop {
     #[command(flatten)]
     pub(crate) services: Services,
     /// Kill the containers after this many seconds [default: each service's `stop_grace_period`]
-    #[arg(short, long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(..=86_400))]
+    #[arg(short, long, value_name = "SECONDS", value_parser = parse_seconds(0..=86_400))]
     pub(crate) timeout: Option<u32>,
 }
 

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::times::parse_seconds;
+
 /// Install dunlin as a system service, and create or join a cluster
 ///
 /// Copies this binary to /usr/local/bin, with systemd units, manual pages and shell completions, unless the Debian
@@ -90,6 +92,7 @@ pub(crate) struct Uninstall {
     pub(crate) force: bool,
     /// Wait at most this many seconds for replicas to move to other nodes
     #[arg(long, default_value_t = 60, value_name = "SECONDS", conflicts_with = "keep_state")]
+    #[arg(value_parser = parse_seconds(0..=u32::MAX))]
     pub(crate) timeout: u32,
     /// Remove an installation below this directory, and leave this host's users, groups and services alone
     #[arg(long, value_name = "DIR")]

@@ -7,6 +7,8 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
+use crate::times::{find_local_offset, parse_time_of_day};
+
 /// Show the output of replicas on any node
 ///
 /// The output of a single replica is printed byte for byte. The lines of several replicas are merged in order of time,
@@ -49,7 +51,7 @@ pub(crate) struct Logs {
     /// Put the time before each line, in UTC by the clock of the replica's node
     #[arg(short, long)]
     pub(crate) timestamps: bool,
-    /// Leave out lines older than this: 42m, 2026-01-31, 2026-01-31T13:23:37Z, or seconds since 1970
+    /// Leave out lines older than this: 42m, 13:23, 2026-01-31, 2026-01-31T13:23:37Z, or seconds since 1970
     ///
     /// A duration counts back from now. A time without `Z` or an offset is local.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
@@ -89,15 +91,16 @@ pub(super) fn parse_tail(text: &str) -> Result<usize, &'static str> {
 
 /// Parses a time into nanoseconds since 1970.
 pub(super) fn parse_time(text: &str) -> Result<u64, &'static str> {
-    let local = Offset::from_seconds(clock::utc_offset_seconds()).unwrap_or(Offset::UTC);
-    let nanos = read_time(text, clock::wall_nanos().into(), local);
+    let now_ns = clock::wall_nanos().into();
+    let local = find_local_offset(Timestamp::from_nanosecond(now_ns).unwrap_or_default());
+    let nanos = read_time(text, now_ns, local);
     let nanos =
         nanos.ok_or("expected a duration such as 42m, a time such as 2026-01-31T13:23:37Z, or seconds since 1970")?;
     // No output is as old as 1970, and 0 would lift --until.
     Ok(if text == "0" { 0 } else { u64::try_from(nanos.max(1)).unwrap_or(u64::MAX) })
 }
 
-/// Reads the forms of time that `docker logs` takes.
+/// Reads the forms of time that `docker logs` takes, and a time of day.
 fn read_time(text: &str, now_ns: i128, local: Offset) -> Option<i128> {
     let nanos = |text: &str| i128::try_from(parse_duration(text, Dialect::Dunlin)?.as_nanos()).ok();
     if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
@@ -108,6 +111,9 @@ fn read_time(text: &str, now_ns: i128, local: Offset) -> Option<i128> {
     }
     if let Some(ago) = nanos(text) {
         return Some(now_ns - ago);
+    }
+    if let Some(at) = parse_time_of_day(text, Timestamp::from_nanosecond(now_ns).ok()?, local) {
+        return Some(at.as_nanosecond());
     }
     let (date, rest) = text.split_at_checked("2026-01-31".len())?;
     let full = if rest.starts_with(['T', 't', ' ']) { text.to_owned() } else { format!("{date}T00:00{rest}") };
@@ -149,8 +155,15 @@ mod tests {
     }
 
     #[test]
+    fn time_of_day_is_its_last_local_occurrence() {
+        assert_eq!(read("01:00"), Some(10 * DAY - HOUR));
+        assert_eq!(read("03:00"), Some(9 * DAY + HOUR));
+        assert_eq!(read("03:00Z"), Some(9 * DAY + 3 * HOUR));
+    }
+
+    #[test]
     fn other_text_is_refused() {
-        for text in ["", ".", "1.2.3", "-", "yesterday", "10 m", "1970-13-01", "1970-01-02x", "1970-01-0é", "13:23"] {
+        for text in ["", ".", "1.2.3", "-", "yesterday", "10 m", "1970-13-01", "1970-01-02x", "1970-01-0é", "25:23"] {
             assert_eq!(read(text), None, "{text}");
         }
     }

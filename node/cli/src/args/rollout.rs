@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::{Durability, Listing};
+use crate::times::parse_seconds;
 
 /// `dunlin rollout`
 #[derive(Debug, Subcommand)]
@@ -41,7 +42,7 @@ pub(crate) struct RolloutStatus {
     #[arg(long)]
     pub(crate) wait: bool,
     /// Give up waiting after this many seconds
-    #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = parse_seconds(1..=86_400))]
     pub(crate) timeout: u32,
     #[command(flatten)]
     pub(crate) listing: Listing,

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::times::parse_seconds;
+
 /// Replace the dunlin binary on this node, or node by node on others
 ///
 /// Every selected node first fetches the file and checks its digest, its processor, and that it runs as dunlin. Then
@@ -31,7 +33,7 @@ pub(crate) struct Upgrade {
     #[arg(long, value_name = "NODE", conflicts_with = "all")]
     pub(crate) node: Vec<String>,
     /// Go back if a new agent is not well after this many seconds, at most 3600
-    #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3_600))]
+    #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = parse_seconds(1..=3_600))]
     pub(crate) timeout: u32,
     /// Restart this systemd unit if the local agent is too old to upgrade itself
     #[arg(long, default_value = "dunlin.service", value_name = "UNIT")]

@@ -193,7 +193,7 @@ pub(crate) struct VolumeRestore {
     pub(crate) name: String,
     /// Take the newest point from this time or before: an age such as 2h, a time of day, or a date with a time
     ///
-    /// A time without an offset is in UTC.
+    /// A time without an offset is in UTC. Write a local time as 14:30+01:00.
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
     /// Take this point of `dunlin volume history`
@@ -202,6 +202,9 @@ pub(crate) struct VolumeRestore {
     /// Write the volume to this new or empty folder on the node that answers, and leave the data in use alone
     #[arg(long, value_name = "FOLDER")]
     pub(crate) to: Option<String>,
+    /// Do not ask on a terminal before the data is replaced
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     /// Print the point as JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -1,6 +1,7 @@
 //! `dunlin volume history` and `restore`: earlier states of data.
 
 use std::collections::BTreeSet;
+use std::io::{IsTerminal as _, stderr, stdin};
 use std::process::ExitCode;
 
 use dunlin_api::{DeletePoints, History, ListHistory, PointRow, RestoreBody, SavePoint, StartRestore, VolumeRow};
@@ -9,17 +10,17 @@ use dunlin_core::text::listed;
 use dunlin_gossip::model::VolumeName;
 use dunlin_gossip::time::millis;
 use jiff::Timestamp;
-use jiff::civil::{DateTime, Time};
 use jiff::tz::Offset;
 
 use super::volume::parse_name;
 use super::volume_copy::{READ_TIMEOUT, SURVEY_TIMEOUT};
-use super::{CommandResult, volume_move, write};
+use super::{CommandResult, input, volume_move, write};
 use crate::args::{VolumeHistory, VolumeRestore};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::table::{Table, cell};
 use crate::render::{self, progress};
+use crate::times::{find_local_offset, parse_time_of_day};
 
 fn short_id(point: &PointRow) -> &str {
     point.id.get(..8).unwrap_or(&point.id)
@@ -34,27 +35,41 @@ pub(super) fn format_time(ms: u64) -> String {
     format!("{:.0}", to_timestamp(ms))
 }
 
-/// Reads a time as milliseconds since 1970. One without an offset is in UTC. It stands for the end of its second,
+/// Formats a time in UTC, and also in the local zone if that differs.
+pub(super) fn format_both_times(ms: u64) -> String {
+    let at = to_timestamp(ms);
+    let local = find_local_offset(at);
+    if local == Offset::UTC {
+        return format_time(ms);
+    }
+    format!("{} = {} local time", format_time(ms), local.to_datetime(at).strftime("%F %T"))
+}
+
+/// Reads a time as milliseconds since 1970. One without an offset is in `zone`. It stands for the end of its second,
 /// because the listing omits fractions.
-fn parse_time(text: &str, now_ms: u64) -> Option<u64> {
+fn parse_time(text: &str, now_ms: u64, zone: Offset) -> Option<u64> {
     let text = text.trim();
     if let Some(ago) = parse_duration(text.trim_end_matches("ago").trim_end(), Dialect::Dunlin) {
         return Some(now_ms.saturating_sub(millis(ago)));
     }
-    let in_utc = |at: DateTime| Offset::UTC.to_timestamp(at).ok();
-    let at = text.parse::<Timestamp>().ok().or_else(|| in_utc(text.parse().ok()?)).or_else(|| {
-        let time: Time = text.contains(':').then(|| text.parse().ok())??;
-        let now = Offset::UTC.to_datetime(to_timestamp(now_ms));
-        let day = if time > now.time() { now.date().yesterday().ok()? } else { now.date() };
-        in_utc(DateTime::from_parts(day, time))
-    });
-    Some(u64::try_from(at?.as_second()).ok()? * 1_000 + 999)
+    let dated = text.parse::<Timestamp>().ok().or_else(|| zone.to_timestamp(text.parse().ok()?).ok());
+    let at = dated.or_else(|| parse_time_of_day(text.trim_start_matches(['T', 't']), to_timestamp(now_ms), zone))?;
+    Some(u64::try_from(at.as_second()).ok()? * 1_000 + 999)
 }
 
-/// Reads the value of `--at`.
+/// Reads the value of `--at` in UTC. Warns if it would be another moment in the local zone, which `logs --since` uses.
 pub(super) fn parse_at(text: &str) -> Result<u64, Failure> {
-    parse_time(text, render::now_ms())
-        .ok_or_else(|| Failure::usage(cell(&format!("'{text}' is no time")), "write 2h, 14:30 or '2026-03-01 14:30'"))
+    let now_ms = render::now_ms();
+    let at = parse_time(text, now_ms, Offset::UTC).ok_or_else(|| {
+        Failure::usage(cell(&format!("'{text}' is no time")), "write 2h, 14:30 or '2026-03-01 14:30'")
+    })?;
+
+    let local = find_local_offset(to_timestamp(at));
+    if let Some(meant) = parse_time(text, now_ms, local).filter(|meant| *meant != at) {
+        eprintln!("warning: --at is read as UTC: {}", format_both_times(at));
+        eprintln!("  if you mean local time, write --at {:.0}", to_timestamp(meant).display_with_offset(local));
+    }
+    Ok(at)
 }
 
 /// Makes the value of `--to` absolute.
@@ -163,7 +178,7 @@ fn choose_point(client: &Client, name: &VolumeName, args: &VolumeRestore) -> Res
     let at = parse_at(text)?;
     let found = points.rfind(|point| point.at_ms <= at && point.kind != "set-aside");
     found.ok_or_else(|| {
-        Failure::new(Kind::Failed, format!("{name} has no point from {} or before", format_time(at)), list)
+        Failure::new(Kind::Failed, format!("{name} has no point from {} or before", format_both_times(at)), list)
     })
 }
 
@@ -173,12 +188,18 @@ pub(super) fn restore(client: &Client, args: &VolumeRestore) -> CommandResult {
     if point.suspect {
         eprintln!("warning: a later check found the copy wrong, so this point may be wrong too");
     }
+    let state = format!("the state of {} (point {})", format_both_times(point.at_ms), short_id(&point));
+    if args.to.is_none() && !args.yes && stdin().is_terminal() && stderr().is_terminal() {
+        eprintln!("{}", cell(&format!("this returns {} to {state}", point.volumes.join(", "))));
+        eprintln!("the services stop for a moment, and the present data becomes a point of history");
+        input::confirm("Restore this?")?;
+    }
+
     let to = args.to.as_deref().map(parse_folder);
     let before = volume_move::find_home(client, &name.0)?.unwrap_or_default();
     let body = RestoreBody { volume: name.0.clone(), point: point.id.clone(), to: to.clone() };
     let written =
         progress::with_progress(|| format!("restoring {name}"), || client.send(StartRestore, &body, READ_TIMEOUT))?;
-    let state = format!("the state of {} (point {})", format_time(point.at_ms), short_id(&point));
     let done = match &written {
         Some(written) => {
             let volumes = volume_move::wait_for_renewal(&client.at_least(Some(written.hlc)), &before)?;
@@ -197,13 +218,14 @@ mod tests {
     #[test]
     fn time_is_read_as_an_age_a_time_of_day_or_a_date() {
         let now = "2026-03-02T09:00:00Z".parse::<Timestamp>().unwrap().as_millisecond() as u64;
-        let read = |text| parse_time(text, now).map(|ms| to_timestamp(ms).to_string());
+        let read = |text| parse_time(text, now, Offset::UTC).map(|ms| to_timestamp(ms).to_string());
         assert_eq!(read("2h").unwrap(), "2026-03-02T07:00:00Z");
         assert_eq!(read("1d ago").unwrap(), "2026-03-01T09:00:00Z");
         assert_eq!(read("08:30").unwrap(), "2026-03-02T08:30:00.999Z");
         assert_eq!(read("23:00").unwrap(), "2026-03-01T23:00:00.999Z", "a later time of day is yesterday's");
         assert_eq!(read("2026-02-27 14:30:05").unwrap(), "2026-02-27T14:30:05.999Z");
         assert_eq!(read("2026-02-27T14:30:05+01:00").unwrap(), "2026-02-27T13:30:05.999Z");
+        assert_eq!(read("09:30+01:00").unwrap(), "2026-03-02T08:30:00.999Z");
         assert_eq!(read("noon"), None);
     }
 }

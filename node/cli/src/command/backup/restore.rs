@@ -9,7 +9,7 @@ use dunlin_core::backup::summary::shorten_id;
 use super::{LONG_TIMEOUT, SHORT_TIMEOUT, locate, remark};
 use crate::client::Client;
 use crate::command::volume::parse_name;
-use crate::command::volume_history::{format_time, parse_at, parse_folder};
+use crate::command::volume_history::{format_both_times, parse_at, parse_folder};
 use crate::command::{CommandResult, input, volume_move};
 use crate::failure::{Failure, Kind};
 use crate::render::progress::with_progress;
@@ -89,7 +89,8 @@ fn print_plan(plan: &BackupRestore, is_empty: bool) -> Result<(), Failure> {
     let at = backup.at_ms.unwrap_or_default();
     let id = shorten_id(&backup.id);
     let cluster = shorten_id(&backup.cluster);
-    let mut lines = vec![format!("backup {id} of {} ({} ago), by cluster {cluster}", format_time(at), render::age(at))];
+    let mut lines =
+        vec![format!("backup {id} of {} ({} ago), by cluster {cluster}", format_both_times(at), render::age(at))];
     let renamed = plan.nodes.iter().filter(|(old, new)| old != new && !is_empty);
     lines.extend(renamed.map(|(old, new)| format!("  node     {old} becomes {new}")));
     lines.extend(plan.settings.iter().map(|setting| format!("  setting  {setting}")));
