@@ -2,8 +2,8 @@
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::https::{
-    NAME_SERVER, UPDATE_KEY, can_run, curl, import_nginx, nginx, post_during_disturbances, read_report, start_ca,
-    trust_private_ca, wait_for,
+    FLOATING, NAME_SERVER, UPDATE_KEY, can_run, curl, import_nginx, nginx, post_during_disturbances, read_report,
+    start_ca, trust_private_ca, wait_for,
 };
 use dunlin_tests::site::Site;
 use dunlin_tests::wait::until;
@@ -153,6 +153,30 @@ fn failed_requests_show_their_cause_to_the_client_and_the_operator() {
     wait_for(host, "dunlin problems || :", "get 502");
     deploy_on_all_hosts(&site, "[b.lan, c.lan]");
     wait_for(host, "dunlin problems", "no problems");
+}
+
+#[test]
+fn login_server_behind_its_own_route_judges_the_visitors_request_on_each_node() {
+    if !can_run("login_server_behind_its_own_route_judges_the_visitors_request_on_each_node", &[]) {
+        return;
+    }
+    let site = start(2);
+    let first = &site.hosts[0];
+    let rules = "if ($http_x_forwarded_host = login.lan) { return 200; }
+        return 401 'log in for $http_x_forwarded_host$http_x_forwarded_uri from $http_x_real_ip'; return 200";
+    first.write("/root/sso/nginx.conf", first.sh("cat nginx/nginx.conf").replace("return 200", rules));
+    let login = "volumes: ['./nginx.conf:/nginx.conf:ro'], x-dunlin: {http: {host: login.lan, https: optional}}";
+    first.deploy("sso", &nginx(login));
+    first.deploy("shop", &nginx("x-dunlin: {http: {host: a.lan, https: optional, forward_auth: 'http://login.lan/'}}"));
+    first.sh(&format!("dunlin address add {FLOATING}"));
+
+    for host in &site.hosts {
+        host.sh(&format!("echo {FLOATING} login.lan >>/etc/hosts"));
+        let visit =
+            format!("curl -sS -m 20 -w ' %{{http_code}}' --connect-to ::{}: http://a.lan/private", host.address);
+        let answer = wait_for(&site.laptop, &visit, "/private");
+        assert_eq!(answer.trim(), format!("log in for a.lan/private from {} 401", site.laptop.address));
+    }
 }
 
 #[test]

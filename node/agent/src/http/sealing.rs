@@ -7,6 +7,8 @@ use dunlin_certs::x509::Checked;
 use dunlin_core::http::edits::HttpEdit;
 use dunlin_core::http::needs::{credential_key, list_presented};
 use dunlin_core::view::View;
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::id::ClusterId;
 use dunlin_gossip::model::{Credential, CredentialPurpose, Issuer, Sealed, SiteCertificate};
 use dunlin_gossip::wire::codec;
 use dunlin_host::clock;
@@ -49,18 +51,25 @@ pub(crate) fn to_record(checked: Checked, issuer: Issuer, key: Sealed) -> SiteCe
     SiteCertificate { since: clock::wall(), issuer, names, not_after: checked.not_after, chain: checked.chain, key }
 }
 
-/// The certificates that this node has opened, by the keys of their registers.
-#[derive(Debug, Default)]
-pub(crate) struct OpenedKeys(BTreeMap<String, Arc<Identity>>);
+/// The certificates that this node has opened.
+#[derive(Debug)]
+pub(crate) struct OpenedKeys {
+    cluster: ClusterId,
+    by_register: BTreeMap<String, Arc<Identity>>,
+}
 
 impl OpenedKeys {
+    pub(crate) const fn new(cluster: ClusterId) -> Self {
+        Self { cluster, by_register: BTreeMap::new() }
+    }
+
     /// The keys for the proxy. A certificate under a CA that has not reached this node yet keeps its last value.
     pub(crate) fn refresh(&mut self, view: &View, keyring: &Keyring) -> Keys {
         let mut wanted = BTreeMap::new();
         for (host, (register, certificate)) in list_presented(view) {
             wanted.entry(register).or_insert_with(|| (certificate, Vec::new())).1.push(host);
         }
-        let mut earlier = std::mem::take(&mut self.0);
+        let mut earlier = std::mem::take(&mut self.by_register);
         for (register, (certificate, names)) in wanted {
             let mut identity = earlier.remove(register);
             if identity.as_ref().is_none_or(|known| known.chain != certificate.chain || known.names != names)
@@ -68,10 +77,11 @@ impl OpenedKeys {
             {
                 identity = Some(Arc::new(Identity { names, chain: certificate.chain.clone(), key }));
             }
-            self.0.extend(identity.map(|identity| (register.to_owned(), identity)));
+            self.by_register.extend(identity.map(|identity| (register.to_owned(), identity)));
         }
         let thumbprint = view.http().account().map(|(_, thumbprint)| thumbprint.to_owned());
-        Keys { identities: self.0.values().cloned().collect(), thumbprint }
+        let cluster = format!("{:016x}", hash64(&self.cluster.0));
+        Keys { identities: self.by_register.values().cloned().collect(), thumbprint, cluster }
     }
 }
 

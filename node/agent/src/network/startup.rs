@@ -155,7 +155,7 @@ impl Network {
             worker: tokio::spawn(worker.run(maps)),
             publisher,
             reachability: Reachability::default(),
-            keys: OpenedKeys::default(),
+            keys: OpenedKeys::new(cluster),
             elections: super::floating::start(me, reports.clone(), footprint::http_folder(data))?,
             reports,
             is_stale: true,

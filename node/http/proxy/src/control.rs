@@ -40,6 +40,8 @@ pub struct Keys {
     pub identities: Vec<Arc<Identity>>,
     /// The thumbprint of the cluster's ACME account.
     pub thumbprint: Option<String>,
+    /// A public hash of the cluster's id, by which its proxies recognize each other's questions to login servers.
+    pub cluster: String,
 }
 
 /// The ports on which the process listens. The firewall redirects 80 and 443 to them.

@@ -152,7 +152,7 @@ fn is_avoided(backend: &Backend, now: Instant) -> bool {
     backend.avoided_until.get().is_some_and(|until| now < until)
 }
 
-fn copy_head(request: &Request<RequestBody>) -> Request<RequestBody> {
+pub(crate) fn copy_head(request: &Request<RequestBody>) -> Request<RequestBody> {
     let mut copy = Request::new(RequestBody::EMPTY);
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();

@@ -45,6 +45,7 @@ pub(crate) struct Proxy {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) acceptor: TlsAcceptor,
     pub(crate) thumbprint: RefCell<Option<String>>,
+    pub(crate) cluster: RefCell<String>,
     pub(crate) clients: Clients,
     pub(crate) passwords: Verifier,
     pub(crate) log: AccessLog,
@@ -72,6 +73,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
             acceptor: tls::build_acceptor(Arc::clone(&certificates)).map_err(io::Error::other)?,
             certificates,
             thumbprint: RefCell::default(),
+            cluster: RefCell::default(),
             clients: Clients::new()?,
             passwords: Verifier::default(),
             log: AccessLog::start(log_files)?,
@@ -156,6 +158,7 @@ impl Proxy {
             Request::SetKeys(keys) => {
                 self.certificates.replace(&keys.identities);
                 self.thumbprint.replace(keys.thumbprint.clone());
+                self.cluster.replace(keys.cluster.clone());
             }
             Request::Count => {
                 let routes = self.router.borrow().count();

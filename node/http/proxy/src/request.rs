@@ -9,7 +9,6 @@ use hyper::body::Incoming;
 use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, SET_COOKIE, UPGRADE};
 use hyper::{Method, Request, Response, StatusCode, Version};
 
-use crate::access_log;
 use crate::body::{Content, Exchange, RequestBody, ResponseBody};
 use crate::clients::{Client, Stage};
 use crate::headers::{self, Visitor};
@@ -18,6 +17,7 @@ use crate::pool::SendError;
 use crate::process::Proxy;
 use crate::router::{Router, Site, SiteRef};
 use crate::steps::Passage;
+use crate::{access_log, forward_auth};
 
 /// The path below which a CA asks for the answers to its challenges (RFC 8555, section 8.3).
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
@@ -131,6 +131,9 @@ fn route(exchange: &mut Exchange, request: &mut Request<RequestBody>) -> Result<
     let is_secure = visitor.is_secure && (exchange.client.is_tls || !are_all_plain(sites));
     match choose(sites, path, is_secure) {
         Choice::Serve(SiteRef(site)) if is_visible(site) => {
+            if let Some(answer) = forward_auth::return_question(proxy, request.headers()) {
+                return Err(answer);
+            }
             exchange.set_site(site);
             headers::prepare_request(request, host, &exchange.client, &visitor);
             Ok((Rc::clone(site), visitor))
@@ -152,7 +155,7 @@ fn route(exchange: &mut Exchange, request: &mut Request<RequestBody>) -> Result<
     }
 }
 
-fn are_all_plain(sites: &[SiteRef]) -> bool {
+pub(crate) fn are_all_plain(sites: &[SiteRef]) -> bool {
     sites.iter().all(|site| site.0.entry.route.scheme == Scheme::Http)
 }
 
@@ -173,7 +176,8 @@ fn answer_challenge(proxy: &Proxy, router: &Router, name: &str, token: &str) -> 
 async fn serve(exchange: &mut Exchange, site: &Site, visitor: &Visitor, mut request: Request<RequestBody>) -> Answer {
     let Some(steps) = &site.steps else { return *explain_refusal() };
     let mut passage = Passage::new(site, visitor);
-    let passed = if steps.is_empty() { Ok(()) } else { Box::pin(passage.run(steps, exchange, &mut request)).await };
+    let passed =
+        if steps.is_empty() { Ok(()) } else { Box::pin(passage.run(steps.iter(), exchange, &mut request)).await };
     let mut answer = match passed {
         Ok(()) => forward(exchange, site, visitor, request).await,
         Err(answer) => *answer,

@@ -9,12 +9,13 @@ use dunlin_routes::{AddressRange, BasicAuth, ForwardAuth, Middleware};
 use hyper::body::Body as _;
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST,
-    HeaderMap, HeaderName, HeaderValue, ORIGIN, TE, TRANSFER_ENCODING, UPGRADE, VARY, WWW_AUTHENTICATE,
+    HeaderMap, HeaderName, HeaderValue, ORIGIN, SET_COOKIE, TE, TRANSFER_ENCODING, UPGRADE, VARY, WWW_AUTHENTICATE,
 };
 use hyper::{Method, Request, Response, StatusCode};
 use regex::Regex;
 
 use crate::body::{Content, Exchange, RequestBody};
+use crate::forward_auth::{self, Decision};
 use crate::headers::{self, Visitor};
 use crate::passwords::Verdict;
 use crate::request::{Answer, bad_request, explain_failure, page, redirect};
@@ -85,16 +86,18 @@ pub(crate) struct Passage<'a> {
     edits: Vec<&'a Edits>,
     depends_on_origin: bool,
     allowed_origin: Option<HeaderValue>,
+    /// The `Set-Cookie` lines with which login servers have let the request pass.
+    cookies: Vec<HeaderValue>,
 }
 
 impl<'a> Passage<'a> {
     pub(crate) const fn new(site: &'a Site, visitor: &'a Visitor) -> Self {
-        Self { site, visitor, edits: Vec::new(), depends_on_origin: false, allowed_origin: None }
+        Self { site, visitor, edits: Vec::new(), depends_on_origin: false, allowed_origin: None, cookies: Vec::new() }
     }
 
     pub(crate) async fn run(
         &mut self,
-        steps: &'a [Step],
+        steps: impl Iterator<Item = &'a Step>,
         exchange: &mut Exchange,
         request: &mut Request<RequestBody>,
     ) -> Outcome {
@@ -148,7 +151,13 @@ impl<'a> Passage<'a> {
         Ok(())
     }
 
-    pub(crate) fn edit_response(self, headers: &mut HeaderMap) {
+    pub(crate) fn edit_response(mut self, headers: &mut HeaderMap) {
+        if !self.cookies.is_empty() {
+            // The replica's lines come last, so that a renewal does not undo its logout.
+            self.cookies.extend(headers.get_all(SET_COOKIE).iter().cloned());
+            headers.remove(SET_COOKIE);
+            headers.extend(self.cookies.into_iter().map(|line| (SET_COOKIE, line)));
+        }
         for edits in self.edits.into_iter().rev() {
             apply_edits(edits, headers);
         }
@@ -191,7 +200,7 @@ impl<'a> Passage<'a> {
 
     /// Describes the request to the server. A status of 2xx lets it pass, and any other answer goes to the client.
     async fn ask_auth_server(
-        &self,
+        &mut self,
         auth: &ForwardAuth,
         exchange: &mut Exchange,
         request: &mut Request<RequestBody>,
@@ -209,16 +218,20 @@ impl<'a> Passage<'a> {
         set_header(shown, HOST.as_str(), &auth.origin.authority())?;
         set_header(shown, "x-forwarded-method", request.method().as_str())?;
         set_header(shown, "x-forwarded-uri", &request.uri().to_string())?;
-        let pool = self.site.auth_pools.get(&auth.origin).ok_or_else(unavailable)?;
-        let sent = tokio::time::timeout(AUTH_TIMEOUT, pool.send(question, None, exchange.began, &self.site.counters));
-        let Ok(Ok((mut verdict, lease))) = sent.await else {
+
+        let asked = forward_auth::ask(auth, self.site, self.visitor, exchange, question);
+        let Ok(Some(Decision { answer: mut verdict, lease })) = tokio::time::timeout(AUTH_TIMEOUT, asked).await else {
             exchange.fault = Some(RouteFault::NoLoginServer);
             return Err(unavailable());
         };
         if !verdict.status().is_success() {
             headers::prepare_response(verdict.headers_mut());
-            exchange.lease = Some(lease);
-            return Err(Box::new(verdict.map(Content::OfReplica)));
+            exchange.lease = lease;
+            return Err(Box::new(verdict));
+        }
+
+        if auth.passes_cookies {
+            self.cookies.extend(verdict.headers().get_all(SET_COOKIE).iter().cloned());
         }
         for name in &auth.response_headers {
             headers::remove_aliases(request.headers_mut(), name);
@@ -228,7 +241,9 @@ impl<'a> Passage<'a> {
                 request.headers_mut().append(name, value.clone());
             }
         }
-        lease.backend.release(lease.sender, Instant::now());
+        if let Some(lease) = lease {
+            lease.backend.release(lease.sender, Instant::now());
+        }
         Ok(())
     }
 }

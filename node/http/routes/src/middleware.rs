@@ -214,13 +214,15 @@ pub struct ForwardAuth {
     pub request_headers: Vec<String>,
     /// The headers of the server's answer that the replica gets. A client cannot set them.
     pub response_headers: Vec<String>,
+    /// True if the client gets the cookies of an answer that lets it pass. Traefik drops them.
+    pub passes_cookies: bool,
 }
 
 impl ForwardAuth {
     pub(crate) fn parse(url: &str) -> Option<Self> {
         let (origin, target) = Origin::split_url(url)?;
         let target = if target.is_empty() { "/" } else { target }.to_string();
-        Some(Self { origin, target, request_headers: Vec::new(), response_headers: Vec::new() })
+        Some(Self { origin, target, request_headers: Vec::new(), response_headers: Vec::new(), passes_cookies: false })
     }
 }
 

@@ -107,7 +107,9 @@ impl<'a> Item<'a> {
     fn read_forward_auth(self) -> Result<Option<ForwardAuth>, Refusal> {
         let headers = self.list("forward_auth_headers", "names of headers", parse_header_name)?;
         match (self.text("forward_auth", URL, ForwardAuth::parse)?, headers) {
-            (Some(auth), headers) => Ok(Some(ForwardAuth { response_headers: headers.unwrap_or_default(), ..auth })),
+            (Some(auth), headers) => {
+                Ok(Some(ForwardAuth { response_headers: headers.unwrap_or_default(), passes_cookies: true, ..auth }))
+            }
             (None, Some(_)) => Err(Refusal::invalid("forward_auth_headers", "used together with 'forward_auth'")),
             (None, None) => Ok(None),
         }

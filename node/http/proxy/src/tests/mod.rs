@@ -1,5 +1,6 @@
 //! Runs the proxy as a process between real sockets.
 
+mod forward_auth;
 mod lifecycle;
 mod middlewares;
 mod protocols;
@@ -33,7 +34,11 @@ impl Fixture {
         let made = rcgen::generate_simple_self_signed(["a.io".to_owned()]).unwrap();
         let names = vec![HostName::parse("a.io").unwrap()];
         let identity = Identity { names, chain: made.cert.pem(), key: made.signing_key.serialize_pem() };
-        let keys = Arc::new(Keys { identities: vec![Arc::new(identity)], thumbprint: Some("thumb".to_owned()) });
+        let keys = Arc::new(Keys {
+            identities: vec![Arc::new(identity)],
+            thumbprint: Some("thumb".to_owned()),
+            cluster: "c1".to_owned(),
+        });
         let mut fixture =
             Self { supervisor: supervise(&folder), folder, keys, table: Table { entries, trusted: Vec::new() } };
         fixture.apply();
