@@ -181,3 +181,49 @@ fn streams_end_with_their_user_and_a_shell_also_when_its_node_is_cut_off() {
     site.cut_power(2);
     wait_for(&site.laptop, "cat bob", "failed");
 }
+
+#[test]
+fn admin_and_pipeline_keep_each_others_build_but_a_users_build_gains_no_privilege() {
+    if !can_run("admin_and_pipeline_keep_each_others_build_but_a_users_build_gains_no_privilege") {
+        return;
+    }
+    let site = Site::start(1);
+    let host = &site.hosts[0];
+    host.sh("dunlin access on");
+    let login = host.sh("dunlin user add ci --role deploy --stacks shop --paths /srv");
+    let admin = "cd /root/shop; dunlin";
+    let pipeline = &format!("cd /root/shop; DUNLIN_LOGIN=\"{login}\" dunlin");
+    let write_file =
+        |keys: &str| host.write("/root/shop/compose.yaml", format!("services: {{web: {{{IDLE}, {keys}}}}}"));
+    let revision = || host.json(&["services"]).unwrap()[0]["revision"].clone();
+    let build = |dunlin: &str, version: u8| {
+        host.write("/root/shop/Dockerfile", format!("FROM busybox\nENV VERSION={version}\n"));
+        host.sh(&format!("{dunlin} deploy --build --wait --timeout 240; docker tag shop-web v{version}"));
+    };
+    write_file("build: ., volumes: ['/srv:/srv:ro']");
+    wait_for(host, &format!("{pipeline} whoami"), "ci");
+    build(admin, 1);
+
+    for (version, builder, other) in [(2, pipeline.as_str(), admin), (3, admin, pipeline)] {
+        build(builder, version);
+        let built = revision();
+        // The other's engine still has its own last build.
+        host.sh(&format!("docker tag v{} shop-web", version - 1));
+        for command in ["deploy --no-build", "deploy", "compose up -d"] {
+            host.sh(&format!("{other} {command}"));
+            assert_eq!(revision(), built, "`{command}` after version {version}");
+        }
+        let plan = host.sh(&format!("{other} plan 2>&1"));
+        assert!(plan.contains("nothing would change"), "{plan}");
+        host.sh(&format!("{other} restart web --wait"));
+        wait_for(host, "dunlin exec web -- sh -c 'echo v$VERSION'", &format!("v{version}"));
+    }
+
+    build(pipeline, 4);
+    for keys in ["privileged: true", "volumes: ['/etc:/host']"] {
+        write_file(&format!("build: ., {keys}"));
+        assert_fails(host, &format!("{admin} deploy --no-build"), "would run a user's image users/ci/shop-web");
+    }
+    write_file("image: users/ci/shop-web, cap_add: [NET_ADMIN]");
+    host.sh(&format!("{admin} deploy"));
+}

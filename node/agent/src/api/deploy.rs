@@ -8,11 +8,12 @@ use dunlin_api::{
     UnnamedVolumesRow, WrittenBody,
 };
 use dunlin_core::access::folders;
-use dunlin_core::access::requests::{check_deploy, check_found};
+use dunlin_core::access::requests::{check_deploy, check_found, check_kept_uploads};
 use dunlin_core::contract::{
     AccessRejection, Ack, DeployOptions, Rejection, Request, SecretRejection, ServiceRejection,
 };
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
+use dunlin_core::images::stored::StoredImage;
 use dunlin_core::query::ask;
 use dunlin_core::requests::copies::check_found_homes;
 use dunlin_core::requests::{cluster_ports, one_off};
@@ -54,9 +55,11 @@ async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Rejection> {
     let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, externals, mut options, .. } = body;
     let stack = deployable_stack(&stack)?;
     let matched = secrets::insert_values(context, by, &stack, externals, &mut services).await?;
-    let mut warnings = digests::pin(context, by, &stack, &mut services, &pulls, &reused_builds).await?;
+    let digests::Pinned { mut warnings, kept } =
+        digests::pin(context, by, &stack, &mut services, &pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
     let (decided, unnamed) = decide(context, by, &stack, services, paths, &options).await?;
+    let image_notes = approve_uploads(context, &stack, &decided, kept).await?;
     let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
     let changed = definitions::find_changed(context, &stack, &decided.services, &policies).await?;
     let mut plan = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??;
@@ -64,8 +67,26 @@ async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Rejection> {
     plan.warnings.extend(warnings);
     plan.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
     plan.notes.extend(protection_notes);
+    plan.notes.extend(image_notes);
     plan.notes.extend(unnamed.into_iter().flat_map(|row| row.notes));
     Ok(plan)
+}
+
+/// Checks the uploads of users that an admin's deploy keeps, and returns a note on each.
+async fn approve_uploads(
+    context: &Context,
+    stack: &StackName,
+    decided: &Decided,
+    kept: BTreeMap<ServiceName, StoredImage>,
+) -> Result<Vec<String>, Rejection> {
+    if kept.is_empty() {
+        return Ok(Vec::new());
+    }
+    let notes = kept.iter().map(|(name, image)| format!("{stack}/{name} keeps the image {}", image.name)).collect();
+    let stack = stack.clone();
+    let services = decided.services.clone();
+    context.handle.read(move |node| check_kept_uploads(node.view(), &stack, &services, &kept)).await??;
+    Ok(notes)
 }
 
 /// Predicts what a deploy would do. Fails if the core would refuse it.
@@ -178,10 +199,12 @@ async fn prepare(
     options.externals = Some(externals.clone());
     let mut matched = secrets::insert_values(context, by, &stack, take(externals), services).await?;
     Rejection::check(take(&mut matched.missing).into_iter().map(|key| SecretRejection::NoSuchSecret { key }))?;
-    let mut warnings = digests::pin(context, by, &stack, services, pulls, reused_builds).await?;
+    let digests::Pinned { mut warnings, kept } =
+        digests::pin(context, by, &stack, services, pulls, reused_builds).await?;
     warnings.extend(survey_engines(context, services).await?);
     services.extend(others);
     let (decided, mut unnamed) = decide(context, by, &stack, take(services), take(paths), options).await?;
+    let image_notes = approve_uploads(context, &stack, &decided, kept).await?;
     let protection_notes = decide_protection(context, &stack, &decided, options).await?;
     let mut notes: Vec<String> = decided.remarks().collect();
     if !decided.homes.is_empty() || !decided.detached.is_empty() || ask::may_have_notes(&stack, &decided.services) {
@@ -193,6 +216,7 @@ async fn prepare(
         notes = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??.notes;
     }
     notes.extend(protection_notes);
+    notes.extend(image_notes);
     let data_warnings = decided.warnings().collect();
     record_homes(context, &by.elevate(), decided.homes).await?;
     for volume in decided.detached {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_core::contract::Rejection;
+use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::uploads::{check_reference, name_to_choose_from};
 use dunlin_core::images::{self, LocalImage, Lookup, Pinning, PullPolicy, Resolved};
 use dunlin_gossip::id::NodeId;
@@ -23,7 +24,14 @@ const ALL_LOOKUPS: Duration = Duration::from_secs(10);
 /// How many nodes are tried for one lookup. A node may be down, or too old to know the request.
 const MAX_ENGINES: usize = 3;
 
-/// Pins the images of a deploy to digests, and returns the warnings.
+/// The result of [`pin`].
+pub(super) struct Pinned {
+    pub(super) warnings: Vec<String>,
+    /// The services for which an admin keeps the upload of a user.
+    pub(super) kept: BTreeMap<ServiceName, StoredImage>,
+}
+
+/// Pins the images of a deploy to digests.
 pub(super) async fn pin(
     context: &Context,
     by: &Caller,
@@ -31,7 +39,7 @@ pub(super) async fn pin(
     services: &mut BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, PullPolicy>,
     reused: &BTreeSet<ServiceName>,
-) -> Result<Vec<String>, Rejection> {
+) -> Result<Pinned, Rejection> {
     let mut uploads = BTreeMap::new();
     if !by.grant.is_admin()
         || services.iter().any(|(name, service)| name_to_choose_from(name, service, policies, reused).is_some())
@@ -41,8 +49,9 @@ pub(super) async fn pin(
     let stack = stack.clone();
     let pinning = context.handle.read(move |node| Pinning::new(node.view(), &stack, clock::wall())).await?;
     let reused = &mut reused.clone();
-    if !by.grant.is_admin() {
-        pinning.prefer_uploads_of(by.name.as_str(), services, policies, reused, &uploads);
+    let user = (!by.grant.is_admin()).then(|| by.name.as_str());
+    let kept = pinning.choose_across_users(user, services, policies, reused, &uploads);
+    if user.is_some() {
         services.values().try_for_each(|service| check_reference(service, &uploads))?;
     }
     let mut warnings = pinning.choose_uploads(services, policies, reused, &uploads);
@@ -51,7 +60,7 @@ pub(super) async fn pin(
     let answers = stream::iter(pinning.lookups(services, policies)).map(answer).buffer_unordered(MAX_LOOKUPS);
     let answers: Vec<_> = answers.take_until(sleep(ALL_LOOKUPS)).collect().await;
     warnings.extend(pinning.apply(services, policies, &answers.into_iter().flatten().collect()));
-    Ok(warnings)
+    Ok(Pinned { warnings, kept })
 }
 
 /// Has an engine look an image up in its registry. None if no engine answers.

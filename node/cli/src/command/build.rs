@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{GetIdentity, ImageRow, ListImages, LookUpDigest, Role, Transport as _};
 use dunlin_compose::{Build, Project};
-use dunlin_core::images::stored::{StoredImage, store_name};
-use dunlin_core::images::uploads::strip_user;
+use dunlin_core::images::stored::{StoredImage, name_to_look_up, store_name};
+use dunlin_core::images::uploads::{is_upload_of, strip_user};
 use dunlin_core::images::{PullPolicy, Reference};
 use dunlin_gossip::model::{Image, ServiceName, Workload};
 
@@ -63,7 +63,7 @@ impl Facts<'_> {
             Some(LocalImage::FromRegistry) if build.has_image_key => Source::Elsewhere,
             Some(LocalImage::BuiltByDeploy) if is_running => Source::Store,
             Some(_) => Source::LocalImage,
-            None if flags.no_build && is_stored => Source::Store,
+            None if flags.no_build && (is_stored || is_running) => Source::Store,
             None if flags.no_build => Source::Elsewhere,
             None => Source::NewBuild,
         }
@@ -110,6 +110,7 @@ pub(super) fn build_images(
     sources.sort_by_key(|(_, source)| *source);
     for (name, source) in &sources {
         let Some(image) = project.builds.get(name).map(|build| build.image.clone()) else { continue };
+        let is_running = find_stacks_running(&stored, &image).any(|running| running == stack);
         let reference = match (source, find_stored(&stored, &image)) {
             _ if containers_of(project, &image).next().is_none() => continue,
             (Source::NewBuild, _) => image::push(client, &image)?,
@@ -124,12 +125,20 @@ pub(super) fn build_images(
                 reused.extend(containers_of(project, &image).map(|(service, _)| service.clone()));
                 found.to_string()
             }
+            // The agent finds the running upload by its plain name, unless a `pull_policy` keeps it from looking.
+            (Source::Store, None) if is_running => {
+                let policy = project.pulls.get(name);
+                if project.services.get(name).is_some_and(|service| name_to_look_up(service, policy).is_none()) {
+                    reused.insert(name.clone());
+                }
+                continue;
+            }
             // The agent would prefer a stored build of this name, however old.
-            (Source::Elsewhere, Some(_)) => {
+            (Source::Elsewhere, found) if found.is_some() || is_running => {
                 project.pulls.insert(name.clone(), PullPolicy::Always);
                 continue;
             }
-            (Source::Store | Source::Elsewhere, None) => continue,
+            (Source::Store | Source::Elsewhere, _) => continue,
         };
         for (_, container) in containers_of(project, &image) {
             container.image.clone_from(&reference);
@@ -153,10 +162,11 @@ pub(super) fn build_locally(project: &Project, is_quiet: bool) -> Result<(), Fai
     Ok(())
 }
 
-/// The stacks that run a stored image of this name, once for each of their services.
+/// The stacks that run anybody's upload of this name, once for each of their services.
 fn find_stacks_running<'a>(stored: &'a [ImageRow], image: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let name = store_name(image).ok();
-    let rows = stored.iter().filter(move |row| !row.cached && Some(&row.name) == name.as_ref());
+    let rows =
+        stored.iter().filter(move |row| !row.cached && name.as_ref().is_some_and(|name| is_upload_of(&row.name, name)));
     rows.flat_map(|row| &row.services).filter_map(|service| Some(service.split_once('/')?.0))
 }
 

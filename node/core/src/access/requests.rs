@@ -14,6 +14,7 @@ use super::folders;
 use super::ownership::{Owners, find_owner};
 use crate::contract::{AccessRejection, DeployOptions, Rejection, Request, SealedEdit};
 use crate::engine::Node;
+use crate::images::stored::StoredImage;
 use crate::secrets::{self, SecretKey};
 use crate::storage::FoundHome;
 use crate::view::View;
@@ -151,6 +152,41 @@ pub fn check_deploy(
         let is_own = name.0.starts_with(&format!("{stack}_")) || may_mount(&name.0, stack, grant);
         if !is_own || owners.is_foreign_data(name) {
             errors.push(AccessRejection::Taken { what: name.describe() });
+        }
+    }
+    Rejection::check(errors)
+}
+
+/// Checks the services for which an admin's deploy keeps the upload of a user. The admin has not chosen that image, so
+/// it must gain no access to a host.
+///
+/// # Errors
+/// One of them gets a setting or a path that needs an admin.
+pub fn check_kept_uploads(
+    view: &View,
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+    kept: &BTreeMap<ServiceName, StoredImage>,
+) -> Result<(), Rejection> {
+    let mut errors = Vec::new();
+    for (name, image) in kept {
+        let Some(service) = services.get(name) else { continue };
+        let key = ServiceKey { stack: stack.clone(), service: name.clone() };
+        // The paths that the image mounts now were given to its user.
+        let mut grant = Grant { role: Role::Deploy, stacks: BTreeSet::new(), paths: BTreeSet::new() };
+        for (other, deployed) in view.deployed_specs().filter(|(other, _)| other.stack == *stack) {
+            let running = deployed.spec.workload.image().and_then(|container| StoredImage::parse(&container.image));
+            if running.as_ref() != Some(image) {
+                continue;
+            }
+            for violation in list_violations(other, &deployed.spec, &grant) {
+                if let AccessRejection::HostPath { path, .. } = violation {
+                    grant.paths.insert(path.trim_end_matches('/').to_string());
+                }
+            }
+        }
+        if !list_violations(&key, &service.spec, &grant).is_empty() {
+            errors.push(AccessRejection::UploadOfUser { key, image: image.name.clone() });
         }
     }
     Rejection::check(errors)

@@ -30,7 +30,7 @@ pub type Uploads = BTreeMap<String, PushTimes>;
 /// The name under which a deploy looks for a service's image in the stores, if it does.
 ///
 /// `reused` has the services with `build` that this deploy has not built. The client gave those the latest upload of
-/// their name, which is only a proposal.
+/// their name if it knows one, which is only a proposal.
 #[must_use]
 pub fn name_to_choose_from(
     name: &ServiceName,
@@ -39,7 +39,7 @@ pub fn name_to_choose_from(
     reused: &BTreeSet<ServiceName>,
 ) -> Option<String> {
     if reused.contains(name) {
-        return Some(StoredImage::parse(&service.spec.workload.image()?.image)?.name);
+        return name_in_store(&service.spec.workload.image()?.image);
     }
     name_to_look_up(service, policies.get(name))
 }
@@ -70,6 +70,12 @@ pub fn strip_user(name: &str) -> Option<&str> {
     Some(name.strip_prefix("users/")?.split_once('/')?.1)
 }
 
+/// True if a name in the stores is a plain name, or some user's form of it.
+#[must_use]
+pub fn is_upload_of(stored: &str, plain: &str) -> bool {
+    stored == plain || strip_user(stored) == Some(plain)
+}
+
 /// Checks the stored image of a service of the role `deploy`. A node lists an image under the name by which it has
 /// fetched it, so a made-up reference would publish a user's upload under any name.
 ///
@@ -86,30 +92,65 @@ pub fn check_reference(service: &Service, uploads: &BTreeMap<String, Uploads>) -
 }
 
 impl Pinning {
-    /// Renames the images of a deploy by the role `deploy`, if the service runs an upload of that role or the user has one.
-    pub fn prefer_uploads_of(
+    /// Treats the uploads of one name by admins and by users of the role `deploy` as one series. A service keeps the
+    /// upload that it runs, whoever made it, until the caller pushes that name by hand. `user` is `None` for an admin.
+    ///
+    /// Returns the services for which an admin keeps the upload of a user.
+    pub fn choose_across_users(
         &self,
-        user: &str,
+        user: Option<&str>,
         services: &mut BTreeMap<ServiceName, Service>,
         policies: &BTreeMap<ServiceName, PullPolicy>,
         reused: &mut BTreeSet<ServiceName>,
         uploads: &BTreeMap<String, Uploads>,
-    ) {
+    ) -> BTreeMap<ServiceName, StoredImage> {
+        let no_uploads = Uploads::new();
+        let uploads_of = |name: &str| uploads.get(name).unwrap_or(&no_uploads);
+        let mut kept = BTreeMap::new();
         for (key, service) in services {
             let Some(name) = name_to_choose_from(key, service, policies, reused) else { continue };
-            let running = self.running.get(key).and_then(|image| name_in_store(image));
-            let running = running.filter(|it| strip_user(it) == Some(&name));
-            let own = Some(name_for_user(user, &name)).filter(|own| uploads.contains_key(own));
-            let latest = |name: &Option<String>, time: fn(&PushTimes) -> u64| {
-                uploads.get(name.as_ref()?)?.values().map(time).max()
+            let Workload::Docker(container) = &mut service.spec.workload else { continue };
+            let own = user.map_or_else(|| name.clone(), |user| name_for_user(user, &name));
+            let running = self.find_running_upload(key, &name);
+            let replacement = match &running {
+                Some(running) if running.name == own => None,
+                Some(running) => {
+                    let since = self.find_push_time(&running.digest, uploads_of(&running.name));
+                    find_latest(uploads_of(&own), |times| times.by_hand_ms).filter(|(at, _)| *at > since)
+                }
+                None if user.is_some() => find_latest(uploads_of(&own), |times| times.pushed_ms),
+                None => None,
             };
-            let is_overridden = latest(&own, |it| it.by_hand_ms) > latest(&running, |it| it.pushed_ms).max(Some(0));
-            if let (Some(chosen), Workload::Docker(container)) =
-                (running.filter(|_| !is_overridden).or(own), &mut service.spec.workload)
-            {
-                container.image = chosen;
+
+            if let Some((_, digest)) = replacement {
+                container.image = StoredImage { name: own, digest: digest.to_string() }.to_string();
                 reused.remove(key);
+            } else if let Some(running) = running.filter(|running| running.name != name) {
+                container.image = running.to_string();
+                if user.is_some() {
+                    reused.insert(key.clone());
+                } else {
+                    // An admin rolls out nothing that a user has only pushed.
+                    reused.remove(key);
+                    kept.insert(key.clone(), running);
+                }
             }
+        }
+        kept
+    }
+
+    /// Anybody's upload of a name that a service runs, or else that the rest of its stack runs.
+    fn find_running_upload(&self, service: &ServiceName, name: &str) -> Option<StoredImage> {
+        let mut images = self.running.get(service).into_iter().chain(self.running.values());
+        StoredImage::parse(images.find(|image| name_in_store(image).is_some_and(|it| is_upload_of(&it, name)))?)
+    }
+
+    /// When an image that the stack runs was pushed.
+    fn find_push_time(&self, digest: &str, uploads: &Uploads) -> u64 {
+        match uploads.get(digest) {
+            Some(times) if times.pushed_ms > 0 => times.pushed_ms,
+            // The nodes that know when it was pushed are down.
+            Some(_) | None => self.last_deploy.0,
         }
     }
 
@@ -154,12 +195,7 @@ impl Pinning {
             return find_latest(uploads, |times| times.pushed_ms).map(|(_, digest)| digest.to_string());
         };
         let kept = StoredImage::parse(running).map(|image| image.digest);
-        let since = match kept.as_ref().map(|digest| uploads.get(digest)) {
-            None => 0,
-            Some(Some(times)) if times.pushed_ms > 0 => times.pushed_ms,
-            // The nodes that know when it was pushed are down.
-            Some(_) => self.last_deploy.0,
-        };
+        let since = kept.as_ref().map_or(0, |digest| self.find_push_time(digest, uploads));
         let by_hand = find_latest(uploads, |times| times.by_hand_ms).filter(|(at, _)| *at > since);
         by_hand.map(|(_, digest)| digest.to_string()).or(kept)
     }
@@ -190,6 +226,46 @@ mod tests {
         let uploads = BTreeMap::from([("app:latest".to_string(), uploads)]);
         let warnings = running(current).choose_uploads(&mut services, &BTreeMap::new(), &reused, &uploads);
         (services[&name(key)].spec.workload.image().expect("a container").image.clone(), warnings.len())
+    }
+
+    /// Deploys `web` with the image `app`. `current` and the uploads are written as `NAME@DIGEST`. Returns its digest.
+    fn deploy_as(user: Option<&str>, current: &str, pushes: &[(&str, PushTimes)]) -> String {
+        let mut uploads: BTreeMap<String, Uploads> = BTreeMap::new();
+        for (image, times) in pushes {
+            let (name, digest) = image.split_once('@').expect("a digest");
+            uploads.entry(format!("{name}:latest")).or_default().insert(digest.to_string(), *times);
+        }
+        let pinning = running(Some(&format!("dunlin.invalid/{}", current.replace('@', ":latest@"))));
+        let mut services = BTreeMap::from([(name("web"), service("app"))]);
+        let mut reused = BTreeSet::new();
+        pinning.choose_across_users(user, &mut services, &BTreeMap::new(), &mut reused, &uploads);
+        pinning.choose_uploads(&mut services, &BTreeMap::new(), &reused, &uploads);
+        super::super::digest(&services[&name("web")].spec).unwrap_or_default().to_string()
+    }
+
+    #[test]
+    fn upload_of_another_role_stays_until_the_caller_pushes_by_hand() {
+        for (user, own, current) in [
+            (None, "app@own", "users/ci/app@current"),
+            (Some("ci"), "users/ci/app@own", "app@current"),
+            (Some("ci"), "users/ci/app@own", "users/ann/app@current"),
+        ] {
+            for (times, expected) in [(by_hand(1), "current"), (by_deploy(3), "current"), (by_hand(3), "own")] {
+                let chosen = deploy_as(user, current, &[(current, by_deploy(2)), (own, times)]);
+                assert_eq!(chosen, expected, "{own} {times:?} after {current}");
+            }
+        }
+    }
+
+    #[test]
+    fn admin_gets_no_upload_of_a_user_that_the_stack_does_not_run() {
+        for (current, expected) in [("users/ci/app@current", "current"), ("app@current", "current"), ("db@current", "")]
+        {
+            assert_eq!(
+                deploy_as(None, current, &[(current, by_deploy(1)), ("users/ci/app@new", by_hand(2))]),
+                expected
+            );
+        }
     }
 
     #[test]

@@ -30,6 +30,9 @@ rejections! {
         /// A service has a setting that only an admin may deploy.
         "needs-admin" (Denied) {
             Setting { key: ServiceKey, setting: String } => error("{key}: {setting} needs the role admin"),
+            UploadOfUser { key: ServiceKey, image: String } =>
+                error("{key} would run a user's image {image} with settings or paths that need an admin")
+                remedy("replace it with --build or `pull_policy: always`; to trust it, write its name as 'image'"),
             HostPath { key: ServiceKey, path: String } =>
                 error("{key}: the role deploy may not mount {path}")
                 remedy("use a volume or a relative path; an admin can allow it with `dunlin user add --paths`"),
