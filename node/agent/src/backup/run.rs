@@ -162,6 +162,7 @@ impl Backups {
         let since = Some(since).filter(|_| catalog.unreadable.iter().all(|id| ids.contains(id)));
         let remove = move |target: &Target| {
             if sweeps || !ids.is_empty() {
+                tracing::info!(?ids, "deletes backups, and the points that no other backup names");
                 target.remove_backups(&ids)?;
             }
             let Some(since) = since else { return Ok(()) };

@@ -217,6 +217,11 @@ impl Failover {
         self.departure.as_ref().is_none_or(Departure::is_over)
     }
 
+    /// True if a move has to wait for the last cut of a shutdown.
+    pub(crate) fn delays_move(&self, order: &MoveOrder) -> bool {
+        self.departure.as_ref().is_some_and(|departure| departure.delays_move(order.group))
+    }
+
     fn is_guarded(&self, names: &[VolumeName]) -> bool {
         self.duties.values().any(|duty| duty.is_guarding() && overlaps(&duty.members, names))
     }

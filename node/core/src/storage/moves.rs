@@ -346,6 +346,7 @@ impl Mover {
                 mover: self,
                 protector: holds.protector,
                 is_contested: holds.failover.is_contested(situation, order),
+                is_delayed: holds.failover.delays_move(order),
                 effects: &mut effects,
                 is_overdue,
                 now,

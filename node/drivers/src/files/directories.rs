@@ -84,6 +84,7 @@ impl AllocDirs {
     fn discard(&self, replica: &str) -> io::Result<()> {
         let mut names = (0_u32..).map(|n| self.replica_directory(&format!("{replica}.{n}{DISCARDED}")));
         let unused = names.find(|path| !path.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+        tracing::info!(replica, "deletes the directory of a process that no longer runs here");
         fs::rename(self.replica_directory(replica), unused)
     }
 

@@ -14,7 +14,7 @@ const MOVED_TARGETS: [(&str, &str); 3] = [
 ];
 
 /// The packages that a directive for all of `dunlin_agent` covers too.
-const AGENT_PARTS: [&str; 3] = ["dunlin_drivers", "dunlin_host", "dunlin_peer"];
+const AGENT_PARTS: [&str; 4] = ["dunlin_data", "dunlin_drivers", "dunlin_host", "dunlin_peer"];
 
 /// Sends the log to standard error.
 pub(super) fn start() {
@@ -60,10 +60,10 @@ mod tests {
             ("info,dunlin_net=trace", "dunlin_transport=trace,"),
             ("dunlin_net::link", "dunlin_transport::link,"),
             ("dunlin_agent::driver::probe=debug", "dunlin_drivers::probe=debug,"),
-            ("dunlin_agent=off", "dunlin_drivers=off,dunlin_host=off,dunlin_peer=off,"),
+            ("dunlin_agent=off", "dunlin_data=off,dunlin_drivers=off,dunlin_host=off,dunlin_peer=off,"),
             (
                 "dunlin_agent::driver=info,dunlin_agent=off",
-                "dunlin_drivers=off,dunlin_host=off,dunlin_peer=off,dunlin_drivers=info,",
+                "dunlin_data=off,dunlin_drivers=off,dunlin_host=off,dunlin_peer=off,dunlin_drivers=info,",
             ),
             ("debug,dunlin_network=trace,dunlin_agent::run=warn", ""),
         ] {

@@ -33,6 +33,7 @@ const POLL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
+    Ordering,
     Stopping,
     /// The containers had ended by this time.
     AwaitingCut(Instant),
@@ -65,7 +66,7 @@ impl Departure {
                 && record.home == view.me()
                 && is_in_force(view, record)
             {
-                groups.insert(*id, LeavingGroup { members: record.members.clone(), standby, phase: Phase::Stopping });
+                groups.insert(*id, LeavingGroup { members: record.members.clone(), standby, phase: Phase::Ordering });
             }
         }
         let deadline = now + if groups.is_empty() { DISARM_TIMEOUT } else { SHUTDOWN_TIMEOUT };
@@ -85,6 +86,11 @@ impl Departure {
     /// True if no container may start with this data any more.
     pub(super) fn bars(&self, names: &[VolumeName]) -> bool {
         self.groups.values().any(|group| overlaps(&group.members, names))
+    }
+
+    /// True if the move of a group must not begin yet. It would end the feed, and first read all data.
+    pub(super) fn delays_move(&self, id: GroupId) -> bool {
+        self.groups.get(&id).is_some_and(|group| matches!(group.phase, Phase::Stopping | Phase::AwaitingCut(_)))
     }
 
     /// Takes each group one step further. All earlier writes must be on the disk.
@@ -142,6 +148,16 @@ impl LeavingGroup {
         let order = moves::find_order(view, volume).map(|(_, order)| order);
 
         match self.phase {
+            Phase::Ordering => {
+                if self.is_here(view) {
+                    effects
+                        .batch
+                        .extend(moves::order(cluster, volume, Some(self.standby), true, wall).unwrap_or_default());
+                }
+                Phase::Stopping
+            }
+            // The data has moved, or else is left to a takeover.
+            _ if order.is_none() => Phase::Done,
             Phase::Stopping => {
                 let users: Vec<_> = list_users(cluster, &self.members).collect();
                 if users.is_empty() {
@@ -151,17 +167,7 @@ impl LeavingGroup {
                 effects.stops.extend(list_due_stops(view, &users));
                 Phase::Stopping
             }
-            Phase::AwaitingCut(since) => {
-                let is_moving = order.is_some_and(|order| order.state == MoveState::Wanted);
-                if !is_moving && !protector.has_cut_since(id, since) && now < since + CUT_TIMEOUT {
-                    return self.phase;
-                }
-                if !is_moving && self.is_here(view) {
-                    // Data that cannot move is left to the takeover.
-                    effects
-                        .batch
-                        .extend(moves::order(cluster, volume, Some(self.standby), true, wall).unwrap_or_default());
-                }
+            Phase::AwaitingCut(since) if protector.has_cut_since(id, since) || since + CUT_TIMEOUT <= now => {
                 Phase::Moving(now + MOVE_TIMEOUT)
             }
             Phase::Moving(until) => {
@@ -174,7 +180,7 @@ impl LeavingGroup {
                 }
                 Phase::Done
             }
-            Phase::Done => Phase::Done,
+            Phase::AwaitingCut(_) | Phase::Done => self.phase,
         }
     }
 }

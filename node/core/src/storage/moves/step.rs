@@ -50,6 +50,8 @@ pub(super) struct Step<'a> {
     pub(super) protector: &'a Protector,
     /// True while the standby may take the data over by itself.
     pub(super) is_contested: bool,
+    /// True while a shutdown waits for the last cut.
+    pub(super) is_delayed: bool,
     pub(super) effects: &'a mut MoveEffects,
     /// True once the deadline of this node's drain has passed.
     pub(super) is_overdue: bool,
@@ -72,7 +74,7 @@ impl Step<'_> {
                 self.run.write([write_order(self.id, None)].into());
             }
             (_, MoveState::Withdrawn) => has_work = false,
-            (Stage::Void, _) if self.is_worker_removed() => self.withdraw(),
+            (Stage::Void, _) if self.is_worker_removed() || self.has_overtaken() => self.withdraw(),
             _ if self.order.worker() != self.cluster.me => has_work = false,
             (Stage::Void, _) | (Stage::AtSource, MoveState::Cancelled) => self.withdraw(),
             (Stage::AtSource, _) if self.is_target_removed() => self.withdraw(),
@@ -94,6 +96,16 @@ impl Step<'_> {
 
     fn is_worker_removed(&self) -> bool {
         self.cluster.gossip.roster().is_removed(self.order.worker())
+    }
+
+    /// True if this node is the target of a move, and has taken its data over since. The source may never return.
+    fn has_overtaken(&self) -> bool {
+        let Snapshot { me, view, .. } = self.cluster;
+        let mut members = self.order.members.iter();
+        self.order.to == me
+            && !view.is_up(self.order.worker())
+            && members
+                .all(|(name, since)| view.volumes().get(name).is_some_and(|it| it.node == me && it.since > *since))
     }
 
     /// True if only the target would act on the order from now on.
@@ -208,6 +220,7 @@ impl Step<'_> {
         let view = self.cluster.view;
         let is_target_up = view.is_up(self.order.to);
         match self.run.phase {
+            Phase::Waiting(_) if self.is_delayed => Ok(()),
             Phase::Waiting(at) if at <= self.now && is_target_up && self.cluster.gossip.is_synced() => self.start(),
             Phase::Waiting(_) | Phase::Failed(_) => Ok(()),
             _ if !is_target_up => Err(MoveFailure::Passing(format!("{} is down", node_name(view, self.order.to)))),

@@ -134,6 +134,7 @@ impl Engine {
         for id in holders.map_err(|error| describe_error(&error))?.into_iter().filter_map(|holder| holder.id) {
             remove_holder(&docker, &id).await.map_err(|error| describe_error(&error))?;
         }
+        tracing::info!(volume = name, "removes a volume");
         let removal = self.freezes.count_removal(VolumeName(name.to_owned()));
         match call(docker.remove_volume(name, None::<RemoveVolumeOptions>)).await {
             Err(error) if status(&error) != Some(404) => {

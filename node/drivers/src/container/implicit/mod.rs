@@ -124,6 +124,7 @@ impl Engine {
                 removal.err().is_none_or(|error| status(&error) == Some(404))
             };
             if is_removed {
+                tracing::info!(%volume, "has removed a cache, or a volume or file to which no container has written");
                 self.implicit.unwatch(volume).await;
             }
         }
