@@ -280,6 +280,11 @@ impl Mirror {
     /// There is no whole cut, or it cannot be written.
     pub fn seal(&self) -> Result<Cut, CopyError> {
         let _stream = lock(&self.stream);
+        if let Err(error) = self.save_before_deletion() {
+            // This copy may be the only one left, so a broken history must not keep it from use.
+            tracing::warn!(folder = ?self.folder, %error, "applies a mass deletion without a point from before it");
+            lock(&self.deletions).forget()?;
+        }
         self.settle()
     }
 
@@ -397,17 +402,24 @@ impl Mirror {
     }
 
     /// Takes staging folders to their new parents, as those that version 0.3.0 made beside the data. The journal must
-    /// be empty. A copy that cannot be renamed is sent again.
+    /// be empty. A copy on another file system is sent again, because it could not be installed.
     fn rename_stagings(&self, old: &[PathBuf], new: &[PathBuf]) -> Result<(), CopyError> {
+        use io::ErrorKind::{CrossesDevices, DirectoryNotEmpty, NotFound};
+
         for from in old {
             let Some(to) = new.iter().find(|to| to.file_name() == from.file_name()) else { continue };
             let mut ledger = lock(&self.ledger).clone();
+            ledger.stagings.retain(|other| other != to);
             ledger.stagings.push(to.clone());
             self.replace_ledger(ledger)?;
 
             let empty = Staging::open(to)?;
-            let result = fs::rename(from, to);
-            tracing::info!(?from, ?to, ?result, "renames a copy");
+            tracing::info!(?from, ?to, "renames a copy");
+            if let Err(error) = fs::rename(from, to)
+                && !matches!(error.kind(), NotFound | CrossesDevices | DirectoryNotEmpty)
+            {
+                return Err(error).at(from);
+            }
             lock(&self.ledger).follow_renames();
             empty.sync()?;
         }

@@ -89,6 +89,18 @@ fn fingerprint(place: &Path, group: GroupId) -> Result<[u8; 32], CopyError> {
     Ok(digest.finalize().into())
 }
 
+/// True for an old copy that somebody has changed since it got its note.
+///
+/// # Errors
+/// It cannot be read.
+pub fn has_edits(place: &Path) -> Result<bool, CopyError> {
+    let note = locate_note(place);
+    match fs::symlink_metadata(&note) {
+        Err(error) if has_vanished(&error) => Ok(false),
+        found => Ok(find_last_change(place)? > found.and_then(|note| note.modified()).at(&note)?),
+    }
+}
+
 /// Records that the history of a group has this old copy, unless somebody has changed it since it got its note.
 ///
 /// # Errors
@@ -96,7 +108,7 @@ fn fingerprint(place: &Path, group: GroupId) -> Result<[u8; 32], CopyError> {
 pub fn record_saved(place: &Path, group: GroupId) -> Result<(), CopyError> {
     let note = locate_note(place);
     let saved = fingerprint(place, group)?;
-    if find_last_change(place)? > fs::symlink_metadata(&note).and_then(|note| note.modified()).at(&note)? {
+    if has_edits(place)? {
         return Ok(());
     }
     rustix::fs::lsetxattr(&note, SAVED, &saved, XattrFlags::empty()).at(&note)

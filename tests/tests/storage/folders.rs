@@ -48,6 +48,9 @@ fn project_stays_whole_when_its_data_leaves_and_compose_gets_the_data_back() {
     assert!(refusal.contains("--replace"), "{refusal}");
     first.sh("dunlin volume move /root/site h1 --replace");
     assert_eq!(first.sh("cat site/rows site.replaced-*/.env"), "one\ntwo\nSECRET=1");
+    wait_for_problem(first, "writes-set-aside", true);
+    first.sh("rm -r site.replaced-*");
+    wait_for_problem(first, "writes-set-aside", false);
 }
 
 #[test]
@@ -69,6 +72,20 @@ fn folder_that_was_made_on_each_host_gets_a_home_and_a_copy_outside_the_project(
     home.sh("dunlin node drain h1 --wait");
     assert_eq!(host_of(&site, "shop/db"), 1);
     assert_eq!(inside(home, "shop/db", "cat /config/rows"), "one");
+}
+
+#[test]
+fn mount_point_that_the_standby_cannot_take_costs_no_other_data_its_copy() {
+    if !can_run("mount_point_that_the_standby_cannot_take_costs_no_other_data_its_copy") {
+        return;
+    }
+    let site = Site::start(2);
+    for host in &site.hosts {
+        host.sh("mkdir /disk; mount -t tmpfs disk /disk");
+    }
+    deploy(&site.hosts[0], "shop", "'./data:/data', '/disk:/media'");
+    until_shown(&site.hosts[0], &["volume", "ls"], "not copied: on its standby");
+    assert_eq!(wait_for_writes(&site.hosts[0], "/root/shop/data"), "h2");
 }
 
 #[test]

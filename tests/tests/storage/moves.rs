@@ -67,7 +67,7 @@ fn data_moves_with_its_service_and_replaces_nothing_unasked() {
     assert_eq!(site.hosts[1].sh("docker volume inspect --format '{{.Labels.kind}}' shop_data").trim(), "table");
 
     let refusal = run(&site.hosts[0], "/root", &["volume", "move", "shop_data", "h1"]).unwrap_err();
-    assert!(refusal.contains("exists there already"), "{refusal}");
+    assert!(refusal.contains("`dunlin volume move --replace`"), "{refusal}");
     until_shown(&site.hosts[1], &["volume", "ls"], "failed: h1: ");
     let old = site.hosts[0].sh("cat shop/uploads/rows");
     run(&site.hosts[1], "/root", &["volume", "move", "shop_data", "h1", "--replace"]).unwrap();

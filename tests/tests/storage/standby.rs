@@ -267,7 +267,7 @@ fn data_without_a_copy_must_be_given_up_by_name_in_a_promotion() {
     let mut site = start_shop(2);
     run(&site.hosts[0], "/root", &["volume", "protect", "off", "./shop/uploads"]).unwrap();
     until("the standby to drop the folder", TIMEOUT, || {
-        let left = site.hosts[1].sh("ls -A shop");
+        let left = site.hosts[1].sh("ls -A /var/lib/dunlin/folder-copies");
         if left.is_empty() { Ok(()) } else { Err(left) }
     });
     wait_for_copy(&site.hosts[0], "shop_data", |_| true);

@@ -119,7 +119,12 @@ pub(super) fn build_images(
                 if let Some(other) = find_stacks_running(&stored, &image).find(|other| *other != stack) {
                     eprintln!("warning: this host's {image} may be a build of stack {other}; --build makes a new one");
                 }
-                image::push(client, &image)?
+                let pushed = image::push(client, &image)?;
+                if is_running && is_replaced_upload(&stored, stack, &pushed) {
+                    eprintln!("warning: this host's {image} is an earlier upload, and replaces the build that runs");
+                    eprintln!("  if that is wrong: `dunlin rollback {stack}/{name}`, and `docker rmi {image}`");
+                }
+                pushed
             }
             (Source::Store, Some(found)) => {
                 reused.extend(containers_of(project, &image).map(|(service, _)| service.clone()));
@@ -168,6 +173,12 @@ fn find_stacks_running<'a>(stored: &'a [ImageRow], image: &str) -> impl Iterator
     let rows =
         stored.iter().filter(move |row| !row.cached && name.as_ref().is_some_and(|name| is_upload_of(&row.name, name)));
     rows.flat_map(|row| &row.services).filter_map(|service| Some(service.split_once('/')?.0))
+}
+
+/// True if the store had this very image before, and the stack runs it no longer.
+fn is_replaced_upload(stored: &[ImageRow], stack: &str, reference: &str) -> bool {
+    let same = || stored.iter().filter(|row| reference.ends_with(&row.digest));
+    same().next().is_some() && same().flat_map(|row| &row.services).all(|it| it.split('/').next() != Some(stack))
 }
 
 /// The image that was pushed last under this name.

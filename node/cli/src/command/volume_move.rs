@@ -107,7 +107,7 @@ pub(super) fn move_away(
         }
         let mut found = under_way.iter().find(|it| it.volumes.contains(&row.volume)).cloned();
         if found.is_none() {
-            match start(client, &row.volume, None, row.armed) {
+            match start(client, &row.volume, None, false) {
                 Ok(written) => found = find_move(&client.at_least(Some(written.hlc)), &row.volume)?,
                 Err(failure) if warnings.iter().any(|seen| seen.starts_with(failure.message())) => {}
                 Err(failure) => eprintln!("warning: {}", failure.message()),

@@ -75,6 +75,8 @@ pub enum OldDataStep {
 /// The result of a [`CopyCommand`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CopyReport {
+    /// Data has returned to an old copy that somebody had changed. That copy has this path now.
+    EditsRenamed(String),
     /// News of a feed.
     Feed {
         /// The group.

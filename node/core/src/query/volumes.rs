@@ -96,7 +96,7 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
         .map(|old| {
             let node = home_name(view, old.node);
             match old.fate {
-                Fate::Left => format!("{node} has an old copy in its place; delete it there"),
+                Fate::Left => format!("{node} has an old copy in its place; you may delete it there"),
                 Fate::Point | Fate::SetAside => {
                     format!("{node} has its old data, which will become a point of history")
                 }

@@ -105,8 +105,7 @@ pub(crate) fn order_drain(cluster: Snapshot<'_>, node: NodeId, wall: Wall) -> (B
         if find_order(view, volume).is_some_and(|(_, it)| it.kind == MoveKind::Move && it.state == MoveState::Wanted) {
             continue;
         }
-        // A takeover renames what is in its way, and a drain must not do worse.
-        match order(cluster, volume, None, view.wants_failover(group), wall) {
+        match order(cluster, volume, None, false, wall) {
             Ok(order) => batch.extend(order),
             Err(rejection) => warnings.push(rejection.to_string()),
         }

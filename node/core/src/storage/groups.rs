@@ -134,6 +134,10 @@ impl Protector {
                 true
             }
             CopyReport::Inspected(..) => false,
+            CopyReport::EditsRenamed(path) => {
+                self.old_data.on_renamed(path);
+                true
+            }
             CopyReport::SetAside { group, point, volumes } => {
                 self.old_data.on_point(group, point, volumes);
                 true

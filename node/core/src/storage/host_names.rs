@@ -43,7 +43,12 @@ pub(crate) fn plan_records(cluster: Snapshot<'_>) -> Batch {
     let mut batch = Batch::new();
     for (id, own) in cluster.owned.map.iter().filter(|(_, own)| own.may_run() && has_data(cluster, own)) {
         let register = RecordId::host_name(&own.record.replica);
-        if cluster.gossip.state().upcoming(&register).is_empty() && batch.iter().all(|(other, _)| *other != register) {
+        let is_due = match read(cluster.gossip.state(), &own.record.replica) {
+            None => true,
+            // Version 0.3.0 has started it under a new name, and its newest data has that name.
+            Some(recorded) => own.record.host_name.is_none() && recorded != *id,
+        };
+        if is_due && batch.iter().all(|(other, _)| *other != register) {
             batch.push((register, Some(codec::encode(&own.record.host_name.unwrap_or(*id)))));
         }
     }

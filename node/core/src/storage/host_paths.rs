@@ -8,18 +8,18 @@ use dunlin_gossip::model::{ConstraintOp, Service, StackName};
 
 use super::facts::is_within;
 use super::mounts::{binds, is_cache};
-use super::protection::list_homeless_of;
+use super::protection::{NO_DATA, list_homeless_of};
 
 /// The remedy for a path that [`list_left_behind`] names.
 pub(crate) const HOME_REMEDY: &str = "dunlin deploy # gives it a home, or says how; or mount it with :ro";
 
-/// Devices, sockets, programs and the host's own settings. Files often mount them without `:ro`.
+/// Programs, temporary files and the host's own settings. Compose files often mount them without `:ro`.
 #[rustfmt::skip]
-const SYSTEM_TREES: [&str; 29] = [
-    "/bin", "/boot", "/dev", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/tmp",
+const SYSTEM_TREES: [&str; 24] = [
+    "/bin", "/boot", "/lib", "/lib64", "/sbin", "/tmp", "/usr/bin", "/usr/lib", "/usr/share/zoneinfo",
     "/etc/group", "/etc/hostname", "/etc/hosts", "/etc/localtime", "/etc/machine-id", "/etc/os-release", "/etc/passwd",
-    "/etc/resolv.conf", "/etc/ssl/certs", "/etc/timezone", "/usr/bin", "/usr/lib", "/usr/share/zoneinfo",
-    "/var/lib/containerd", "/var/lib/containers", "/var/lib/dbus", "/var/lib/docker", "/var/run", "/var/tmp",
+    "/etc/resolv.conf", "/etc/ssl/certs", "/etc/timezone",
+    "/var/lib/containerd", "/var/lib/containers", "/var/lib/dbus", "/var/lib/docker", "/var/tmp",
 ];
 /// Folders of the system, in which an operator may also make one for a service.
 const SYSTEM_FOLDERS: [&str; 5] = ["/etc", "/usr", "/var/cache", "/var/log", "/var/spool"];
@@ -42,7 +42,10 @@ pub(crate) enum PathOwner {
 impl PathOwner {
     pub(crate) fn of(path: &str) -> Self {
         let is_users_home = path.strip_prefix("/home/").is_some_and(|user| !user.contains('/'));
-        if path == "/" || SYSTEM_FOLDERS.contains(&path) || SYSTEM_TREES.iter().any(|tree| is_within(path, tree)) {
+        if path == "/"
+            || SYSTEM_FOLDERS.contains(&path)
+            || SYSTEM_TREES.iter().chain(&NO_DATA).any(|tree| is_within(path, tree))
+        {
             Self::System
         } else if COMMON_FOLDERS.contains(&path) || is_users_home || path.split('/').any(|part| part == ".ssh") {
             Self::Several
@@ -61,8 +64,13 @@ pub(super) fn is_single(service: &Service) -> bool {
 
 /// True if a constraint of a service names its node.
 pub(super) fn is_pinned(service: &Service) -> bool {
+    find_pin(service).is_some()
+}
+
+/// The name or id of the node to which a constraint ties a service.
+pub(super) fn find_pin(service: &Service) -> Option<&str> {
     let mut equalities = service.spec.constraints.iter().filter(|constraint| constraint.op == ConstraintOp::Equal);
-    equalities.any(|constraint| matches!(constraint.attribute.as_str(), "node.id" | "node.hostname"))
+    Some(&equalities.find(|constraint| matches!(constraint.attribute.as_str(), "node.id" | "node.hostname"))?.value)
 }
 
 /// The volumes and paths without a home that a service writes data to, apart from caches and shared paths.

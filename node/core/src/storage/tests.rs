@@ -303,8 +303,7 @@ fn largest_file_is_refused_when_files_together_exceed_a_record() {
 
 #[test]
 fn paths_present_on_all_nodes_leave_the_service_unchanged() {
-    for (text, kind) in
-        [("/run/docker.sock", Kind::Special), ("/etc/localtime:ro", Kind::File), ("/mnt/nas", Kind::Folder)]
+    for (text, kind) in [("/run/docker.sock", Kind::Special), ("/etc/localtime:ro", Kind::File), ("/mnt", Kind::Folder)]
     {
         let path = text.trim_end_matches(":ro");
         let world = (1..=3).fold(World::new().mount("web", text, ABSOLUTE), |world, n| world.on(n, path, kind, &[n]));
@@ -329,11 +328,12 @@ fn file_that_differs_on_every_node_is_not_shipped() {
 }
 
 #[test]
-fn running_stack_with_node_local_paths_is_unchanged() {
+fn running_stack_with_node_local_paths_keeps_them_on_its_node() {
     let world = data().mount("db", "/p/app.yml", BESIDE).local(1, "/p/app.yml", Kind::File, b"a");
     let services = world.deploy.services.clone();
-    let world = world.local(1, "/p/data", Kind::Folder, b"rows").after(&services);
-    assert_eq!(world.decide().services, services);
+    let decided = world.local(1, "/p/data", Kind::Folder, b"rows").after(&services).decide();
+    assert_eq!(decided.found(), [("/p/app.yml", node(1)), ("/p/data", node(1))]);
+    assert_eq!(decided.shipped("db"), []);
 }
 
 #[test]
@@ -347,7 +347,9 @@ fn missing_folder_is_created_for_a_stack_that_never_started() {
 #[test]
 fn shared_path_gets_no_home() {
     let world = World::new().mount("db", "/p/data", PathUse { is_shared: true, ..BESIDE }).home("/p/data", 1);
-    assert_eq!(world.decide().services, world.deploy.services);
+    let decided = world.decide();
+    assert_eq!(decided.folders("db"), [""; 0]);
+    assert!(decided.spec("db").host_paths["/p/data"].is_shared);
 }
 
 #[test]

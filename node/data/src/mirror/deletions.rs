@@ -29,6 +29,8 @@ const FILE_WEIGHT: u64 = 4_096;
 const MAX_MEASURED: u64 = 10_000;
 /// A deletion is over once the data has not shrunk for this long.
 const WINDOW: Duration = Duration::from_secs(10);
+/// After this time, it goes on only at the pace of a mass deletion for each window. A slow purge would hide others.
+const SLOW_START: Duration = Duration::from_secs(60);
 /// Caches and queues delete all day. So a deletion gets no point if this many in the last day got one, and each was
 /// more than half as large.
 const DAILY_POINTS: usize = 5;
@@ -112,9 +114,35 @@ struct Run {
     cuts: u64,
     removed: BTreeMap<VolumeName, Amount>,
     has_writes: bool,
-    /// The start of the current [`WINDOW`], and the weight by which the data has shrunk since.
+    /// The weight by which each root has shrunk.
+    shrinkage: BTreeMap<VolumeName, i64>,
+    /// The start of the current [`WINDOW`], and the shrinkage until then.
     window: Instant,
-    shrinkage: i64,
+    before_window: BTreeMap<VolumeName, i64>,
+}
+
+impl Run {
+    /// Counts a cut. Returns true if the run ends with it, because the data has grown back or has ceased to shrink.
+    fn count_cut(&mut self, written: &BTreeMap<VolumeName, u64>, is_mass: bool) -> bool {
+        self.cuts += 1;
+        for (root, weight) in written {
+            *self.shrinkage.entry(root.clone()).or_default() -= weight.cast_signed();
+        }
+        // A small deletion must not keep the writes of a busy database in the journal.
+        let has_regrown = match is_mass {
+            true => self.shrinkage.values().all(|weight| *weight <= 0),
+            false => self.shrinkage.values().sum::<i64>() <= 0,
+        };
+
+        let mut has_ceased = false;
+        if self.window.elapsed() >= WINDOW {
+            let least = if self.began.elapsed() < SLOW_START { 1 } else { (MASS_FILES * FILE_WEIGHT).cast_signed() };
+            let before = std::mem::replace(&mut self.before_window, self.shrinkage.clone());
+            has_ceased = self.shrinkage.iter().all(|(root, now)| now - before.get(root).unwrap_or(&0) < least);
+            self.window = Instant::now();
+        }
+        self.cuts > 1 && (has_ceased || (has_regrown && !written.is_empty()))
+    }
 }
 
 /// The deletions in the cuts of one mirror.
@@ -123,8 +151,8 @@ pub(super) struct Deletions {
     file: PathBuf,
     last: Option<MassDeletion>,
     run: Option<Run>,
-    /// The weight of the writes since the last cut.
-    written: u64,
+    /// The weight of the writes to each root since the last cut.
+    written: BTreeMap<VolumeName, u64>,
     /// The removals of the runs that got a point in the last day, by their starts.
     recent: BTreeMap<Instant, BTreeMap<VolumeName, Amount>>,
 }
@@ -138,7 +166,7 @@ impl Deletions {
         };
         // Version 0.3.0 does not know this file, and may have applied the journal meanwhile.
         last.take_if(|last| last.point.is_none() && last.before.epoch != ledger.epoch);
-        Ok(Self { file, last, run: None, written: 0, recent: BTreeMap::new() })
+        Ok(Self { file, last, run: None, written: BTreeMap::new(), recent: BTreeMap::new() })
     }
 
     /// The cut that has to become a point before any later one is applied.
@@ -177,44 +205,39 @@ impl Deletions {
             removed: BTreeMap::new(),
             has_writes: false,
             window: now,
-            shrinkage: 0,
+            shrinkage: BTreeMap::new(),
+            before_window: BTreeMap::new(),
         });
 
         let amount = amount.unwrap_or(Amount { files: 1, weight: FILE_WEIGHT });
         let sum = run.removed.entry(root.clone()).or_default();
         sum.files += amount.files;
         sum.weight += amount.weight;
-        run.shrinkage = run.shrinkage.saturating_add_unsigned(amount.weight);
+        *run.shrinkage.entry(root.clone()).or_default() += amount.weight.cast_signed();
     }
 
     /// Records files or bytes that the coming cut writes.
-    pub(super) const fn on_write(&mut self, files: u64, bytes: u64) {
-        self.written += files * FILE_WEIGHT + bytes;
+    pub(super) fn on_write(&mut self, root: &VolumeName, files: u64, bytes: u64) {
+        let weight = files * FILE_WEIGHT + bytes;
+        if weight > 0 {
+            *self.written.entry(root.clone()).or_default() += weight;
+        }
     }
 
     /// Judges a cut before it is committed.
     pub(super) fn on_cut(&mut self, roots: &[Mirrored]) -> Result<(), CopyError> {
         let written = std::mem::take(&mut self.written);
-        let Some(run) = &mut self.run else { return self.update(|last| last.is_over = true) };
-        run.cuts += 1;
-        run.has_writes |= written > 0;
-        run.shrinkage = run.shrinkage.saturating_sub_unsigned(written);
-
-        let is_window_over = run.window.elapsed() >= WINDOW;
-        let is_over = run.cuts > 1 && run.shrinkage <= 0 && (written > 0 || is_window_over);
-        if is_window_over {
-            run.window = Instant::now();
-            run.shrinkage = 0;
-        }
-
         self.recent.retain(|began, _| began.elapsed() < DAY);
-        if !self.is_under_way() && self.deserves_point(roots)? {
+        let is_mass = self.is_under_way() || self.deserves_point(roots)?;
+        let Some(run) = &mut self.run else { return self.update(|last| last.is_over = true) };
+        run.has_writes |= !written.is_empty();
+        let is_over = run.count_cut(&written, is_mass);
+
+        if is_mass {
             self.demand_point()?;
-        }
-        if self.is_under_way() {
             self.recent.extend(self.run.as_ref().map(|run| (run.began, run.removed.clone())));
             self.update(|last| {
-                last.has_later_writes |= written > 0;
+                last.has_later_writes |= !written.is_empty();
                 last.is_over = is_over;
             })?;
         }

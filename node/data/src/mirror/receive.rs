@@ -183,8 +183,8 @@ impl<'a> Receiver<'a> {
             }
             // A removal changes the time of its folder.
             Command::Open(_, Kind::Folder) => {}
-            Command::Open(..) | Command::HardLink { .. } => lock(deletions).on_write(1, 0),
-            other => lock(deletions).on_write(0, other.count_written()),
+            Command::Open(..) | Command::HardLink { .. } => lock(deletions).on_write(&root.name, 1, 0),
+            other => lock(deletions).on_write(&root.name, 0, other.count_written()),
         }
         Ok(())
     }

@@ -109,7 +109,7 @@ fn deletion_waits_for_its_point_across_a_failed_save_and_a_restart() {
     make_cut(&mut sender);
     drop(sender);
     hosts.restart();
-    hosts.mirror.seal().unwrap_err();
+    hosts.connect_for(u64::MAX, Idle(Vec::new())).unwrap_err();
 
     fs::remove_file(hosts.mirror.history_folder()).unwrap();
     let sender = hosts.connect();
@@ -133,4 +133,35 @@ fn routine_deletions_get_five_points_a_day_and_a_larger_one_gets_another() {
     delete_files(&hosts, 0..400);
     make_cut(&mut sender);
     assert!(restore_points(&mut hosts, sender)[5..] == [whole]);
+}
+
+#[test]
+fn broken_history_does_not_keep_the_copy_from_a_promotion() {
+    let (mut hosts, mut sender, _) = start(200);
+    fs::write(hosts.mirror.history_folder(), "in the way").unwrap();
+    delete_files(&hosts, 0..100);
+    make_cut(&mut sender);
+    drop(sender);
+    hosts.restart();
+    hosts.mirror.seal().unwrap();
+    hosts.assert_same();
+}
+
+#[test]
+fn writes_to_another_root_do_not_split_a_deletion() {
+    let mut hosts = Hosts::new();
+    hosts.suffixes = &["", "2"];
+    fs::create_dir(hosts.path("original2")).unwrap();
+    create_files(&hosts, 0..400);
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+
+    for step in 0..4 {
+        delete_files(&hosts, 100 * step..100 * (step + 1));
+        write_blocks(&hosts.path(&format!("original2/{step}")), 200);
+        make_cut(&mut sender);
+        hosts.mirror.apply_journal();
+    }
+    assert_eq!(hosts.mirror.points().unwrap().len(), 1);
+    assert!(hosts.mirror.find_unfinished_deletion().unwrap().unwrap().has_later_writes);
 }

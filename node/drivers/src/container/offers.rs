@@ -39,6 +39,9 @@ pub struct Offer {
     /// True if the home keeps the copy itself. That serves history and backups even if it could not be renamed in.
     #[serde(skip)]
     pub is_to_itself: bool,
+    /// True if the home can leave out a new root that the other node cannot take. Version 0.3.0 cannot.
+    #[serde(default)]
+    pub may_exclude: bool,
     /// Describes how the engine maps the users of containers to those of the host. Empty if it does not.
     user_mapping: String,
     roots: Vec<OfferedRoot>,
@@ -79,7 +82,7 @@ impl Offer {
     }
 }
 
-/// Why data cannot be offered.
+/// Why data cannot be offered or accepted.
 #[derive(Debug)]
 pub enum OfferError {
     /// This root cannot be copied, for this reason.
@@ -201,7 +204,7 @@ fn examine(roots: &mut [OfferedRoot], size_limits: &BTreeMap<VolumeName, Option<
 }
 
 /// Checks that a copy could take its place. Blocks.
-fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDirs) -> Result<Mirrored, MoveFailure> {
+fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDirs) -> Result<Mirrored, OfferError> {
     let OfferedRoot { data: OfferedData { name, since, .. }, is_protected, is_marked, labels, options, .. } =
         root.clone();
     let (destination, mut staging) = find_places(&name, offer.group, info, dirs);
@@ -213,18 +216,28 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         return Err(lasting(match old_copy::find_note(&destination) {
             Some(_) => format!("its old copy of {name} may have edits; `dunlin volume move --replace` renames that"),
             None => format!("{name} exists there already; remove it, or use `dunlin volume move --replace`"),
-        }));
+        })
+        .into());
     }
 
     if !offer.is_to_itself
         && let Err(error) = dunlin_data::check_destination(&staging, &destination)
     {
-        if !(name.is_folder() && matches!(error, CopyError::OtherMount(_))) {
-            return Err(lasting(error));
+        // A project quota or an encrypted folder forbids renames even within one mount.
+        let mut checked = Err(error);
+        if name.is_folder() && matches!(checked, Err(CopyError::OtherMount(_))) {
+            staging = destination.with_file_name(staging.file_name().unwrap_or_default());
+            checked = dunlin_data::check_destination(&staging, &destination);
         }
-        // A project quota or an encrypted folder also forbids renames within one mount.
-        staging = destination.with_file_name(staging.file_name().unwrap_or_default());
-        dunlin_data::check_destination(&staging, &destination).map_err(lasting)?;
+        match checked {
+            // A new root must not cost the others their copy.
+            Err(error @ (CopyError::OtherMount(_) | CopyError::NotLocal(_)))
+                if offer.may_exclude && root.data.mark.is_none() && offer.roots.len() > 1 && name.is_folder() =>
+            {
+                return Err(OfferError::Unfit(name, format!("on its standby, {error}")));
+            }
+            checked => checked.map_err(lasting)?,
+        }
     }
     Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging })
 }
@@ -275,6 +288,7 @@ impl Drivers {
             group: transfer.group,
             moving,
             may_replace: transfer.may_replace,
+            may_exclude: false,
             is_to_itself: false,
             user_mapping,
             roots,
@@ -373,24 +387,27 @@ impl Drivers {
             group: GroupId(id.0),
             moving: Some(id),
             may_replace: true,
+            may_exclude: false,
             is_to_itself: false,
             user_mapping,
             roots,
         })
         .await
+        .map_err(MoveFailure::from)
     }
 
     /// Finds the staging folders for an offer. An earlier seal of the group's copy ends here.
     ///
     /// # Errors
     /// The data could not take its place on this host.
-    pub async fn accept_data(&self, offer: &Offer) -> Result<Vec<Mirrored>, MoveFailure> {
+    pub async fn accept_data(&self, offer: &Offer) -> Result<Vec<Mirrored>, OfferError> {
         let (docker, info) = self.shared.engine.connect_for_copy().await?;
         if describe_user_mapping(&info) != offer.user_mapping {
             return Err(lasting(format!(
                 "the two engines map the users of containers differently; the data needs {}",
                 Some(&*offer.user_mapping).filter(|it| !it.is_empty()).unwrap_or("no mapping")
-            )));
+            ))
+            .into());
         }
         if offer.moving.is_some() {
             check_writers(&docker, &offer.names(), Writers::All).await?;

@@ -3,15 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, MountPoint, SystemInfo, Volume};
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
 use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Occasion, Report, is_within};
 use dunlin_gossip::model::VolumeName;
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use super::arrivals::Arrival;
 use super::calls::call;
+use super::offers::on_thread;
 use super::volumes::sees_host;
 use crate::Drivers;
 use crate::blocking::blocking;
@@ -22,6 +26,9 @@ use crate::paths;
 const PROJECT: &str = "com.docker.compose.project";
 /// A label that every container of dunlin has.
 pub(super) const OURS: &str = "dunlin.alloc";
+
+/// A path that takes longer is left out, so that a share which hangs does not cost the whole report.
+const PATH_TIMEOUT: Duration = Duration::from_secs(8);
 
 type Findings = BTreeMap<VolumeName, Option<Finding>>;
 
@@ -117,7 +124,8 @@ async fn paths(names: Vec<VolumeName>, watch: bool) -> Findings {
         let found = paths::inspect(&path).ok()?;
         Some((name, found.map(|(found, _)| Finding { is_changing: watch && paths::is_changing(&path), ..found })))
     };
-    blocking(move || Ok(names.into_iter().filter_map(look).collect())).await.unwrap_or_default()
+    let looks = names.into_iter().map(|name| timeout(PATH_TIMEOUT, on_thread(move || look(name))));
+    join_all(looks).await.into_iter().filter_map(|found| found.ok()?.ok()?).collect()
 }
 
 async fn volumes(docker: &Docker, info: &SystemInfo, names: Vec<VolumeName>, watch: bool) -> Findings {

@@ -167,12 +167,14 @@ impl Feed {
         last_cut: LastCut,
     ) -> Result<Infallible, FeedOutcome> {
         let drivers = &self.copier.drivers;
-        let offer = drivers.offer_data(transfer, None).await.map_err(|error| match error {
+        let mut offer = drivers.offer_data(transfer, None).await.map_err(|error| match error {
             OfferError::Unfit(name, why) => FeedOutcome::Excluded(name, why),
             OfferError::Failed(failure) => FeedOutcome::Failed(failure),
         })?;
+        offer.may_exclude = true;
         let (link, copy_age) =
             self.copier.offer(&self.standby, &offer, transfer).await.map_err(|refusal| match refusal {
+                Refusal::Unfit(name, why) => FeedOutcome::Excluded(name, why),
                 Refusal::Diverged(name) => FeedOutcome::Diverged(name),
                 Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
                 Refusal::Failed(failure) => FeedOutcome::Failed(failure),

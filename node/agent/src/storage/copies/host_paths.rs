@@ -22,9 +22,10 @@ pub(crate) async fn list_missing(paths: BTreeSet<String>) -> BTreeSet<String> {
     missing
 }
 
-/// Answers [`BARE_MOUNT_POINT`].
+/// Answers [`BARE_MOUNT_POINT`]. A mount point that cannot be checked counts as bare.
 pub(crate) async fn find_bare_mount_point(mount_points: BTreeMap<String, String>) -> Option<String> {
-    on_thread(move || find_bare(&mount_points)).await.unwrap_or_default()
+    let first = mount_points.values().next().cloned();
+    on_thread(move || find_bare(&mount_points)).await.unwrap_or(first)
 }
 
 impl Copier {

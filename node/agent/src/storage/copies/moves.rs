@@ -1,15 +1,16 @@
 //! Carries out the core's commands about moves, promotions and restores, each on a task of its own.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use dunlin_core::contract::{Input, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
+use dunlin_core::contract::{CopyReport, Input, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
 use dunlin_core::query::{self, MoveProgress};
 use dunlin_core::storage::groups::MAX_LAG;
 use dunlin_core::storage::groups::standby::should_undo_deletion;
-use dunlin_data::{CopyError, Member, Mirror, Mirrored, PointKind, Progress, Sender};
-use dunlin_drivers::{InTheWay, Seal};
+use dunlin_data::{CopyError, Member, Mirror, Mirrored, PointKind, Progress, Sender, old_copy};
+use dunlin_drivers::{InTheWay, Seal, on_thread};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId};
 use tokio::sync::oneshot;
@@ -124,7 +125,15 @@ impl Attempt {
     async fn install(&self, group: GroupId, data: &MovedData) -> Outcome {
         let slot = self.copier.slot(group).await?;
         let _turn = slot.take_turn().await;
-        self.copier.drivers.install_data(data, slot.mirror).await.map(MoveOutcome::Done)
+        let renamed = self.copier.drivers.install_data(data, slot.mirror).await?;
+        for path in renamed.clone() {
+            // An old copy that cannot be read may have edits too.
+            let checked = PathBuf::from(&path);
+            if on_thread(move || old_copy::has_edits(&checked)).await?.unwrap_or(true) {
+                self.copier.report(Input::Copy(Box::new(CopyReport::EditsRenamed(path)))).await;
+            }
+        }
+        Ok(MoveOutcome::Done(renamed))
     }
 
     /// Seals this node's copy.
@@ -234,6 +243,7 @@ impl Attempt {
         }
         let (link, copy_age) = self.copier.offer(target, &offer, transfer).await.map_err(|refusal| match refusal {
             Refusal::Diverged(name) => MoveFailure::Lasting(format!("{} has later data of {name}", target.name)),
+            Refusal::Unfit(_, why) => MoveFailure::Lasting(why),
             Refusal::Failed(failure) => failure,
         })?;
         let names = || transfer.roots.keys().cloned().collect();

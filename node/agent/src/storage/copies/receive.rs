@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_core::contract::{MoveFailure, Transfer};
 use dunlin_core::storage::groups::standby::{HeldCut, Verdict, has_later_writes, judge_offer, list_marks};
 use dunlin_data::{Cut, Mirror, Mirrored, PointKind};
-use dunlin_drivers::{InTheWay, Offer, Seal};
+use dunlin_drivers::{InTheWay, Offer, OfferError, Seal};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::VolumeName;
 use dunlin_host::clock;
@@ -29,7 +29,18 @@ const JUDGEMENT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum Refusal {
     /// It has a later state of this root.
     Diverged(VolumeName),
+    /// It cannot take this root, for this reason.
+    Unfit(VolumeName, String),
     Failed(MoveFailure),
+}
+
+impl From<OfferError> for Refusal {
+    fn from(error: OfferError) -> Self {
+        match error {
+            OfferError::Unfit(name, why) => Self::Unfit(name, why),
+            OfferError::Failed(failure) => Self::Failed(failure),
+        }
+    }
 }
 
 impl From<MoveFailure> for Refusal {
@@ -98,7 +109,7 @@ impl Copier {
         match stream.read_line(MAX_MESSAGE).await.map_err(|error| peer.judge(error))? {
             Ok(age) => Ok((Link::Remote(stream), age)),
             Err(Refusal::Failed(failure)) => Err(peer.blame(failure).into()),
-            Err(diverged) => Err(diverged),
+            Err(other) => Err(other),
         }
     }
 

@@ -32,7 +32,9 @@ pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
         confirm(args)?;
     }
     if args.keep_state {
-        hand_over_armed_data(&data_dir, args);
+        if let Err(failure) = as_agent_user(&layout, || hand_over_armed_data(&data_dir, args)) {
+            eprintln!("warning: data with failover stays here, and its services wait: {}", failure.message());
+        }
     } else {
         as_agent_user(&layout, || leave_cluster(&data_dir, args))?;
     }
@@ -99,12 +101,13 @@ fn confirm(args: &Uninstall) -> Result<(), Failure> {
 }
 
 /// Moves the data with failover away. An agent that stops disarms it, so nothing would take over.
-fn hand_over_armed_data(data_dir: &Path, args: &Uninstall) {
-    let client = crate::client::local(data_dir);
-    let Some(me) = client.get(ListNodes).unwrap_or_default().into_iter().find(|node| node.me) else { return };
-    if let Err(failure) = leave::hand_over_data(&client, &me, |row| row.armed, args) {
-        eprintln!("warning: {}", failure.message());
+fn hand_over_armed_data(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
+    if !data_dir.exists() || !is_agent_running(data_dir)? {
+        return Ok(());
     }
+    let client = crate::client::local(data_dir);
+    let me = read_nodes(&client, data_dir)?.into_iter().flatten().find(|node| node.me);
+    me.map_or(Ok(()), |me| leave::hand_over_data(&client, &me, |row| row.armed, args))
 }
 
 /// Leaves the cluster. A failure ends the uninstall, unless `--force` is given: the node's keys are its only way back.

@@ -14,7 +14,9 @@ use crate::contract::ProblemReason;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
 use crate::storage::failover::conditions::{Unarmed, awaits_takeover, find_heir, find_successor, is_outvoted};
+use crate::storage::groups::old_data::RENAMED;
 use crate::storage::protection::has_other_host;
+use crate::storage::quoted;
 use crate::text::{listed, node_name};
 use crate::view::View;
 
@@ -148,6 +150,15 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         (None, None) if old.fate == Fate::SetAside && !old.is_released => {
             let text = format!("may have lost writes; {node} has them, and will save them as a point");
             (ProblemReason::WritesSetAside, text, "dunlin volume ls".to_string())
+        }
+        (None, _) if old.group == RENAMED => {
+            let text =
+                format!("has edits that were made on {node} while its data was away; the data in use lacks them");
+            (
+                ProblemReason::WritesSetAside,
+                text,
+                format!("ls -lt {} # take what you need, then delete it", quoted(&first)),
+            )
         }
         (None, _) => return None,
     };

@@ -4,6 +4,7 @@
 //! stop at once, and the standby gets a last cut. Only then does the group move. If that fails, the standby takes over.
 
 use alloc::collections::BTreeMap;
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
@@ -13,7 +14,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use super::conditions::{is_in_force, overlaps};
 use super::guards::list_users;
 use super::{FailoverEffects, Situation};
-use crate::contract::CopyCommand;
+use crate::contract::{CopyCommand, DesiredEvent};
 use crate::requests::moves;
 use crate::storage::groups::Protector;
 use crate::storage::moves::list_due_stops;
@@ -149,14 +150,19 @@ impl LeavingGroup {
 
         match self.phase {
             Phase::Ordering => {
-                if self.is_here(view) {
-                    effects
-                        .batch
-                        .extend(moves::order(cluster, volume, Some(self.standby), true, wall).unwrap_or_default());
+                if !self.is_here(view) {
+                    return Phase::Moving(now + MOVE_TIMEOUT);
+                }
+                match moves::order(cluster, volume, Some(self.standby), true, wall) {
+                    Ok(order) => effects.batch.extend(order),
+                    Err(why) => {
+                        let volumes = self.members.keys().cloned().collect();
+                        effects.events.push(DesiredEvent::MoveFailed { volumes, error: why.to_string() });
+                    }
                 }
                 Phase::Stopping
             }
-            // The data has moved, or else is left to a takeover.
+            // The data has moved, or the standby could not take it. That is as in a power cut.
             _ if order.is_none() => Phase::Done,
             Phase::Stopping => {
                 let users: Vec<_> = list_users(cluster, &self.members).collect();

@@ -34,6 +34,9 @@ const POLL: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(60);
 
+/// The group in the record of a renamed old copy with edits. It belongs to no history.
+pub(crate) const RENAMED: GroupId = GroupId(0);
+
 pub(crate) fn write_old_data(id: OldDataId, old: Option<&OldData>) -> (RecordId, Option<Vec<u8>>) {
     (RecordId::old_data(id), old.filter(|old| !old.members.is_empty()).map(codec::encode))
 }
@@ -106,6 +109,8 @@ pub(super) struct OldDataKeeper {
     tasks: BTreeMap<OldDataId, Task>,
     /// The set-aside points that the shell has reported since the last update, by their ids.
     points: BTreeMap<String, (GroupId, Vec<VolumeName>)>,
+    /// The old copies with edits that the shell has renamed since the last update.
+    renamed: Vec<String>,
 }
 
 impl OldDataKeeper {
@@ -118,6 +123,28 @@ impl OldDataKeeper {
 
     pub(super) fn on_point(&mut self, group: GroupId, point: String, volumes: Vec<VolumeName>) {
         self.points.insert(point, (group, volumes));
+    }
+
+    pub(super) fn on_renamed(&mut self, path: String) {
+        self.renamed.push(path);
+    }
+
+    /// Gives each renamed old copy a record, which makes it a problem until an operator deletes it.
+    fn record_renamed(&mut self, node: NodeId, batch: &mut Batch) {
+        for path in core::mem::take(&mut self.renamed) {
+            let id = OldDataId(hash64(path.as_bytes()));
+            let members = [(VolumeName(path), Hlc::default())].into();
+            let old = OldData {
+                node,
+                group: RENAMED,
+                members,
+                fate: Fate::Left,
+                point: None,
+                is_released: false,
+                error: None,
+            };
+            batch.push(write_old_data(id, Some(&old)));
+        }
     }
 
     /// Gives each set-aside point of a copy a record, which makes it a problem. A point of old data has one already.
@@ -146,6 +173,7 @@ impl OldDataKeeper {
     pub(super) fn update(&mut self, cluster: Snapshot<'_>, now: Instant, effects: &mut CopyEffects) -> bool {
         let view = cluster.view;
         self.record_points(view, &mut effects.batch);
+        self.record_renamed(cluster.me, &mut effects.batch);
         self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
         for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.node == cluster.me) {
             let task = self.tasks.entry(*id).or_default();

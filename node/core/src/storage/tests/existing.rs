@@ -18,6 +18,12 @@ impl World {
         self
     }
 
+    fn pin(self, service: &str, n: u8) -> Self {
+        let op = dunlin_gossip::model::ConstraintOp::Equal;
+        let constraint = Constraint { attribute: "node.hostname".into(), op, value: format!("n{n}") };
+        self.with(service, |service| service.spec.constraints.push(constraint))
+    }
+
     /// Lets the services run on a node as the file has them, without a home.
     fn running_on(self, n: u8) -> Self {
         let services = self.deploy.services.clone();
@@ -66,6 +72,28 @@ fn running_service_does_not_follow_the_home_of_another_stack() {
     let mut world = on_each_node(PATH, Kind::Folder, |n| n).running_on(2);
     world.cluster.homes.insert(volume(PATH), Home::new(Hlc(1), node(3), StackName::new("blog").ok()));
     assert_eq!(world.decide().folders("db"), [""; 0]);
+
+    world.cluster.runs_on.clear();
+    assert_eq!(world.decide().folders("db"), [""; 0], "it is stopped");
+
+    world.cluster.in_force.clear();
+    assert_eq!(world.pin("db", 2).decide().folders("db"), [""; 0], "it is new, and cannot follow");
+}
+
+#[test]
+fn services_that_are_pinned_apart_each_keep_their_own_path() {
+    let decided = empty_on_each_node().mount("db2", PATH, ABSOLUTE).pin("db", 1).pin("db2", 2).decide();
+    assert_eq!(decided.folders("db"), [""; 0]);
+    assert_eq!(list_left_behind(&decided), [""; 0]);
+}
+
+#[test]
+fn empty_folder_does_not_count_as_found_while_a_node_is_silent() {
+    let mut world = empty_on_each_node();
+    world.survey.remove(&node(3));
+    let decided = world.decide();
+    assert_eq!(decided.found(), []);
+    assert!(decided.warnings().any(|warning| warning.contains("starts empty, and n3 did not answer")));
 }
 
 #[test]
@@ -88,6 +116,9 @@ fn share_gets_no_home_and_stays_a_share_while_it_is_unmounted() {
     assert_eq!(list_left_behind(&decided), [""; 0]);
     assert_eq!(decided.spec("db").host_paths[PATH].mount_point.as_deref(), Some("/srv"));
     assert_eq!(empty_on_each_node().after(&decided.services).decide().services, decided.services);
+
+    let copied_to_disk = empty_on_each_node().on(1, PATH, Kind::Folder, b"a").after(&decided.services).decide();
+    assert_eq!(copied_to_disk.folders("db"), [""; 0], "stray files in a bare mount point look the same");
 }
 
 #[test]

@@ -182,7 +182,7 @@ fn incomplete_foreign_and_future_backups_displace_no_complete_one() {
     let incomplete = (10..100).map(|day| Summary { faults: vec!["down".into()], ..summary(day) });
     let foreign = Summary { cluster: "other".into(), ..summary(0) };
     let all = catalog([foreign].into_iter().chain((1..4).map(summary)).chain(incomplete).chain([summary(900)]));
-    assert_eq!(list_kept(&all, 99), ["0", "2", "3", "89", "94", "98", "99", "900"]);
+    assert_eq!(list_kept(&all, 99), ["0", "1", "2", "3", "89", "94", "98", "99", "900"]);
 }
 
 #[test]
