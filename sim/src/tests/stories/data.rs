@@ -38,17 +38,6 @@ stories! {
         })
     }
 
-    /// No command line takes part, as with a drain from the page.
-    drain_takes_data_with_a_standby_along {
-        Story::cluster(3)
-            .start(Start::Running)
-            .service(DB)
-            .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
-            .at("60s").order(Order::Drain(None), [0])
-            .at("90s").crash(Crash::Hosts, [0])
-            .settle("30s", [])
-    }
-
     /// The operator does not wait for the move.
     standby_takes_over_when_power_fails_during_a_move_to_it {
         at_each_step(|story, moment| {

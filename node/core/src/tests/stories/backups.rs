@@ -330,3 +330,19 @@ fn home_keeps_the_copy_itself_while_the_only_standby_stays_down() {
     cluster.boot(1);
     cluster.until("the other node takes it again", 60, |cluster| has_standby(cluster, 1));
 }
+
+#[test]
+fn restored_replica_starts_under_its_old_host_name() {
+    let find_host_name = |cluster: &Cluster| cluster.hosts.iter().flat_map(|host| &host.starts).next()?.names.host;
+    let old = running(2, mounting(&["data"], &[]));
+    let mut new = with_engines(1);
+    let plan = plan(&new, &ClusterState::capture(node(&old, 0)), &summary(1));
+    for setting in &plan.settings {
+        edit(&mut new, 0, BackupEdit::RestoreSetting(setting.clone()));
+    }
+    written(&carry_out(&mut new, &plan));
+    new.until("it is up", 20, |cluster| cluster.is_up("db", 1));
+
+    assert!(find_host_name(&old).is_some());
+    assert_eq!(find_host_name(&new), find_host_name(&old));
+}

@@ -318,3 +318,17 @@ fn former_standby_keeps_its_copy_while_only_the_home_has_another() {
         assert_eq!(is_copy_needed(&view, GROUP), is_needed);
     }
 }
+
+#[test]
+fn drain_orders_the_move_of_data_with_a_standby() {
+    let mut cluster = running(3, mounting(&["data"], &[]));
+    let (_, home) = cluster.placed("db")[0];
+    let standby = id((home + 1) % 3);
+    let protect = Request::Protect { volume: None, level: ProtectionLevel::Standby, standby: Some(standby) };
+    written(&backups::send(&mut cluster, 0, protect));
+
+    let edit = OrderEdit::Drain { deadline: None };
+    let drain = Request::Order { node: id(home), edit, ack: Ack::Default, timeout: Duration::from_secs(5) };
+    written(&backups::send(&mut cluster, 0, drain));
+    assert_eq!(view_of(&cluster).moves().values().map(|order| order.to).collect::<Vec<_>>(), [standby]);
+}
