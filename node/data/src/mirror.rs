@@ -335,7 +335,7 @@ impl Mirror {
         self.forget_cut(stagings)?;
         staging::discard(staging)?;
         let folder = Staging::open(staging)?;
-        tracing::info!(from = ?data, to = ?staging, "takes old data out of its place; the history has had it");
+        tracing::info!(from = ?data, to = ?staging, "takes old data out of its place; a point or the copy has had it");
         fs::rename(data, staging.join(DATA)).at(data)?;
         folder.sync()
     }

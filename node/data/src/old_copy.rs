@@ -11,12 +11,17 @@ use dunlin_gossip::model::GroupId;
 use rustix::fs::XattrFlags;
 
 use crate::error::{AtPath as _, CopyError};
+use crate::staging::{DATA, is_occupied};
 use crate::tree::{Entry, changed_at, has_vanished, walk};
 
 /// The name of the note in a folder. The note of a file lies beside it, and ends with this name.
 pub const NOTE: &str = "DUNLIN-MOVED.txt";
 /// The attribute of a note that describes the state which the history has had. Containers cannot write it.
 const SAVED: &str = "trusted.dunlin.saved";
+
+/// The most bytes that a takeover compares, and what each entry adds to that.
+const MAX_COMPARED: u64 = 32 << 20;
+const ENTRY_COST: u64 = 4_096;
 
 fn locate_note(place: &Path) -> PathBuf {
     if place.is_dir() { place.join(NOTE) } else { place.with_added_extension(NOTE) }
@@ -89,14 +94,14 @@ fn fingerprint(place: &Path, group: GroupId) -> Result<[u8; 32], CopyError> {
     Ok(digest.finalize().into())
 }
 
-/// True for an old copy that somebody has changed since it got its note.
+/// False only for an old copy that nobody has changed since it got its note.
 ///
 /// # Errors
 /// It cannot be read.
 pub fn has_edits(place: &Path) -> Result<bool, CopyError> {
     let note = locate_note(place);
     match fs::symlink_metadata(&note) {
-        Err(error) if has_vanished(&error) => Ok(false),
+        Err(error) if has_vanished(&error) => Ok(true),
         found => Ok(find_last_change(place)? > found.and_then(|note| note.modified()).at(&note)?),
     }
 }
@@ -104,7 +109,7 @@ pub fn has_edits(place: &Path) -> Result<bool, CopyError> {
 /// Records that the history of a group has this old copy, unless somebody has changed it since it got its note.
 ///
 /// # Errors
-/// It has no note, or cannot be read.
+/// It cannot be read.
 pub fn record_saved(place: &Path, group: GroupId) -> Result<(), CopyError> {
     let note = locate_note(place);
     let saved = fingerprint(place, group)?;
@@ -120,4 +125,27 @@ pub fn is_replaceable(place: &Path, group: GroupId) -> bool {
     let mut saved = [0; 32];
     rustix::fs::lgetxattr(locate_note(place), SAVED, &mut saved).is_ok()
         && fingerprint(place, group).is_ok_and(|present| present == saved)
+}
+
+/// True if the copy in a staging folder has each file of a place, with the same content. The same checkout on each host
+/// is such a place. False in any doubt, and for a large tree.
+#[must_use]
+pub fn is_part_of_copy(place: &Path, staging: &Path) -> bool {
+    is_occupied(place).unwrap_or(false) && compare_with_copy(place, staging).is_ok()
+}
+
+fn compare_with_copy(place: &Path, staging: &Path) -> Result<(), CopyError> {
+    let copy = Entry::open_root(staging).and_then(|folder| folder.open(Path::new(DATA))).at(staging)?;
+    let mut compared = 0;
+    walk(&Entry::open_root(place).at(place)?, place, |path, own| {
+        let other = copy.open(path).at(staging)?;
+        compared += ENTRY_COST + own.metadata.len().max(other.metadata.len());
+        let is_same = match own.metadata.file_type() {
+            kind if kind != other.metadata.file_type() || compared > MAX_COMPARED => false,
+            kind if kind.is_file() => fs::read(own.alias()).at(place)? == fs::read(other.alias()).at(staging)?,
+            kind if kind.is_symlink() => own.read_link().at(place)? == other.read_link().at(staging)?,
+            kind => kind.is_dir(),
+        };
+        if is_same { Ok(()) } else { Err(CopyError::Occupied(place.to_owned())) }
+    })
 }

@@ -31,7 +31,9 @@ pub struct CopyId {
 }
 
 impl CopyId {
-    pub(crate) fn of(metadata: &fs::Metadata) -> Self {
+    /// Identifies a file or folder.
+    #[must_use]
+    pub fn of(metadata: &fs::Metadata) -> Self {
         Self { inode: metadata.ino(), created: metadata.created().ok() }
     }
 }

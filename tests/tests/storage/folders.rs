@@ -24,6 +24,10 @@ fn project_stays_whole_when_its_data_leaves_and_compose_gets_the_data_back() {
         wait_for_writes(first, folder);
     }
 
+    // The old home does not wait for a service that has finished.
+    let once = "  once: {image: busybox, command: id, restart: \"no\", volumes: [./data:/data]}";
+    first.sh(&format!("cd wiki; printf '\\n{once}' >>compose.yaml; dunlin deploy --wait"));
+
     first.sh("dunlin node drain h1 --wait && dunlin node undrain h1");
     for (stack, folder) in [("site", "/root/site"), ("wiki", "/root/wiki/data")] {
         inside(second, &format!("{stack}/db"), "echo two >>/data/rows");
@@ -61,17 +65,19 @@ fn folder_that_was_made_on_each_host_gets_a_home_and_a_copy_outside_the_project(
     let site = Site::start(2);
     let [home, standby] = &site.hosts[..] else { unreachable!() };
     for host in &site.hosts {
-        host.sh("mkdir -p /srv/config shop");
+        host.sh("mkdir -p /srv/config shop/data; touch shop/data/.gitkeep");
     }
+    home.sh("touch shop/data/rows");
     deploy(home, "shop", "'./data:/data', '/srv/config:/config'");
     inside(home, "shop/db", "echo one | tee /data/rows /config/rows");
 
     wait_for_writes(home, "/root/shop/data");
-    assert_eq!(standby.sh("ls -A shop"), "");
+    assert_eq!(standby.sh("ls -A shop"), "data");
 
     home.sh("dunlin node drain h1 --wait");
     assert_eq!(host_of(&site, "shop/db"), 1);
     assert_eq!(inside(home, "shop/db", "cat /config/rows"), "one");
+    assert_eq!(standby.sh("ls -A shop"), "data", "the data has all files of this checkout, so nothing is renamed");
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! A service leaves its host with all its writes and with its host name.
 
 use dunlin_tests::site::{Site, can_run};
+use nix::sys::signal::Signal;
 
+use super::failover::{arm, list_containers};
 use super::support::{IDLE, host_of, inside, run, wait_for_writes};
 
 /// `db` writes a last row as it stops, and is ready some seconds after its start.
@@ -53,4 +55,49 @@ fn uninstall_moves_the_data_first_and_refuses_while_it_cannot() {
     run(home, "/root", &["uninstall", "--yes"]).unwrap();
     assert_eq!(host_of(&site, "shop/db"), 1);
     assert_eq!(standby.sh("cat shop/data/rows"), "one\nlast");
+}
+
+#[test]
+fn replica_keeps_its_host_name_when_its_path_gets_a_home() {
+    if !can_run("replica_keeps_its_host_name_when_its_path_gets_a_home") {
+        return;
+    }
+    let site = Site::start(1);
+    let host = &site.hosts[0];
+    host.sh("mkdir /srv/queue");
+    let names = [true, false].map(|is_shared| {
+        let mount = format!("{{type: bind, source: /srv/queue, target: /data, x-dunlin: {{shared: {is_shared}}}}}");
+        host.deploy("shop", &format!("services:\n  db: {{image: busybox, {IDLE}, volumes: [{mount}]}}"));
+        inside(host, "shop/db", "hostname")
+    });
+    assert_eq!(names[0], names[1]);
+    assert!(host.sh("dunlin volume ls").contains("/srv/queue"));
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn shutdown_loses_no_write_of_a_container_that_does_not_stop() {
+    if !can_run("shutdown_loses_no_write_of_a_container_that_does_not_stop") {
+        return;
+    }
+    let mut site = Site::start(3);
+    let home = &site.hosts[0];
+    home.deploy(
+        "shop",
+        "services:
+  db:
+    image: busybox
+    command: [sh, -c, 'while :; do echo $$RANDOM$$RANDOM >>/data/rows; sleep 0.1; done']
+    stop_grace_period: 5m
+    volumes: ['./data:/data']",
+    );
+    arm(home);
+    home.write("/usr/local/bin/systemctl", "#!/bin/sh\necho stopping\n");
+    home.sh("chmod +x /usr/local/bin/systemctl");
+    home.stop("agent", Signal::SIGTERM);
+    assert_eq!(list_containers(home), "");
+
+    let written = home.sh("cat shop/data/rows");
+    site.cut_power(0);
+    assert!(inside(&site.hosts[1], "shop/db", "cat /data/rows").starts_with(&written));
 }

@@ -31,6 +31,8 @@ use crate::storage::copies::peers::{CHANGE_HISTORY, CHECK, COPIES};
 
 /// How many nodes are asked concurrently.
 const CONCURRENCY: usize = 64;
+/// How long `volume ls` tells of a mass deletion: a day.
+const DELETION_NOTE_MS: u64 = 86_400_000;
 
 pub(super) fn add_routes(router: &mut Router) {
     router.add(list);
@@ -68,6 +70,15 @@ impl Held {
             bytes: point.bytes,
             folder: self.copy.history.display().to_string(),
         }
+    }
+
+    /// The note on a recent mass deletion, for the first root of its group.
+    fn describe_deletion(&self, volume: &VolumeName) -> Option<String> {
+        let point = self.copy.points.iter().rfind(|point| point.precedes_deletion)?;
+        if self.age_ms(point.saved_at) > DELETION_NOTE_MS || point.volumes.first() != Some(volume) {
+            return None;
+        }
+        Some(format!("much of its group was deleted; `dunlin volume history {volume}` has the state from before"))
     }
 
     const fn age_ms(&self, at: Wall) -> u64 {
@@ -137,6 +148,7 @@ pub(super) async fn list_with_figures(context: &Context) -> Result<Vec<VolumeRow
                 let current = it.copy.roots.iter().filter(|(root, since)| group.members.get(*root) == Some(*since));
                 it.copy.group == id && group.standby == Some(it.node) && covers(current.map(|(root, _)| root), &volume)
             };
+            row.notes.extend(held.iter().find(is_copy).and_then(|it| it.describe_deletion(&volume)));
             // A standby whose clock has gone back does not know the age of its copy.
             row.copy = held.iter().find(is_copy).filter(|it| it.copy.at <= it.copy.now).map(|it| CopyFigures {
                 behind_ms: it.age_ms(it.copy.at),

@@ -149,10 +149,10 @@ fn note_history(row: &VolumeRow) {
 /// The message to print after a volume is removed or forgotten.
 fn outcome(name: &VolumeName, home: &str, forget: bool) -> String {
     match (name.is_folder(), forget) {
-        (true, _) => format!("the home of {name} is forgotten; it stays on {home}, where you may delete it"),
+        (true, _) => format!("the home of {name} is forgotten; it stays on {home}"),
         (false, true) => {
             format!(
-                "the home of volume {name} is forgotten, its data stays on {home}; services start with an empty one"
+                "the home of volume {name} is forgotten, its data stays on {home}; deployed services start without it"
             )
         }
         (false, false) => format!("volume {name} removed"),

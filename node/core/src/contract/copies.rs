@@ -75,7 +75,7 @@ pub enum OldDataStep {
 /// The result of a [`CopyCommand`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CopyReport {
-    /// Data has returned to an old copy that somebody had changed. That copy has this path now.
+    /// A folder with files of its own was in the way of data, and has this path now.
     EditsRenamed(String),
     /// News of a feed.
     Feed {

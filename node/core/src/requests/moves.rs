@@ -110,6 +110,12 @@ pub(crate) fn order_drain(cluster: Snapshot<'_>, node: NodeId, wall: Wall) -> (B
             Err(rejection) => warnings.push(rejection.to_string()),
         }
     }
+
+    let uncopied =
+        view.data_groups().values().filter(|it| it.home == node && it.standby.is_none() && view.is_at_home(it));
+    for volume in uncopied.filter_map(|group| group.members.keys().next()) {
+        warnings.push(format!("{volume} has no standby now; repeat the drain once `dunlin volume ls` shows one"));
+    }
     (batch, warnings)
 }
 

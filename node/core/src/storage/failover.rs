@@ -51,7 +51,7 @@ pub(crate) struct Situation<'a> {
 #[derive(Debug)]
 pub(crate) struct Fence {
     pub(crate) alloc: AllocId,
-    /// True if another node may be using the data already.
+    /// True if its further writes would be lost, as when another node uses the data already. It is killed at once.
     pub(crate) is_overtaken: bool,
 }
 

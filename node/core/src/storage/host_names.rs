@@ -3,11 +3,13 @@
 //! A container's default host name is the id of its allocation. The first allocation with data records its id, and all
 //! later ones take that. The record outlives the service, as points and backups of the data do.
 
-use dunlin_gossip::model::{AllocId, Mode, ReplicaKey, Workload};
+use dunlin_gossip::model::{AllocId, ReplicaKey, Workload};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{RecordId, codec};
 
+use super::host_paths::PathOwner;
 use super::implicit::mounts_for_start;
+use super::protection::list_homeless_of;
 use crate::allocation::OwnAllocation;
 use crate::snapshot::{Batch, Snapshot};
 
@@ -18,10 +20,16 @@ pub(crate) fn read(state: &State, replica: &ReplicaKey) -> Option<AllocId> {
 
 fn has_data(cluster: Snapshot<'_>, own: &OwnAllocation) -> bool {
     let Some(service) = &own.service else { return false };
-    matches!(service.mode, Mode::Replicated(_) | Mode::Global)
-        && matches!(service.spec.workload, Workload::Docker(_))
-        && !(own.reach(cluster.view).is_empty()
-            && mounts_for_start(cluster, &own.record.replica, service).recorded.is_empty())
+    if service.mode.job().is_some() || !matches!(service.spec.workload, Workload::Docker(_)) {
+        return false;
+    }
+
+    // Data without a home counts too: it may lie on a share, or get its home with the next deploy.
+    let replica = &own.record.replica;
+    let homeless = list_homeless_of(&replica.service.stack, &[service]);
+    homeless.iter().any(|name| PathOwner::of(name) != PathOwner::System)
+        || !own.reach(cluster.view).is_empty()
+        || !mounts_for_start(cluster, replica, service).recorded.is_empty()
 }
 
 /// The name with which an allocation starts. None if its replica has never had data.

@@ -358,8 +358,8 @@ impl fmt::Display for Note {
             }
             Self::NotCopied { path, node } => write!(
                 f,
-                "{path} is data on {} and is not copied from here; mount it :ro to have deploys replace it, \
-                 with `--switch-data {}` if it has changed there",
+                "{path} is data on {} and is not copied from here; `dunlin volume move` brings it here. If it holds no \
+                 data, mount it :ro to have deploys replace it, with `--switch-data {}` if it has changed there",
                 place(node),
                 quoted(path)
             ),

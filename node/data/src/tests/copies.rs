@@ -267,3 +267,20 @@ fn old_copy_is_replaceable_only_by_its_group_once_saved_and_while_unchanged() {
     old_copy::record_saved(&place, group).unwrap();
     assert!(!old_copy::is_replaceable(&place, group), "the new home never got that edit");
 }
+
+#[test]
+fn checkout_is_part_of_the_copy_only_while_that_has_each_of_its_files() {
+    let mut hosts = Hosts::new();
+    fs::create_dir(hosts.path("checkout")).unwrap();
+    for path in ["original/rows", "original/settings", "checkout/settings"] {
+        fs::write(hosts.path(path), "one").unwrap();
+    }
+    make_cut(&mut hosts.connect());
+    let is_part = || old_copy::is_part_of_copy(&hosts.path("checkout"), &hosts.path("standby/staging"));
+    assert!(is_part());
+
+    fs::write(hosts.path("checkout/rows"), "two").unwrap();
+    assert!(!is_part());
+    fs::rename(hosts.path("checkout/rows"), hosts.path("checkout/own")).unwrap();
+    assert!(!is_part());
+}

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bollard::models::VolumeCreateRequest;
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::contract::MoveFailure;
-use dunlin_data::{CopyError, Member, Mirror, Mirrored, old_copy};
+use dunlin_data::{CopyError, Member, Mirror, Mirrored};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, VolumeName};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::call;
 use super::engine::Engine;
-use super::offers::{engine_failure, lasting, on_thread, resolve};
+use super::offers::{engine_failure, is_dispensable, lasting, on_thread, resolve};
 use super::report::is_local;
 use crate::Drivers;
 use crate::files::{AllocDirs, make_private};
@@ -27,12 +27,21 @@ use crate::keeper::record;
 /// The treatment of other data that is in the way of a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum InTheWay {
-    /// The installation fails.
+    /// The installation of a volume fails. A folder gets another name.
     Stays,
     /// It gets another name.
     IsRenamed,
     /// It is deleted, because a point of history has it.
     IsDeleted,
+}
+
+/// Data that was in the way of a copy.
+#[derive(Debug)]
+pub struct RenamedData {
+    /// Its new path.
+    pub path: String,
+    /// False for a volume.
+    pub is_folder: bool,
 }
 
 /// The purpose for which a copy is sealed.
@@ -95,14 +104,15 @@ impl Arrival {
     ) -> Result<Option<String>, MoveFailure> {
         let Member { root: Mirrored { name, staging, .. }, id } = &self.member;
         let destination = volume_folder.unwrap_or_else(|| resolve(&name.0));
-        if name.is_folder() && old_copy::is_replaceable(&destination, self.seal.group) {
+        if is_dispensable(name, self.seal.group, &destination, staging) {
             // The services need not wait for its deletion: the mirror clears it once the next standby is current.
             mirror.absorb(&destination, &staging.with_added_extension("old")).map_err(lasting)?;
         }
 
         let beside = if name.is_folder() { &destination } else { staging };
         let aside = format!("{}.replaced-{}", beside.display(), self.seal.id);
-        let may_replace = self.seal.in_the_way != InTheWay::Stays;
+        // A folder that could be replaced at the start of the move may have changed. It is too late to refuse.
+        let may_replace = self.seal.in_the_way != InTheWay::Stays || name.is_folder();
         let installed = dunlin_data::install(staging, *id, &destination, may_replace.then_some(aside.as_ref()));
         let mut set_aside = installed.map_err(lasting)?.then_some(aside);
         if let Some(path) = set_aside.take_if(|_| self.seal.in_the_way == InTheWay::IsDeleted) {
@@ -138,7 +148,7 @@ impl Drivers {
     ///
     /// # Errors
     /// This node has no sealed copy of that data, or it cannot be renamed.
-    pub async fn install_data(&self, data: &MovedData, mirror: Arc<Mirror>) -> Result<Vec<String>, MoveFailure> {
+    pub async fn install_data(&self, data: &MovedData, mirror: Arc<Mirror>) -> Result<Vec<RenamedData>, MoveFailure> {
         let engine = &self.shared.engine;
         let _alone = engine.installing.lock().await;
         let mut sealed = Vec::new();
@@ -160,7 +170,9 @@ impl Drivers {
         on_thread(move || releasing.release(&stagings)).await?.map_err(lasting)?;
         let mut set_aside = Vec::new();
         for arrival in sealed {
-            set_aside.extend(engine.install_arrival(arrival, Arc::clone(&mirror)).await?);
+            let is_folder = arrival.name().is_folder();
+            let path = engine.install_arrival(arrival, Arc::clone(&mirror)).await?;
+            set_aside.extend(path.map(|path| RenamedData { path, is_folder }));
         }
         Ok(set_aside)
     }

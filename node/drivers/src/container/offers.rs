@@ -203,6 +203,11 @@ fn examine(roots: &mut [OfferedRoot], size_limits: &BTreeMap<VolumeName, Option<
     Ok(())
 }
 
+/// True if a group's copy may replace a folder unasked, because that has nothing of its own. Blocks.
+pub(super) fn is_dispensable(name: &VolumeName, group: GroupId, place: &Path, staging: &Path) -> bool {
+    name.is_folder() && (old_copy::is_replaceable(place, group) || old_copy::is_part_of_copy(place, staging))
+}
+
 /// Checks that a copy could take its place. Blocks.
 fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDirs) -> Result<Mirrored, OfferError> {
     let OfferedRoot { data: OfferedData { name, since, .. }, is_protected, is_marked, labels, options, .. } =
@@ -210,7 +215,7 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
     let (destination, mut staging) = find_places(&name, offer.group, info, dirs);
     if !offer.may_replace
         && dunlin_data::is_occupied(&destination).map_err(lasting)?
-        && !old_copy::is_replaceable(&destination, offer.group)
+        && !is_dispensable(&name, offer.group, &destination, &staging)
     {
         let name = name.describe();
         return Err(lasting(match old_copy::find_note(&destination) {
@@ -313,7 +318,10 @@ impl Drivers {
         let checked = transfer.clone();
         on_thread(move || check_nested(&checked.roots, &checked.nested)).await??;
         let original = |root: &OfferedRoot| {
-            let path = root.path.clone().ok_or_else(|| lasting(format!("{} is gone", root.data.name.describe())))?;
+            let name = &root.data.name;
+            let gone =
+                || lasting(format!("{} is gone; `dunlin volume rm {name} --forget` gives it up", name.describe()));
+            let path = root.path.clone().ok_or_else(gone)?;
             Ok(Original { path, is_marked: root.is_marked })
         };
         offer.roots.iter().map(original).collect()

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{MutexGuard, PoisonError};
 
 use bollard::Docker;
@@ -12,6 +13,7 @@ use bollard::models::{
 };
 use dunlin_core::access::folders;
 use dunlin_core::contract::{StartFailure, StartSpec};
+use dunlin_data::CopyId;
 use dunlin_gossip::model::{
     AllocId, ContainerOption, HostPath, Mount, MountSource, StackName, Volume, VolumeName, Workload,
 };
@@ -19,7 +21,9 @@ use dunlin_gossip::model::{
 use super::arrivals::Arrival;
 use super::calls::{call, describe_error, status};
 use super::engine::{Engine, with_default_tag};
+use super::offers::locate;
 use super::old_data::check_old_copies;
+use super::report::is_local;
 use crate::blocking::blocking;
 use crate::mount_points::find_bare;
 
@@ -201,7 +205,38 @@ async fn close_stack_folders(spec: &StartSpec) -> std::io::Result<()> {
     tokio::fs::set_permissions(folders::ROOT, std::os::unix::fs::PermissionsExt::from_mode(0o700)).await
 }
 
+/// The folder of a volume with data, as a start has found it.
+pub(crate) struct FoundVolume {
+    name: VolumeName,
+    folder: PathBuf,
+    id: CopyId,
+}
+
+/// Identifies those of a start's volumes with data whose folders the agent can see.
+pub(crate) async fn identify_volumes(docker: &Docker, spec: &StartSpec) -> Vec<FoundVolume> {
+    let mut found = Vec::new();
+    for name in spec.data.iter().filter(|name| !name.is_folder()) {
+        if let Ok(Some((folder, Some(volume)))) = locate(docker, name).await
+            && is_local(&volume)
+            && let Ok(metadata) = tokio::fs::metadata(&folder).await
+        {
+            found.push(FoundVolume { name: name.clone(), folder, id: CopyId::of(&metadata) });
+        }
+    }
+    found
+}
+
 impl Engine {
+    /// Refuses a volume that somebody has removed during the creation of a container. The engine has made it anew.
+    pub(crate) async fn check_same_volumes(&self, before: Vec<FoundVolume>) -> Result<(), StartFailure> {
+        for FoundVolume { name, folder, id } in before {
+            if !tokio::fs::metadata(folder).await.is_ok_and(|metadata| CopyId::of(&metadata) == id) {
+                return Err(StartFailure::Other(self.mark_missing(&name).await));
+            }
+        }
+        Ok(())
+    }
+
     fn new_volumes(&self) -> MutexGuard<'_, NewVolumes> {
         // A poisoned lock is safe to use: each entry is valid by itself.
         self.new_volumes.lock().unwrap_or_else(PoisonError::into_inner)
@@ -256,7 +291,11 @@ impl Engine {
     /// Marks missing data as arriving, so that starts wait for a restore. Returns the failure message.
     async fn mark_missing(&self, name: &VolumeName) -> String {
         self.set_arriving(name, Some(Arrival::Restore)).await;
-        format!("its host has no {}; restore it, or give it up: `dunlin volume rm {name} --forget`", name.describe())
+        let mount = if name.is_folder() { "mount its disk, " } else { "" };
+        format!(
+            "its host has no {}; {mount}restore it, or give it up: `dunlin volume rm {name} --forget`",
+            name.describe()
+        )
     }
 
     /// Rejects mounts that the engine would silently get wrong. It would create a missing source that is external or

@@ -74,7 +74,7 @@ impl Copier {
             drivers.seal_data(seal, &cut.members)
         });
         sealed.await?;
-        Ok(self.drivers.install_data(&data, slot.mirror).await?)
+        Ok(self.drivers.install_data(&data, slot.mirror).await?.into_iter().map(|it| it.path).collect())
     }
 
     /// Makes an error of a restore a problem of its target, if it tells of damage there. A file that has vanished

@@ -10,7 +10,7 @@ use dunlin_core::query::{self, MoveProgress};
 use dunlin_core::storage::groups::MAX_LAG;
 use dunlin_core::storage::groups::standby::should_undo_deletion;
 use dunlin_data::{CopyError, Member, Mirror, Mirrored, PointKind, Progress, Sender, old_copy};
-use dunlin_drivers::{InTheWay, Seal, on_thread};
+use dunlin_drivers::{InTheWay, RenamedData, Seal, on_thread};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId};
 use tokio::sync::oneshot;
@@ -126,14 +126,14 @@ impl Attempt {
         let slot = self.copier.slot(group).await?;
         let _turn = slot.take_turn().await;
         let renamed = self.copier.drivers.install_data(data, slot.mirror).await?;
-        for path in renamed.clone() {
-            // An old copy that cannot be read may have edits too.
-            let checked = PathBuf::from(&path);
+        for RenamedData { path, .. } in renamed.iter().filter(|it| it.is_folder) {
+            // A folder that cannot be read may have edits too.
+            let checked = PathBuf::from(path);
             if on_thread(move || old_copy::has_edits(&checked)).await?.unwrap_or(true) {
-                self.copier.report(Input::Copy(Box::new(CopyReport::EditsRenamed(path)))).await;
+                self.copier.report(Input::Copy(Box::new(CopyReport::EditsRenamed(path.clone())))).await;
             }
         }
-        Ok(MoveOutcome::Done(renamed))
+        Ok(MoveOutcome::Done(renamed.into_iter().map(|it| it.path).collect()))
     }
 
     /// Seals this node's copy.

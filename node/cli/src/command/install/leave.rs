@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use dunlin_agent::uninstall::has_peers;
 use dunlin_api::{
     AddressRow, Endpoint as _, Events, GetStatus, LeaveCluster, ListAddresses, ListAllocations, ListEvents, ListNodes,
-    ListVolumes, NodeRow, OrderNode, OrderNodeBody, OrderWord, VolumeRow, WhatIf, WhatIfBody, default_timeout_ms,
+    ListProblems, ListVolumes, NodeRow, OrderNode, OrderNodeBody, OrderWord, VolumeRow, WhatIf, WhatIfBody,
+    default_timeout_ms,
 };
-use dunlin_core::contract::Ack;
+use dunlin_core::contract::{Ack, ProblemReason};
 use dunlin_core::query::ask::Change;
 
 use super::{POLL_INTERVAL, is_agent_running};
@@ -51,6 +52,7 @@ pub(super) fn leave(
     }
     drain(client, me, Duration::from_secs(args.timeout.into()))?;
     list_kept_data(client, me)?;
+    warn_of_set_aside(client, me);
     let stays_drained = |why: &str| {
         eprintln!("warning: {0} stays drained; `dunlin node undrain {0}` ends that", me.name);
         Failure::failed(why)
@@ -98,10 +100,22 @@ pub(super) fn hand_over_data(
         )));
     }
 
+    for folder in names.iter().filter(|name| name.starts_with('/')) {
+        render::print_line(&format!("kept an old copy of {folder}"))?;
+    }
     if let Err(failure) = wait_for_moved_services(client, &me.id, &before, Duration::from_secs(args.timeout.into())) {
         eprintln!("warning: {}", failure.message());
     }
     Ok(())
+}
+
+/// Names the writes that only this host has. Their problems end with its membership. An older agent lists none.
+fn warn_of_set_aside(client: &Client, me: &NodeRow) {
+    for row in client.get(ListProblems).unwrap_or_default() {
+        if row.reason == ProblemReason::WritesSetAside.code() && row.node.as_ref() == Some(&me.name) {
+            eprintln!("warning: set-aside writes of {} stay on this host, and leave the cluster with it", row.subject);
+        }
+    }
 }
 
 /// Prints the data whose home stays here. Once the node has left, a repeated command could not find it.

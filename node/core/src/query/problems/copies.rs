@@ -87,7 +87,8 @@ fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
         }
         CopyState::Diverged(name) => {
             let text = format!(
-                "is older on {home} than on {standby}, or is other data, so nothing starts; take the copy with \
+                "is missing on {home}, or older than its copy on {standby}, so nothing starts or is copied; return its \
+                 whole group to that copy with \
                  `dunlin volume promote {name}`, or keep this with `dunlin volume home {name} {home}`"
             );
             Some(row(ProblemReason::DataDiverged, name.to_string(), text, String::new()))
@@ -152,8 +153,7 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
             (ProblemReason::WritesSetAside, text, "dunlin volume ls".to_string())
         }
         (None, _) if old.group == RENAMED => {
-            let text =
-                format!("has edits that were made on {node} while its data was away; the data in use lacks them");
+            let text = format!("was in the way on {node}, and may have files or edits that the data in use lacks");
             (
                 ProblemReason::WritesSetAside,
                 text,

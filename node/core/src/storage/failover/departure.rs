@@ -8,12 +8,12 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Arming, GroupId, MoveState, MovedData, VolumeName};
+use dunlin_gossip::model::{Arming, CopyState, GroupId, MoveState, MovedData, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use super::conditions::{is_in_force, overlaps};
 use super::guards::list_users;
-use super::{FailoverEffects, Situation};
+use super::{FailoverEffects, Fence, Situation};
 use crate::contract::{CopyCommand, DesiredEvent};
 use crate::requests::moves;
 use crate::storage::groups::Protector;
@@ -25,6 +25,8 @@ use crate::view::moves::Stage;
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest shutdown. A standby takes over only with a copy from the last minute.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(50);
+/// Containers are killed this long before that end, so that the last cut has all their writes.
+const KILL_AHEAD: Duration = Duration::from_secs(10);
 /// How long a move waits for the last cut.
 const CUT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A move first reads all data, while the services are down. After this time, a takeover is the quicker way.
@@ -102,11 +104,20 @@ impl Departure {
         wall: Wall,
         effects: &mut FailoverEffects,
     ) {
+        let Situation { cluster, now, .. } = situation;
         for (id, group) in &mut self.groups {
+            // A container can write to a disk that the host has unmounted, but the standby gets none of that.
+            let record = cluster.view.data_groups().get(id);
+            let is_unmounted = record.is_some_and(|it| matches!(it.state, CopyState::Diverged(_)));
+            if is_unmounted || (group.phase == Phase::Stopping && self.deadline <= now + KILL_AHEAD) {
+                let users = list_users(cluster, &group.members);
+                effects.fences.extend(users.map(|(alloc, _)| Fence { alloc, is_overtaken: true }));
+            }
+
             group.phase = group.advance(*id, situation, protector, wall, effects);
             if let Phase::Moving(until) = &mut group.phase {
                 // The cancellation needs time to reach the disk.
-                *until = (*until).min(situation.now + self.deadline.since(situation.now + 10 * POLL));
+                *until = (*until).min(now + self.deadline.since(now + 10 * POLL));
             }
         }
     }

@@ -13,7 +13,7 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Fate, GroupId, Mode, MovedData, OldData, OldDataId, ReplicaKey, ServiceKey, Slot, VolumeName,
+    Fate, GroupId, Mode, MovedData, OldData, OldDataId, ReplicaKey, RestartCondition, ServiceKey, Slot, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -34,7 +34,7 @@ const POLL: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// The group in the record of a renamed old copy with edits. It belongs to no history.
+/// The group in the record of a folder that was in the way of data. It belongs to no history.
 pub(crate) const RENAMED: GroupId = GroupId(0);
 
 pub(crate) fn write_old_data(id: OldDataId, old: Option<&OldData>) -> (RecordId, Option<Vec<u8>>) {
@@ -70,15 +70,16 @@ fn is_settled(view: &View, members: &MovedData) -> bool {
     !is_moving && are_ready && members.keys().filter_map(|name| view.volumes().get(name)).all(|it| view.is_up(it.node))
 }
 
-/// False if a service is stopped, or its constraints exclude the home of a volume. It may then wait for that data to
-/// return to this node, which takes no copy before it has put its old data away.
+/// False if a service is stopped or may have finished, or if its constraints exclude the home of a volume. It may then
+/// wait for that data to return to this node, which takes no copy before it has put its old data away.
 fn should_run_with(view: &View, key: &ServiceKey, volume: &VolumeName) -> bool {
     let Some(force) = view.services().get(key) else { return false };
     let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
     let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
     let home = view.volumes().get(volume).and_then(|home| view.each_candidate().find(|it| it.node == home.node));
     let is_excluded = matches!(home.and_then(|home| misfit(&waiting, &home)), Some(Misfit::Constraint(_)));
-    matches!(force.service.mode, Mode::Replicated(1..)) && !is_excluded
+    let may_finish = force.service.spec.restart.condition != RestartCondition::Any;
+    matches!(force.service.mode, Mode::Replicated(1..)) && !may_finish && !is_excluded
 }
 
 /// The command that says in each old folder where its data went. None before all homes have changed, or while a
@@ -109,7 +110,7 @@ pub(super) struct OldDataKeeper {
     tasks: BTreeMap<OldDataId, Task>,
     /// The set-aside points that the shell has reported since the last update, by their ids.
     points: BTreeMap<String, (GroupId, Vec<VolumeName>)>,
-    /// The old copies with edits that the shell has renamed since the last update.
+    /// The folders with files of their own that the shell has renamed since the last update.
     renamed: Vec<String>,
 }
 
@@ -129,7 +130,7 @@ impl OldDataKeeper {
         self.renamed.push(path);
     }
 
-    /// Gives each renamed old copy a record, which makes it a problem until an operator deletes it.
+    /// Gives each renamed folder a record, which makes it a problem until an operator deletes it.
     fn record_renamed(&mut self, node: NodeId, batch: &mut Batch) {
         for path in core::mem::take(&mut self.renamed) {
             let id = OldDataId(hash64(path.as_bytes()));

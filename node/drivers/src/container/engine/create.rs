@@ -7,6 +7,7 @@ use dunlin_gossip::model::{Image, Logging, Workload};
 use super::names::compose_labels;
 use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, image_env, start_failure};
 use crate::container::calls::{status, text};
+use crate::container::volumes::identify_volumes;
 use crate::container::{attach, bridge, logging, options};
 use crate::keeper::record;
 
@@ -28,6 +29,7 @@ impl Engine {
         let bindings = self.port_map(spec).await.map_err(CreateError::Failed)?;
         let name = format!("dunlin-{}-{}", spec.alloc, spec.attempt);
         self.resolvers.wait_for_first_probe().await;
+        let volumes = identify_volumes(&docker, spec).await;
         let spec = &self.prepare_mounts(&docker, spec).await.map_err(CreateError::Failed)?;
         let Workload::Docker(image) = &spec.workload else { return Err(CreateError::Failed(StartFailure::NoDriver)) };
         let run = match spec.may_be_done {
@@ -49,6 +51,10 @@ impl Engine {
         self.save_options(spec).await.map_err(CreateError::Failed)?;
         match self.create_with_dns(&docker, &name, spec, body).await {
             Ok(made) => {
+                if let Err(failure) = self.check_same_volumes(volumes).await {
+                    self.remove(&made.id).await;
+                    return Err(CreateError::Failed(failure));
+                }
                 if let Err(error) = self.watch_volumes(&docker, spec, &made.id, unnamed).await {
                     self.remove(&made.id).await;
                     return Err(error);

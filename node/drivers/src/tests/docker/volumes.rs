@@ -5,8 +5,10 @@ use std::fs;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{ContainerOption, HostPath, Mount, MountSource, Volume, VolumeName, Workload};
 use dunlin_test_host::engine::docker;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
 
-use super::host::{Host, image};
+use super::host::{ENGINE, Host, image};
 
 fn mount(target: &str, source: MountSource) -> Mount {
     Mount { target: target.to_owned(), read_only: target == "/host", source }
@@ -154,4 +156,46 @@ async fn missing_mount_source_fails_start() {
         let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
         assert!(why.contains(text), "{why}");
     }
+}
+
+/// Passes a connection on to the engine, and removes a volume just before a container is created.
+async fn remove_before_creation(client: UnixStream, volume: String) -> std::io::Result<()> {
+    let (mut answers, mut engine) = UnixStream::connect(ENGINE.trim_start_matches("unix://")).await?.into_split();
+    let (mut requests, mut client) = client.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut answers, &mut client).await });
+
+    let mut request = Vec::with_capacity(4_096);
+    while requests.read_buf(&mut request).await? > 0 {
+        if String::from_utf8_lossy(&request).contains("/containers/create") {
+            docker(&["volume", "rm", &volume]).unwrap();
+        }
+        engine.write_all(&request).await?;
+        request.clear();
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn volume_that_is_removed_during_a_start_fails_it() {
+    let Some(image) = image("volume_that_is_removed_during_a_start_fails_it", &[]) else { return };
+    let volume = VolumeCleanup(format!("dunlin-raced-{}", std::process::id()));
+    docker(&["volume", "create", &volume.0]).unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("engine.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    let name = volume.0.clone();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(remove_before_creation(client, name.clone()));
+        }
+    });
+
+    let mut host = Host::with_engine(&format!("unix://{}", socket.display())).await;
+    host.adopted().await;
+    let source = MountSource::Volume(Volume { name: Some(volume.0.clone()), ..Volume::default() });
+    let spec = mounting(host.spec(1, &image.name, "true"), vec![mount("/data", source)]);
+    host.start(StartSpec { data: [VolumeName(volume.0.clone())].into(), ..spec });
+    let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
+    assert!(why.contains("its host has no volume"), "{why}");
 }
