@@ -66,8 +66,8 @@ pub(crate) struct Install {
 
 /// Remove dunlin from this host, but keep volumes and folders with data
 ///
-/// If the agent runs and reaches other nodes, it first moves its replicas to them and leaves the cluster. Otherwise the
-/// command prints how to remove the node later.
+/// If the agent runs and reaches other nodes, it first moves its replicas and its data with a standby to them, and
+/// leaves the cluster. Otherwise the command prints how to remove the node later.
 ///
 /// Then stops the remaining workloads, and removes their containers and cgroups, the service network with its firewall
 /// rules, the node's keys and state, the configuration, and the user, group and files that `dunlin install` created.
@@ -85,7 +85,7 @@ pub(crate) struct Uninstall {
     /// A later `dunlin install` resumes the node. Meanwhile, other nodes see it as down.
     #[arg(long)]
     pub(crate) keep_state: bool,
-    /// Delete the node's state even if it cannot leave its cluster
+    /// Delete the node's state even if its data cannot move, or it cannot leave its cluster
     ///
     /// Other nodes then list it as down until you run `dunlin node rm` on one of them.
     #[arg(long, conflicts_with = "keep_state")]

@@ -151,7 +151,7 @@ pub(crate) struct NodeDrain {
     /// Also move the data without a standby that services use there, as `dunlin volume move` does
     #[arg(long)]
     pub(crate) move_data: bool,
-    /// Wait until the node is empty, at most for the moves of data, --deadline and --timeout
+    /// Wait until its services are ready elsewhere, at most for the moves of data, --deadline and --timeout
     ///
     /// Exits with 3 if the node is not empty by then. Without --deadline, it does so as soon as a replica cannot move.
     /// Exits with 1 if the node is down, because its replicas may still be running.

@@ -16,8 +16,8 @@ pub(crate) enum Volume {
     /// Move a volume or directory to another node, with the services that use it
     ///
     /// The data is copied while its services run. They stop only for the last changes, and then start on the new node.
-    /// Other data of these services moves too. If the data has a standby, the old node turns its copy into a point of
-    /// history. Otherwise it keeps that copy until you remove it.
+    /// Other data of these services moves too. If the data has a standby, the old node saves its copy as a point of
+    /// history. A directory, and data without a standby, stay there until you remove them.
     ///
     /// The move goes on if you interrupt this command, and resumes after a fault.
     #[command(after_help = "Examples:\n  dunlin volume move shop_data n2\n  dunlin volume move ./data --cancel")]
