@@ -1,10 +1,10 @@
-//! Runs the commands of the tutorial as they stand there, on three fresh hosts. `.ci/install` has a real systemd.
+//! Runs the commands of the tutorial as they stand there, on three fresh hosts with systemd.
 
 use std::process::Command;
 use std::time::Instant;
 
 use dunlin_tests::https::{FLOATING, wait_for};
-use dunlin_tests::site::{Machine, Site};
+use dunlin_tests::site::{Init, Machine, Site};
 
 const PAGE: &str = include_str!("../../docs/src/tutorial.md");
 /// WordPress's installer, which a reader fills in with a browser.
@@ -17,18 +17,16 @@ fn list_blocks(language: &str) -> impl Iterator<Item = &'static str> {
 
 /// Boots hosts that have Docker, the two images, and the binary in their home folder.
 fn prepare_site() -> Site {
-    let site = Site::new(3);
+    let site = Site::with_init(3, Init::Systemd);
     let image = std::env::var("DUNLIN_NIGHTLY_APPS_IMAGE").expect("the image from `.ci/debian-apps FILE.tar nightly`");
     std::fs::copy(image, site.shared_folder().join("image.tar")).unwrap();
     let files = concat!(env!("CARGO_MANIFEST_DIR"), "/apps/tutorial");
     assert!(Command::new("cp").args(["-r", files]).arg(site.shared_folder()).status().unwrap().success());
     for host in &site.hosts {
         host.start_engine();
-        host.sh(
-            "mv /usr/local/bin/dunlin .; mkdir -p /run/systemd/system; cd /shared/tutorial; install systemctl /usr/bin
+        host.sh("mv /usr/local/bin/dunlin .; cd /shared/tutorial
             docker import ../image.tar debian-nightly-apps; export DOCKER_BUILDKIT=0
-            docker build --target mariadb -t mariadb:11 .; docker build --target wordpress -t wordpress .; sync -f /",
-        );
+            docker build --target mariadb -t mariadb:11 .; docker build --target wordpress -t wordpress .; sync -f /");
     }
     site
 }

@@ -17,7 +17,9 @@ pub fn skip_test(test: &str, why: &str) {
     println!("skipped: {test}: {why}");
     if let Some(path) = std::env::var_os("DUNLIN_LEFT_OUT") {
         let file = OpenOptions::new().append(true).create(true).open(path);
-        let written = file.and_then(|mut file| writeln!(file, "{test}: {why}"));
+        // One write of one line, because tests run side by side and a reason can be the output of a program.
+        let line = format!("{test}: {}\n", why.trim().replace('\n', " "));
+        let written = file.and_then(|mut file| file.write_all(line.as_bytes()));
         assert!(written.is_ok(), "cannot record a skipped test: {written:?}");
     }
 }

@@ -51,7 +51,7 @@ impl Container {
         let ids: Vec<&str> = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?.split_whitespace().collect();
         let [_, "1"] = ids[..] else { return None };
         let cgroups = fs::read_to_string(process.join("cgroup")).ok()?;
-        let id = cgroups.split(['/', '\n']).find(|name| name.len() == 64)?.to_owned();
+        let id = cgroups.split(['/', '-', '.', '\n']).find(|name| name.len() == 64)?.to_owned();
         Some(Self { id, networks: BTreeMap::new(), process })
     }
 

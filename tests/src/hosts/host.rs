@@ -269,7 +269,14 @@ pub(crate) fn list_cgroups(name: &str) -> Vec<PathBuf> {
     };
     let hierarchies = folders(Path::new(CGROUPS)).into_iter().chain([CGROUPS.into()]);
     let parents = hierarchies.map(|hierarchy| hierarchy.join(name)).filter(|parent| parent.is_dir());
-    parents.flat_map(|parent| folders(&parent).into_iter().chain([parent])).collect()
+    let mut open: Vec<PathBuf> = parents.collect();
+    let mut groups = Vec::new();
+    while let Some(group) = open.pop() {
+        open.extend(folders(&group));
+        groups.push(group);
+    }
+    groups.reverse();
+    groups
 }
 
 /// Thaws a control group and its children. With cgroup v1, a process that is frozen for a cut does not die before that.

@@ -1,11 +1,11 @@
-//! Starts, signals and stops the engine and the agent of a machine, in place of systemd.
+//! Starts, signals and stops the daemons of a machine.
 
 use std::fs;
 use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use super::Machine;
+use super::{Init, Machine};
 use crate::cluster::TIMEOUT;
 use crate::wait::until;
 
@@ -45,6 +45,10 @@ impl Machine {
 
     /// Sends a signal to a daemon and waits for it to exit. It does not start again.
     pub fn stop(&self, daemon: &str, signal: Signal) {
+        if self.has_active_unit(daemon) {
+            return self.stop_unit(daemon, signal);
+        }
+
         // The daemon may be between two starts.
         self.sh(&format!("rm -f /run/{daemon}.restart; kill -{} $(cat /run/{daemon}.pid) || true", signal as i32));
         until(&format!("{daemon} to exit"), TIMEOUT, || {
@@ -60,22 +64,48 @@ impl Machine {
 
     /// Starts the daemon `engine` and waits until it answers. It stays down after an exit.
     pub fn start_engine(&self) {
+        if self.init == Init::Systemd {
+            return self.start_unit("engine");
+        }
+
         let parent = format!("/{}", self.cgroup);
         let mut line = vec!["dockerd", "--log-level", "warn", "--cgroup-parent", &parent];
         line.extend(["--exec-opt", "native.cgroupdriver=cgroupfs"]);
-        line.extend(self.engine_args.iter().map(String::as_str));
         self.start_daemon("engine", &line);
         until("the engine", 2 * TIMEOUT, || self.run("docker", &["version"]).map_err(|_| self.log("engine")));
     }
 
     /// Starts the daemon `agent` and does not wait until it answers. It starts again after each exit.
     pub fn start_agent(&self) {
-        self.start_agent_with(&[]);
+        match self.init {
+            Init::Script => self.start_agent_with(&[]),
+            Init::Systemd => self.start_unit("agent"),
+        }
     }
 
-    pub(super) fn start_agent_with(&self, args: &[&str]) {
+    /// Creates a cluster, starts its first agent, and returns the join token.
+    pub(super) fn create_cluster(&self) -> String {
+        let printed = match self.init {
+            Init::Script => self.sh(&format!("dunlin init --advertise {}:7400 2>&1", self.address)),
+            Init::Systemd => self.install_agent(&[]),
+        };
+        self.start_agent();
+        printed.split_whitespace().find(|word| word.starts_with("dunlin1.")).expect("a token").to_owned()
+    }
+
+    /// Starts an agent that joins the cluster of another host.
+    pub fn join_cluster(&self, seed: &Self, token: &str) {
+        let args = ["--join", &format!("{}:7400", seed.address), "--token", token];
+        if self.init == Init::Systemd {
+            self.install_agent(&args);
+        } else {
+            self.start_agent_with(&args);
+        }
+    }
+
+    fn start_agent_with(&self, args: &[&str]) {
         let advertise = format!("{}:7400", self.address);
-        let mut line = vec!["dunlin", "agent", "--advertise", &advertise, "--cpus", "8", "--memory", "8G"];
+        let mut line = vec!["dunlin", "agent", "--advertise", &advertise];
         line.extend(self.agent_args.iter().map(String::as_str));
         line.extend(args);
         self.write("/run/agent.restart", "");

@@ -1,7 +1,8 @@
 # Process 1 of a machine. It mounts the disk, makes it the root, and prints its process id as the test sees it.
 # It exits when the test closes its input, or dies. The kernel then kills everything on the machine.
+# With the folder of an engine, it becomes systemd instead.
 set -eu
-name=$1 disk=$2 site=$3 root=$4 resolver=$5
+name=$1 disk=$2 site=$3 root=$4 resolver=$5 cgroup=$6 engine=${7:-}
 read -r pid _ </proc/self/stat
 
 mount -o loop,noinit_itable "$disk" "$root"
@@ -34,6 +35,7 @@ mount -t sysfs none sys
 mount --rbind /sys/fs/cgroup sys/fs/cgroup
 cat /proc/sys/kernel/random/uuid >run/boot_id
 mount --bind run/boot_id proc/sys/kernel/random/boot_id
+[ -z "$engine" ] || prepare_systemd
 
 pivot_root . old
 cd /
@@ -41,6 +43,7 @@ umount -l /old
 mount --make-rshared /
 echo "$name" >/proc/sys/kernel/hostname
 ip link set lo up
+[ -z "$engine" ] || become_systemd
 echo "$pid"
 # Bash reaps orphans while it waits.
 while read -r _; do :; done

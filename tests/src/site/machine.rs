@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::systemd::{Init, find_engine};
 use crate::cluster::{TIMEOUT, text};
 use crate::hosts::{Container, GATEWAY, list_cgroups, output_of, thaw};
 use crate::netns::{run_checked, tun};
@@ -21,6 +22,7 @@ const DISK_BYTES: u64 = 8 << 30;
 const FILLER: &str = "/filler";
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`: neither the journal nor any data is written first.
 const WITHOUT_FLUSH: u32 = 2;
+const BOOT_SCRIPT: &str = concat!(include_str!("systemd.sh"), include_str!("init.sh"));
 
 nix::ioctl_read!(
     /// `EXT4_IOC_SHUTDOWN` of linux/ext4.h. Despite its direction, the kernel reads the argument.
@@ -38,21 +40,20 @@ pub struct Machine {
     pub name: String,
     /// The address of `eth0`.
     pub address: Ipv4Addr,
-    /// Extra arguments for each agent that starts from now on.
+    /// The agent's arguments. Change them before the cluster forms.
     pub agent_args: Vec<String>,
-    /// Extra arguments for each engine that starts from now on.
-    pub engine_args: Vec<String>,
-    /// The name of its containers' control group.
+    pub(super) init: Init,
+    /// The name of the control group that holds its containers.
     pub(super) cgroup: String,
     /// A folder of the test machine with the disk and the logs.
     dir: PathBuf,
-    /// Process 1 and its id, while the power is on.
-    init: Option<(Child, u32)>,
+    /// The process that holds the namespaces, and the id of process 1, while the power is on.
+    power: Option<(Child, u32)>,
 }
 
 impl Machine {
     /// Formats the disk. The machine is off.
-    pub(super) fn new(name: &str, address: Ipv4Addr, site: &Path) -> Self {
+    pub(super) fn new(name: &str, address: Ipv4Addr, site: &Path, init: Init) -> Self {
         let dir = site.join(name);
         fs::create_dir_all(dir.join("root")).expect("a folder");
         let disk = dir.join("disk");
@@ -62,26 +63,36 @@ impl Machine {
             &["-qt", "ext4", "-N", "1000000", "-E", "lazy_journal_init=1", &disk.display().to_string()],
         );
         let cgroup = format!("{}-{name}", site.file_name().expect("a folder's name").display());
-        Self { name: name.to_owned(), address, agent_args: vec![], engine_args: vec![], cgroup, dir, init: None }
+        let agent_args = ["--cpus", "8", "--memory", "8G"].map(str::to_owned).to_vec();
+        Self { name: name.to_owned(), address, agent_args, init, cgroup, dir, power: None }
     }
 
     /// Boots the machine, without a network. The files in the site's folder `programs` overlay `/usr`.
     pub(super) fn power_on(&mut self, site: &Path) {
+        self.kill_everything();
         let disk = self.dir.join("disk");
         until("the last boot to release the disk", TIMEOUT, || {
             let loops = run_checked("losetup", &["--associated", &disk.display().to_string()]);
             if loops.is_empty() { Ok(()) } else { Err(loops) }
         });
+
         let mut command = Command::new("unshare");
+        let mut engine = None;
+        if self.init == Init::Systemd {
+            self.remove_cgroups();
+            engine = Some(find_engine().expect("the folder of `.ci/new-engine` in DUNLIN_NEW_ENGINE"));
+            // systemd does not watch its input, so it runs inside the namespace of a process that does.
+            command.args(["--pid", "--fork", "bash", "-c", r#"{ unshare "$@"; echo; } & read -r _"#, "power"]);
+        }
         command.args(["--mount", "--net", "--uts", "--ipc", "--pid", "--fork"]);
-        command.args(["bash", "-c", include_str!("init.sh"), "init", &self.name]);
-        command.arg(disk).arg(site).arg(self.dir.join("root")).arg(GATEWAY.to_string());
+        command.args(["bash", "-c", BOOT_SCRIPT, "init", &self.name]);
+        command.arg(disk).arg(site).arg(self.dir.join("root")).arg(GATEWAY.to_string()).arg(&self.cgroup).args(engine);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(self.open_log("init"));
         let mut init = command.spawn().expect("unshare starts");
         let mut line = String::new();
         BufReader::new(init.stdout.take().expect("its output")).read_line(&mut line).expect("a line");
         let pid = line.trim().parse().unwrap_or_else(|_| panic!("{} did not boot: {}", self.name, self.log("init")));
-        self.init = Some((init, pid));
+        self.power = Some((init, pid));
     }
 
     /// Stops all writes to the disk at once, then kills everything. Data that was not synced is lost.
@@ -101,7 +112,7 @@ impl Machine {
     }
 
     fn kill_everything(&mut self) {
-        if let Some((mut init, _)) = self.init.take() {
+        if let Some((mut init, _)) = self.power.take() {
             // Process 1 exits at the end of its input.
             drop(init.stdin.take());
             while matches!(init.try_wait(), Ok(None)) {
@@ -111,14 +122,20 @@ impl Machine {
         }
     }
 
-    /// True if the power is on.
+    fn remove_cgroups(&self) {
+        for group in list_cgroups(&self.cgroup) {
+            let _best_effort = fs::remove_dir(group);
+        }
+    }
+
+    /// True from a boot until a power cut or the end of a shutdown.
     #[must_use]
     pub fn is_on(&self) -> bool {
-        self.init.is_some()
+        self.power.is_some() && self.path("/").exists()
     }
 
     pub(super) fn pid(&self) -> u32 {
-        self.init.as_ref().unwrap_or_else(|| panic!("{} is off", self.name)).1
+        self.power.as_ref().unwrap_or_else(|| panic!("{} is off", self.name)).1
     }
 
     /// The path under which the test sees an absolute path of this machine, until the next power cut.
@@ -141,7 +158,7 @@ impl Machine {
     #[must_use]
     pub fn command(&self, dir: &str, program: &str) -> Command {
         let mut command = Command::new("nsenter");
-        command.args(["--target", &self.pid().to_string(), "--mount", "--net", "--uts", "--ipc", "--pid"]);
+        command.args(["--target", &self.pid().to_string(), "--mount", "--net", "--uts", "--ipc", "--pid", "--cgroup"]);
         command.args(["env", "--chdir", dir, program]).stdin(Stdio::null());
         command.env_clear().env("HOME", "/root").env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin");
         command.envs([crate::env::NO_MIN_UPTIME]);
@@ -255,8 +272,6 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         self.kill_everything();
-        for group in list_cgroups(&self.cgroup) {
-            let _best_effort = fs::remove_dir(group);
-        }
+        self.remove_cgroups();
     }
 }

@@ -10,6 +10,7 @@
 mod clients;
 mod daemons;
 mod machine;
+mod systemd;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 pub use clients::{Tally, get_over};
 pub use machine::Machine;
+pub use systemd::{Init, can_run_systemd};
 use tempfile::TempDir;
 
 use crate::cluster::TIMEOUT;
@@ -62,11 +64,17 @@ impl Site {
 
     /// Boots the machines and starts nothing on them. A test can then change a host's binary, files or arguments, and
     /// call [`Self::form_cluster`].
+    #[must_use]
+    pub fn new(count: u8) -> Self {
+        Self::with_init(count, Init::from_env())
+    }
+
+    /// Boots the machines, with this init on the hosts. systemd starts the engine by itself.
     ///
     /// # Panics
     /// If a machine does not boot.
     #[must_use]
-    pub fn new(count: u8) -> Self {
+    pub fn with_init(count: u8, init: Init) -> Self {
         let root = TempDir::with_prefix("dunlin-site-").expect("a temporary directory");
         let programs = root.path().join("programs");
         let binary = programs.join("local/bin/dunlin");
@@ -75,14 +83,16 @@ impl Site {
         if fs::hard_link(fs::canonicalize(dunlin()).expect("the binary"), &binary).is_err() {
             fs::copy(dunlin(), &binary).expect("a copy of the binary");
         }
-        let boot = |name: &str, last_octet: u8| {
+        let boot = |name: &str, last_octet: u8, init| {
             let [a, b, c, _] = GATEWAY.octets();
-            let mut machine = Machine::new(name, Ipv4Addr::new(a, b, c, last_octet), root.path());
+            let mut machine = Machine::new(name, Ipv4Addr::new(a, b, c, last_octet), root.path(), init);
             machine.power_on(root.path());
             machine
         };
-        let hosts = (1..=count).map(|number| boot(&format!("h{number}"), number)).collect();
-        let site = Self { hosts, laptop: boot("laptop", LAPTOP), switch: boot("switch", GATEWAY.octets()[3]), root };
+        let hosts = (1..=count).map(|number| boot(&format!("h{number}"), number, init)).collect();
+        let laptop = boot("laptop", LAPTOP, Init::Script);
+        let switch = boot("switch", GATEWAY.octets()[3], Init::Script);
+        let site = Self { hosts, laptop, switch, root };
         site.switch.sh(&format!("ip link add br0 up type bridge; ip address add {GATEWAY}/24 dev br0"));
         for machine in site.hosts.iter().chain([&site.laptop]) {
             site.connect(machine);
@@ -127,11 +137,9 @@ impl Site {
                 });
             }
         });
-        let seed = format!("{}:7400", self.hosts[0].address);
-        let created = self.hosts[0].json(&["init", "--advertise", &seed]).expect("init");
-        self.hosts[0].start_agent();
+        let token = self.hosts[0].create_cluster();
         for host in &self.hosts[1..] {
-            host.start_agent_with(&["--join", &seed, "--token", created["token"].as_str().expect("a token")]);
+            host.join_cluster(&self.hosts[0], &token);
         }
         self.wait_for_engines();
     }
@@ -220,7 +228,7 @@ impl Site {
         self.connect(&self.hosts[n]);
     }
 
-    /// Boots a host after a power cut, with the same disk and a new boot id. Starts its engine, then its agent.
+    /// Boots a host that is off, with the same disk and a new boot id. Starts its engine, then its agent.
     pub fn boot(&mut self, n: usize) {
         self.hosts[n].power_on(self.root.path());
         self.connect(&self.hosts[n]);

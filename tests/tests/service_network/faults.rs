@@ -18,7 +18,7 @@ const LONG_FAULT: Duration = Duration::from_secs(200);
 fn start_shop() -> (Site, Container) {
     let mut site = Site::new(3);
     for host in &mut site.hosts {
-        host.agent_args = ["--network", "user-space"].map(str::to_owned).to_vec();
+        host.agent_args.extend(["--network", "user-space"].map(str::to_owned));
     }
     site.form_cluster();
     let services = [server("client", "h1", ""), server("db", "h2", ""), server_with_deploy("web", "mode: global", "")];

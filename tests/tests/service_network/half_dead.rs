@@ -183,13 +183,13 @@ fn replicas_leave_a_hung_engine_or_runtime_and_data_stays() {
     if !can_run("replicas_leave_a_hung_engine_or_runtime_and_data_stays") {
         return;
     }
-    for pid_file in ["/run/engine.pid", "/run/docker/containerd/containerd.pid"] {
+    for program in ["dockerd", "containerd"] {
         let shop = Shop::start();
         let h2 = &shop.site.hosts[1];
-        h2.sh(&format!("kill -STOP $(cat {pid_file})"));
+        h2.sh(&format!("pkill -STOP --exact {program}"));
         shop.expect_reports("engine-down", "container engine does not answer");
         shop.expect_web_to_leave();
-        h2.sh(&format!("kill -CONT $(cat {pid_file})"));
+        h2.sh(&format!("pkill -CONT --exact {program}"));
         shop.expect_recovery();
         assert!(is_running(h2, &shop.db));
     }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use dunlin_tests::cluster::TIMEOUT;
-use dunlin_tests::site::{Machine, Site, can_run};
+use dunlin_tests::site::{Init, Machine, Site, can_run, can_run_systemd};
 use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
 
@@ -46,7 +46,12 @@ pub(super) fn count_guards(host: &Machine) -> usize {
 
 /// Starts three hosts and the shop, with one row that its standby has.
 pub(super) fn start_shop() -> Site {
-    let site = Site::start(3);
+    start_shop_with(Init::from_env())
+}
+
+fn start_shop_with(init: Init) -> Site {
+    let site = Site::with_init(3, init);
+    site.form_cluster();
     let home = &site.hosts[0];
     home.sh("dunlin address add 10.79.0.50");
     home.deploy("shop", SHOP);
@@ -63,11 +68,13 @@ pub(super) fn arm(host: &Machine) {
 
 #[test]
 fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() {
-    if !can_run("application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home") {
+    if !can_run_systemd("application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home") {
         return;
     }
-    let mut site = start_shop();
+    let mut site = start_shop_with(Init::Systemd);
     let home = &site.hosts[0];
+    let engine = home.sh("docker info --format '{{.CgroupDriver}} {{.CgroupVersion}} {{.Driver}}'");
+    assert_eq!(engine, "systemd 2 overlayfs");
     let risks = run(home, "/root", &["whatif", "--lose-any"]).unwrap();
     assert!(risks.contains("dunlin volume protect failover"), "{risks}");
     let container = list_containers(home);
@@ -93,6 +100,41 @@ fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() 
     until_shown(&site.hosts[0], &["volume", "ls"], "h1 has its old data");
     assert_eq!(list_containers(&site.hosts[0]), "");
     assert_eq!(site.hosts[0].sh("cat /var/lib/docker/volumes/shop_data/_data/rows"), "one\nunsent");
+}
+
+#[test]
+fn shutdown_moves_the_data_with_its_last_write() {
+    if !can_run_systemd("shutdown_moves_the_data_with_its_last_write") {
+        return;
+    }
+    let site = start_shop_with(Init::Systemd);
+    let home = &site.hosts[0];
+    arm(home);
+    inside(home, "shop/db", "echo two >>/data/rows");
+    home.shut_down();
+
+    wait_for_page(&site, "one\ntwo");
+    let events = site.hosts[1].sh("dunlin events");
+    assert!(!events.contains("over from h1"), "{events}");
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn standby_takes_over_from_a_shutdown_that_stops_the_link_first() {
+    if !can_run_systemd("standby_takes_over_from_a_shutdown_that_stops_the_link_first") {
+        return;
+    }
+    let site = start_shop_with(Init::Systemd);
+    let home = &site.hosts[0];
+    arm(home);
+    let unit =
+        "[Unit]\nAfter=dunlin.service\n[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=ip link set eth0 down";
+    home.write("/etc/systemd/system/vpn.service", unit);
+    home.sh("systemctl start vpn");
+    home.shut_down();
+
+    wait_for_page(&site, "one");
+    until_shown(&site.hosts[1], &["events"], "over from h1");
 }
 
 #[test]

@@ -1,9 +1,8 @@
 //! A service leaves its host with all its writes and with its host name.
 
-use dunlin_tests::site::{Site, can_run};
-use nix::sys::signal::Signal;
+use dunlin_tests::site::{Init, Site, can_run, can_run_systemd};
 
-use super::failover::{arm, list_containers};
+use super::failover::arm;
 use super::support::{IDLE, host_of, inside, run, wait_for_writes};
 
 /// `db` writes a last row as it stops, and is ready some seconds after its start.
@@ -74,30 +73,52 @@ fn replica_keeps_its_host_name_when_its_path_gets_a_home() {
     assert!(host.sh("dunlin volume ls").contains("/srv/queue"));
 }
 
+/// Adds a row to its data ten times a second, and acknowledges it outside its host. It ignores its stop signal.
+const WRITER: &str = "services:
+  db:
+    image: busybox
+    command: [sh, -c, 'while :; do echo $$RANDOM$$RANDOM | tee -a /data/rows /shared/acknowledged; sleep 0.1; done']
+    stop_grace_period: 5m
+    volumes:
+      - /mnt/data:/data
+      - {type: bind, source: /shared, target: /shared, x-dunlin: {shared: true}}";
+
+/// Shuts down the home of [`WRITER`], after a script has prepared it. Returns how many acknowledged rows are missing.
+fn count_rows_lost_by_shutdown(preparation: &str) -> usize {
+    let site = Site::with_init(3, Init::Systemd);
+    site.form_cluster();
+    let home = &site.hosts[0];
+    home.sh(preparation);
+    home.sh("mkdir /mnt/data; echo first >/mnt/data/rows");
+    home.deploy("shop", WRITER);
+    arm(home);
+    home.shut_down();
+
+    let acknowledged = site.laptop.sh("cat /shared/acknowledged");
+    let rows = inside(&site.hosts[1], "shop/db", "cat /data/rows");
+    assert!(rows.starts_with("first\n"), "{rows}");
+    acknowledged.lines().filter(|row| !rows.contains(row)).count()
+}
+
 #[test]
 #[ignore = "takes two minutes"]
 fn shutdown_loses_no_write_of_a_container_that_does_not_stop() {
-    if !can_run("shutdown_loses_no_write_of_a_container_that_does_not_stop") {
+    if can_run_systemd("shutdown_loses_no_write_of_a_container_that_does_not_stop") {
+        assert_eq!(count_rows_lost_by_shutdown(""), 0);
+    }
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn service_returns_with_its_data_after_a_shutdown_that_unmounts_its_disk_first() {
+    if !can_run_systemd("service_returns_with_its_data_after_a_shutdown_that_unmounts_its_disk_first") {
         return;
     }
-    let mut site = Site::start(3);
-    let home = &site.hosts[0];
-    home.deploy(
-        "shop",
-        "services:
-  db:
-    image: busybox
-    command: [sh, -c, 'while :; do echo $$RANDOM$$RANDOM >>/data/rows; sleep 0.1; done']
-    stop_grace_period: 5m
-    volumes: ['./data:/data']",
+    let lost = count_rows_lost_by_shutdown(
+        "mkdir /disk; mount --bind /disk /mnt
+        printf '%s\\n' [Unit] After=dunlin.service [Service] Type=oneshot RemainAfterExit=yes 'ExecStop=umount -l /mnt' \\
+          >/etc/systemd/system/disk.service
+        systemctl start disk",
     );
-    arm(home);
-    home.write("/usr/local/bin/systemctl", "#!/bin/sh\necho stopping\n");
-    home.sh("chmod +x /usr/local/bin/systemctl");
-    home.stop("agent", Signal::SIGTERM);
-    assert_eq!(list_containers(home), "");
-
-    let written = home.sh("cat shop/data/rows");
-    site.cut_power(0);
-    assert!(inside(&site.hosts[1], "shop/db", "cat /data/rows").starts_with(&written));
+    println!("the takeover lacks {lost} rows");
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use applications::{Application, BLOG, Client, NOTES, SHOP};
 use dunlin_tests::cluster::TIMEOUT;
-use dunlin_tests::site::{Machine, Site};
+use dunlin_tests::site::{Init, Machine, Site, can_run_systemd};
 use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
 
@@ -41,7 +41,7 @@ pub(crate) fn figures(is_wanted: impl Fn(&str) -> bool, runs: usize, few: usize)
             figures.extend(measure_cuts(application, runs));
         }
     }
-    if can_measure("reboot", &SHOP) {
+    if can_measure("reboot", &SHOP) && can_run_systemd("figures of a shutdown") {
         figures.extend(measure_clean_ends(few));
     }
     if can_measure("endurance", &NOTES) {
@@ -107,7 +107,7 @@ fn cut_power(site: &mut Site, client: &mut Client, from_home: usize, round: usiz
 }
 
 fn measure_cuts(application: &Application, runs: usize) -> Vec<Figure> {
-    let (mut site, mut client) = application.start_site();
+    let (mut site, mut client) = application.start_site(Init::from_env());
     let mut cuts: Vec<Cut> = Vec::new();
     for victims in VICTIMS.iter().cycle().take(runs.div_ceil(VICTIMS[0].len())) {
         application.deploy(&site, &mut client);
@@ -141,15 +141,10 @@ fn measure_cuts(application: &Application, runs: usize) -> Vec<Figure> {
     ]
 }
 
-/// Drains the home, and shuts it down. A script stands in for systemd.
+/// Drains the home, and shuts it down.
 fn measure_clean_ends(runs: usize) -> Vec<Figure> {
-    let (mut site, mut client) = SHOP.start_site();
+    let (mut site, mut client) = SHOP.start_site(Init::Systemd);
     SHOP.deploy(&site, &mut client);
-    for host in &site.hosts {
-        host.sh(
-            "printf '#!/bin/sh\\necho stopping\\n' >/usr/local/bin/systemctl; chmod +x /usr/local/bin/systemctl; sync",
-        );
-    }
     let mut drains = Vec::new();
     let mut shutdowns = Vec::new();
     let mut lost = Vec::new();
@@ -161,9 +156,8 @@ fn measure_clean_ends(runs: usize) -> Vec<Figure> {
         home.sh(&format!("dunlin node undrain {}", home.name));
 
         let home = wait_until_armed(&site);
-        let shut_down = || site.hosts[home].stop("agent", Signal::SIGTERM);
+        let shut_down = || site.hosts[home].shut_down();
         shutdowns.push(client.add_rows_during(&site.laptop, shut_down).as_secs_f64());
-        site.cut_power(home);
         client.wait_for_page(&site.laptop);
         lost.push(client.take_lost(&site.laptop).len());
         site.boot(home);
@@ -196,7 +190,7 @@ fn saturate_processors(work: impl FnOnce() + Send) {
 
 /// Restarts the agents in turn for an hour, by SIGTERM and by SIGKILL, with lost packets and busy processors.
 fn measure_endurance() -> Vec<Figure> {
-    let (site, mut client) = NOTES.start_site();
+    let (site, mut client) = NOTES.start_site(Init::from_env());
     NOTES.deploy(&site, &mut client);
     wait_until_armed(&site);
     site.lose_packets(5);

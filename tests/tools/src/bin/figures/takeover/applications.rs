@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
-use dunlin_tests::site::{Machine, Site};
+use dunlin_tests::site::{Init, Machine, Site};
 use dunlin_tests::wait::until;
 
 use crate::data::import_image;
@@ -75,8 +75,9 @@ pub(super) const BLOG: Application = Application {
 
 impl Application {
     /// Starts three hosts with failover and a floating address, and a client behind their router.
-    pub(super) fn start_site(&self) -> (Site, Client) {
-        let site = Site::start(3);
+    pub(super) fn start_site(&self, init: Init) -> (Site, Client) {
+        let site = Site::with_init(3, init);
+        site.form_cluster();
         import_image(&site, self.image, &std::env::var_os(self.image_variable).expect("the file of the image"));
         site.hosts[0].sh(&format!("dunlin address add {FLOATING}; dunlin volume protect failover"));
         let address = site.move_laptop_outside(format!("{FLOATING}:8080").parse().expect("an address"));

@@ -1,0 +1,28 @@
+# What `.ci/test`, `.ci/run` and `.ci/nightly` share. They source this file in the root of the repository.
+# shellcheck shell=bash
+command -v cargo >/dev/null || { echo "no cargo: install Rust 1.95 or later with rustup"; exit 1; }
+
+# Installs the programs that the tests use, and tells the tests where the unpacked ones are.
+install_tools() {
+  export DUNLIN_RESOLVED=$PWD/target/systemd-resolved DUNLIN_NEW_ENGINE=$PWD/target/new-engine
+  export DUNLIN_APPS_IMAGE=$PWD/target/debian-apps.tar
+  .ci/tools
+  .ci/new-engine "$DUNLIN_NEW_ENGINE"
+}
+
+# Each Rust brings new lints, so a warning is an error only with the version in Cargo.toml.
+deny_warnings=()
+if [[ $(rustc --version) == "rustc $(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)."* ]]; then
+  deny_warnings=(-D warnings)
+fi
+
+# Fails if a test was skipped. The tests of DUNLIN_DATA may be, because their files are not in the repository.
+refuse_skipped_tests() {
+  if grep -vw DUNLIN_DATA "$DUNLIN_LEFT_OUT"; then
+    echo "these tests were skipped, which is not allowed here"
+    return 1
+  fi
+}
+
+list_scenarios() { "$1" sim list --json | grep -o '"name": *"[^"]*"' | cut -d'"' -f4; }
+hash_traces() { "$1" sim run swarm --nodes 20 --seeds 1..10 --jobs "$2" --json | grep -o '"trace_hash": *"[^"]*"'; }
