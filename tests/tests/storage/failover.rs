@@ -160,7 +160,7 @@ fn container_of_a_home_without_agent_and_network_ends_before_the_standby_starts_
 
     // The old home's own records still make it the home.
     home.start_agent();
-    until_shown(home, &["ps"], "pending");
+    until_shown(home, &["ps"], "restarting");
     site.set_link(0, true);
     let other = &site.hosts[1];
     let id = find_point(other, "set-aside")["id"].as_str().unwrap().to_owned();
@@ -185,7 +185,7 @@ fn crashed_agent_rebooting_switch_and_shutdown_lose_no_write() {
     (0..3).for_each(|host| site.set_link(host, false));
     inside(home, "shop/db", "echo three >>/data/rows");
     until_shown(home, &["ps"], "its host lacks the lease");
-    until_shown(home, &["ps"], "pending");
+    until_shown(home, &["ps"], "restarting");
     (0..3).for_each(|host| site.set_link(host, true));
     wait_for_page(&site, "one\ntwo\nthree");
     assert_eq!(host_of(&site, "shop/db"), 0);
@@ -213,7 +213,7 @@ fn operator_lets_a_home_without_majority_use_its_data_again() {
     site.cut_power(1);
     site.cut_power(2);
     let home = &site.hosts[0];
-    until_shown(home, &["ps"], "pending");
+    until_shown(home, &["ps"], "restarting");
     until_shown(home, &["problems"], "no-majority");
     until_shown(home, &["volume", "ls"], "this node reaches no majority");
     // No second node can store the write, so the command's code says nothing.
