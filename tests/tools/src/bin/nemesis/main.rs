@@ -5,9 +5,12 @@
 //! A round injects up to three faults, waits, and repairs them. The cluster is checked after the repair, and in a long
 //! round before it too. The seed and a round's number fix its faults and writes, but not timing or placement. Rounds
 //! such as `kill-engine:2,crash:2,long` replace the random ones, in turn.
+//!
+//! With `--data`, the rounds are those of [`data`] instead.
 
 mod check;
 mod damage;
+mod data;
 mod round;
 mod truth;
 mod verdict;
@@ -15,6 +18,7 @@ mod witness;
 mod workload;
 mod writes;
 
+use std::fmt::Display;
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -27,15 +31,14 @@ use damage::Damage;
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_tests::site::{self, Site};
 use round::{Kind, Round};
-use verdict::{Finding, Verdict};
+use verdict::{Finding, observe_until_decided};
 use witness::Witness;
 use writes::Writes;
 
 /// The number of hosts. Three of them vote, so a lost voter has a replacement.
 const HOSTS: usize = 4;
-const USAGE: &str = "usage: nemesis [--seed N] [--rounds FIRST..LAST] [--no-writes] [KIND[:HOSTS],...[,long]]...";
-/// After this time, a series of observations reports what it waits for.
-const SLOW: Duration = Duration::from_secs(30);
+const USAGE: &str = "usage: nemesis [--seed N] [--rounds FIRST..LAST] [--no-writes] [KIND[:HOSTS],...[,long]]...
+       nemesis --data [--seed N] [--rounds FIRST..LAST] [COMMAND | FAULT | COMMAND,FAULT]...";
 /// The folder for the logs of failed rounds.
 const LOGS: &str = "target/nemesis";
 
@@ -49,13 +52,15 @@ struct Options {
     seed: u64,
     numbers: RangeInclusive<u64>,
     has_writes: bool,
-    given: Vec<Round>,
+    has_data: bool,
+    given: Vec<String>,
 }
 
 fn parse_options(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
     let mut seed = 1;
     let mut numbers = None;
     let mut has_writes = true;
+    let mut has_data = false;
     let mut given = Vec::new();
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
@@ -66,16 +71,35 @@ fn parse_options(mut arguments: impl Iterator<Item = String>) -> Option<Options>
                 numbers = Some(first.parse().ok()?..=last.parse().ok()?);
             }
             "--no-writes" => has_writes = false,
-            round => given.push(Round::parse(round)?),
+            "--data" => has_data = true,
+            _ => given.push(argument),
         }
     }
     let count = if given.is_empty() { 30 } else { given.len() as u64 };
     let numbers = numbers.unwrap_or(1..=count);
-    (*numbers.start() > 0 && !numbers.is_empty()).then_some(Options { seed, numbers, has_writes, given })
+    let is_valid = *numbers.start() > 0 && !numbers.is_empty() && (has_writes || !has_data);
+    is_valid.then_some(Options { seed, numbers, has_writes, has_data, given })
+}
+
+/// A cluster with a workload, and the rounds that can be played on it.
+trait Nemesis {
+    type Round: Clone + Display;
+
+    fn can_run() -> bool;
+    fn parse_round(text: &str) -> Option<Self::Round>;
+    fn draw_round(seed: Seed, number: u64) -> Self::Round;
+    fn start(options: &Options) -> Self;
+    fn play(&mut self, round: &Self::Round, rng: &mut Rng) -> Result<(), Vec<Finding>>;
+    fn site(&self) -> &Site;
+
+    /// False if the next round needs a new cluster, although the last one has held.
+    fn is_reusable(&self) -> bool {
+        true
+    }
 }
 
 /// A cluster that runs the workload, and all that is known about it without asking dunlin.
-struct Nemesis {
+struct HostNemesis {
     site: Site,
     damage: Damage,
     witness: Witness,
@@ -83,18 +107,32 @@ struct Nemesis {
     homes: workload::Homes,
 }
 
-impl Nemesis {
-    fn start(has_writes: bool) -> Self {
+impl Nemesis for HostNemesis {
+    type Round = Round;
+
+    fn can_run() -> bool {
+        site::can_run("nemesis")
+    }
+
+    fn parse_round(text: &str) -> Option<Round> {
+        Round::parse(text)
+    }
+
+    fn draw_round(seed: Seed, number: u64) -> Round {
+        Round::draw(seed, number)
+    }
+
+    fn start(options: &Options) -> Self {
         let mut site = Site::new(HOSTS as u8);
         for host in &mut site.hosts {
             // Only this kind of tunnel has a process that can die or hang.
-            host.agent_args = vec!["--network".to_owned(), "user-space".to_owned()];
+            host.agent_args.extend(["--network", "user-space"].map(str::to_owned));
         }
         site.form_cluster();
         let witness = Witness::listen(&site.shared_folder().join("witness"));
         let homes = workload::deploy(&site, &witness);
         report(&format!("the workload runs; its data is on {}", workload::describe(&homes)));
-        Self { site, damage: Damage::default(), witness, writes: Writes::new(has_writes), homes }
+        Self { site, damage: Damage::default(), witness, writes: Writes::new(options.has_writes), homes }
     }
 
     fn play(&mut self, round: &Round, rng: &mut Rng) -> Result<(), Vec<Finding>> {
@@ -122,9 +160,16 @@ impl Nemesis {
         if self.writes.start_stopped_stores(&self.site) {
             self.check("with all services started")?;
         }
+        report(&format!("  so far {}", self.witness.summarize()));
         Ok(())
     }
 
+    fn site(&self) -> &Site {
+        &self.site
+    }
+}
+
+impl HostNemesis {
     fn write_for(&mut self, time: Duration, rng: &mut Rng) {
         // The writes get a generator of their own, because their number depends on timing.
         self.writes.run_for(time, &self.site, &self.damage, &mut Seed(rng.next_u64()).rng());
@@ -133,61 +178,64 @@ impl Nemesis {
     /// Ends the writes, and observes the cluster until all checks hold or one has failed for too long.
     fn check(&mut self, moment: &str) -> Result<(), Vec<Finding>> {
         self.writes.finish();
-        let start = Instant::now();
-        let mut verdict = Verdict::default();
-        loop {
+        observe_until_decided(moment, || {
             let mut findings = Checker::observe(self).check_all();
             findings.extend(self.damage.take_agent_exits(&self.site));
             findings.extend(self.witness.take_findings());
-            if let Some(finding) = findings.first().filter(|_| start.elapsed() > SLOW) {
-                report(&format!("    still waiting: {:?}: {}", finding.check, finding.text));
-            }
-            if let Some(result) = verdict.add(start.elapsed(), findings) {
-                let outcome = if result.is_ok() { "hold" } else { "FAIL" };
-                report(&format!("  the checks {outcome} {moment}, after {} s", start.elapsed().as_secs()));
-                return result;
-            }
-            std::thread::sleep(Duration::from_secs(1));
-        }
+            findings
+        })
     }
+}
 
-    /// Saves each host's logs, and what its agent says now.
-    fn save_logs(&self, folder: &Path) {
-        fs::create_dir_all(folder).expect("a folder");
-        for (n, host) in self.site.hosts.iter().enumerate() {
-            let save = |name: &str, text: String| {
-                fs::write(folder.join(format!("{}-{name}", host.name)), text).expect("a file");
-            };
-            save("agent.log", host.log("agent"));
-            save("engine.log", host.log("engine"));
-            if self.damage.has_agent(n) {
-                let script =
-                    "for command in ps nodes conflicts doctor; do timeout 20 dunlin $command 2>&1 || true; done";
-                save("state.txt", host.sh(script));
-            }
+/// Saves each host's logs, and what its agent says now.
+fn save_logs(site: &Site, folder: &Path) {
+    fs::create_dir_all(folder).expect("a folder");
+    for host in &site.hosts {
+        let save = |name: &str, text: String| {
+            fs::write(folder.join(format!("{}-{name}", host.name)), text).expect("a file");
+        };
+        save("agent.log", host.log("agent"));
+        save("engine.log", host.log("engine"));
+        if host.is_on() {
+            let script = "for command in ps nodes conflicts 'volume ls' problems doctor; do dunlin $command; done";
+            save("state.txt", host.run("timeout", &["60", "sh", "-c", script]).unwrap_or_else(|output| output));
         }
     }
 }
 
+fn print_usage() -> ExitCode {
+    eprintln!("{USAGE}\nkinds, with an example of their hosts: {}", round::list_kinds());
+    eprintln!("{}", data::Round::describe_words());
+    ExitCode::from(2)
+}
+
 fn main() -> ExitCode {
-    let Some(options) = parse_options(std::env::args().skip(1)) else {
-        eprintln!("{USAGE}\nkinds, with an example of their hosts: {}", round::list_kinds());
-        return ExitCode::from(2);
+    match parse_options(std::env::args().skip(1)) {
+        Some(options) if options.has_data => play_rounds::<data::DataNemesis>(options),
+        Some(options) => play_rounds::<HostNemesis>(options),
+        None => print_usage(),
+    }
+}
+
+fn play_rounds<N: Nemesis>(options: Options) -> ExitCode {
+    let Some(given) = options.given.iter().map(|text| N::parse_round(text)).collect::<Option<Vec<_>>>() else {
+        return print_usage();
     };
-    if !site::can_run("nemesis") {
+    if !N::can_run() {
         return ExitCode::FAILURE;
     }
+
     let seed = Seed(options.seed);
-    let mut given = options.given.iter().cycle();
+    let mut given = given.iter().cycle();
     let mut reusable = None;
     let mut failed = Vec::new();
     for number in options.numbers.clone() {
-        let round = given.next().cloned().unwrap_or_else(|| Round::draw(seed, number));
+        let round = given.next().cloned().unwrap_or_else(|| N::draw_round(seed, number));
         report(&format!("round {number} of seed {}: {round}", options.seed));
-        let mut nemesis = reusable.take().unwrap_or_else(|| Nemesis::start(options.has_writes));
+        let mut nemesis = reusable.take().filter(N::is_reusable).unwrap_or_else(|| N::start(&options));
         match nemesis.play(&round, &mut seed.split("play").nth(number).rng()) {
             Ok(()) => {
-                report(&format!("round {number} holds; so far {}", nemesis.witness.summarize()));
+                report(&format!("round {number} holds"));
                 reusable = Some(nemesis);
             }
             Err(findings) => {
@@ -195,7 +243,7 @@ fn main() -> ExitCode {
                     report(&format!("    {:?}: {}", finding.check, finding.text));
                 }
                 let folder = Path::new(LOGS).join(format!("{}-{number}", options.seed));
-                nemesis.save_logs(&folder);
+                save_logs(nemesis.site(), &folder);
                 report(&format!("round {number} FAILS: {round}; the logs are in {}", folder.display()));
                 failed.push(number);
             }

@@ -1,8 +1,12 @@
 //! Names the checks, and decides from a series of observations whether the cluster passes them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::report;
+
+/// After this time, a series of observations reports what it waits for.
+const SLOW: Duration = Duration::from_secs(30);
 /// The time for which dunlin may say something untrue, beyond the time in its documentation. It allows for a loaded
 /// machine, and for the rollouts of the last writes.
 const PATIENCE_WITH_LIES: Duration = Duration::from_secs(45);
@@ -38,6 +42,16 @@ pub(crate) enum Check {
     Version,
     /// The problems name no fault that does not exist.
     FalseAlarm,
+    /// No container writes to data once its successor has.
+    OneWriter,
+    /// Each acknowledged row that a takeover or a restore has taken out of the data is in a listed point.
+    Points,
+    /// All data is armed again without help, and `whatif` sees no risk.
+    Armed,
+    /// A stack that `whatif` has called safe survives the loss of a host.
+    Survival,
+    /// An operator's command succeeds, unless a fault hits it.
+    Command,
 }
 
 impl Check {
@@ -49,8 +63,9 @@ impl Check {
     const fn patience(self) -> Duration {
         match self {
             Self::Isolation | Self::Data | Self::OneLeader | Self::Epoch | Self::AgentExit => Duration::ZERO,
+            Self::OneWriter | Self::Survival | Self::Command => Duration::ZERO,
             Self::Ps | Self::Problems | Self::Dns | Self::Reach => PATIENCE_WITH_LIES,
-            Self::Runs | Self::Version | Self::FalseAlarm => PATIENCE_WITH_LAG,
+            Self::Runs | Self::Version | Self::FalseAlarm | Self::Points | Self::Armed => PATIENCE_WITH_LAG,
         }
     }
 }
@@ -62,9 +77,34 @@ pub(crate) struct Finding {
     pub(crate) text: String,
 }
 
+/// Observes once a second, until all checks hold or one has failed for too long.
+pub(crate) fn observe_until_decided(
+    moment: &str,
+    mut observe: impl FnMut() -> Vec<Finding>,
+) -> Result<(), Vec<Finding>> {
+    let start = Instant::now();
+    let mut verdict = Verdict::default();
+    let mut next_report = SLOW;
+    loop {
+        let findings = observe();
+        if start.elapsed() > next_report
+            && let Some(finding) = findings.first()
+        {
+            report(&format!("    still waiting: {:?}: {}", finding.check, finding.text));
+            next_report += SLOW;
+        }
+        if let Some(result) = verdict.add(start.elapsed(), findings) {
+            let outcome = if result.is_ok() { "hold" } else { "FAIL" };
+            report(&format!("  the checks {outcome} {moment}, after {} s", start.elapsed().as_secs()));
+            return result;
+        }
+        std::thread::sleep(Duration::from_secs(1));
+    }
+}
+
 /// The state of a series of observations.
 #[derive(Default)]
-pub(crate) struct Verdict {
+struct Verdict {
     /// The findings of the checks that must never fail. The series goes on, because other checks may fail too.
     violations: BTreeSet<Finding>,
     failing_since: BTreeMap<Check, Duration>,
@@ -73,7 +113,7 @@ pub(crate) struct Verdict {
 
 impl Verdict {
     /// Adds an observation, with the time since the series began. Returns the result once there is one.
-    pub(crate) fn add(&mut self, now: Duration, mut findings: Vec<Finding>) -> Option<Result<(), Vec<Finding>>> {
+    fn add(&mut self, now: Duration, mut findings: Vec<Finding>) -> Option<Result<(), Vec<Finding>>> {
         self.violations.extend(findings.extract_if(.., |finding| finding.check.patience().is_zero()));
         self.failing_since.retain(|check, _| findings.iter().any(|finding| finding.check == *check));
         for finding in &findings {

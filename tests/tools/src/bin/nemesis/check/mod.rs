@@ -12,7 +12,7 @@ use crate::damage::Condition;
 use crate::truth::{Replica, list_replicas};
 use crate::verdict::{Check, Finding};
 use crate::workload::LEADER;
-use crate::{HOSTS, Nemesis};
+use crate::{HOSTS, HostNemesis};
 
 /// What one agent says.
 struct View {
@@ -44,14 +44,14 @@ fn list_rows(host: &Machine, path: &str) -> Result<Vec<Value>, String> {
 
 /// One observation. It is not atomic, so only a finding that stays counts, unless no race can explain it.
 pub(crate) struct Checker<'a> {
-    nemesis: &'a Nemesis,
+    nemesis: &'a HostNemesis,
     /// The rows that were acknowledged before the replicas were listed.
     acknowledged: BTreeMap<String, BTreeSet<String>>,
     replicas: Vec<Replica>,
 }
 
 impl<'a> Checker<'a> {
-    pub(crate) fn observe(nemesis: &'a Nemesis) -> Self {
+    pub(crate) fn observe(nemesis: &'a HostNemesis) -> Self {
         let acknowledged = nemesis.witness.acknowledged();
         Self { nemesis, acknowledged, replicas: list_replicas(&nemesis.site) }
     }
