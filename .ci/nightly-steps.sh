@@ -1,0 +1,229 @@
+# The steps of `.ci/nightly`, in their order.
+# shellcheck shell=bash
+release=$PWD/target/release
+
+# Filters for the tests on real hosts that have a step of their own. `other-tests` runs all other ignored tests.
+data_tests=(storage::)
+port_tests=(service_network::)
+route_tests=(https:: certificates:: tutorial::)
+
+build_release() { cargo build --release --locked --workspace --bins; }
+
+choose_binary() {
+  [ -n "${DUNLIN_BINARY:-}" ] || build_release
+  DUNLIN_BINARY=$(realpath -e "${DUNLIN_BINARY:-$release/dunlin}")
+  export DUNLIN_BINARY
+}
+
+prepare_hosts() {
+  install_tools
+  export DUNLIN_NIGHTLY_APPS_IMAGE=$PWD/target/debian-nightly-apps.tar
+  .ci/debian-apps "$DUNLIN_APPS_IMAGE"
+  .ci/debian-apps "$DUNLIN_NIGHTLY_APPS_IMAGE" nightly
+  choose_binary
+}
+
+install_from_debian() { DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "$@"; }
+
+install_from_conda() { # program
+  local prefix=$PWD/target/conda-$1
+  [ -x "$prefix/bin/$1" ] || micromamba create -qy -p "$prefix" -c conda-forge "$1"
+  # The folder `bin` also has the programs of its dependencies, which must not replace Debian's.
+  mkdir -p "$prefix/path"
+  ln -sf "../bin/$1" "$prefix/path/"
+  PATH=$prefix/path:$PATH
+}
+
+# The tests and tools that drive real hosts mostly wait, so they come from the debug build.
+run_tool() { cargo build --workspace --locked --bins && "target/debug/$1" "${@:2}"; }
+test_on_hosts() { cargo test --workspace --locked --test end_to_end -- "$@"; }
+
+test_upgrade_from() { # commit
+  previous=$(.ci/previous "$1")
+  choose_binary
+  run_tool upgrade "$previous" "$DUNLIN_BINARY"
+}
+
+# Gives each scenario in turn a batch of seeds, until the time is up. A violation ends only its batch.
+sweep() { # nodes seeds-in-a-batch scenario...
+  local end=$((SECONDS + 60 * DUNLIN_MINUTES)) status=0 first seeds scenario
+  (($# > 2))
+  for ((first = DUNLIN_SEED; ; first += $2)); do
+    seeds=$first..$((first + $2 - 1))
+    # The time may not suffice for all scenarios, so each night has another order.
+    for scenario in $(shuf -e "${@:3}"); do
+      ((SECONDS < end)) || return $status
+      echo "dunlin sim run $scenario --nodes $1 --seeds $seeds"
+      "$DUNLIN_BINARY" sim run "$scenario" --nodes "$1" --seeds "$seeds" --jobs "$(nproc)" --json \
+        --traces target/traces >/dev/null || { echo "FAILED: $scenario"; status=1; }
+    done
+  done
+}
+
+# The release build has no test faults
+step_release() {
+  build_release
+  if grep -aq DUNLIN_TEST_ "$release/dunlin"; then
+    echo "the release binary contains test faults"
+    return 1
+  fi
+}
+
+# The release build and a debug build simulate the same traces
+step_determinism() {
+  build_release
+  cargo build --workspace --locked --bins
+  expected=$(hash_traces target/debug/dunlin 1)
+  diff - <(hash_traces "$release/dunlin" 1) <<<"$expected"
+}
+
+# Advisories and licences of the dependencies
+step_advisories() {
+  # A debug build is fast enough to read a lock file, and builds in a third of the time.
+  command -v cargo-deny >/dev/null || cargo install --locked --quiet --debug cargo-deny
+  cargo deny --all-features --config .cargo/deny.toml check
+}
+
+# Lints of the release build and of the doc comments
+step_lints() {
+  cargo clippy --release --workspace --locked -- "${deny_warnings[@]}"
+  RUSTDOCFLAGS="${deny_warnings[*]}" cargo doc --workspace --no-deps --document-private-items --locked --quiet
+}
+
+# All tests of volumes, copies, failover and backups
+step_data() {
+  prepare_hosts
+  install_from_conda rclone
+  DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${data_tests[@]}" --skip storage::versions::
+}
+
+# All tests of the service network and of ports
+step_ports() {
+  prepare_hosts
+  install_from_conda traefik
+  DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${port_tests[@]}"
+}
+
+# All tests of routes and certificates, and the tutorial
+step_routes() {
+  prepare_hosts
+  install_from_debian jupyter-notebook libnss3-tools testssl.sh
+  DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${route_tests[@]}"
+}
+
+# Each ignored test that no other step runs, such as the long models of cuts and Docker Compose itself
+step_other-tests() {
+  prepare_hosts
+  install_from_conda docker-compose
+  DUNLIN_DOCKER_COMPOSE=$(command -v docker-compose)
+  export DUNLIN_DOCKER_COMPOSE
+
+  local elsewhere=("${data_tests[@]}" "${port_tests[@]}" "${route_tests[@]}")
+  test_on_hosts --ignored "${elsewhere[@]/#/--skip=}"
+  # The functions `act_as_...` are child processes of other tests.
+  cargo test --workspace --locked --lib --bins --no-fail-fast -- --ignored --skip act_as_
+  DUNLIN_MOVE_SEEDS=300 cargo test --workspace --locked --lib no_write_is_lost
+}
+
+# The tunnel and the exact model of cuts on Debian's default kernel, in a virtual machine
+step_kernel() {
+  .ci/kernel dunlin-tunnel --skip wireguard_go
+  .ci/kernel dunlin-data --include-ignored exact::
+}
+
+# The exact model of cuts on Debian's Linux 6.12
+step_kernel-6.12() { DUNLIN_KERNEL=linux-image-6.12-cloud-amd64 .ci/kernel dunlin-data --include-ignored exact::; }
+
+# Agents of 0.1.0 beside this build
+step_upgrade-0.1.0() { test_upgrade_from 395752e; }
+
+# Agents of 0.2.0 beside this build
+step_upgrade-0.2.0() { test_upgrade_from 898bf389; }
+
+# Agents of 0.3.0 beside this build
+step_upgrade-0.3.0() { test_upgrade_from cd941127; }
+
+# Data and requests while hosts go from 0.2.0 to this build and back
+step_upgrade-data() {
+  prepare_hosts
+  previous=$(.ci/previous 898bf389)
+  DUNLIN_SECOND_RELEASE=$previous DUNLIN_SYSTEMD=1 test_on_hosts --ignored storage::versions::
+}
+
+# Power cuts and shutdowns under real applications; each returns, and no row is lost for good
+step_applications() {
+  prepare_hosts
+  DUNLIN_SYSTEMD=1 run_tool figures 8 --only takeover --only sqlite --only wordpress --only reboot
+}
+
+# An hour of packet loss, busy processors and restarts of agents brings no takeover; runs only by name
+step_endurance() {
+  prepare_hosts
+  run_tool figures 1 --only endurance
+}
+
+# Random faults of four real hosts
+step_nemesis() {
+  install_tools
+  choose_binary
+  run_tool nemesis --seed "$DUNLIN_SEED" --rounds 1..15
+}
+
+# Faults and an operator's commands hit data with failover, under systemd
+step_nemesis-data() {
+  install_tools
+  install_from_conda rclone
+  choose_binary
+  run_tool nemesis --data --seed "$DUNLIN_SEED" --rounds 1..15
+}
+
+# Simulated figures of 1,000 nodes against the saved baseline
+step_figures() {
+  choose_binary
+  "$DUNLIN_BINARY" sim figures spread deaths names names-hung --baseline sim/figures-1000.json
+}
+
+# The simulator finds each planted bug
+step_planted-bugs() { cargo test --workspace --locked --lib planted_bugs -- --nocapture; }
+
+# Malformed packets, queries, state files and records
+step_fuzz() {
+  build_release
+  for kind in wire dns disk ops; do
+    "$release/fuzz" "$kind" --seconds $((15 * DUNLIN_MINUTES)) --from "$DUNLIN_SEED"
+  done
+}
+
+# Generated requests to the API
+step_api-fuzz() {
+  choose_binary
+  install_from_debian jq python3-venv
+  python3 -m venv target/schemathesis
+  target/schemathesis/bin/pip install --quiet schemathesis
+  PATH=$PWD/target/schemathesis/bin:$PATH .ci/api-fuzz "$DUNLIN_BINARY"
+}
+
+# Simulates the scenarios of data and failover on 4 nodes
+step_sweep-data() {
+  choose_binary
+  sweep 4 100 $(list_scenarios "$DUNLIN_BINARY" | grep -E '^(data|failover)-')
+}
+
+# Simulates random faults on 20 nodes
+step_sweep-random() {
+  choose_binary
+  sweep 20 100 swarm
+}
+
+# Simulates each scenario on 30 nodes
+step_sweep-small() {
+  choose_binary
+  sweep 30 $((2 * $(nproc))) $(list_scenarios "$DUNLIN_BINARY")
+}
+
+# Simulates scenarios on 500 nodes
+step_sweep-large() {
+  choose_binary
+  # `swarm` generates its runs for small clusters only.
+  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vx swarm)
+}
