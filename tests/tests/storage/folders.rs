@@ -25,7 +25,7 @@ fn project_stays_whole_when_its_data_leaves_and_compose_gets_the_data_back() {
     }
 
     // The old home does not wait for a service that has finished.
-    let once = "  once: {image: busybox, command: id, restart: \"no\", volumes: [./data:/data]}";
+    let once = "  once: {image: busybox, command: [sh, -c, exit], restart: \"no\", volumes: [./data:/data]}";
     first.sh(&format!("cd wiki; printf '\\n{once}' >>compose.yaml; dunlin deploy --wait"));
 
     first.sh("dunlin node drain h1 --wait && dunlin node undrain h1");

@@ -8,8 +8,8 @@ use std::sync::{MutexGuard, PoisonError};
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{
-    HostConfig, Mount as ApiMount, MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions,
-    MountVolumeOptionsDriverConfig, SystemInfo, Volume as ApiVolume,
+    ContainerCreateBody, HostConfig, Mount as ApiMount, MountBindOptions, MountTmpfsOptions, MountType,
+    MountVolumeOptions, MountVolumeOptionsDriverConfig, SystemInfo, Volume as ApiVolume,
 };
 use dunlin_core::access::folders;
 use dunlin_core::contract::{StartFailure, StartSpec};
@@ -210,6 +210,7 @@ pub(crate) struct FoundVolume {
     name: VolumeName,
     folder: PathBuf,
     id: CopyId,
+    has_files: bool,
 }
 
 /// Identifies those of a start's volumes with data whose folders the agent can see.
@@ -219,17 +220,33 @@ pub(crate) async fn identify_volumes(docker: &Docker, spec: &StartSpec) -> Vec<F
         if let Ok(Some((folder, Some(volume)))) = locate(docker, name).await
             && is_local(&volume)
             && let Ok(metadata) = tokio::fs::metadata(&folder).await
+            && let Ok(mut entries) = tokio::fs::read_dir(&folder).await
         {
-            found.push(FoundVolume { name: name.clone(), folder, id: CopyId::of(&metadata) });
+            let has_files = matches!(entries.next_entry().await, Ok(Some(_)));
+            found.push(FoundVolume { name: name.clone(), folder, id: CopyId::of(&metadata), has_files });
         }
     }
     found
 }
 
+/// Keeps the image's files out of the volumes that have their own. If the engine makes such a volume anew, it stays
+/// empty, so the next start does not take it for restored.
+pub(crate) fn forbid_image_files(volumes: &[FoundVolume], body: &mut ContainerCreateBody) {
+    for mount in body.host_config.iter_mut().flat_map(|config| config.mounts.iter_mut().flatten()) {
+        if volumes.iter().any(|volume| volume.has_files && mount.source.as_ref() == Some(&volume.name.0)) {
+            let options = mount.volume_options.get_or_insert_default();
+            // An empty subpath still gets the image's files.
+            if options.subpath.is_none() {
+                options.no_copy = Some(true);
+            }
+        }
+    }
+}
+
 impl Engine {
     /// Refuses a volume that somebody has removed during the creation of a container. The engine has made it anew.
     pub(crate) async fn check_same_volumes(&self, before: Vec<FoundVolume>) -> Result<(), StartFailure> {
-        for FoundVolume { name, folder, id } in before {
+        for FoundVolume { name, folder, id, .. } in before {
             if !tokio::fs::metadata(folder).await.is_ok_and(|metadata| CopyId::of(&metadata) == id) {
                 return Err(StartFailure::Other(self.mark_missing(&name).await));
             }

@@ -7,7 +7,7 @@ use dunlin_gossip::model::{Image, Logging, Workload};
 use super::names::compose_labels;
 use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, image_env, start_failure};
 use crate::container::calls::{status, text};
-use crate::container::volumes::identify_volumes;
+use crate::container::volumes::{forbid_image_files, identify_volumes};
 use crate::container::{attach, bridge, logging, options};
 use crate::keeper::record;
 
@@ -47,6 +47,7 @@ impl Engine {
         self.mount_configs(spec, &mut body).await.map_err(CreateError::Failed)?;
         self.join_peers(spec, &mut body).await.map_err(CreateError::Failed)?;
         let unnamed = self.mount_unnamed(&docker, spec, &mut body).await?;
+        forbid_image_files(&volumes, &mut body);
         self.set_address(&docker, spec, &mut body).await.map_err(CreateError::Failed)?;
         self.save_options(spec).await.map_err(CreateError::Failed)?;
         match self.create_with_dns(&docker, &name, spec, body).await {

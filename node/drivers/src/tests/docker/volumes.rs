@@ -180,6 +180,8 @@ async fn volume_that_is_removed_during_a_start_fails_it() {
     let Some(image) = image("volume_that_is_removed_during_a_start_fails_it", &[]) else { return };
     let volume = VolumeCleanup(format!("dunlin-raced-{}", std::process::id()));
     docker(&["volume", "create", &volume.0]).unwrap();
+    let folder = docker(&["volume", "inspect", "--format", "{{.Mountpoint}}", &volume.0]).unwrap();
+    fs::write(format!("{}/rows", folder.trim()), "one").unwrap();
 
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("engine.sock");
@@ -194,8 +196,9 @@ async fn volume_that_is_removed_during_a_start_fails_it() {
     let mut host = Host::with_engine(&format!("unix://{}", socket.display())).await;
     host.adopted().await;
     let source = MountSource::Volume(Volume { name: Some(volume.0.clone()), ..Volume::default() });
-    let spec = mounting(host.spec(1, &image.name, "true"), vec![mount("/data", source)]);
+    let spec = mounting(host.spec(1, &image.name, "true"), vec![mount("/bin", source)]);
     host.start(StartSpec { data: [VolumeName(volume.0.clone())].into(), ..spec });
     let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
     assert!(why.contains("its host has no volume"), "{why}");
+    assert_eq!(fs::read_dir(folder.trim()).unwrap().count(), 0, "the image's files would pass for restored data");
 }
