@@ -20,10 +20,10 @@ pub enum Init {
 }
 
 impl Init {
-    /// The choice for tests that work with both: systemd if `DUNLIN_SYSTEMD` is set.
+    /// The choice for tests that work with both: systemd if `DUNLIN_SYSTEMD` is 1.
     #[must_use]
     pub fn from_env() -> Self {
-        if std::env::var_os("DUNLIN_SYSTEMD").is_some() { Self::Systemd } else { Self::Script }
+        if std::env::var_os("DUNLIN_SYSTEMD").is_some_and(|value| value == "1") { Self::Systemd } else { Self::Script }
     }
 }
 

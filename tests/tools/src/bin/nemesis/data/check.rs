@@ -45,6 +45,10 @@ impl DataNemesis {
                 continue;
             };
 
+            if self.ledger.has_started_afresh(mount, &file) {
+                findings.push(Check::Data.fail(format!("the writer has started on an empty {data}")));
+            }
+
             let may_lack_rows = self.may_lack_rows.contains(mount);
             if may_lack_rows && let Err(why) = self.search_points(mount, data, &file, read_points) {
                 findings.push(Check::Points.fail(why));

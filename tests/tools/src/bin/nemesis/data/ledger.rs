@@ -12,6 +12,7 @@ pub(super) struct Ledger {
     offset: usize,
     /// The rows that each mount owes.
     rows: BTreeMap<String, Rows>,
+    first_rows: BTreeMap<String, String>,
     /// The starts of the writer, in the order of their first rows.
     runs: Vec<String>,
 }
@@ -25,6 +26,7 @@ impl Ledger {
             let (mount, row) = line.split_once(' ').expect("a mount and a row");
             let (run, _) = row.split_once('.').expect("a run and a number");
             self.rows.entry(mount.to_owned()).or_default().insert(row.to_owned());
+            self.first_rows.entry(mount.to_owned()).or_insert_with(|| row.to_owned());
 
             match self.runs.iter().position(|known| known == run).map(|index| self.runs.get(index + 1)) {
                 None => self.runs.push(run.to_owned()),
@@ -41,6 +43,11 @@ impl Ledger {
     /// The acknowledged rows of a mount that a file lacks.
     pub(super) fn list_missing(&self, mount: &str, file: &str) -> Rows {
         self.rows.get(mount).map(|rows| rows - &parse_rows(file)).unwrap_or_default()
+    }
+
+    /// True if a mount's file lacks even its first row. No takeover or restore goes back that far.
+    pub(super) fn has_started_afresh(&self, mount: &str, file: &str) -> bool {
+        self.first_rows.get(mount).is_some_and(|row| !parse_rows(file).contains(row))
     }
 
     /// Stops asking for rows that the operator has got back from a point.

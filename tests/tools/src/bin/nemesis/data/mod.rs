@@ -96,6 +96,9 @@ impl Nemesis for DataNemesis {
         }
 
         findings.extend(self.check().err().unwrap_or_default());
+        if round.must_change_home() && self.find_roles().is_ok_and(|after| after.home == roles.home) {
+            findings.push(Check::Command.fail("the data has not moved".to_owned()));
+        }
         if findings.is_empty() { Ok(()) } else { Err(findings) }
     }
 

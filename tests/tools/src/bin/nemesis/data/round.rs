@@ -92,6 +92,11 @@ impl Round {
         format!("commands: {commands}\nfaults: {faults}")
     }
 
+    pub(super) const fn must_change_home(self) -> bool {
+        self.fault.is_none()
+            && matches!(self.command, Some(Command::Move | Command::Drain | Command::Promote | Command::Uninstall))
+    }
+
     /// True if acknowledged rows may end up in a point, instead of the data in use.
     pub(super) fn may_set_rows_aside(self) -> bool {
         let goes_back = matches!(self.command, Some(Command::Restore | Command::Backup | Command::Promote));
