@@ -85,12 +85,14 @@ impl Machine {
 
     /// Creates a cluster, starts its first agent, and returns the join token.
     pub(super) fn create_cluster(&self) -> String {
-        let printed = match self.init {
-            Init::Script => self.sh(&format!("dunlin init --advertise {}:7400 2>&1", self.address)),
-            Init::Systemd => self.install_agent(&[]),
-        };
+        if self.init == Init::Systemd {
+            let printed = self.install_agent(&[]);
+            return printed.split_whitespace().find(|word| word.starts_with("dunlin1.")).expect("a token").to_owned();
+        }
+
+        let created = self.json(&["init", "--advertise", &format!("{}:7400", self.address)]).expect("init");
         self.start_agent();
-        printed.split_whitespace().find(|word| word.starts_with("dunlin1.")).expect("a token").to_owned()
+        created["token"].as_str().expect("a token").to_owned()
     }
 
     /// Starts an agent that joins the cluster of another host.
