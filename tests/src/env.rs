@@ -65,9 +65,7 @@ pub fn dunlin() -> &'static Path {
         let test = std::env::current_exe().expect("this program's own path");
         let is_profile = |dir: &&Path| dir.ends_with("debug") || dir.ends_with("release");
         let profile = test.ancestors().find(is_profile).expect("target/PROFILE").to_path_buf();
-        if profile.ends_with("release") {
-            command.arg("--release");
-        }
+        command.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
         // The package variables that cargo sets for a test would rerun build scripts and rebuild their dependents.
         for (name, _) in std::env::vars_os() {
             let is_from_cargo =

@@ -224,11 +224,11 @@ fn packages_with_features(edges: &str) -> BTreeSet<String> {
 
 /// A feature that only the tests enable makes cargo compile that package, and all that use it, a second time.
 #[test]
-fn demo_and_tests_share_one_build() {
-    let for_demo = packages_with_features("normal,build");
+fn binaries_and_tests_share_one_build() {
+    let for_binaries = packages_with_features("normal,build");
     let for_tests = packages_with_features("normal,build,dev");
-    assert!(for_demo.len() > 100, "cargo tree listed only {}", for_demo.len());
-    let built_twice: Vec<_> = for_demo.difference(&for_tests).collect();
+    assert!(for_binaries.len() > 100, "cargo tree listed only {}", for_binaries.len());
+    let built_twice: Vec<_> = for_binaries.difference(&for_tests).collect();
     assert!(built_twice.is_empty(), "enable the tests' features in tests/host/Cargo.toml too: {built_twice:?}");
 }
 
