@@ -5,10 +5,15 @@ command -v cargo >/dev/null || { echo "no cargo: install Rust 1.95 or later with
 # Installs the programs that the tests use, and tells the tests where the unpacked ones are.
 install_tools() {
   export DUNLIN_RESOLVED=$PWD/target/systemd-resolved DUNLIN_NEW_ENGINE=$PWD/target/new-engine
-  export DUNLIN_APPS_IMAGE=$PWD/target/debian-apps.tar
+  export DUNLIN_APPS_IMAGE=$PWD/target/debian-apps.tar DUNLIN_BLOG_IMAGE=$PWD/target/debian-blog.tar
   .ci/tools
   .ci/new-engine "$DUNLIN_NEW_ENGINE"
 }
+
+make_images() { .ci/debian-apps "$DUNLIN_APPS_IMAGE" && .ci/debian-apps "$DUNLIN_BLOG_IMAGE" blog; }
+
+# Builds the programs in target/debug from the same packages as the tests.
+build_programs() { cargo build --profile test --workspace --locked --bins; }
 
 # Each Rust brings new lints, so a warning is an error only with the version in Cargo.toml.
 deny_warnings=()

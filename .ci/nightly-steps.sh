@@ -17,9 +17,7 @@ choose_binary() {
 
 prepare_hosts() {
   install_tools
-  export DUNLIN_NIGHTLY_APPS_IMAGE=$PWD/target/debian-nightly-apps.tar
-  .ci/debian-apps "$DUNLIN_APPS_IMAGE"
-  .ci/debian-apps "$DUNLIN_NIGHTLY_APPS_IMAGE" nightly
+  make_images
   choose_binary
 }
 
@@ -35,8 +33,10 @@ install_from_conda() { # program
 }
 
 # The tests and tools that drive real hosts mostly wait, so they come from the debug build.
-run_tool() { cargo build --workspace --locked --bins && "target/debug/$1" "${@:2}"; }
-test_on_hosts() { cargo test --workspace --locked --test end_to_end -- "$@"; }
+run_tool() { build_programs && "target/debug/$1" "${@:2}"; }
+test_on_hosts() {
+  RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) + 1))} cargo test --workspace --locked --test end_to_end -- "$@"
+}
 
 test_upgrade_from() { # commit
   previous=$(.ci/previous "$1")
@@ -72,16 +72,15 @@ step_release() {
 # The release build and a debug build simulate the same traces
 step_determinism() {
   build_release
-  cargo build --workspace --locked --bins
+  build_programs
   expected=$(hash_traces target/debug/dunlin 1)
   diff - <(hash_traces "$release/dunlin" 1) <<<"$expected"
 }
 
 # Advisories and licences of the dependencies
 step_advisories() {
-  # A debug build is fast enough to read a lock file, and builds in a third of the time.
-  command -v cargo-deny >/dev/null || cargo install --locked --quiet --debug cargo-deny
-  cargo deny --all-features --config .cargo/deny.toml check
+  install_from_conda cargo-deny
+  cargo-deny --all-features check --config .cargo/deny.toml
 }
 
 # Lints of the release build and of the doc comments
@@ -111,7 +110,7 @@ step_routes() {
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${route_tests[@]}"
 }
 
-# Each ignored test that no other step runs, such as the long models of cuts and Docker Compose itself
+# Each ignored test on real processes that no other step runs, such as the one with Docker Compose itself
 step_other-tests() {
   prepare_hosts
   install_from_conda docker-compose
@@ -120,6 +119,10 @@ step_other-tests() {
 
   local elsewhere=("${data_tests[@]}" "${port_tests[@]}" "${route_tests[@]}")
   test_on_hosts --ignored "${elsewhere[@]/#/--skip=}"
+}
+
+# Each ignored test of a package, such as the long models of cuts and copies
+step_models() {
   # The functions `act_as_...` are child processes of other tests.
   cargo test --workspace --locked --lib --bins --no-fail-fast -- --ignored --skip act_as_
   DUNLIN_MOVE_SEEDS=300 cargo test --workspace --locked --lib no_write_is_lost

@@ -3,8 +3,9 @@
 use std::process::Command;
 use std::time::Instant;
 
+use dunlin_tests::env::skip_test;
 use dunlin_tests::https::{FLOATING, wait_for};
-use dunlin_tests::site::{Init, Machine, Site};
+use dunlin_tests::site::{Init, Machine, Site, can_run_systemd};
 
 const PAGE: &str = include_str!("../../docs/src/tutorial.md");
 /// WordPress's installer, which a reader fills in with a browser.
@@ -16,16 +17,14 @@ fn list_blocks(language: &str) -> impl Iterator<Item = &'static str> {
 }
 
 /// Boots hosts that have Docker, the two images, and the binary in their home folder.
-fn prepare_site() -> Site {
+fn prepare_site(image: &str) -> Site {
     let site = Site::with_init(3, Init::Systemd);
-    let image = std::env::var("DUNLIN_NIGHTLY_APPS_IMAGE").expect("the image from `.ci/debian-apps FILE.tar nightly`");
-    std::fs::copy(image, site.shared_folder().join("image.tar")).unwrap();
     let files = concat!(env!("CARGO_MANIFEST_DIR"), "/apps/tutorial");
     assert!(Command::new("cp").args(["-r", files]).arg(site.shared_folder()).status().unwrap().success());
     for host in &site.hosts {
         host.start_engine();
-        host.sh("mv /usr/local/bin/dunlin .; cd /shared/tutorial
-            docker import ../image.tar debian-nightly-apps; export DOCKER_BUILDKIT=0
+        host.import_image("debian-blog", image);
+        host.sh("mv /usr/local/bin/dunlin .; cd /shared/tutorial; export DOCKER_BUILDKIT=0
             docker build --target mariadb -t mariadb:11 .; docker build --target wordpress -t wordpress .; sync -f /");
     }
     site
@@ -48,11 +47,18 @@ fn readme_has_the_file_and_the_commands_of_the_tutorial() {
 }
 
 #[test]
-#[ignore = "takes minutes and an image of its own; .ci/nightly runs it"]
 fn blog_answers_by_https_and_keeps_its_title_through_a_power_cut() {
+    let test = "blog_answers_by_https_and_keeps_its_title_through_a_power_cut";
+    let Ok(image) = std::env::var("DUNLIN_BLOG_IMAGE") else {
+        return skip_test(test, "DUNLIN_BLOG_IMAGE names no image; .ci/debian-apps makes one");
+    };
+    if !can_run_systemd(test) {
+        return;
+    }
+
     let blocks: Vec<&str> = list_blocks("sh").collect();
     let [create, join, protect, deploy, export_ca, open, ask, reopen, look] = blocks.try_into().expect("nine steps");
-    let mut site = prepare_site();
+    let mut site = prepare_site(&image);
     let oslo = &site.hosts[0];
     let printed = run(oslo, create);
     assert!(printed.contains("sudo ./dunlin install --join"));

@@ -1,7 +1,7 @@
-# WordPress as its users write it for Docker Compose. `.ci/debian-apps FILE.tar nightly` makes the image.
+# WordPress as its users write it for Docker Compose. `.ci/debian-apps FILE.tar blog` makes the image.
 services:
   proxy:
-    image: debian-nightly-apps
+    image: debian-blog
     container_name: blog-proxy
     restart: unless-stopped
     command: [nginx, -g, "daemon off;"]
@@ -12,7 +12,7 @@ services:
     depends_on: [wordpress]
 
   wordpress:
-    image: debian-nightly-apps
+    image: debian-blog
     restart: unless-stopped
     command: [apache2ctl, -D, FOREGROUND]
     environment:
@@ -29,7 +29,7 @@ services:
       db: {condition: service_healthy}
 
   db:
-    image: debian-nightly-apps
+    image: debian-blog
     container_name: blog-db
     restart: unless-stopped
     environment:

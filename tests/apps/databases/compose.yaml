@@ -27,7 +27,7 @@ services:
 
   mariadb:
     <<: *database
-    image: debian-nightly-apps
+    image: debian-blog
     volumes: ["mariadb:/var/lib/mysql", "common:/common"]
     command:
       - bash

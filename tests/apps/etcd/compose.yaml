@@ -1,6 +1,6 @@
-# Three etcd members and Prometheus, written for Docker Compose. `.ci/debian-apps FILE.tar nightly` makes the image.
+# Three etcd members and Prometheus, written for Docker Compose. `.ci/debian-apps FILE.tar blog` makes the image.
 x-member: &member
-  image: debian-nightly-apps
+  image: debian-blog
   restart: always
   networks:
     default:
@@ -44,7 +44,7 @@ services:
     volumes: ["etcd3:/etcd-data"]
 
   prometheus:
-    image: debian-nightly-apps
+    image: debian-blog
     restart: always
     command: [prometheus, --config.file=/etc/prometheus/prometheus.yml]
     ports: ["9090:9090"]

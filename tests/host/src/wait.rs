@@ -2,20 +2,39 @@
 
 use std::time::{Duration, Instant};
 
-/// The polling interval. No test relies on something happening within it.
+/// The shortest polling interval. No test relies on something happening within it.
 const PAUSE: Duration = Duration::from_millis(20);
+/// The longest polling interval. The number is a guess.
+const LONGEST_PAUSE: Duration = Duration::from_millis(400);
 
-/// Calls `probe` until it returns `Ok`.
+/// Calls `probe` until it returns `Ok`. A long wait calls a slow probe less often, so that a probe which starts a
+/// process does not keep a processor busy.
 ///
 /// # Panics
 /// On timeout, with the last error of `probe`.
-pub fn until<T>(what: &str, within: Duration, mut probe: impl FnMut() -> Result<T, String>) -> T {
+pub fn until<T>(what: &str, within: Duration, probe: impl FnMut() -> Result<T, String>) -> T {
+    poll(what, within, LONGEST_PAUSE, probe)
+}
+
+/// Calls `probe` until it returns `Ok`, with pauses that stay short enough for a measurement.
+///
+/// # Panics
+/// On timeout, with the last error of `probe`.
+pub fn watch_until<T>(what: &str, within: Duration, probe: impl FnMut() -> Result<T, String>) -> T {
+    poll(what, within, PAUSE, probe)
+}
+
+fn poll<T>(what: &str, within: Duration, longest_pause: Duration, mut probe: impl FnMut() -> Result<T, String>) -> T {
     let start = Instant::now();
     loop {
+        let probe_start = Instant::now();
         match probe() {
             Ok(value) => return value,
             Err(missing) if start.elapsed() > within => panic_timed_out(what, within, &missing),
-            Err(_) => std::thread::park_timeout(PAUSE),
+            Err(_) => {
+                let pause = (10 * probe_start.elapsed()).min(start.elapsed() / 8);
+                std::thread::park_timeout(pause.clamp(PAUSE, longest_pause));
+            }
         }
     }
 }

@@ -16,6 +16,7 @@ use super::{Container, GATEWAY};
 use crate::cluster::{TIMEOUT, text};
 use crate::env::dunlin;
 use crate::netns::{run_best_effort, run_checked, tun};
+use crate::site::{Init, find_engine};
 use crate::wait::until;
 
 /// The script that starts an engine. It hides the machine's own containerd, which the engine would otherwise share. The
@@ -80,6 +81,12 @@ impl Host {
             "--cgroup-parent",
             &format!("/{}", self.namespace),
         ]);
+        // These hosts never have systemd, but they can have the engine of a site that does.
+        if Init::from_env() == Init::Systemd {
+            let engine = find_engine().expect("the folder of `.ci/new-engine` in DUNLIN_NEW_ENGINE");
+            command.env("PATH", format!("{}:/usr/sbin:/usr/bin", engine.display()));
+            command.args(["--feature", "containerd-snapshotter=true"]);
+        }
         self.engine = Some(self.spawn(command, "engine.log"));
     }
 

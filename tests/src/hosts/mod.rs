@@ -83,27 +83,18 @@ impl Hosts {
         hosts
     }
 
-    /// Imports a tar archive of a file tree as an image into every engine.
-    ///
-    /// # Panics
-    /// If an engine rejects the archive.
-    pub fn import(&self, name: &str, tree: &Path) {
-        let tree = &tree.display().to_string();
-        std::thread::scope(|scope| {
-            for host in &self.all {
-                scope.spawn(move || host.docker(&["import", tree, name]).expect("docker import"));
-            }
-        });
-    }
-
     /// Gives every engine the image `busybox`.
     ///
     /// # Panics
     /// If this machine has no static busybox.
     pub fn import_busybox(&self) {
-        let tree = self.root.path().join("busybox.tar");
+        let tree = self.root.path().join("busybox.tar").display().to_string();
         std::fs::write(&tree, dunlin_test_host::engine::busybox_tree().expect("busybox")).expect("a file");
-        self.import("busybox", &tree);
+        std::thread::scope(|scope| {
+            for host in &self.all {
+                scope.spawn(|| host.docker(&["import", &tree, "busybox"]).expect("docker import"));
+            }
+        });
     }
 
     /// Creates a cluster at the first host and starts all agents. `init` and `agent` are extra arguments for those two
@@ -153,22 +144,17 @@ impl Hosts {
         file
     }
 
-    /// Deploys files as a stack at the first host, and waits until it is ready. Returns what the command printed.
+    /// Deploys a Compose file at the first host, and waits until it is ready. Returns what the command printed.
     ///
     /// # Panics
     /// If the deploy fails.
-    pub fn deploy_files(&self, stack: &str, files: &[&Path]) -> String {
-        let mut args = vec!["deploy", "--stack", stack, "--wait", "--timeout", "240"];
-        args.extend(files.iter().flat_map(|file| ["-f", file.to_str().expect("a readable path")]));
+    pub fn deploy(&self, stack: &str, compose: &str) -> String {
+        let file = self.write_file(stack, compose).display().to_string();
+        let args = ["deploy", "--stack", stack, "--wait", "--timeout", "240", "-f", &file];
         let Output { status, stdout, stderr } = self.all[0].dunlin(&args);
         let output = text(&stdout) + &text(&stderr);
         assert!(status.success(), "{output}\n{}", text(&self.all[0].dunlin(&["ps"]).stdout));
         output
-    }
-
-    /// Deploys the text of one Compose file as [`Self::deploy_files`] does.
-    pub fn deploy(&self, stack: &str, compose: &str) -> String {
-        self.deploy_files(stack, &[&self.write_file(stack, compose)])
     }
 
     /// Plugs a host's cable in, or pulls it.

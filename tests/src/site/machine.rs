@@ -211,6 +211,16 @@ impl Machine {
         printed
     }
 
+    /// Imports a tar archive of the test machine as an image, which then survives a power cut.
+    ///
+    /// # Panics
+    /// If the engine rejects the archive.
+    pub fn import_image(&self, name: &str, tree: impl AsRef<Path>) {
+        let tree = File::open(tree).expect("an archive");
+        output_of(self.command("/", "docker").args(["import", "-", name]).stdin(tree)).expect("docker import");
+        self.sh("sync -f /");
+    }
+
     /// The running container of a replica such as `shop/web.1`, as the engine reports it.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 pub use clients::{Tally, get_over};
 pub use machine::Machine;
+pub(crate) use systemd::find_engine;
 pub use systemd::{Init, can_run_systemd};
 use tempfile::TempDir;
 
@@ -142,6 +143,16 @@ impl Site {
             host.join_cluster(&self.hosts[0], &token);
         }
         self.wait_for_engines();
+    }
+
+    /// Imports a tar archive of a file tree as an image into every engine.
+    pub fn import_image(&self, name: &str, tree: impl AsRef<Path>) {
+        let tree = tree.as_ref();
+        std::thread::scope(|scope| {
+            for host in &self.hosts {
+                scope.spawn(|| host.import_image(name, tree));
+            }
+        });
     }
 
     /// Waits until every node sees all nodes alive and with an engine.

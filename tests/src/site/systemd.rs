@@ -27,7 +27,7 @@ impl Init {
     }
 }
 
-pub(super) fn find_engine() -> Option<PathBuf> {
+pub(crate) fn find_engine() -> Option<PathBuf> {
     std::env::var_os("DUNLIN_NEW_ENGINE").map(PathBuf::from)
 }
 

@@ -15,10 +15,7 @@ const CUTS: u64 = 10;
 
 pub(super) fn import(host: &Machine, image: &str, variable: &str) {
     let file = std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} names a tree from `.ci/debian-apps`"));
-    let mut command = host.command("/", "docker");
-    let imported = command.args(["import", "-", image]).stdin(std::fs::File::open(file).unwrap()).output().unwrap();
-    assert!(imported.status.success(), "{imported:?}");
-    host.sh("sync -f /");
+    host.import_image(image, file);
 }
 
 /// The transactions that each database has found at its start. A database that fails its check writes no number.
@@ -47,7 +44,7 @@ fn databases_start_from_the_copy_after_power_cuts_of_the_home_and_of_the_standby
     let mut site = Site::start(2);
     for host in &site.hosts {
         import(host, "debian-apps", "DUNLIN_APPS_IMAGE");
-        import(host, "debian-nightly-apps", "DUNLIN_NIGHTLY_APPS_IMAGE");
+        import(host, "debian-blog", "DUNLIN_BLOG_IMAGE");
     }
     for round in 0..2 * CUTS {
         let stack = format!("bank{round}");

@@ -1,12 +1,12 @@
 //! Figures of standby copies and moves, on hosts with their own disks.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs;
 use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Machine, Site};
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 use serde_json::Value;
 
 use crate::report::Figure;
@@ -82,7 +82,7 @@ for n in range({count}):
 }
 
 pub(crate) fn wait_for_rows(host: &Machine, route: &str, is_done: impl Fn(&Value) -> bool) {
-    until("the copies", LONG, || {
+    watch_until("the copies", LONG, || {
         let rows = host.query(route)?;
         let mut protected = rows.as_array().into_iter().flatten().filter(|row| row["protect"] == "standby").peekable();
         if protected.peek().is_some() && protected.all(&is_done) { Ok(()) } else { Err(rows.to_string()) }
@@ -153,20 +153,10 @@ fn run_in(site: &Site, service: &str, script: &str) -> Result<String, String> {
     site.hosts[1].run("dunlin", &["exec", &format!("shop/{service}"), "--", "bash", "-ec", &script])
 }
 
-/// Gives each host the image `debian-apps`.
-pub(crate) fn import_image(site: &Site, name: &str, image: &OsStr) {
-    for host in &site.hosts {
-        let mut import = host.command("/", "docker");
-        import.args(["import", "-", name]).stdin(File::open(image).expect("the image"));
-        assert!(import.output().expect("docker").status.success());
-        host.sh("sync -f /");
-    }
-}
-
 /// Starts a database of 1 GB on the first host, and its client on the second.
 fn start_postgres(image: &OsStr) -> Site {
     let site = start_site();
-    import_image(&site, "debian-apps", image);
+    site.import_image("debian-apps", image);
     site.hosts[0].sh("mkdir -p shop/data; chmod 777 shop/data");
     site.hosts[0].deploy("shop", POSTGRES);
     let fill = format!("pgbench -qi -s {SCALE}; psql -c 'create table acked (id bigint)' -c checkpoint");
@@ -248,8 +238,9 @@ pub(crate) fn measure_drains(image: &OsStr, runs: usize) -> Vec<Figure> {
 
 /// The share of a core that a host's agent takes, in percent, and its memory in MB.
 fn measure_agent(host: &Machine) -> (f64, f64) {
-    let pid =
-        until("the agent", TIMEOUT, || fs::read_to_string(host.path("/run/agent.pid")).map_err(|it| it.to_string()));
+    let pid = watch_until("the agent", TIMEOUT, || {
+        fs::read_to_string(host.path("/run/agent.pid")).map_err(|it| it.to_string())
+    });
     let read = |file: &str| fs::read_to_string(host.path(&format!("/proc/{}/{file}", pid.trim()))).expect("the agent");
     let ticks = || read("stat").split(' ').skip(13).take(2).map(|it| it.parse::<f64>().expect("ticks")).sum::<f64>();
     let before = ticks();
@@ -285,7 +276,7 @@ pub(crate) fn measure_idle_traffic() -> Figure {
     for group in 0..ARMED_GROUPS {
         deploy_idle(home, &format!("app{group}"));
     }
-    until("armed data", LONG, || {
+    watch_until("armed data", LONG, || {
         sleep(Duration::from_secs(1));
         let rows = home.query("volumes")?;
         let armed = rows.as_array().into_iter().flatten().filter(|row| row["armed"] == true).count();

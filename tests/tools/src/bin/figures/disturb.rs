@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::{Cluster, TIMEOUT, kill9, processes_in, text};
 use dunlin_tests::query;
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 use dunlin_tests::web;
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ pub(crate) fn deploy_and_process(runs: usize) -> [Figure; 2] {
         deploys.push(start.elapsed().as_secs_f64());
         restarts.push(measure_process_restart(&cluster));
         assert!(cluster.nodes[0].run(&["rm", "shop"]).status.success());
-        until("nothing to run", TIMEOUT, || {
+        watch_until("nothing to run", TIMEOUT, || {
             let rows = query::agent(&cluster, 0, "allocations")?;
             if rows.as_array().is_some_and(Vec::is_empty) { Ok(()) } else { Err(rows.to_string()) }
         });
@@ -64,7 +64,7 @@ fn until_running(cluster: &Cluster) {
 
 /// Kills one workload and returns the seconds until its port answers again.
 fn measure_process_restart(cluster: &Cluster) -> f64 {
-    let rows = until("all to be healthy", TIMEOUT, || {
+    let rows = watch_until("all to be healthy", TIMEOUT, || {
         let rows = query::ready(cluster, 0, "")?;
         if rows.len() == MANY { Ok(rows) } else { Err(format!("{} are", rows.len())) }
     });

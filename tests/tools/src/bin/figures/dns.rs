@@ -12,7 +12,7 @@ use std::time::Duration;
 use dunlin_gossip::rng::Seed;
 use dunlin_tests::cluster::{TIMEOUT, kill9, processes_in, text};
 use dunlin_tests::env::{dunlin, has_program};
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 use tempfile::TempDir;
 
 use crate::idle::{TICKS, status_line, ticks};
@@ -77,7 +77,7 @@ impl Server {
         // The server's processes are found by their working directory.
         let child = command.current_dir(dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let server = Self { child: child.expect("taskset"), at, names, folder };
-        until("the server to answer for its last name", TIMEOUT, || is_up(at, names));
+        watch_until("the server to answer for its last name", TIMEOUT, || is_up(at, names));
         server
     }
 

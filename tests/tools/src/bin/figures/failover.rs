@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::{Cluster, TIMEOUT, processes_in, text};
 use dunlin_tests::query;
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 use dunlin_tests::web;
 
 use crate::report::Figure;
@@ -52,7 +52,7 @@ pub(crate) fn figures(runs: usize, silence: bool) -> [Figure; 2] {
 /// Injects and repairs one fault. Returns the seconds until the replicas are healthy and until the address is gone from
 /// DNS. A value is infinite on timeout.
 fn round(cluster: &mut Cluster, silence: bool) -> (f64, f64) {
-    let rows = until("all replicas", TIMEOUT, || {
+    let rows = watch_until("all replicas", TIMEOUT, || {
         let rows = query::ready(cluster, 0, "")?;
         if rows.len() == usize::from(NODES) { Ok(rows) } else { Err(format!("{} ready", rows.len())) }
     });

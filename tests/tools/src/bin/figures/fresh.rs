@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::{Cluster, TIMEOUT, kill9, processes_in, text};
 use dunlin_tests::query;
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 
 use crate::report::Figure;
 use crate::sleep;
@@ -80,7 +80,7 @@ fn wait_all_ready(cluster: &Cluster, n: usize) -> SocketAddr {
     let found = |n: usize| -> Result<BTreeSet<SocketAddr>, String> {
         query::instances(query::server(cluster, n), "web").map(BTreeSet::from_iter).map_err(|error| error.to_string())
     };
-    let instances = until("every server to name all", TIMEOUT, || {
+    let instances = watch_until("every server to name all", TIMEOUT, || {
         let all = (0..NODES).map(found).collect::<Result<Vec<_>, _>>()?;
         if all.iter().all(|found| found.len() == NODES) { Ok(all[0].clone()) } else { Err(format!("{all:?}")) }
     });

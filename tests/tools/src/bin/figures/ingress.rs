@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::env::has_program;
 use dunlin_tests::site::{Machine, Site, get_over};
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 use nix::sys::signal::Signal;
 
 use crate::network::send_stream;
@@ -80,7 +80,7 @@ fn measure_streams(site: &Site, runs: usize) -> [Figure; 3] {
     // Returns Gbit/s, and a number that is proportional to the CPU time for a byte.
     let send = |from: &Machine, to: (Ipv4Addr, u16), listener: &TcpListener| {
         let connect = || from.within(|| TcpStream::connect(to)).map_err(|error| error.to_string());
-        let stream = until("a connection", TIMEOUT, connect);
+        let stream = watch_until("a connection", TIMEOUT, connect);
         let ticks = count_busy_ticks();
         let began = Instant::now();
         let rate = send_stream(stream, listener, || {});
@@ -116,7 +116,7 @@ fn count_busy_ticks() -> f64 {
 /// The index of the host that has an address.
 fn find_holder(site: &Site, address: Ipv4Addr) -> usize {
     let holds = |host: &Machine| host.sh("ip -brief address").contains(&format!("{address}/"));
-    until("the address's owner", TIMEOUT, || site.hosts.iter().position(holds).ok_or_else(String::new))
+    watch_until("the address's owner", TIMEOUT, || site.hosts.iter().position(holds).ok_or_else(String::new))
 }
 
 /// Cuts a host's power, and returns the seconds until the laptop's connections to `target` get an answer again. If
@@ -127,7 +127,7 @@ fn measure_outage(site: &mut Site, n: usize, target: SocketAddr, accepts_refusal
         Ok(_) => true,
         Err(error) => accepts_refusal && error.kind() == ErrorKind::ConnectionRefused,
     };
-    until("an answer", TIMEOUT, || {
+    watch_until("an answer", TIMEOUT, || {
         site.laptop.within(|| Ok(is_answered())).ok().filter(|it| *it).ok_or_else(String::new)
     });
     sleep(STEADY);
@@ -162,7 +162,7 @@ fn lose_owner(site: &mut Site, runs: usize) -> [Figure; 2] {
     let mut outages = Vec::new();
     let mut broken = Vec::new();
     for _ in 0..runs {
-        until("the page", TIMEOUT, || site.laptop.get(target, "/"));
+        watch_until("the page", TIMEOUT, || site.laptop.get(target, "/"));
         let owner = find_holder(site, FLOATING);
         let open: Vec<_> = site.laptop.within(|| (0..OPEN).map(|_| TcpStream::connect(target)).collect()).expect("TCP");
         outages.push(measure_outage(site, owner, target, false));
@@ -228,7 +228,7 @@ fn count_lost_requests(site: &Site, runs: usize) -> [Figure; 3] {
     let target = SocketAddr::from((FLOATING, 80));
     let first = &site.hosts[0];
     first.deploy("shop", &stack("node.hostname != h1", 1));
-    until("the page", TIMEOUT, || site.laptop.get(target, "/"));
+    watch_until("the page", TIMEOUT, || site.laptop.get(target, "/"));
     let count = |what: &str, work: &dyn Fn(usize)| {
         let what = format!("lost of {REQUESTS} requests or more: {what}");
         let run = |run: usize| {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::hosts::{Container, Host, Hosts};
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 
 use crate::idle::{TICKS, status_line, ticks};
 use crate::report::Figure;
@@ -121,7 +121,7 @@ fn measure_failover(hosts: &Hosts, client: &Container, runs: usize) -> Figure {
     let mut samples = Vec::new();
     for _ in 0..runs {
         let two = || Some(client.resolve("tasks.web")).filter(|found| found.len() == 2).ok_or_else(String::new);
-        until("both replicas", TIMEOUT, two);
+        watch_until("both replicas", TIMEOUT, two);
         sleep(Duration::from_secs(5));
         let stable = SocketAddr::from((client.resolve("web")[0], 80));
         hosts.set_link(2, false);

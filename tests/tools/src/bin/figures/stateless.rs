@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::Site;
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 
 use crate::report::Figure;
 use crate::sleep;
@@ -55,7 +55,7 @@ fn form_swarm(site: &Site) {
 
 fn wait_for_swarm(site: &Site) {
     for host in &site.hosts {
-        until("three managers", 2 * TIMEOUT, || {
+        watch_until("three managers", 2 * TIMEOUT, || {
             let nodes = host.run("docker", &["node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}"])?;
             let is_whole = nodes.lines().all(|line| ["Ready Reachable", "Ready Leader"].contains(&line));
             if is_whole { Ok(()) } else { Err(nodes) }

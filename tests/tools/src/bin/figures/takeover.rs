@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use applications::{Application, BLOG, Client, NOTES, SHOP};
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Init, Machine, Site, can_run_systemd};
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 use nix::sys::signal::Signal;
 
 use crate::report::Figure;
@@ -52,7 +52,7 @@ pub(crate) fn figures(is_wanted: impl Fn(&str) -> bool, runs: usize, few: usize)
 
 /// Waits until the application would survive the loss of any host, and returns the index of the home of its data.
 fn wait_until_armed(site: &Site) -> usize {
-    until("armed data", 6 * TIMEOUT, || {
+    watch_until("armed data", 6 * TIMEOUT, || {
         sleep(Duration::from_millis(500));
         let rows = site.hosts[0].query("volumes")?;
         let risks = site.hosts[0].query("whatif/risks")?;
@@ -65,7 +65,7 @@ fn wait_until_armed(site: &Site) -> usize {
 /// Waits until each of these rows is in a point that was set aside.
 fn assert_kept(application: &Application, host: &Machine, mut lost: BTreeSet<u64>) {
     let mut read = BTreeSet::new();
-    until("the lost rows in a point", POINT_TIMEOUT, || {
+    watch_until("the lost rows in a point", POINT_TIMEOUT, || {
         sleep(Duration::from_secs(1));
         let history = host.json(&["volume", "history", application.volume])?;
         for point in history["points"].as_array().into_iter().flatten().filter(|point| point["kind"] == "set-aside") {
@@ -121,7 +121,7 @@ fn measure_cuts(application: &Application, runs: usize) -> Vec<Figure> {
         site.wait_for_engines();
         assert_kept(application, &site.hosts[0], lost);
         // A host refuses to deploy the stack again while its old data is in place.
-        until("the old data to be saved", POINT_TIMEOUT, || {
+        watch_until("the old data to be saved", POINT_TIMEOUT, || {
             sleep(Duration::from_secs(1));
             let rows = site.hosts[0].query("volumes")?.to_string();
             if rows.contains("has its old data") { Err(rows) } else { Ok(()) }
@@ -200,7 +200,7 @@ fn measure_endurance() -> Vec<Figure> {
     let restart_agents = || {
         let began = Instant::now();
         for (round, host) in (0..RESTARTS).zip(site.hosts.iter().cycle()) {
-            let rows = until("the volumes", TIMEOUT, || host.query("volumes"));
+            let rows = watch_until("the volumes", TIMEOUT, || host.query("volumes"));
             armed += u32::from(rows[0]["armed"] == true);
             homes.push(rows[0]["node"].to_string());
             for host in &site.hosts {

@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Init, Machine, Site};
-use dunlin_tests::wait::until;
+use dunlin_tests::wait::watch_until;
 
-use crate::data::import_image;
 use crate::sleep;
 
 const FLOATING: &str = "10.79.0.50";
@@ -60,8 +59,8 @@ for row, in sqlite3.connect('/point/notes.db').execute('select id from acked'): 
 pub(super) const BLOG: Application = Application {
     name: "blog",
     title: "nginx, WordPress and MariaDB",
-    image: "debian-nightly-apps",
-    image_variable: "DUNLIN_NIGHTLY_APPS_IMAGE",
+    image: "debian-blog",
+    image_variable: "DUNLIN_BLOG_IMAGE",
     volume: "blog_db_data",
     path: "/rows.php",
     installer: Some((
@@ -78,7 +77,7 @@ impl Application {
     pub(super) fn start_site(&self, init: Init) -> (Site, Client) {
         let site = Site::with_init(3, init);
         site.form_cluster();
-        import_image(&site, self.image, &std::env::var_os(self.image_variable).expect("the file of the image"));
+        site.import_image(self.image, std::env::var_os(self.image_variable).expect("the file of the image"));
         site.hosts[0].sh(&format!("dunlin address add {FLOATING}; dunlin volume protect failover"));
         let address = site.move_laptop_outside(format!("{FLOATING}:8080").parse().expect("an address"));
         (site, Client { address, path: self.path, next_row: 0, acknowledged: BTreeMap::new() })
@@ -94,7 +93,7 @@ impl Application {
         host.deploy(self.name, &fs::read_to_string(folder.join("compose.yaml")).expect("the Compose file"));
         if let Some((path, form)) = self.installer {
             let url = format!("http://{}{path}", client.address);
-            until("the installer", TIMEOUT, || site.laptop.run("curl", &["--fail", "--data", form, &url]));
+            watch_until("the installer", TIMEOUT, || site.laptop.run("curl", &["--fail", "--data", form, &url]));
         }
         client.acknowledged.clear();
         client.wait_for_page(&site.laptop);
@@ -136,7 +135,7 @@ impl Client {
 
     /// Returns the time of the next confirmed row.
     pub(super) fn wait_for_page(&mut self, laptop: &Machine) -> Instant {
-        until("the page", 3 * TIMEOUT, || self.add_row(laptop).ok_or_else(|| "no answer".to_owned()))
+        watch_until("the page", 3 * TIMEOUT, || self.add_row(laptop).ok_or_else(|| "no answer".to_owned()))
     }
 
     /// Adds rows while `work` runs. Returns the longest time between two confirmed ones.
@@ -156,7 +155,7 @@ impl Client {
 
     /// Returns the confirmed rows that the application lacks, and forgets all.
     pub(super) fn take_lost(&mut self, laptop: &Machine) -> BTreeMap<u64, Instant> {
-        let present = until("the rows", TIMEOUT, || parse_rows(&laptop.get(self.address, self.path)?));
+        let present = watch_until("the rows", TIMEOUT, || parse_rows(&laptop.get(self.address, self.path)?));
         self.acknowledged.retain(|row, _| !present.contains(row));
         std::mem::take(&mut self.acknowledged)
     }
