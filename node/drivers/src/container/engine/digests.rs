@@ -33,8 +33,14 @@ impl Drivers {
             let tags = image.repo_tags.iter().filter_map(|name| Reference::parse(name).tag);
             sizes.extend(tags.map(|tag| (tag, u64::try_from(image.size).unwrap_or(0))));
         }
-        let measure = |image: &String| Some((image.clone(), *sizes.get(engine.retention_tag(image)?.as_str())?));
-        Some(images.iter().filter_map(measure).collect())
+
+        let measured = images.iter().filter_map(|image| {
+            let reported = *sizes.get(engine.retention_tag(image)?.as_str())?;
+            // Docker 28's containerd store omits the unpacked size if it already had a layer in another compression.
+            let stored = engine.find_in_store(image).map_or(0, |entry| entry.bytes);
+            Some((image.clone(), reported.max(stored)))
+        });
+        Some(measured.collect())
     }
 }
 

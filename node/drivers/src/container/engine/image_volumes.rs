@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 
 use bollard::Docker;
 use bollard::errors::Error;
-use dunlin_core::images::stored::StoredImage;
-use dunlin_images::Digest;
 use hyper::Method;
 use serde_json::Value;
 
@@ -13,12 +11,22 @@ use super::{Engine, with_default_tag};
 use crate::container::calls::{call, status};
 
 impl Engine {
-    /// The `VOLUME` paths of an image, by its name in the engine. `None` if the engine lacks the image.
+    /// The `VOLUME` paths of a specification's image, which the engine knows as `local_name`. `None` if it does not.
     pub(crate) async fn declared_volumes(
         &self,
         docker: &Docker,
+        local_name: &str,
         image: &str,
     ) -> Result<Option<BTreeSet<String>>, Error> {
+        let paths = self.inspect_image_volumes(docker, local_name).await?;
+        // Docker 28's containerd store omits the configuration if it already had a layer in another compression.
+        if paths.as_ref().is_some_and(BTreeSet::is_empty) {
+            return Ok(self.read_stored_volumes(image).await.or(paths));
+        }
+        Ok(paths)
+    }
+
+    async fn inspect_image_volumes(&self, docker: &Docker, image: &str) -> Result<Option<BTreeSet<String>>, Error> {
         let image = with_default_tag(image);
         let description = match call(docker.inspect_image(&image)).await {
             Ok(found) => {
@@ -39,10 +47,14 @@ impl Engine {
 
     /// The `VOLUME` paths of a specification's image. `None` if neither the engine nor the store has the image.
     pub(crate) async fn find_image_volumes(&self, docker: &Docker, image: &str) -> Option<BTreeSet<String>> {
-        if let Ok(Some(paths)) = self.declared_volumes(docker, &self.find_name(docker, image).await).await {
-            return Some(paths);
+        match self.declared_volumes(docker, &self.find_name(docker, image).await, image).await {
+            Ok(Some(paths)) => Some(paths),
+            Ok(None) | Err(_) => self.read_stored_volumes(image).await,
         }
-        let digest = Digest::parse(&StoredImage::parse(image)?.digest)?;
+    }
+
+    async fn read_stored_volumes(&self, image: &str) -> Option<BTreeSet<String>> {
+        let digest = self.find_in_store(image)?.digest;
         let disk = self.image_store().ok()?.disk().clone();
         let config = tokio::task::spawn_blocking(move || match disk.manifest(&digest)?.blobs().next() {
             Some(config) => disk.read_small(&config.digest),

@@ -54,6 +54,15 @@ impl Engine {
         self.pulls.store.get().cloned().ok_or_else(absent)
     }
 
+    /// The store's entry for the image of a specification, whether it was pushed or cached.
+    pub(super) fn find_in_store(&self, image: &str) -> Option<Entry> {
+        let store = self.image_store().ok()?;
+        match StoredImage::parse(image) {
+            Some(stored) => store.disk().entries().into_iter().find(|entry| entry.digest.as_str() == stored.digest),
+            None => store.find_cached(image),
+        }
+    }
+
     /// The name under which the engine has the image of a specification.
     pub(super) fn local_name(&self, image: &str) -> String {
         StoredImage::parse(image).and_then(|_| self.retention_name(image)).unwrap_or_else(|| image.to_owned())

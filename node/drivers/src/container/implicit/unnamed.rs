@@ -101,7 +101,9 @@ impl Engine {
         body: &ContainerCreateBody,
         borrowed: &BTreeSet<String>,
     ) -> Result<BTreeSet<String>, CreateError> {
-        let declared = self.declared_volumes(docker, body.image.as_deref().unwrap_or_default()).await;
+        let local_name = body.image.as_deref().unwrap_or_default();
+        let image = spec.workload.image().map_or(local_name, |image| &image.image);
+        let declared = self.declared_volumes(docker, local_name, image).await;
         let declared = declared.map_err(|error| failed(describe_error(&error)))?.ok_or(CreateError::NoImage)?;
         let mut targets: BTreeSet<String> = declared.iter().map(|path| normalize(path)).collect();
         // A volume with data stays mounted even if the image no longer declares it.
