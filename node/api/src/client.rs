@@ -133,7 +133,7 @@ impl<T: Transport> Client<T> {
         E: Endpoint<Body = NoBody, Response: DeserializeOwned>,
     {
         let head = self.head(&endpoint, Some(timeout));
-        self.read_document(self.open(&head, &[])?, &head)
+        self.read_document(self.open(&head, &[])?, &head, parse_response::<E>)
     }
 
     /// Sends a request with a JSON body.
@@ -142,7 +142,7 @@ impl<T: Transport> Client<T> {
         E: Endpoint<Body: Serialize, Response: DeserializeOwned>,
     {
         let head = self.head(&endpoint, Some(timeout));
-        self.read_document(self.open(&head, &to_json(body)?)?, &head)
+        self.read_document(self.open(&head, &to_json(body)?)?, &head, parse_response::<E>)
     }
 
     /// Uploads a stream of any length. The timeout starts when the upload ends.
@@ -157,7 +157,7 @@ impl<T: Transport> Client<T> {
             body.by_ref().take(UPLOAD_CHUNK_SIZE).read_to_end(&mut piece).map_err(Error::Body)?;
             // An empty chunk ends the body. An agent that rejects the upload stops reading, and its response says why.
             if upload.send_chunk(&piece).is_err() || piece.is_empty() {
-                return self.read_document(self.read_response(upload.0, &head)?, &head);
+                return self.read_document(self.read_response(upload.0, &head)?, &head, parse_response::<E>);
             }
         }
     }
@@ -184,8 +184,8 @@ impl<T: Transport> Client<T> {
 
     /// Passes on another program's request. `target` is the route's path with an encoded query.
     pub fn forward(&self, route: &Route, target: &str, body: &[u8], timeout: Duration) -> Result<Value, T::Error> {
-        let head = Head::new(route.strict(), target.to_owned(), Some(timeout));
-        self.read_document(self.open(&head, body)?, &head)
+        let head = Head::new(*route, target.to_owned(), Some(timeout));
+        self.read_document(self.open(&head, body)?, &head, |text| serde_json::from_slice(text))
     }
 
     /// Passes on another program's request for a stream. `target` is the route's path with an encoded query.
@@ -242,19 +242,28 @@ impl<T: Transport> Client<T> {
         Ok(text)
     }
 
-    fn read_document<D: DeserializeOwned>(&self, response: ResponseBody, head: &Head) -> Result<D, T::Error> {
-        let text = self.read_body(response, head)?;
-        let document = if head.route.is_lenient {
-            serde_json::from_slice(&text).and_then(|value| lenient::try_read(&value))
-        } else {
-            serde_json::from_slice(&text)
-        };
+    fn read_document<D>(
+        &self,
+        response: ResponseBody,
+        head: &Head,
+        parse: fn(&[u8]) -> serde_json::Result<D>,
+    ) -> Result<D, T::Error> {
+        let document = parse(&self.read_body(response, head)?);
         let request = format!("{} {}", head.route.method, head.target.trim_start_matches("/v1/"));
         Ok(document.map_err(|source| Error::Unreadable { request, source })?)
     }
 
     fn lost(&self, error: io::Error, head: &Head) -> Error {
         Error::Lost { agent: self.transport.address(), loss: Loss::new(error, head.timeout), effect: head.route.effect }
+    }
+}
+
+fn parse_response<E: Endpoint<Response: DeserializeOwned>>(text: &[u8]) -> serde_json::Result<E::Response> {
+    // With a constant condition, the compiler makes only one of the two parsers for each route.
+    if const { E::ROUTE.is_lenient } {
+        lenient::try_read(&serde_json::from_slice(text)?)
+    } else {
+        serde_json::from_slice(text)
     }
 }
 
