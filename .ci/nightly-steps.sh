@@ -7,7 +7,7 @@ data_tests=(storage::)
 port_tests=(service_network::)
 route_tests=(https:: certificates:: tutorial::)
 
-build_release() { cargo build --release --locked --workspace --bins; }
+build_release() { cargo build --release --locked -p dunlin; }
 
 choose_binary() {
   [ -n "${DUNLIN_BINARY:-}" ] || build_release
@@ -191,10 +191,11 @@ step_planted-bugs() { cargo test --workspace --locked --lib planted_bugs -- --no
 
 # Malformed packets, queries, state files and records
 step_fuzz() {
-  build_release
+  local status=0
   for kind in wire dns disk ops; do
-    "$release/fuzz" "$kind" --seconds $((15 * DUNLIN_MINUTES)) --from "$DUNLIN_SEED"
+    run_tool fuzz "$kind" --seconds $((15 * DUNLIN_MINUTES)) --from "$DUNLIN_SEED" || status=1
   done
+  return $status
 }
 
 # Generated requests to the API
