@@ -60,6 +60,18 @@ bugs! {
     LagRestarts = "lag-restarts",
     /// A former standby lets its copy expire, although the home has returned without its last writes (P12).
     ForkUnnoticed = "fork-unnoticed",
+    /// A standby gives its copy up when that group joins another, which has no whole copy yet (P12).
+    CopyDroppedAtMerge = "copy-dropped-at-merge",
+    /// A standby lets writes expire that the home's next cuts replace (P12).
+    ReplacedWritesExpire = "replaced-writes-expire",
+    /// A promotion takes the oldest copy (P12).
+    OldestCopyPromoted = "oldest-copy-promoted",
+    /// An operator returns to a former home, and nothing lists the later writes on the other one (P12).
+    ReturnHidesWrites = "return-hides-writes",
+    /// A node without a majority promotes its copy of armed data, although nobody has forced that (P13).
+    OutvotedPromotes = "outvoted-promotes",
+    /// A volume that both the old and the new home have created keeps its two homes after a takeover (P12).
+    SecondHomeStays = "second-home-stays",
     /// A move sends its last cut while the services still run, and so loses writes (P12).
     MoveSkipsStop = "move-skips-stop",
     /// A home arms a group before its containers have guards, so they outlive the lease (P13).

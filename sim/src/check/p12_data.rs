@@ -2,11 +2,11 @@
 //! The shell calls most checks at the step that they are about.
 
 use dunlin_core::Node;
+use dunlin_core::contract::Promotion;
 use dunlin_core::query;
 use dunlin_core::storage::groups::MAX_LAG;
-use dunlin_core::storage::groups::standby::has_forked;
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MovedData, OldData, VolumeName};
+use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MovedData, OldData, PointKind, VolumeName};
 use dunlin_gossip::wire::{Kind, RecordId};
 
 use super::Broken;
@@ -48,7 +48,7 @@ pub(crate) fn check_change(world: &mut World, no: HostNo, before: Vec<Version>) 
 /// Checks that no process writes to data that is sent for the last time, saved or replaced.
 pub(crate) fn check_unused<'a>(world: &mut World, no: HostNo, mut names: impl Iterator<Item = &'a VolumeName>) {
     let running = world.hosts[no as usize].processes.all.values().filter(|process| process.runs());
-    let used: Vec<VolumeName> = running.flat_map(|process| world.data.volumes_of(&process.replica.service)).collect();
+    let used: Vec<VolumeName> = running.flat_map(|process| world.data.volumes_in(process)).collect();
     if let Some(name) = names.find(|name| used.contains(name)) {
         report(world, no, "in-use", &format!("gives up or replaces {name} while a process writes to it"));
     }
@@ -84,18 +84,41 @@ pub(crate) fn check_offer(world: &mut World, from: HostNo, to: HostNo, roots: &M
     }
 }
 
+/// Checks that no host which answers has a later state of the same data than the copy that is promoted.
+pub(crate) fn check_promotion(world: &mut World, at: HostNo, promotion: &Promotion) {
+    let Promotion { volume, to, group, .. } = promotion;
+    let Some(holder) = world.by_id.get(to) else { return };
+    let (since, chosen) = world.store(*holder).mirrors[group].members[volume];
+    let is_later = |(other_since, other): &(Hlc, Files)| {
+        *other_since == since && other.version != chosen.version && world.data.includes(other.version, chosen.version)
+    };
+    let cuts = world.survey(at).flat_map(|(_, no)| world.store(no).mirrors.values());
+    if cuts.filter_map(|cut| cut.members.get(volume)).any(is_later) {
+        report(world, at, "promotion", &format!("promotes a copy of {volume}, although it can reach a later one"));
+    }
+}
+
 /// Checks that a former standby gives its copy up only after the next one has got a cut, and that it sets aside the
 /// writes that the home could not ask it for.
-pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId) {
+pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId, kind: PointKind) {
     let Some(view) = world.ready_node(no).map(Node::view) else { return };
-    let (Some(group), Some(cut)) = (view.data_groups().get(&id), world.store(no).mirrors.get(&id)) else { return };
+    let Some(cut) = world.store(no).mirrors.get(&id) else { return };
+    for (name, since) in cut.roots() {
+        if let Some((next, group)) = view.group_of(&name).filter(|(_, group)| group.members[&name] == since)
+            && group.standby.is_none_or(|node| !world.data.copied.contains(&(next, node, name.clone())))
+        {
+            return report(world, no, "retired", &format!("gives {name} up before the next standby has it"));
+        }
+    }
+
+    let Some(group) = view.data_groups().get(&id) else { return };
     let is_unheard = |(name, (since, files)): (&VolumeName, &(Hlc, Files))| {
         let own = world.by_id.get(&group.home).and_then(|home| world.store(*home).places.get(name));
         group.members.get(name) == Some(since)
             && world.data.unheard.contains(&files.version)
             && own.is_some_and(|own| !world.data.includes(own.version, files.version))
     };
-    let is_forked = has_forked(view, id, &cut.describe());
+    let is_forked = kind == PointKind::SetAside;
     // A home that is cut off may feed a standby with writes that a takeover has dropped.
     let may_fork = !world.data.losses.is_empty()
         || world.data.failover.is_overridden
@@ -146,7 +169,7 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
         return;
     };
     let replica = process.replica.clone();
-    let names = world.data.volumes_of(&replica.service);
+    let names = world.data.volumes_in(process);
     let is_undisturbed = |node: &Node| {
         let service = node.view().services().get(&replica.service).map(|force| &force.service);
         let is_wanted = service
@@ -206,7 +229,30 @@ pub(crate) fn check_lag(world: &mut World, no: HostNo) {
     }
 }
 
-/// Checks that each volume has one home and a current standby, and that no order or unsaved old data is left.
+/// Finds a host with writes that the data in use lacks, and that no listed point keeps for good.
+fn find_hidden_fork(world: &World, node: &Node, name: &VolumeName) -> Option<HostNo> {
+    let home = *world.by_id.get(&node.view().volumes().get(name)?.node)?;
+    let mut kept = world.data.rolled_back.clone();
+    kept.insert(world.store(home).places.get(name)?.version);
+    for old in node.gossip().state().of_kind(Kind::OLD_DATA).filter_map(|(_, record)| record.read_as::<OldData>()) {
+        let Some(store) = world.by_id.get(&old.node).map(|no| world.store(*no)) else { continue };
+        if !old.is_released && old.fate != Fate::Point && old.members.contains_key(name) {
+            kept.extend(store.places.get(name).map(|files| files.version));
+        }
+        let point = old.point.and_then(|id| store.points.get(&id)).filter(|point| point.kind == PointKind::SetAside);
+        kept.extend(point.and_then(|point| point.content.get(name)));
+    }
+
+    (0..world.host_count()).filter(|no| world.is_managed(*no)).find(|no| {
+        let store = world.store(*no);
+        let saved = store.points.values().filter_map(|point| point.content.get(name).copied());
+        let mut versions = saved.chain(store.places.get(name).map(|files| files.version));
+        versions.any(|version| !kept.iter().any(|other| world.data.includes(*other, version)))
+    })
+}
+
+/// Checks that each volume has one home and a current standby, and that no order, unsaved old data or hidden fork is
+/// left.
 pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
     let node = world.checked_hosts().find_map(|host| host.node.as_deref());
     let Some(node) = node.filter(|_| !world.data.mounts.is_empty()) else { return Ok(()) };
@@ -232,6 +278,12 @@ pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
             && last_cut.is_some_and(|at| at + LAG_SLACK > world.now);
         if needs_standby && !is_current {
             return broken(format!("{name} has no current standby: {:?}", node.view().data_groups()));
+        }
+        if needs_standby
+            && !world.data.may_hide_forks
+            && let Some(no) = find_hidden_fork(world, node, name)
+        {
+            return broken(format!("host {no} has writes to {name} that its home lacks, and no problem names them"));
         }
     }
     Ok(())

@@ -43,7 +43,7 @@ pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
     let Some(latest) = world.data.failover.latest.get(name).copied().filter(|_| is_promised(world)) else { return };
     let is_writer = |other: &HostNo| {
         let mut running = world.hosts[*other as usize].processes.all.values().filter(|process| process.runs());
-        *other != no && running.any(|process| world.data.volumes_of(&process.replica.service).contains(name))
+        *other != no && running.any(|process| world.data.volumes_in(process).contains(name))
     };
     if let Some(other) = (0..world.host_count()).find(is_writer) {
         return report(world, no, "writers", &format!("writes to {name} while a process on host {other} does"));
@@ -53,7 +53,9 @@ pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
         return;
     }
     let lost = world.data.first_write_after(own, latest).map_or(0, |first| world.data.written_at(latest) - first);
-    if !is_fresh {
+    // A volume that the old home has created in its last seconds is in no copy, so the new home creates it again.
+    let is_new = own == 0 && world.data.copied.iter().all(|(.., copied)| copied != name);
+    if !is_fresh && !is_new {
         report(world, no, "old-data", &format!("writes to {name} without the writes of the last home"));
     } else if lost > (MAX_LOSS + LEASE).as_secs() * SECOND {
         report(world, no, "loss", &format!("has taken {name} over without {} s of writes", lost / SECOND));
@@ -70,6 +72,11 @@ pub(crate) fn check_takeover(world: &mut World, no: HostNo, home: HostNo) {
 /// True if a host may have had to stop its services for want of a lease.
 pub(crate) fn may_have_lost_lease(world: &World, no: HostNo) -> bool {
     world.data.failover.outvoted_at.get(&no).is_some_and(|at| at + AFTERMATH > world.now)
+}
+
+/// True if a host reaches no other. A promotion there overrides failover only if it is forced.
+pub(crate) fn is_cut_off(world: &World, no: HostNo) -> bool {
+    world.survey(no).all(|(_, other)| other == no)
 }
 
 /// Records which hosts have a fault, and which lack a majority. Runs once a second.

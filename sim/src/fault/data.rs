@@ -10,8 +10,8 @@ use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
 
 const ORDERS: [DataOrder; 10] = {
-    use DataOrder::{Cancel, Move, NameStandby, Promote, Protect, Repair, Restore, SetHome};
-    [Protect, NameStandby, Move, Move, Cancel, Promote, Promote, Restore, SetHome, Repair]
+    use DataOrder::{Cancel, Move, NameStandby, Promote, PromoteSafely, Protect, Repair, Restore, SetHome};
+    [Protect, NameStandby, Move, Move, Cancel, Promote, PromoteSafely, Restore, SetHome, Repair]
 };
 
 /// The greatest error of a clock's rate that leases allow for, in parts per million.
@@ -105,6 +105,7 @@ impl World {
             let bound = if rng.below(2) == 0 { 4 * SECOND } else { longest };
             rng.range(200 * MS..bound) / MS * MS
         };
+        self.data.may_hide_forks |= !self.data.failover.is_asked;
         let mut at = 0;
         while let Some(no) = rng.pick(hosts).filter(|_| at < within) {
             let host = || Target::Hosts(vec![*no]);

@@ -1,15 +1,19 @@
 //! Operators who protect, move, promote and restore data. Each decides by the records of the node that it asks.
 
 use dunlin_core::contract::{Ack, Input, Promotion, Request};
+use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
 use dunlin_core::{Node, query};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CopyState, PointId, ProtectionLevel, Requester, VolumeName};
+use dunlin_gossip::model::{Constraint, CopyState, PointId, ProtectionLevel, Requester, Service, VolumeName};
+use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 
 use super::TIMEOUT;
 use super::state::Pending;
-use crate::scenario::DataOrder;
+use crate::check::{p12_data, p13_failover};
+use crate::scenario::{DataOrder, Files};
 use crate::world::World;
+use crate::world::data::{ADDED_VOLUME, Point};
 use crate::world::net::HostNo;
 
 impl World {
@@ -31,7 +35,13 @@ impl World {
             }
             DataOrder::Move => vec![Request::MoveData { volume, to: Some(node), may_replace: true }],
             DataOrder::Cancel => vec![Request::CancelMove { volume }],
-            DataOrder::Promote => Vec::from_iter(self.promotion(at, &volume)),
+            DataOrder::Promote => Vec::from_iter(self.promotion(at, &volume, true)),
+            DataOrder::PromoteSafely => Vec::from_iter(self.promotion(at, &volume, false)),
+            DataOrder::AddVolume => {
+                self.data.added_in.get_or_insert(self.operator.versions + 1);
+                self.faults.count_effect(word);
+                return self.deploy(&[at], Files::Different);
+            }
             DataOrder::Restore => Vec::from_iter(self.restoration(at, volume)),
             DataOrder::SetHome => volumes.into_iter().map(|volume| set_home(volume, node)).collect(),
             DataOrder::Repair => self.repairs(at),
@@ -41,8 +51,12 @@ impl World {
                 Request::SetVolumeHome { volume, node: Some(node), .. } => Some((volume.clone(), *node)),
                 _ => None,
             };
-            self.data.failover.is_overridden |=
-                matches!(request, Request::SetVolumeHome { .. } | Request::Promote(_) | Request::RestoreData { .. });
+            if let Request::Promote(promotion) = &request {
+                p12_data::check_promotion(self, at, promotion);
+            }
+            let may_override = how != DataOrder::PromoteSafely || !p13_failover::is_cut_off(self, at);
+            self.data.failover.is_overridden |= may_override
+                && matches!(request, Request::SetVolumeHome { .. } | Request::Promote(_) | Request::RestoreData { .. });
             self.state_changed();
             let id = self.operator.ask(Pending::Data { host: at, word, new_home });
             self.feed(at, Input::Request(id, Requester::new("operator"), Box::new(request)));
@@ -52,6 +66,7 @@ impl World {
     /// Does what `dunlin volume home --now` does on the new home: whatever is at the volume's place counts as its data.
     pub(super) fn declare_data(&mut self, volume: VolumeName, node: NodeId) {
         let Some(no) = self.by_id.get(&node).copied() else { return };
+        self.data.may_hide_forks |= !self.store(no).places.contains_key(&volume);
         self.change_store(no, |store| {
             store.seals.retain(|name, seal| *name != volume || seal.is_installed);
             store.places.entry(volume).or_default();
@@ -59,25 +74,36 @@ impl World {
     }
 
     /// The hosts whose copies and points an operator at `at` can see.
-    fn survey(&self, at: HostNo) -> impl Iterator<Item = (NodeId, HostNo)> {
+    pub(crate) fn survey(&self, at: HostNo) -> impl Iterator<Item = (NodeId, HostNo)> {
         self.hosts.iter().filter_map(move |host| Some((host.id, self.reach(at, host.id)?)))
     }
 
-    /// The promotion of the newest copy of a volume.
-    fn promotion(&self, at: HostNo, volume: &VolumeName) -> Option<Request> {
-        let since = self.ready_node(at)?.view().volumes().get(volume)?.since;
-        let copies = self.survey(at).flat_map(|(to, no)| self.store(no).mirrors.iter().map(move |copy| (to, copy)));
-        let copies = copies.filter(|(_, (_, cut))| cut.members.get(volume).is_some_and(|(it, _)| *it == since));
-        let (to, (group, cut)) = copies.max_by_key(|(to, (group, _))| self.data.cuts.get(&(**group, *to)))?;
-        let held = cut.members.iter().map(|(name, (since, _))| (name.clone(), *since)).collect();
-        Some(Request::Promote(Promotion { volume: volume.clone(), to, group: *group, held, without: [].into() }))
+    /// The promotion of the copy that the node at `at` chooses, unless it refuses.
+    fn promotion(&self, at: HostNo, volume: &VolumeName, is_forced: bool) -> Option<Request> {
+        let mut copies = Vec::new();
+        for (node, no) in self.survey(at) {
+            copies.extend(self.store(no).mirrors.iter().map(|(group, cut)| SurveyedCopy {
+                node,
+                group: *group,
+                roots: cut.roots(),
+                number: cut.number,
+                age: Duration::from_nanos(self.now - cut.at),
+                is_half_deleted: false,
+            }));
+        }
+
+        let asked = self.ready_node(at)?;
+        let SurveyedCopy { node: to, group, roots: held, .. } =
+            choose_copy(asked.view(), &asked.voters().voters, volume, copies, is_forced).ok()?;
+        Some(Request::Promote(Promotion { volume: volume.clone(), to, group, held, without: [].into() }))
     }
 
     /// The restore of a random point.
     fn restoration(&mut self, at: HostNo, volume: VolumeName) -> Option<Request> {
         let mut requests = Vec::new();
         for (node, no) in self.survey(at) {
-            for (id, (group, content)) in self.store(no).points.iter().filter(|(_, it)| it.1.contains_key(&volume)) {
+            let points = self.store(no).points.iter().filter(|(_, point)| point.content.contains_key(&volume));
+            for (id, Point { group, content, .. }) in points {
                 let point = PointId { node, group: *group, id: id.clone(), target: None };
                 let roots = content.keys().cloned().collect();
                 requests.push(Request::RestoreData { volume: volume.clone(), point, roots });
@@ -126,7 +152,14 @@ impl World {
                 group.members.iter().all(|(name, since)| promotion.held.get(name) == Some(since))
             })
         };
-        (is_diverged || is_missing).then(|| self.promotion(at, volume).filter(is_whole).unwrap_or_else(fallback))
+        (is_diverged || is_missing).then(|| self.promotion(at, volume, true).filter(is_whole).unwrap_or_else(fallback))
+    }
+}
+
+pub(super) fn mount_added_volume(service: &mut Service) {
+    let constraints = &mut service.spec.constraints;
+    if constraints.iter().any(|constraint| constraint.data().is_some()) {
+        constraints.push(Constraint::on_volume(ADDED_VOLUME));
     }
 }
 

@@ -57,7 +57,10 @@ impl World {
                 self.operator.next_version();
             }
             let version = self.operator.versions;
-            let (services, counts) = file(&scenario, version, self.now, hosts);
+            let (mut services, counts) = file(&scenario, version, self.now, hosts);
+            if self.data.added_in.is_some() {
+                services.values_mut().for_each(data::mount_added_volume);
+            }
             let mode = |key: &ServiceKey| services.get(&key.service).map(|service| service.mode);
             self.truth.record_write(mode);
             if at.len() == 1 {

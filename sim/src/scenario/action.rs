@@ -186,6 +186,10 @@ pub enum DataOrder {
     Cancel,
     /// Promotes the newest copy of a volume that the node can reach.
     Promote,
+    /// Asks for a promotion without `--force`.
+    PromoteSafely,
+    /// Deploys the stack at the node, with one more volume for the services that have some.
+    AddVolume,
     /// Restores a random point of a volume.
     Restore,
     /// Makes the node the home of all volumes, with whatever data it has.

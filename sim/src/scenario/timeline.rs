@@ -93,6 +93,8 @@ actions! { |network|
     "move-data": Order { how: Order::Data(DataOrder::Move), hosts } => (hosts: TARGET);
     "cancel-move": Order { how: Order::Data(DataOrder::Cancel), hosts } => (hosts: TARGET);
     "promote": Order { how: Order::Data(DataOrder::Promote), hosts } => (hosts: TARGET);
+    "promote-safely": Order { how: Order::Data(DataOrder::PromoteSafely), hosts } => (hosts: TARGET);
+    "add-volume": Order { how: Order::Data(DataOrder::AddVolume), hosts } => (hosts: TARGET);
     "restore": Order { how: Order::Data(DataOrder::Restore), hosts } => (hosts: TARGET);
     "set-home": Order { how: Order::Data(DataOrder::SetHome), hosts } => (hosts: TARGET);
     "repair-data": Order { how: Order::Data(DataOrder::Repair), hosts } => (hosts: TARGET);

@@ -7,9 +7,9 @@ use dunlin_core::contract::{
     CopyAtRest, CopyCommand, CopyReport, DriverCommand, DriverEvent, FeedOutcome, Input, MoveCommand, MoveFailure,
     MoveOutcome, MoveReport, MoveStep, OldDataOutcome, OldDataStep, StartFailure, Transfer,
 };
-use dunlin_core::storage::groups::standby::{OfferedData, Verdict, is_copy_needed, judge_offer, list_marks};
+use dunlin_core::storage::groups::standby::{OfferedData, Verdict, judge_offer, judge_retirement, list_marks};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, MoveId, MovedData, ServiceKey};
+use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointKind, VolumeName};
 use dunlin_gossip::time::Duration;
 
 use crate::check::{p12_data, p13_failover};
@@ -64,8 +64,8 @@ impl World {
     }
 
     /// Lets a process write to each of its volumes.
-    pub(crate) fn write_data(&mut self, no: HostNo, service: &ServiceKey) {
-        for name in self.data.volumes_of(service) {
+    pub(crate) fn write_data(&mut self, no: HostNo, volumes: Vec<VolumeName>) {
+        for name in volumes {
             p13_failover::check_write(self, no, &name);
             let store = &mut self.hosts[no as usize].disk.data;
             self.data.write(name.clone(), store.places.entry(name).or_default(), self.now);
@@ -77,8 +77,9 @@ impl World {
     pub(crate) fn refuse_data(&self, no: HostNo, command: &DriverCommand) -> Option<DriverEvent> {
         let DriverCommand::Start(spec) = command else { return None };
         let store = self.store(no);
+        let volumes = self.data.volumes_for(spec);
         let is_missing = |name| store.is_sealed(name) || (spec.data.contains(name) && !store.places.contains_key(name));
-        self.data.mounts.get(&spec.replica.service)?.iter().any(is_missing).then(|| {
+        volumes.iter().any(is_missing).then(|| {
             let failure = StartFailure::Other("its data is not in its place".to_owned());
             DriverEvent::StartFailed { alloc: spec.alloc, attempt: spec.attempt, failure }
         })
@@ -90,13 +91,12 @@ impl World {
         for no in 0..self.host_count() {
             let host = &self.hosts[no as usize];
             let running = host.processes.all.values().filter(|it| it.runs() && host.clock.suspended_until <= self.now);
-            let services: Vec<ServiceKey> = running.map(|process| process.replica.service.clone()).collect();
+            let volumes = running.flat_map(|process| self.data.volumes_in(process)).collect();
             if host.answers(self.now) && (self.now / SECOND + 7 * u64::from(no)).is_multiple_of(UPKEEP_PAUSE) {
                 self.maintain_mirrors(no);
+                self.report_set_aside(no);
             }
-            for service in services {
-                self.write_data(no, &service);
-            }
+            self.write_data(no, volumes);
             p12_data::record_unheard(self, no);
             p12_data::check_lag(self, no);
             p13_failover::record_faults(self, no);
@@ -107,18 +107,30 @@ impl World {
     /// Gives up the copies that no node needs. The first point of a group stands for the hourly ones.
     fn maintain_mirrors(&mut self, no: HostNo) {
         let now = self.now;
-        for group in self.store(no).mirrors.keys().copied().collect::<Vec<_>>() {
+        for (group, cut) in self.store(no).mirrors.clone() {
             let stream = self.data.turns.get(&(no, group)).and_then(|id| self.data.tasks.get(id));
             let is_busy = stream.is_some_and(|task| self.hosts[task.host as usize].boot == task.boot);
-            if !is_busy && self.ready_node(no).is_some_and(|node| !is_copy_needed(node.view(), group)) {
-                p12_data::check_retirement(self, no, group);
+            if !is_busy
+                && let Some(node) = self.ready_node(no)
+                && let Some(kind) = judge_retirement(node.view(), group, &cut.roots(), Some(&cut.describe()))
+            {
+                p12_data::check_retirement(self, no, group, kind);
                 self.change_store(no, |store| {
                     store.unseal(group, None);
-                    store.save_cut(group, now);
+                    store.save_cut(group, kind, now);
                     store.mirrors.remove(&group);
                 });
-            } else if self.store(no).points.values().all(|(of, _)| *of != group) {
-                self.change_store(no, |store| store.save_cut(group, now));
+            } else if self.store(no).points.values().all(|point| point.group != group) {
+                self.change_store(no, |store| store.save_cut(group, PointKind::Hourly, now));
+            }
+        }
+    }
+
+    fn report_set_aside(&mut self, no: HostNo) {
+        for (id, point) in self.store(no).points.clone() {
+            if point.kind == PointKind::SetAside {
+                let volumes = point.content.into_keys().collect();
+                self.feed(no, Input::Copy(Box::new(CopyReport::SetAside { group: point.group, point: id, volumes })));
             }
         }
     }
@@ -215,7 +227,7 @@ impl World {
             }
             Work::Copy(CopyCommand::Inspect(group)) => {
                 let copy = self.store(no).mirrors.get(&group).map(|cut| CopyAtRest {
-                    roots: cut.members.iter().map(|(name, (since, _))| (name.clone(), *since)).collect(),
+                    roots: cut.roots(),
                     age: Duration::from_nanos(self.now - cut.at),
                     was_fed: cut.boot == self.hosts[no as usize].boot,
                 });
@@ -274,6 +286,7 @@ impl World {
                 self.hosts[task.host as usize].disk.data.places.insert(name.clone(), files);
             }
             cut.members.insert(name.clone(), (transfer.roots[&name], files));
+            self.data.copied.insert((group, node, name));
         }
         self.change_store(to, |store| store.mirrors.insert(group, cut));
         self.data.cuts.insert((group, node), self.now);
@@ -299,8 +312,8 @@ impl World {
         let offered: Vec<OfferedData> = offered.collect();
         let held = self.store(to).mirrors.get(&group).map(Cut::describe);
         let view = self.ready_node(to).ok_or_else(|| passing("its agent is starting"))?.view();
-        let keeps_last = match judge_offer(view, self.hosts[task.host as usize].id, group, &offered, held.as_ref()) {
-            Verdict::Accept { keeps_last } => keeps_last,
+        let last_point = match judge_offer(view, self.hosts[task.host as usize].id, group, &offered, held.as_ref()) {
+            Verdict::Accept { last_point } => last_point,
             Verdict::Diverged(name) => return Ok(Progress::Ends(FeedOutcome::Diverged(name))),
             Verdict::NotNow(why) => return Err(MoveFailure::Passing(why)),
         };
@@ -308,8 +321,8 @@ impl World {
         let now = self.now;
         self.change_store(to, |store| {
             store.unseal(group, None);
-            if keeps_last {
-                store.save_cut(group, now);
+            if let Some(kind) = last_point {
+                store.save_cut(group, kind, now);
             }
             if let Some(cut) = store.mirrors.get_mut(&group) {
                 cut.members.retain(|name, _| transfer.roots.contains_key(name));
@@ -319,7 +332,8 @@ impl World {
         task.accepted_by = Some(self.hosts[to as usize].boot);
         let last_cut = self.data.cuts.get(&(group, self.hosts[to as usize].id));
         task.marks = Some(list_marks(&offered));
-        let copy_age = last_cut.filter(|_| held.is_some() && !keeps_last).map(|at| Duration::from_nanos(now - at));
+        let copy_age =
+            last_cut.filter(|_| held.is_some() && last_point.is_none()).map(|at| Duration::from_nanos(now - at));
         Ok(Progress::Continues(Some(FeedOutcome::Accepted { copy_age })))
     }
 
@@ -370,11 +384,13 @@ impl World {
             }
             MoveStep::Restore { since, point, transfer } => {
                 let holder = self.reach(no, point.node).ok_or_else(|| passing("timed out"))?;
-                let content = self.store(holder).points.get(&point.id).into_iter().flat_map(|(_, content)| content);
+                let content = self.store(holder).points.get(&point.id).into_iter().flat_map(|it| &it.content);
                 let members = content.map(|(name, it)| (name.clone(), (*since, Files { version: *it, mark: None })));
                 let cut = Cut { members: members.collect(), ..Cut::default() };
                 p12_data::check_unused(self, no, transfer.roots.keys());
-                self.change_store(no, |store| store.save_point(point.group, store.content(transfer.roots.keys()), now));
+                let present = self.store(no).content(transfer.roots.keys());
+                self.data.rolled_back.extend(present.values());
+                self.change_store(no, |store| store.save_point(point.group, PointKind::Last, present, now));
                 (no, transfer, Some(*since), Origin::Restore, cut)
             }
             MoveStep::Install(group, roots) => return self.install(no, *group, roots).map(Progress::Ends),
@@ -418,7 +434,7 @@ impl World {
         let now = self.now;
         self.change_store(no, |store| {
             if store.mirrors.get(&group).is_some_and(|cut| cut.content().len() > due.len()) {
-                store.save_cut(group, now);
+                store.save_cut(group, PointKind::Last, now);
             }
             store.mirrors.remove(&group);
             for (name, seal) in due {
@@ -442,15 +458,15 @@ impl World {
             self.data.turns.remove(&(no, group));
         }
         self.change_store(no, |store| match step {
-            OldDataStep::Save(names, _) => {
+            OldDataStep::Save(names, kind) => {
                 let content = store.content(names.iter());
-                OldDataOutcome::Saved((!content.is_empty()).then(|| store.save_point(group, content, now)))
+                OldDataOutcome::Saved((!content.is_empty()).then(|| store.save_point(group, kind, content, now)))
             }
             OldDataStep::Release(names) => {
                 for name in names {
                     // The data becomes the base of the next copy, and takes the place of the last cut.
                     if store.places.remove(&name).is_some() {
-                        store.save_cut(group, now);
+                        store.save_cut(group, PointKind::Last, now);
                         store.mirrors.remove(&group);
                     }
                 }

@@ -52,7 +52,7 @@ impl World {
             Output::Driver(command) => {
                 if let DriverCommand::Start(spec) = &command {
                     p2_disk_first::check_start(self, no, spec.alloc);
-                    p12_data::check_not_stale(self, no, self.data.volumes_of(&spec.replica.service));
+                    p12_data::check_not_stale(self, no, self.data.volumes_for(spec));
                     self.checks.epochs.record_command(spec);
                 }
                 self.drive(no, command);

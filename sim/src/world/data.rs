@@ -5,22 +5,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::{CopyCommand, Input, MoveCommand};
+use dunlin_core::contract::{CopyCommand, Input, MoveCommand, StartSpec};
 use dunlin_core::storage::groups::standby::HeldCut;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, Marks, MoveId, ServiceKey, VolumeName};
+use dunlin_gossip::model::{GroupId, Marks, MoveId, MovedData, PointKind, ServiceKey, VolumeName};
 use dunlin_gossip::rng::{Rng, Seed};
 
 use crate::operators::{service_key, stack};
 use crate::scenario::Scenario;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
+use crate::world::workload::{Behaviour, Process};
 
 /// The number of the last write. Empty data has 0.
 pub(crate) type Version = usize;
 /// The versions that some volumes had at one moment.
 pub(crate) type Content = BTreeMap<VolumeName, Version>;
+
+/// The volume that the action `add-volume` gives the services, as their specifications name it.
+pub(crate) const ADDED_VOLUME: &str = "_added";
 
 /// The data at a volume's place.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,6 +55,10 @@ impl Cut {
         }
     }
 
+    pub(crate) fn roots(&self) -> MovedData {
+        self.members.iter().map(|(name, (since, _))| (name.clone(), *since)).collect()
+    }
+
     pub(crate) fn content(&self) -> Content {
         self.members.iter().map(|(name, (_, files))| (name.clone(), files.version)).collect()
     }
@@ -76,6 +84,14 @@ pub(crate) struct Sealed {
     pub(crate) is_installed: bool,
 }
 
+/// A point of history.
+#[derive(Clone, Debug)]
+pub(crate) struct Point {
+    pub(crate) group: GroupId,
+    pub(crate) kind: PointKind,
+    pub(crate) content: Content,
+}
+
 /// The data on one disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
@@ -83,7 +99,7 @@ pub(crate) struct Store {
     pub(crate) mirrors: BTreeMap<GroupId, Cut>,
     pub(crate) seals: BTreeMap<VolumeName, Sealed>,
     /// The points of history, by their ids. None expires within a run.
-    pub(crate) points: BTreeMap<String, (GroupId, Content)>,
+    pub(crate) points: BTreeMap<String, Point>,
     /// The data that was in the way of a copy.
     pub(crate) renamed: Vec<Version>,
 }
@@ -97,7 +113,7 @@ impl Store {
     /// All data, wherever it lies.
     pub(crate) fn versions(&self) -> impl Iterator<Item = Version> {
         let copies = self.mirrors.values().flat_map(|cut| cut.members.values()).map(|(_, files)| files);
-        let points = self.points.values().flat_map(|(_, content)| content.values());
+        let points = self.points.values().flat_map(|point| point.content.values());
         self.places.values().chain(copies).map(|files| files.version).chain(points.chain(&self.renamed).copied())
     }
 
@@ -111,16 +127,16 @@ impl Store {
     }
 
     /// Saves a point and returns its id.
-    pub(crate) fn save_point(&mut self, group: GroupId, content: Content, now: Nanos) -> String {
+    pub(crate) fn save_point(&mut self, group: GroupId, kind: PointKind, content: Content, now: Nanos) -> String {
         let id = format!("{now}-{}", self.points.len());
-        self.points.insert(id.clone(), (group, content));
+        self.points.insert(id.clone(), Point { group, kind, content });
         id
     }
 
     /// Saves a mirror's last cut as a point, if it has one.
-    pub(crate) fn save_cut(&mut self, group: GroupId, now: Nanos) {
+    pub(crate) fn save_cut(&mut self, group: GroupId, kind: PointKind, now: Nanos) {
         if let Some(cut) = self.mirrors.get(&group) {
-            self.save_point(group, cut.content(), now);
+            self.save_point(group, kind, cut.content(), now);
         }
     }
 }
@@ -181,6 +197,8 @@ pub(crate) struct DataWorld {
     pub(crate) rng: Rng,
     /// The volumes of each service.
     pub(crate) mounts: BTreeMap<ServiceKey, Vec<VolumeName>>,
+    /// The first version of the stack in which these services also mount [`ADDED_VOLUME`].
+    pub(crate) added_in: Option<u64>,
     pub(crate) tasks: BTreeMap<u64, Task>,
     pub(crate) started_tasks: u64,
     /// The task whose stream a host's mirror takes.
@@ -191,6 +209,12 @@ pub(crate) struct DataWorld {
     pub(crate) states: BTreeSet<Content>,
     /// When a node last got a cut of a group.
     pub(crate) cuts: BTreeMap<(GroupId, NodeId), Nanos>,
+    /// The volumes that have been in a node's cuts of a group.
+    pub(crate) copied: BTreeSet<(GroupId, NodeId, VolumeName)>,
+    /// The versions that a restore has replaced, as an operator wanted.
+    pub(crate) rolled_back: BTreeSet<Version>,
+    /// True after an action whose forks dunlin keeps, but does not always list.
+    pub(crate) may_hide_forks: bool,
     /// When a fault last took data from a host.
     pub(crate) losses: BTreeMap<HostNo, Nanos>,
     /// When a host's agent was last unable to write records.
@@ -210,12 +234,16 @@ impl DataWorld {
         Self {
             rng: seed.split("data").rng(),
             mounts: mounts.collect(),
+            added_in: None,
             tasks: BTreeMap::new(),
             started_tasks: 0,
             turns: BTreeMap::new(),
             parents: vec![(0, 0)],
             states: BTreeSet::new(),
             cuts: BTreeMap::new(),
+            copied: BTreeSet::new(),
+            rolled_back: BTreeSet::new(),
+            may_hide_forks: false,
             losses: BTreeMap::new(),
             stalls: BTreeMap::new(),
             homes_elsewhere: BTreeMap::new(),
@@ -224,8 +252,21 @@ impl DataWorld {
         }
     }
 
-    pub(crate) fn volumes_of(&self, service: &ServiceKey) -> Vec<VolumeName> {
-        self.mounts.get(service).cloned().unwrap_or_default()
+    /// The volumes of a service in a version of the stack.
+    pub(crate) fn volumes_of(&self, service: &ServiceKey, version: u64) -> Vec<VolumeName> {
+        let mut volumes = self.mounts.get(service).cloned().unwrap_or_default();
+        if !volumes.is_empty() && self.added_in.is_some_and(|first| first <= version) {
+            volumes.push(VolumeName::resolve(ADDED_VOLUME, &service.stack));
+        }
+        volumes
+    }
+
+    pub(crate) fn volumes_in(&self, process: &Process) -> Vec<VolumeName> {
+        self.volumes_of(&process.replica.service, process.behaviour.version)
+    }
+
+    pub(crate) fn volumes_for(&self, start: &StartSpec) -> Vec<VolumeName> {
+        self.volumes_of(&start.replica.service, Behaviour::of(&start.workload).version)
     }
 
     /// Adds a write to some data.

@@ -81,6 +81,18 @@ pub enum MoveKind {
     },
 }
 
+/// Why a point of history was saved. This decides when it expires.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PointKind {
+    /// A regular point.
+    Hourly,
+    /// The last state of data that was removed.
+    Last,
+    /// Data that other data has replaced. It stays until an operator deletes it.
+    SetAside,
+}
+
 /// Identifies a point of history.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PointId {

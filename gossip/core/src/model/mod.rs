@@ -55,7 +55,7 @@ pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
 pub use data_group::{
     Concern, CopyState, DataGroup, Fate, GroupId, Marks, OldData, OldDataId, Protection, ProtectionLevel,
 };
-pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData, PointId};
+pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData, PointId, PointKind};
 pub use dependency::{Dependency, StartCondition};
 pub use device::{
     DeviceGroup, DeviceHold, DeviceRequest, ExtraCapacity, ExtraReservation, ExtraResources, MAX_DEVICES,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use dunlin_api::{
     CheckCopy, Checked, CopyFigures, DeletePoints, History, ListCopies, ListHistory, PointRow, Promoted, Role,
@@ -10,13 +11,13 @@ use dunlin_api::{
 use dunlin_core::contract::{
     AccessRejection, MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection,
 };
-use dunlin_core::requests::copies::may_promotion_fork;
+use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
 use dunlin_core::storage::groups::standby::should_undo_deletion;
 use dunlin_core::{Node, query};
 use dunlin_data::{Point, PointKind};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CopyState, GroupId, PointId, VolumeName};
-use dunlin_gossip::time::Wall;
+use dunlin_gossip::model::{GroupId, PointId, VolumeName};
+use dunlin_gossip::time::{Wall, millis};
 use dunlin_host::clock;
 use futures_util::{StreamExt as _, stream};
 
@@ -79,6 +80,12 @@ impl Held {
             return None;
         }
         Some(format!("much of its group was deleted; `dunlin volume history {volume}` has the state from before"))
+    }
+
+    fn into_surveyed(self) -> SurveyedCopy {
+        let age = Duration::from_millis(self.age_ms(self.copy.at));
+        let HeldCopy { group, roots, number, is_half_deleted, .. } = self.copy;
+        SurveyedCopy { node: self.node, group, roots, number, age, is_half_deleted }
     }
 
     const fn age_ms(&self, at: Wall) -> u64 {
@@ -180,44 +187,27 @@ async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejectio
     let volume = volume_name(&body.volume);
     let (held, _) = survey(&call.context, Some(&volume)).await?;
     let named = volume.clone();
+    let copies = held.into_iter().map(Held::into_surveyed).collect();
     let found = call.context.handle.read(move |node| {
-        let homes = node.view().volumes();
-        let home = homes.get(&named).ok_or_else(|| VolumeRejection::NoSuchVolume { volume: named.clone() })?;
-        let is_copy = |it: &Held| {
-            let current =
-                it.copy.roots.iter().filter(|(root, since)| homes.get(*root).is_some_and(|it| it.since == **since));
-            covers(current.map(|(root, _)| root), &named)
-        };
-        let newest = held.into_iter().filter(is_copy).max_by_key(|it| it.copy.number);
-        let newest = newest.ok_or_else(|| VolumeRejection::NoCopy { volume: named.clone() })?;
-        let is_recent = node.view().group_of(&named).is_some_and(|(_, group)| {
-            group.standby == Some(newest.node)
-                && matches!(group.state, CopyState::Current | CopyState::Diverged(_))
-                && !node.view().is_home_downgraded(group)
-        });
+        let newest = choose_copy(node.view(), &node.voters().voters, &named, copies, body.force)?;
+        let home = node.view().volumes().get(&named).ok_or(VolumeRejection::NoSuchVolume { volume: named })?;
         let from = home.name.as_ref().map_or_else(|| name(node, home.node), ToString::to_string);
-        let seconds = newest.age_ms(newest.copy.at) / 1_000;
-        if !body.force && may_promotion_fork(node.view(), &node.voters().voters, &named) {
-            return Err(VolumeRejection::Outvoted { volume: named, home: from, seconds });
-        }
-        if !is_recent && !body.force {
-            return Err(VolumeRejection::CopyIsOld { volume: named, node: newest.name, seconds });
-        }
+        let to = name(node, newest.node);
         let mut problems = query::problems(node, clock::wall()).into_iter();
         let down = problems.find(|row| row.reason == ProblemReason::NodeDown.code() && row.subject == from);
-        let undoes_deletion = newest.copy.is_half_deleted && should_undo_deletion(node.view(), newest.copy.group);
-        Ok((newest, from, down, undoes_deletion))
+        let undoes_deletion = newest.is_half_deleted && should_undo_deletion(node.view(), newest.group);
+        Ok::<_, Rejection>((newest, from, to, down, undoes_deletion))
     });
-    let (newest, from, down, undoes_deletion) = found.await??;
-    let behind_ms = newest.age_ms(newest.copy.at);
+    let (newest, from, to, down, undoes_deletion) = found.await??;
+
     let down_for_ms = down.and_then(|row| row.since_ms).map(|since| clock::wall().0.saturating_sub(since));
     let without = body.without.iter().map(|name| volume_name(name)).collect();
-    let promotion = Promotion { volume, to: newest.node, group: newest.copy.group, held: newest.copy.roots, without };
+    let promotion = Promotion { volume, to: newest.node, group: newest.group, held: newest.roots, without };
     let mut written = call.submit(Request::Promote(promotion)).await?;
     if undoes_deletion {
         written.notes.push(format!("files were being deleted on {from}, so the data returns to just before that"));
     }
-    Ok(Promoted { written, from, to: newest.name, behind_ms, down_for_ms })
+    Ok(Promoted { written, from, to, behind_ms: millis(newest.age), down_for_ms })
 }
 
 /// A volume's group, with its home, its standby and its members.

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Concern, Fate, GroupId, Marks, MovedData, OldDataId, VolumeName};
+use dunlin_gossip::model::{Concern, GroupId, Marks, MovedData, OldDataId, PointKind, VolumeName};
 use dunlin_gossip::time::Duration;
 
 use super::{MoveFailure, Transfer};
@@ -63,7 +63,7 @@ pub enum CopyCommand {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OldDataStep {
     /// Saves these roots as a point. The shell reports `Saved`.
-    Save(Vec<VolumeName>, Fate),
+    Save(Vec<VolumeName>, PointKind),
     /// Takes these roots out of their places, except for a user's folders. The shell reports `Released`.
     Release(Vec<VolumeName>),
     /// Looks for these volumes and folders. The shell reports `Remaining`.

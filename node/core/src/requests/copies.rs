@@ -5,13 +5,14 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     CopyState, GroupId, MoveKind, MoveOrder, MoveState, MovedData, PointId, Protection, ProtectionLevel, StackName,
     VolumeName,
 };
-use dunlin_gossip::time::Wall;
+use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
 use super::moves::{find_order, new_id};
@@ -28,7 +29,7 @@ use crate::storage::moves::{check_members, is_older, write_order};
 use crate::storage::{FoundHome, is_within};
 use crate::text::{listed, node_name};
 use crate::view::View;
-use crate::view::moves::{DataSet, Stage};
+use crate::view::moves::Stage;
 
 fn write_protection(volume: Option<&VolumeName>, protection: Option<&Protection>) -> (RecordId, Option<Vec<u8>>) {
     (RecordId::protection(volume.map_or("", |volume| &volume.0)), protection.map(codec::encode))
@@ -89,10 +90,66 @@ pub(crate) fn record_levels(view: &View, stack: &StackName, levels: &BTreeMap<Vo
     batch
 }
 
-/// True if a promotion would fork data with failover, in case this node is only cut off.
-#[must_use]
-pub fn may_promotion_fork(view: &View, voters: &[NodeId], volume: &VolumeName) -> bool {
-    view.group_of(volume).is_some_and(|(id, group)| is_outvoted(view, voters, id, group))
+/// The last cut of a copy, as its node has described it.
+#[derive(Clone, Debug)]
+pub struct SurveyedCopy {
+    /// The node that has it.
+    pub node: NodeId,
+    /// The group in whose name that node holds it.
+    pub group: GroupId,
+    /// Its roots.
+    pub roots: MovedData,
+    /// Its number.
+    pub number: u64,
+    /// The copy has all writes that are older.
+    pub age: Duration,
+    /// True if it is from the middle of a mass deletion.
+    pub is_half_deleted: bool,
+}
+
+/// Chooses the newest copy of a volume for an operator's promotion.
+///
+/// # Errors
+/// None is of the present data. Without `is_forced` also if the newest is behind, or if this node may only be cut off
+/// from a home that runs on under its lease.
+pub fn choose_copy(
+    view: &View,
+    voters: &[NodeId],
+    volume: &VolumeName,
+    mut copies: Vec<SurveyedCopy>,
+    is_forced: bool,
+) -> Result<SurveyedCopy, Rejection> {
+    let home = home_of(view, volume)?.node;
+    let group = view.group_of(volume);
+    copies.retain(|copy| {
+        copy.roots.iter().any(|(root, since)| {
+            is_within(&volume.0, &root.0) && view.volumes().get(root).is_some_and(|it| it.since == *since)
+        })
+    });
+
+    // While the data is idle, a former standby has the same number as the present one.
+    let standby = group.and_then(|(_, group)| group.standby);
+    copies.sort_by_key(|copy| (copy.number, Some(copy.node) == standby));
+    if planted(Bug::OldestCopyPromoted) {
+        copies.reverse();
+    }
+    let newest = copies.pop().ok_or_else(|| VolumeRejection::NoCopy { volume: volume.clone() })?;
+    if is_forced {
+        return Ok(newest);
+    }
+
+    let volume = volume.clone();
+    let seconds = newest.age.as_secs();
+    if group.is_some_and(|(id, group)| is_outvoted(view, voters, id, group)) && !planted(Bug::OutvotedPromotes) {
+        return Err(VolumeRejection::Outvoted { volume, home: home_name(view, home), seconds }.into());
+    }
+    let is_recent = group.is_some_and(|(_, group)| {
+        matches!(group.state, CopyState::Current | CopyState::Diverged(_)) && !view.is_home_downgraded(group)
+    });
+    if !is_recent || standby != Some(newest.node) {
+        return Err(VolumeRejection::CopyIsOld { volume, node: node_name(view, newest.node), seconds }.into());
+    }
+    Ok(newest)
 }
 
 /// The batch that orders a node to make its copy the data, and the warnings about it.
@@ -185,7 +242,7 @@ pub(crate) fn restore(
     let is_restored = |name: &VolumeName| roots.iter().any(|root| is_within(&name.0, &root.0));
     let here = view.volumes().iter().filter(|(name, it)| it.node == home && is_restored(name));
     let members: MovedData = here.map(|(name, home)| (name.clone(), home.since)).collect_map();
-    check_members(cluster, &DataSet { members: members.clone(), services: BTreeSet::new() }).map_err(refuse)?;
+    check_members(view, &members).map_err(refuse)?;
     let id = earlier.map_or_else(|| new_id(cluster, volume, wall), |(id, _)| id);
     let kind = MoveKind::Restore { since: home_stamp(cluster, wall), point: point.clone() };
     let order = MoveOrder {

@@ -61,7 +61,7 @@ pub(crate) fn order(
         return Err(refuse("its service has continued with other data").into());
     }
     let set = view.data_set(from, [volume].into_iter());
-    check_members(cluster, &set).map_err(|why| refuse(&why))?;
+    check_members(view, &set.members).map_err(|why| refuse(&why))?;
     let group = set.members.keys().find_map(|name| view.group_of(name));
     if group.is_some_and(|(_, group)| matches!(group.state, CopyState::Diverged(_))) {
         return Err(refuse("its standby has later data").into());

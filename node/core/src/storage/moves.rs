@@ -55,29 +55,28 @@ pub(crate) const fn is_older(header: &NodeHeader) -> bool {
 }
 
 /// Checks that no two nodes claim to be the home of a volume.
-fn check_undisputed(cluster: Snapshot<'_>, volume: &VolumeName) -> Result<(), String> {
-    let homes = cluster.gossip.state().siblings(&RecordId::volume(volume)).iter().filter_map(|it| it.payload());
-    if homes.count() > 1 {
+fn check_undisputed(view: &View, volume: &VolumeName) -> Result<(), String> {
+    if view.disputed_volumes().contains(volume) {
         Err(format!("several nodes have {}; see `dunlin conflicts`", volume.describe()))
     } else {
         Ok(())
     }
 }
 
-/// Checks that the homes of a set may be rewritten.
-pub(crate) fn check_members(cluster: Snapshot<'_>, set: &DataSet) -> Result<(), String> {
-    if set.members.len() > MAX_MEMBERS {
+/// Checks that a move, a restore or a takeover may rewrite the homes of this data.
+pub(crate) fn check_members(view: &View, members: &MovedData) -> Result<(), String> {
+    if members.len() > MAX_MEMBERS {
         return Err(format!("it is tied to more than {MAX_MEMBERS} volumes and folders"));
     }
-    for volume in set.members.keys() {
-        check_undisputed(cluster, volume)?;
-        let Some(home) = cluster.view.volumes().get(volume) else { continue };
+    for volume in members.keys() {
+        check_undisputed(view, volume)?;
+        let Some(home) = view.volumes().get(volume) else { continue };
         if home.vacant {
             return Err(format!("no container has started with {} yet", volume.describe()));
         }
         // Such a node does not know that the stopped service has data, and would start it.
         if home.implicit.is_some()
-            && let Some((_, older)) = live_headers(cluster.view).find(|(_, header)| is_older(header))
+            && let Some((_, older)) = live_headers(view).find(|(_, header)| is_older(header))
         {
             return Err(format!("the older dunlin on {} ignores {volume}; run `dunlin upgrade`", older.name));
         }

@@ -118,6 +118,8 @@ pub struct View {
     /// The nodes whose headers list a fault of their host.
     faulted: BTreeSet<NodeId>,
     volumes: BTreeMap<VolumeName, Home>,
+    /// The volumes with several concurrent homes.
+    disputed: BTreeSet<VolumeName>,
     implicit: implicit::Index,
     addressing: network::Addressing,
     http: HttpRecords,
@@ -168,6 +170,7 @@ impl View {
             drained: BTreeSet::new(),
             faulted: BTreeSet::new(),
             volumes: BTreeMap::new(),
+            disputed: BTreeSet::new(),
             implicit: BTreeMap::new(),
             addressing: network::Addressing::default(),
             http: HttpRecords::default(),

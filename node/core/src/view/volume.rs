@@ -1,6 +1,6 @@
 //! Tracks the home of each named volume.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
@@ -98,6 +98,11 @@ impl View {
         before.map(|home| home.node) != node
     }
 
+    /// The volumes with several concurrent homes.
+    pub(crate) const fn disputed_volumes(&self) -> &BTreeSet<VolumeName> {
+        &self.disputed
+    }
+
     /// This view as it would be once a deploy has recorded its homes and detached its files.
     #[must_use]
     pub fn with_homes(&self, decided: &Decided) -> Self {
@@ -117,6 +122,12 @@ impl View {
         let homes: Option<Vec<Home>> = live.map(Record::read_as).collect();
         let Some(homes) = homes else { return Change::Unreadable };
         let volume = VolumeName(name.to_string());
+        if homes.len() > 1 {
+            self.disputed.insert(volume.clone());
+        } else {
+            self.disputed.remove(&volume);
+        }
+
         let home = homes.into_iter().min();
         let before = self.volumes.get(&volume).filter(|before| !before.vacant);
         // Only operators change a home that has data. Report such a change even if the node stays the same.

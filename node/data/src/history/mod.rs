@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dunlin_atomic_file::ignore_missing;
+pub use dunlin_gossip::model::PointKind;
 use dunlin_gossip::model::VolumeName;
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
@@ -75,18 +76,6 @@ impl Point {
         let id = String::new();
         Self { id, at, saved_at: at, kind, precedes_deletion: false, is_suspect: false, volumes: Vec::new(), bytes: 0 }
     }
-}
-
-/// Why a point was saved. This decides when it expires.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum PointKind {
-    /// A regular point.
-    Hourly,
-    /// The last state of data that was removed.
-    Last,
-    /// Data that other data has replaced.
-    SetAside,
 }
 
 /// Why a point cannot be saved, read or removed.

@@ -45,6 +45,14 @@ stories! {
         })
     }
 
+    /// The old home learns only after its boot that the standby has created the new volume too.
+    data_is_armed_again_after_a_power_cut_during_a_deploy_that_adds_a_volume {
+        at_each_step(|story, moment| {
+            let story = story.order(Order::Data(DataOrder::AddVolume), [2]).at(moment).crash(Crash::Hosts, [0]);
+            story.at("100s").restart(DiskState::Kept, [0]).settle("130s", [])
+        })
+    }
+
     /// A home returns with an old disk while its standby is down. Its cuts for another node then raise its mark above
     /// the number of that standby's last cut.
     former_standby_saves_later_data_when_chosen_again {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_core::contract::{CopyReport, Input, MoveFailure};
-use dunlin_core::storage::groups::standby::{has_forked, is_copy_needed, lacks_other_copy};
+use dunlin_core::storage::groups::standby::judge_retirement;
 use dunlin_data::{CopyError, Mirror, PointKind};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::model::{GroupId, MovedData};
@@ -102,14 +102,12 @@ impl Copier {
         let held = cut.clone().map(describe_cut);
         let members = cut.into_iter().flat_map(|cut| cut.members);
         let roots: MovedData = members.map(|member| (member.root.name, member.root.since)).collect();
-        let judge = move |agent: &mut Agent| {
-            let view = agent.node.view();
-            let is_spare = agent.node.has_come_up() && !is_copy_needed(view, group) && !lacks_other_copy(view, &roots);
-            (is_spare, held.is_some_and(|held| has_forked(view, group, &held)))
+        let judge = move |agent: &mut Agent| match agent.node.has_come_up() {
+            true => judge_retirement(agent.node.view(), group, &roots, held.as_ref()),
+            false => None,
         };
-        let (is_spare, is_forked) = self.ask(judge).await?;
-        if is_spare {
-            let point = if is_forked { Some(PointKind::SetAside) } else { keeps_last.then_some(PointKind::Last) };
+        if let Some(kind) = self.ask(judge).await? {
+            let point = (keeps_last || kind == PointKind::SetAside).then_some(kind);
             tracing::info!(%group, saved_as = ?point, "gives up a copy that no node needs");
             self.drivers.unseal_data(group, None).await?;
             slot.run(move |mirror| mirror.clear(point).map(|()| drop(turn))).await?;

@@ -2,7 +2,7 @@
 
 use dunlin_core::contract::{MoveFailure, OldDataOutcome, OldDataStep};
 use dunlin_data::{Mirror, PointKind};
-use dunlin_gossip::model::{Fate, GroupId};
+use dunlin_gossip::model::GroupId;
 
 use super::Copier;
 
@@ -14,12 +14,11 @@ impl Copier {
     ) -> Result<OldDataOutcome, MoveFailure> {
         let slot = self.slot(group).await?;
         match step {
-            OldDataStep::Save(names, fate) => {
+            OldDataStep::Save(names, kind) => {
                 let roots = self.drivers.find_data(&names.into_iter().collect(), true).await?;
                 if roots.is_empty() {
                     return Ok(OldDataOutcome::Saved(None));
                 }
-                let kind = if fate == Fate::SetAside { PointKind::SetAside } else { PointKind::Last };
                 let point = slot.run(move |mirror| mirror.save_data(&roots, kind)).await?;
                 Ok(OldDataOutcome::Saved(Some(point.id)))
             }

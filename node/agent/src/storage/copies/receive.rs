@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dunlin_core::contract::{MoveFailure, Transfer};
-use dunlin_core::storage::groups::standby::{HeldCut, Verdict, has_later_writes, judge_offer, list_marks};
+use dunlin_core::storage::groups::standby::{HeldCut, Verdict, judge_offer, list_marks};
 use dunlin_data::{Cut, Mirror, Mirrored, PointKind};
 use dunlin_drivers::{InTheWay, Offer, OfferError, Seal};
 use dunlin_gossip::id::NodeId;
@@ -133,18 +133,12 @@ impl Copier {
             let group = offer.group;
             let data = offer.data();
             let held = slot.mirror.cut().map(describe_cut);
-            let judged = self.ask(move |agent| {
-                let view = agent.node.view();
-                let verdict = match agent.node.has_come_up() {
-                    true => judge_offer(view, from, group, &data, held.as_ref()),
-                    false => Verdict::NotNow("its agent is starting".to_owned()),
-                };
-                (verdict, held.is_some_and(|held| has_later_writes(view, group, &held, &data)))
+            let verdict = self.ask(move |agent| match agent.node.has_come_up() {
+                true => judge_offer(agent.node.view(), from, group, &data, held.as_ref()),
+                false => Verdict::NotNow("its agent is starting".to_owned()),
             });
-            let (verdict, has_later) = judged.await?;
-            let kind = if has_later { PointKind::SetAside } else { PointKind::Last };
-            match verdict {
-                Verdict::Accept { keeps_last } => return Ok(keeps_last.then_some(kind)),
+            match verdict.await? {
+                Verdict::Accept { last_point } => return Ok(last_point),
                 Verdict::Diverged(name) => return Err(Refusal::Diverged(name)),
                 Verdict::NotNow(why) => reason = why,
             }

@@ -13,7 +13,7 @@ use dunlin_gossip::time::{Duration, Wall};
 
 use crate::network::open_ports::header_of;
 use crate::storage::is_within;
-use crate::storage::moves::is_older;
+use crate::storage::moves::{check_members, is_older};
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::moves::Stage;
@@ -37,6 +37,8 @@ pub(crate) enum Unarmed {
     NotCopied(VolumeName),
     /// The home has reported this about the copy or the standby.
     Concern(String),
+    /// The homes of the data may not change, for this reason.
+    Immovable(String),
     Moving,
     Flapping,
     /// The standby, which has this name, is drained or cordoned.
@@ -58,7 +60,7 @@ impl Unarmed {
         match self {
             Self::TooFewVoters => "dunlin token create".to_string(),
             Self::OlderVoter(_) => "dunlin upgrade FILE --all".to_string(),
-            Self::NoCurrentCopy | Self::Moving => "dunlin volume ls".to_string(),
+            Self::NoCurrentCopy | Self::Immovable(_) | Self::Moving => "dunlin volume ls".to_string(),
             Self::NotCopied(name) => format!("dunlin volume protect failover {name}"),
             Self::Concern(_) => format!("dunlin volume protect failover {volume} --on NODE # or remove that cause"),
             Self::StandbyClosed(_) => format!("dunlin volume protect failover {volume} --on NODE"),
@@ -76,7 +78,7 @@ impl fmt::Display for Unarmed {
             Self::OlderVoter(node) => write!(f, "{node} runs an older dunlin"),
             Self::NoCurrentCopy => f.write_str("it has no current copy on another node"),
             Self::NotCopied(name) => write!(f, "its services also need {name}, which has no copy"),
-            Self::Concern(text) => f.write_str(text),
+            Self::Concern(text) | Self::Immovable(text) => f.write_str(text),
             Self::Moving => f.write_str("it is being moved or restored"),
             Self::Flapping => write!(f, "{MAX_TAKEOVERS} takeovers pause failover until an hour after the first"),
             Self::StandbyClosed(node) => write!(f, "its standby {node} is drained or cordoned"),
@@ -141,6 +143,7 @@ pub(crate) fn find_heir(
     if let Some(name) = view.find_uncopied(group).into_iter().next() {
         return Err(Unarmed::NotCopied(name));
     }
+    check_members(view, &group.members).map_err(Unarmed::Immovable)?;
     let takeovers = view.successions().get(&id).map_or(&[][..], |record| &record.takeovers);
     if takeovers.iter().filter(|at| wall.is_some_and(|now| now < at.plus(FLAP_WINDOW))).count() >= MAX_TAKEOVERS {
         return Err(Unarmed::Flapping);
@@ -170,6 +173,7 @@ pub(crate) fn is_armed(view: &View, id: GroupId, group: &DataGroup) -> bool {
         (record.home, &record.members) == (group.home, &group.members)
             && group.standby.is_some_and(|standby| record.state == Arming::Armed(standby))
             && !view.is_home_downgraded(group)
+            && check_members(view, &group.members).is_ok()
     })
 }
 

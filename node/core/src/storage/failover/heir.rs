@@ -19,7 +19,6 @@ use crate::snapshot::{Batch, Snapshot};
 use crate::storage::homes::{all_homes, batch_of};
 use crate::storage::moves::check_members;
 use crate::text::node_name;
-use crate::view::moves::DataSet;
 
 /// An heir takes over only if its copy was at most this old when the home last renewed the lease.
 pub const MAX_LOSS: Duration = Duration::from_secs(60);
@@ -152,7 +151,7 @@ impl Watch {
         if loss > MAX_LOSS && !planted(Bug::HeirIgnoresLag) {
             return Err(format!("its copy may lack {} s of writes", loss.as_secs()));
         }
-        check_members(cluster, &DataSet { members: record.members.clone(), ..DataSet::default() })?;
+        check_members(view, &record.members)?;
         let held = copy.roots.clone();
         let promotion = Promotion { volume, to: cluster.me, group: tick.id, held, without: [].into() };
         let (order, warnings) = order_promotion(cluster, &promotion, tick.wall).map_err(|why| why.to_string())?;

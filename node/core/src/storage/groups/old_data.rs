@@ -9,11 +9,12 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::collect::CollectOrdered;
-use dunlin_gossip::hash::hash64;
+use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Fate, GroupId, Mode, MovedData, OldData, OldDataId, ReplicaKey, RestartCondition, ServiceKey, Slot, VolumeName,
+    Fate, GroupId, Home, Mode, MovedData, OldData, OldDataId, PointKind, ReplicaKey, RestartCondition, ServiceKey,
+    Slot, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -24,6 +25,7 @@ use crate::contract::{CopyCommand, OldDataOutcome, OldDataStep};
 use crate::forecast::misses::home_name;
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage::failover::conditions::overlaps;
+use crate::storage::homes::{all_homes, batch_of};
 use crate::view::View;
 use crate::view::moves::roots_of;
 
@@ -52,6 +54,61 @@ pub(crate) fn reinstate(view: &View, node: NodeId, is_named: impl Fn(&VolumeName
         write_old_data(*id, Some(&old))
     });
     writes.collect()
+}
+
+/// The write by which a volume counts as old data on the node of this home.
+fn record_replaced(volume: &VolumeName, home: &Home, group: GroupId, fate: Fate) -> (RecordId, Option<Vec<u8>>) {
+    let id = OldDataId(mix(mix(home.since.0, hash64(&home.node.0)), hash64(volume.0.as_bytes())));
+    let members = [(volume.clone(), home.since)].into();
+    let old = OldData { node: home.node, group, members, fate, point: None, is_released: false, error: None };
+    write_old_data(id, Some(&old))
+}
+
+/// The write that lists a volume's data at its present home, if an operator returns to the old data on the node `to`.
+pub(crate) fn record_return(cluster: Snapshot<'_>, volume: &VolumeName, to: NodeId) -> Batch {
+    let view = cluster.view;
+    let (Some(home), Some(old)) = (view.volumes().get(volume), view.old_data_at(to, volume)) else {
+        return Batch::new();
+    };
+    if home.node == to
+        || old.group == RENAMED
+        || cluster.gossip.roster().is_removed(home.node)
+        || planted(Bug::ReturnHidesWrites)
+    {
+        return Batch::new();
+    }
+
+    let fate = if old.fate == Fate::Left { Fate::Left } else { Fate::SetAside };
+    [record_replaced(volume, home, old.group, fate)].into()
+}
+
+/// The writes that end conflicts with a home from which this node has taken over. If a deploy adds a volume just as
+/// that home fails, both create it. The one there belongs to the writes that are set aside.
+fn overrule_old_homes(cluster: Snapshot<'_>) -> Batch {
+    let Snapshot { me, view, .. } = cluster;
+    let mut batch = Batch::new();
+    for volume in view.disputed_volumes() {
+        let (own, others): (Vec<Home>, Vec<Home>) =
+            all_homes(cluster, volume).into_iter().partition(|home| home.node == me);
+        let ([own], [other]) = (&own[..], &others[..]) else { continue };
+        if own.vacant || own.implicit.is_some() || planted(Bug::SecondHomeStays) {
+            continue;
+        }
+
+        // The volume is newer than the takeover of some data that its services also use.
+        let mut taken = view.data_set(me, [volume].into_iter()).members;
+        taken.retain(|_, since| *since < own.since);
+        let replaced = view.copies.old_data.values().find(|old| {
+            (old.node, old.fate, old.is_released) == (other.node, Fate::SetAside, false)
+                && !old.members.contains_key(volume)
+                && old.members.keys().any(|name| taken.contains_key(name))
+        });
+        if let Some(old) = replaced {
+            batch.extend(batch_of(&[(volume.clone(), Some(own.clone()))]));
+            batch.push(record_replaced(volume, other, old.group, Fate::SetAside));
+        }
+    }
+    batch
 }
 
 /// The writes that remove the records of the nodes that have left the cluster.
@@ -175,6 +232,7 @@ impl OldDataKeeper {
         let view = cluster.view;
         self.record_points(view, &mut effects.batch);
         self.record_renamed(cluster.me, &mut effects.batch);
+        effects.batch.extend(overrule_old_homes(cluster));
         self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
         for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.node == cluster.me) {
             let task = self.tasks.entry(*id).or_default();
@@ -214,10 +272,11 @@ impl Task {
         }
         let may_act = self.settled_since.is_some_and(|since| now.since(since) >= SETTLING);
         let roots = roots_of(&members).into_keys().collect();
+        let kind = if old.fate == Fate::SetAside { PointKind::SetAside } else { PointKind::Last };
         match (old.fate, &old.point) {
             (_, Some(point)) if old.is_released => Some(OldDataStep::FindPoint(point.clone())),
             (Fate::Left, _) => (!is_home).then(|| OldDataStep::Find(members.into_keys().collect())),
-            (_, None) if !planted(Bug::OldDataDroppedUnsaved) => may_act.then_some(OldDataStep::Save(roots, old.fate)),
+            (_, None) if !planted(Bug::OldDataDroppedUnsaved) => may_act.then_some(OldDataStep::Save(roots, kind)),
             _ => may_act.then_some(OldDataStep::Release(roots)),
         }
     }

@@ -8,7 +8,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    CopyState, DataGroup, GroupId, Marks, MoveKind, MoveOrder, MoveState, MovedData, VolumeName,
+    CopyState, DataGroup, GroupId, Marks, MoveKind, MoveOrder, MoveState, MovedData, PointKind, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -39,12 +39,12 @@ pub struct HeldCut {
 }
 
 /// The answer to an offer.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// The cuts may replace the copy.
     Accept {
-        /// True if they may not continue the copy, which therefore becomes a point of history first.
-        keeps_last: bool,
+        /// Set if they may not continue the copy, which therefore becomes a point of this kind first.
+        last_point: Option<PointKind>,
     },
     /// The home has an older state of this root than the copy, or other data in its place.
     Diverged(VolumeName),
@@ -88,9 +88,16 @@ pub fn judge_offer(
             "it saves its old data first, once the services have been ready for a minute".to_string(),
         );
     }
+    held.map_or(Verdict::Accept { last_point: None }, |held| compare_with_copy(view, group, roots, held))
+}
+
+/// Judges whether offered data continues the last cut, may replace it, or is an older state of it.
+fn compare_with_copy(view: &View, group: GroupId, roots: &[OfferedData], held: &HeldCut) -> Verdict {
     let is_new_standby = view.data_groups().get(&group).is_some_and(|it| it.state == CopyState::Copying);
-    let mut keeps_last = held.is_some_and(|cut| has_forked(view, group, cut));
-    for (number, (name, since, is_marked)) in held.iter().flat_map(|cut| cut.roots.iter().map(|it| (cut.number, it))) {
+    let is_forked = has_forked(view, group, held);
+    let number = held.number;
+    let mut keeps_last = is_forked;
+    for (name, since, is_marked) in &held.roots {
         match roots.iter().find(|root| root.name == *name && root.since == *since) {
             Some(root) if *is_marked && root.mark.map_or(!root.is_file, |mark| mark < number) => {
                 if !planted(Bug::StaleHomeOverwrites) {
@@ -102,7 +109,9 @@ pub fn judge_offer(
             None => keeps_last = true,
         }
     }
-    Verdict::Accept { keeps_last: keeps_last && !planted(Bug::LastCutUnsaved) }
+
+    let kind = if is_forked || has_later_writes(held, roots) { PointKind::SetAside } else { PointKind::Last };
+    Verdict::Accept { last_point: (keeps_last && !planted(Bug::LastCutUnsaved)).then_some(kind) }
 }
 
 /// The marks of offered roots. A file without one is left out, because an editor may have saved it.
@@ -114,8 +123,7 @@ pub fn list_marks(roots: &[OfferedData]) -> Marks {
 
 /// True if this node's last cut of a group is later than the state with which the home went on to another standby. The
 /// home has then returned from a snapshot, or with an empty disk, while this node was away.
-#[must_use]
-pub fn has_forked(view: &View, group: GroupId, held: &HeldCut) -> bool {
+pub(crate) fn has_forked(view: &View, group: GroupId, held: &HeldCut) -> bool {
     let former = view.data_groups().get(&group).and_then(|record| record.former_standbys.get(&view.me()));
     let Some(Some(marks)) = former else { return false };
     let is_older = |name: &VolumeName| marks.get(name).is_some_and(|mark| *mark < held.number);
@@ -123,11 +131,10 @@ pub fn has_forked(view: &View, group: GroupId, held: &HeldCut) -> bool {
 }
 
 /// True if an offer would replace writes that its data does not have. They stay as a point until an operator decides.
-#[must_use]
-pub fn has_later_writes(view: &View, group: GroupId, held: &HeldCut, roots: &[OfferedData]) -> bool {
+fn has_later_writes(held: &HeldCut, roots: &[OfferedData]) -> bool {
     let is_older = |root: &OfferedData| root.mark.is_none_or(|mark| mark < held.number);
     let is_replaced = |name: &VolumeName| roots.iter().any(|root| root.name == *name && is_older(root));
-    has_forked(view, group, held) || held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_replaced(name))
+    held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_replaced(name)) && !planted(Bug::ReplacedWritesExpire)
 }
 
 /// True if a promotion should return to the state from before an unfinished deletion: the home has lost the data, and
@@ -140,14 +147,23 @@ pub fn should_undo_deletion(view: &View, group: GroupId) -> bool {
     })
 }
 
+/// The kind of point that this node's copy of a group becomes before it is deleted. None if the copy has to stay.
+/// `roots` has all roots of its last cut, including those without protection.
+#[must_use]
+pub fn judge_retirement(view: &View, group: GroupId, roots: &MovedData, held: Option<&HeldCut>) -> Option<PointKind> {
+    if is_copy_needed(view, group) || (lacks_other_copy(view, roots) && !planted(Bug::CopyDroppedAtMerge)) {
+        return None;
+    }
+    Some(if held.is_some_and(|held| has_forked(view, group, held)) { PointKind::SetAside } else { PointKind::Last })
+}
+
 /// True if a group's copy can replace this node's. A copy on another node that is the home is lost with the data.
 fn has_successor(view: &View, group: &DataGroup) -> bool {
     group.state == CopyState::Current && (group.standby != Some(group.home) || group.home == view.me())
 }
 
 /// True if one of these roots is in a group whose standby has no current copy yet, as after two groups have merged.
-#[must_use]
-pub fn lacks_other_copy(view: &View, roots: &MovedData) -> bool {
+fn lacks_other_copy(view: &View, roots: &MovedData) -> bool {
     roots.iter().any(|(name, since)| {
         view.group_of(name).is_some_and(|(_, it)| it.members.get(name) == Some(since) && !has_successor(view, it))
     })
@@ -155,8 +171,7 @@ pub fn lacks_other_copy(view: &View, roots: &MovedData) -> bool {
 
 /// False once this node may turn its copy of a group into a point of history. A former standby keeps its copy until
 /// the next one is current.
-#[must_use]
-pub fn is_copy_needed(view: &View, group: GroupId) -> bool {
+pub(crate) fn is_copy_needed(view: &View, group: GroupId) -> bool {
     let is_needed = view.data_groups().get(&group).is_some_and(|record| {
         let has_successor = has_successor(view, record) || planted(Bug::CopyDroppedEarly);
         record.standby == Some(view.me()) || !(has_successor || record.members.is_empty())

@@ -186,7 +186,7 @@ impl Step<'_> {
             Phase::Waiting(_) => {
                 // An operator may have chosen another home without having seen the handover.
                 let mut members = self.order.members.keys();
-                if let Err(why) = members.try_for_each(|volume| check_undisputed(self.cluster, volume)) {
+                if let Err(why) = members.try_for_each(|volume| check_undisputed(self.cluster.view, volume)) {
                     return self.record_failure(&why);
                 }
                 let mut roots = self.cluster.view.arrived(self.order);
@@ -251,8 +251,10 @@ impl Step<'_> {
             MoveKind::Promotion { since, .. } if since.wall().plus(PROMOTION_TIMEOUT) < self.wall => {
                 Err(format!("the promotion was ordered more than {} s ago", PROMOTION_TIMEOUT.as_secs()))
             }
-            MoveKind::Promotion { .. } => set.members.keys().try_for_each(|name| check_undisputed(self.cluster, name)),
-            MoveKind::Move | MoveKind::Restore { .. } => check_members(self.cluster, &set),
+            MoveKind::Promotion { .. } => {
+                set.members.keys().try_for_each(|name| check_undisputed(self.cluster.view, name))
+            }
+            MoveKind::Move | MoveKind::Restore { .. } => check_members(self.cluster.view, &set.members),
         };
         checked.map(|()| set).map_err(MoveFailure::Lasting)
     }

@@ -9,10 +9,10 @@ use dunlin_gossip::time::Wall;
 
 use super::failures::{container, with_engines};
 use super::*;
-use crate::contract::CopyCommand;
+use crate::contract::{CopyCommand, VolumeRejection};
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
-use crate::requests::copies::protect;
+use crate::requests::copies::{SurveyedCopy, choose_copy, protect};
 use crate::storage::failover::conditions::{Unarmed, find_heir, is_outvoted};
 use crate::storage::groups::standby::{HeldCut, has_forked, is_copy_needed};
 use crate::storage::{Decided, Note};
@@ -174,6 +174,40 @@ fn armed_data_needs_a_majority_to_run_and_to_be_taken_over() {
     arm(&mut view);
     assert_eq!(lose_with_voters(&view, |name| name != home).data[0].action, "stop");
     assert_eq!(lose_with_voters(&view, |name| name != standby).data[0].action, "promote");
+}
+
+#[test]
+fn promotion_prefers_the_standby_among_equal_copies_and_needs_force_once_that_is_behind() {
+    let (mut view, _, name) = with_standby(&["data"]);
+    let group = view.data_groups()[&GROUP].clone();
+    let standby = group.standby.expect("a standby");
+    let copies = [standby, id(7)].map(|node| {
+        let roots = group.members.clone();
+        SurveyedCopy { node, group: GROUP, roots, number: 9, age: Duration::ZERO, is_half_deleted: false }
+    });
+    let choose = |view: &View, is_forced| {
+        choose_copy(view, &[], &volume("data"), copies.to_vec(), is_forced).map(|copy| copy.node)
+    };
+    assert_eq!(choose(&view, false), Ok(standby));
+
+    let behind = CopyState::Behind { since: Wall(0), why: String::new() };
+    view.copies.groups.get_mut(&GROUP).expect("a group").state = behind;
+    let refusal = VolumeRejection::CopyIsOld { volume: volume("data"), node: name, seconds: 0 };
+    assert_eq!(choose(&view, false), Err(refusal.into()));
+    assert_eq!(choose(&view, true), Ok(standby));
+}
+
+#[test]
+fn data_whose_homes_may_not_change_is_neither_armed_nor_safe() {
+    let (mut view, home, _) = with_standby(&["data"]);
+    arm(&mut view);
+    let mut vacant = view.volumes()[&volume("data")].clone();
+    vacant.vacant = true;
+    view.set_home(&volume("data"), Some(vacant));
+
+    let found = find_heir(&view, &[0, 1, 2].map(id), GROUP, &view.data_groups()[&GROUP], None);
+    assert!(matches!(found, Err(Unarmed::Immovable(_))), "{found:?}");
+    assert!(!lose_with_voters(&view, |name| name == home).applications[0].survives);
 }
 
 #[test]
