@@ -61,6 +61,14 @@ fn nightly_epoch_never_falls_across_takeovers_and_power_cuts_of_all_hosts() {
         return;
     }
     let mut site = Site::start(3);
+    // Nothing could take over from the first host while it is the only voter.
+    for host in &site.hosts {
+        until("three voters", TIMEOUT, || {
+            let voters = &host.json(&["status"])?["voters"];
+            if voters.as_array().is_some_and(|all| all.len() == 3) { Ok(()) } else { Err(voters.to_string()) }
+        });
+    }
+
     let reports = site.switch.within(|| TcpListener::bind("10.79.0.254:9000")).expect("a listener");
     reports.set_nonblocking(true).expect("a mode");
     site.hosts[0].deploy("shop", LOCK);
