@@ -12,6 +12,7 @@ use dunlin_gossip::wire::{Kind, Record};
 use super::Broken;
 use crate::check::subjects::Subjects;
 use crate::world::World;
+use crate::world::data::ADDED_VOLUME;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
@@ -54,7 +55,8 @@ pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
     }
     let lost = world.data.first_write_after(own, latest).map_or(0, |first| world.data.written_at(latest) - first);
     // A volume that the old home has created in its last seconds is in no copy, so the new home creates it again.
-    let is_new = own == 0 && world.data.copied.iter().all(|(.., copied)| copied != name);
+    let is_new =
+        own == 0 && name.0.ends_with(ADDED_VOLUME) && world.data.copied.iter().all(|(.., copied)| copied != name);
     if !is_fresh && !is_new {
         report(world, no, "old-data", &format!("writes to {name} without the writes of the last home"));
     } else if lost > (MAX_LOSS + LEASE).as_secs() * SECOND {

@@ -122,7 +122,7 @@ impl View {
         let homes: Option<Vec<Home>> = live.map(Record::read_as).collect();
         let Some(homes) = homes else { return Change::Unreadable };
         let volume = VolumeName(name.to_string());
-        if homes.len() > 1 {
+        if homes.array_windows().any(|[one, other]| one != other) {
             self.disputed.insert(volume.clone());
         } else {
             self.disputed.remove(&volume);

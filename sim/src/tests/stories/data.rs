@@ -53,6 +53,21 @@ stories! {
         })
     }
 
+    /// The restore gives both volumes the same stamp.
+    old_home_gives_up_an_added_volume_that_has_been_restored_elsewhere {
+        Story::cluster(3)
+            .start(Start::Running)
+            .service(&DB.replace("on:", "stop: 1s, on:"))
+            .at("5s").order(Order::Data(DataOrder::FailOver), [0])
+            .at("6s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("60s").order(Order::Data(DataOrder::AddVolume), [2])
+            .at("60500ms").cut(Cut::Clog, [0])
+            .at("75s").order(Order::Data(DataOrder::NameStandby), [2])
+            .at("145s").order(Order::Data(DataOrder::Restore), [1])
+            .at("160s").heal([0])
+            .settle("200s", [])
+    }
+
     /// A home returns with an old disk while its standby is down. Its cuts for another node then raise its mark above
     /// the number of that standby's last cut.
     former_standby_saves_later_data_when_chosen_again {

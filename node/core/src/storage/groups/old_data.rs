@@ -27,7 +27,7 @@ use crate::snapshot::{Batch, Snapshot};
 use crate::storage::failover::conditions::overlaps;
 use crate::storage::homes::{all_homes, batch_of};
 use crate::view::View;
-use crate::view::moves::roots_of;
+use crate::view::moves::{are_nested, roots_of};
 
 /// How long the services must have been ready at the new home.
 const SETTLING: Duration = Duration::from_secs(60);
@@ -95,13 +95,11 @@ fn overrule_old_homes(cluster: Snapshot<'_>) -> Batch {
             continue;
         }
 
-        // The volume is newer than the takeover of some data that its services also use.
-        let mut taken = view.data_set(me, [volume].into_iter()).members;
-        taken.retain(|_, since| *since < own.since);
+        let tied = view.data_set(me, [volume].into_iter()).members;
         let replaced = view.copies.old_data.values().find(|old| {
             (old.node, old.fate, old.is_released) == (other.node, Fate::SetAside, false)
                 && !old.members.contains_key(volume)
-                && old.members.keys().any(|name| taken.contains_key(name))
+                && old.members.iter().any(|(name, since)| tied.contains_key(name) && *since < own.since)
         });
         if let Some(old) = replaced {
             batch.extend(batch_of(&[(volume.clone(), Some(own.clone()))]));
@@ -114,6 +112,12 @@ fn overrule_old_homes(cluster: Snapshot<'_>) -> Batch {
 /// The writes that remove the records of the nodes that have left the cluster.
 pub(crate) fn forget_removed(view: &View, is_gone: impl Fn(NodeId) -> bool) -> Batch {
     view.copies.old_data.iter().filter(|(_, old)| is_gone(old.node)).map(|(id, _)| write_old_data(*id, None)).collect()
+}
+
+/// True if this node is still the home of a folder in or around its old data. `volume home` changes one home at a time.
+fn overlaps_live_data(view: &View, members: &MovedData) -> bool {
+    let mut here = view.volumes().iter().filter(|(_, home)| home.node == view.me());
+    here.any(|(live, _)| members.keys().any(|name| are_nested(name, live)))
 }
 
 /// True if the data is in its place at its new home, or has been removed, and its services are ready.
@@ -148,7 +152,8 @@ fn plan_notes(cluster: Snapshot<'_>, old: &OldData) -> Option<CopyCommand> {
     let to = home_name(view, view.volumes().get(folders.first()?)?.node);
 
     let is_home = old.members.iter().any(|(name, since)| view.is_home_of(old.node, name, *since));
-    let is_used = cluster.owned.map.values().any(|own| own.may_run() && overlaps(&members, &own.reach(view)));
+    let is_used = overlaps_live_data(view, &members)
+        || cluster.owned.map.values().any(|own| own.may_run() && overlaps(&members, &own.reach(view)));
     (!old.is_released && !is_home && !is_used).then_some(CopyCommand::WriteNotes { folders, to })
 }
 
@@ -265,7 +270,8 @@ impl Task {
         let members = view.old_members(old);
         // The record may have arrived before the new homes.
         let is_home = old.members.iter().any(|(name, since)| view.is_home_of(old.node, name, *since));
-        let is_quiet = !is_home && !old.is_released && is_settled(view, &members);
+        let is_quiet =
+            !is_home && !old.is_released && !overlaps_live_data(view, &members) && is_settled(view, &members);
         self.settled_since = is_quiet.then(|| self.settled_since.unwrap_or(now));
         if self.is_running || self.next_at.is_some_and(|at| at > now) {
             return None;

@@ -5,7 +5,7 @@ use dunlin_gossip::rng::Seed;
 
 use super::failures::{container, with_engines};
 use super::*;
-use crate::contract::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, OrderEdit};
+use crate::contract::{CopyCommand, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, OrderEdit};
 use crate::query;
 
 const TICK: Duration = Duration::from_millis(20);
@@ -162,6 +162,25 @@ fn service_follows_its_data_and_comes_back() {
         world.run(2);
         assert_eq!(world.writers(), [to]);
         assert!(world.has_no_orders());
+    }
+}
+
+#[test]
+fn folder_is_no_old_copy_while_a_folder_in_it_is_still_at_home() {
+    let (mut world, home) = World::new(&[("db", mounting(&["data", "/srv/app", "/srv/app/db"]))]);
+    let target = (home + 1) % 3;
+    written(&world.order(target));
+    world.run(2);
+    let timeout = Duration::from_secs(5);
+    written(&world.ask(Request::Scale { service: key("db"), replicas: 0, ack: Ack::All, timeout }));
+    world.run(20);
+
+    for (name, is_old) in [("/srv/app", false), ("/srv/app/db", true)] {
+        let node = Some(id(home));
+        written(&world.ask(Request::SetVolumeHome { volume: volume(name), node, stack: None, ack: Ack::All, timeout }));
+        world.run(5);
+        let mut commands = world.cluster.hosts[target].copy_commands.iter();
+        assert_eq!(commands.any(|command| matches!(command, CopyCommand::WriteNotes { .. })), is_old, "{name}");
     }
 }
 
