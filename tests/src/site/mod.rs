@@ -36,7 +36,7 @@ const ROUTER: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 #[must_use]
 pub fn can_run(test: &str) -> bool {
     if !(["mke2fs", "losetup", "sshd"].into_iter().all(has_program) && Path::new("/dev/loop-control").exists()) {
-        skip_test(test, "it needs loop devices, e2fsprogs and openssh-server");
+        skip_test(test, "it needs root, loop devices, e2fsprogs and openssh-server");
         return false;
     }
     crate::hosts::can_run(test)

@@ -12,11 +12,16 @@ use dunlin_test_host::wait::until_async;
 
 use crate::tests::wire::*;
 
-/// True if the program is installed. Otherwise reports the test as left out.
-pub(crate) fn has(test: &str, program: &str) -> bool {
+/// Finds an installed program. The path of an ordinary user lacks the folders with the servers.
+fn find_program(program: &str) -> Option<PathBuf> {
     let path = std::env::var("PATH").unwrap_or_default();
     let places = path.split(':').chain(["/usr/sbin", "/sbin"]);
-    let there = places.map(|place| Path::new(place).join(program)).any(|file| file.is_file());
+    places.map(|place| Path::new(place).join(program)).find(|file| file.is_file())
+}
+
+/// True if the program is installed. Otherwise reports the test as left out.
+pub(crate) fn has(test: &str, program: &str) -> bool {
+    let there = find_program(program).is_some();
     if !there {
         skip_test(test, &format!("no {program} here"));
     }
@@ -25,7 +30,7 @@ pub(crate) fn has(test: &str, program: &str) -> bool {
 
 /// Runs a command on a blocking thread and returns its standard output.
 pub(crate) async fn run(program: &str, args: &[&str]) -> String {
-    let mut command = Command::new(program);
+    let mut command = Command::new(find_program(program).expect("it is installed"));
     command.args(args).stdin(Stdio::null());
     let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().expect("it starts");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -38,6 +43,7 @@ pub(crate) struct Daemon(Child);
 
 impl Daemon {
     pub(crate) fn start(program: &str, args: &[&str]) -> Self {
+        let program = find_program(program).expect("it is installed");
         let child =
             Command::new(program).args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         Self(child.expect("it starts"))

@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use super::model::Load;
 use super::*;
+use crate::file_system::FileSystem;
+use crate::tree::Entry;
 
 /// Compares both sides whole, with a cut after each slice.
 fn check(sender: &mut Sender) -> Result<(), CopyError> {
@@ -87,6 +89,13 @@ fn check_finds_a_write_that_the_sender_could_not_see() {
     let (hosts, mut sender, _mapped) = write_unseen();
     hosts.mirror.save_point(PointKind::Hourly).unwrap();
     let found = check(&mut sender);
+
+    // The sender trusts no stamp of a tmpfs, so it reads the file again and misses nothing.
+    if !FileSystem::of(&Entry::open_root(&hosts.path("original")).unwrap()).unwrap().has_reliable_stamps() {
+        found.unwrap();
+        hosts.assert_same();
+        return;
+    }
     assert!(matches!(found, Err(CopyError::MissedWrite(_))), "{found:?}");
     assert!(hosts.mirror.points().unwrap()[0].is_suspect);
 }
