@@ -86,7 +86,8 @@ step_advisories() {
 # Lints of the release build and of the doc comments
 step_lints() {
   cargo clippy --release --workspace --locked -- "${deny_warnings[@]}"
-  RUSTDOCFLAGS="${deny_warnings[*]}" cargo doc --workspace --no-deps --document-private-items --locked --quiet
+  RUSTDOCFLAGS="${deny_warnings[*]}" \
+    cargo doc --workspace --no-deps --document-private-items --keep-going --locked --quiet
 }
 
 # All tests of volumes, copies, failover and backups

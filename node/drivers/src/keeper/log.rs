@@ -1,5 +1,5 @@
 //! A workload's log: one file with standard output and error interleaved. One rotated file is kept, to bound the size.
-//! Each file has an index of its [times](crate::logs::times).
+//! Each file has an index of its [times].
 //!
 //! A full or broken disk must never stop the workload. Output that cannot be written is dropped and counted, and the
 //! count is logged as soon as writing works again.
