@@ -27,6 +27,8 @@ pub(super) struct Ledgers(BTreeMap<ServiceKey, Ledger>);
 struct Ledger {
     /// Each slot's finish record, with its stamp.
     ends: BTreeMap<Slot, (Hlc, SlotResult)>,
+    /// All records of the slots that several nodes have finished. A deploy can change which of them is in `ends`.
+    concurrent: BTreeMap<Slot, Vec<(Hlc, SlotResult)>>,
     /// The revision and mode in force, which decide which finish records are valid.
     counts: Option<(RevisionId, Mode)>,
     /// The progress of the job, or of each cron run. There is no entry until a valid finish record exists.
@@ -76,8 +78,19 @@ impl Ledger {
         self.ends.get(&slot).map(|(_, finish)| finish).filter(|finish| self.is_valid(finish))
     }
 
+    /// Chooses among concurrent records. One success is enough, but that of an earlier deploy hides no valid record.
+    fn choose(&self, ends: &[(Hlc, SlotResult)]) -> Option<(Hlc, SlotResult)> {
+        ends.iter().max_by_key(|(hlc, finish)| (self.is_valid(finish), finish.succeeded, *hlc)).cloned()
+    }
+
     fn count(&mut self, counts: Option<(RevisionId, Mode)>) {
         self.counts = counts;
+        for (slot, ends) in &self.concurrent {
+            if let Some(end) = self.choose(ends) {
+                self.ends.insert(*slot, end);
+            }
+        }
+
         let mut succeeded = 0;
         let mut failed = 0;
         let mut reached = BTreeMap::new();
@@ -319,9 +332,7 @@ impl View {
         let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
         let read: Option<Vec<(Hlc, SlotResult)>> = live.map(|record| Some((record.hlc(), read(record, id)?))).collect();
         let Some(read) = read else { return Change::Unreadable };
-        // If two nodes finished the slot, one success is enough.
-        let end = read.into_iter().max_by_key(|(hlc, finish)| (finish.succeeded, *hlc));
-        let replica = match &end {
+        let replica = match read.first() {
             Some((_, finish)) => finish.replica.clone(),
             None => {
                 let Some(replica) = self.finished_at(id) else { return Change::Nothing };
@@ -330,6 +341,12 @@ impl View {
         };
         let counts = self.services.get(&replica.service).and_then(counts);
         let ledger = self.ledgers.0.entry(replica.service.clone()).or_insert_with(|| Ledger::new(counts));
+        let end = ledger.choose(&read);
+        if read.len() > 1 {
+            ledger.concurrent.insert(replica.slot, read);
+        } else {
+            ledger.concurrent.remove(&replica.slot);
+        }
         ledger.set(replica.slot, end);
         self.drop_empty_ledger(&replica.service);
         Change::Finish(replica)

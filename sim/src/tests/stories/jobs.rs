@@ -1,6 +1,6 @@
 //! Jobs: every slot completes, and no completed slot runs again.
 
-use crate::search::story::{Crash, DiskState, Start, Story};
+use crate::search::story::{Crash, Cut, DiskState, Start, Story};
 
 stories! {
     /// The hosts that ran a job fail permanently and are forgotten. Their slots must stay completed.
@@ -14,6 +14,20 @@ stories! {
             .at("30s").crash(Crash::Hosts, [4, 5])
             .at("1000s")
             .settle("120s", [0, 1, 2, 3])
+    }
+
+    /// One side of a partition finishes the first version, while the second fails on the other side.
+    success_of_an_earlier_deploy_hides_no_failure {
+        Story::cluster(3)
+            .start(Start::Joined)
+            .service(r#"{name: migrate, replicas: 1, finish-after: 5s, bad-version: 2,
+                spec: {"mode": {"Job": {"completions": 1, "parallelism": 0, "backoff_limit": 0, "timeout": null}},
+                    "restart": {"condition": "OnFailure"}}}"#)
+            .at("5s").deploy([0])
+            .at("6s").cut(Cut::Partition, [0])
+            .at("7s").deploy([1])
+            .at("90s").heal([0])
+            .settle("120s", [])
     }
 
     /// At most two slots run at a time, even when a host crashes during a slot and an agent restarts.
