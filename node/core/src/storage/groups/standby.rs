@@ -159,7 +159,8 @@ pub fn judge_retirement(view: &View, group: GroupId, roots: &MovedData, held: Op
 
 /// True if a group's copy can replace this node's. A copy on another node that is the home is lost with the data.
 fn has_successor(view: &View, group: &DataGroup) -> bool {
-    group.state == CopyState::Current && (group.standby != Some(group.home) || group.home == view.me())
+    let is_current = group.state == CopyState::Current || planted(Bug::CopyDroppedEarly);
+    is_current && (group.standby != Some(group.home) || group.home == view.me())
 }
 
 /// True if one of these roots is in a group whose standby has no current copy yet, as after two groups have merged.
@@ -173,8 +174,7 @@ fn lacks_other_copy(view: &View, roots: &MovedData) -> bool {
 /// the next one is current.
 pub(crate) fn is_copy_needed(view: &View, group: GroupId) -> bool {
     let is_needed = view.data_groups().get(&group).is_some_and(|record| {
-        let has_successor = has_successor(view, record) || planted(Bug::CopyDroppedEarly);
-        record.standby == Some(view.me()) || !(has_successor || record.members.is_empty())
+        record.standby == Some(view.me()) || !(has_successor(view, record) || record.members.is_empty())
     });
     let mut own_old_data = view.copies.old_data.values().filter(|old| old.node == view.me() && !old.is_released);
     // An order may build a copy under its own id.
