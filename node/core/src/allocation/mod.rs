@@ -133,6 +133,8 @@ pub(crate) struct OwnAllocation {
     pub(crate) expires: Option<Instant>,
     /// True if the timeout of its job expired before it finished.
     pub(crate) overdue: bool,
+    /// True once `expires` has been put off for a report of the driver.
+    pub(crate) has_grace: bool,
     /// The exit code of its last run, if known.
     pub(crate) code: Option<i32>,
     /// Dynamic ports that turned out to be held by processes outside dunlin.
@@ -177,6 +179,7 @@ impl OwnAllocation {
             publish: None,
             expires: None,
             overdue: false,
+            has_grace: false,
             code: None,
             avoid: BTreeSet::new(),
             joined: Joined::new(),

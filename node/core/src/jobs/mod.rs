@@ -32,6 +32,8 @@ use crate::snapshot::Batch;
 const SLICE: usize = 128;
 /// The delay before a refused write is retried, and between two batches of deletions.
 const RETRY: Duration = Duration::from_secs(1);
+/// The time that a driver gets to report an exit, once the agent finds that a job's timeout has passed.
+const EXIT_REPORT_TIME: Duration = Duration::from_millis(250);
 /// The shortest and longest pause between a finish and the next slot's turn. The pause lets all nodes learn that the
 /// claim has ended. Before that, nodes would plan the next slot differently, and several would start it.
 const OPENING_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -131,6 +133,11 @@ impl Node {
             return;
         }
         match own.record.phase {
+            // The job may have ended in time while the agent stalled. That report is still on its way.
+            Phase::Running | Phase::Healthy | Phase::Unhealthy if !own.has_grace => {
+                own.has_grace = true;
+                own.expires = Some(now + EXIT_REPORT_TIME);
+            }
             Phase::Running | Phase::Healthy | Phase::Unhealthy => {
                 own.overdue = true;
                 own.killing = true;

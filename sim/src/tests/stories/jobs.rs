@@ -1,6 +1,6 @@
 //! Jobs: every slot completes, and no completed slot runs again.
 
-use crate::search::story::{Crash, Cut, DiskState, Start, Story};
+use crate::search::story::{Crash, Cut, DiskState, HostFault, Start, Story, ms};
 
 stories! {
     /// The hosts that ran a job fail permanently and are forgotten. Their slots must stay completed.
@@ -28,6 +28,24 @@ stories! {
             .at("7s").deploy([1])
             .at("90s").heal([0])
             .settle("120s", [])
+    }
+
+    /// The agent's timer fires before it has read the driver's report.
+    job_that_ends_in_time_during_a_pause_of_its_agent_succeeds {
+        (1..=8).try_for_each(|seed| {
+            Story::cluster(1)
+                .seed(seed)
+                .start(Start::Joined)
+                .service(r#"{name: migrate, replicas: 1, finish-after: 3s, spec: {"mode": {"Job":
+                    {"completions": 1, "parallelism": 0, "backoff_limit": 0, "timeout": {"secs": 4, "nanos": 0}}},
+                    "restart": {"condition": "OnFailure"}}}"#)
+                .at("15s").deploy([0])
+                .at("15900ms").crash(Crash::Agents, [0])
+                .at("16s").restart(DiskState::Kept, [0])
+                .at("16100ms").inject(HostFault::Pause(ms(10_000)), [0])
+                .at("40s")
+                .settle("30s", [])
+        })
     }
 
     /// At most two slots run at a time, even when a host crashes during a slot and an agent restarts.
