@@ -139,6 +139,12 @@ impl Gossip {
         self.state.end_first_copy();
     }
 
+    /// True while this node lacks a full copy, and may still expect one soon. All nodes that had one may be lost.
+    #[must_use]
+    pub fn expects_copy(&self) -> bool {
+        self.needs_copy && self.now < self.booted + AGREED
+    }
+
     /// True if all members are alive and match our state. This ends the wait for a source, which may never return.
     pub(super) fn agrees_with_all(&self) -> bool {
         let since = self.differed_at.max(self.booted);

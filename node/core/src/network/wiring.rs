@@ -148,7 +148,7 @@ impl Node {
             state: self.gossip.state(),
             now,
             wall: self.gossip.median_wall(wall),
-            knows_cluster: self.gossip.is_synced() && !self.gossip.needs_copy(),
+            knows_cluster: self.gossip.is_synced() && !self.gossip.expects_copy(),
             settle_time: if is_alone { Duration::ZERO } else { (self.gossip.spread_time() * 2).min(LONGEST_SETTLE) },
         };
         let effects = self.network.update(&context, &containers);

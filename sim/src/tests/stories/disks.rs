@@ -1,8 +1,26 @@
 //! Durability: a node writes to disk before it replies, gossips or starts a process.
 
-use crate::search::story::{Crash, Start, Story};
+use crate::search::story::{Crash, DiskState, HostFault, Start, Story};
 
 stories! {
+    /// The only node with the whole state is lost before the new nodes have copied it.
+    new_nodes_get_subnets_without_a_full_copy {
+        (1..=8).try_for_each(|seed| {
+            Story::cluster(4)
+                .seed(seed)
+                .start(Start::Joined)
+                .service_network("{hosts: 100%}")
+                .service("{name: web, replicas: 4, port: 80}")
+                .faults_may_miss()
+                .at("10s").crash(Crash::Hosts, [1, 2, 3])
+                .at("11s").restart(DiskState::Lost, [1, 2, 3])
+                .at("11s").inject(HostFault::Slow(3_000), [0])
+                .at("11050ms").crash(Crash::Hosts, [0])
+                .at("40s").deploy([1])
+                .settle("90s", [])
+        })
+    }
+
     /// A write must be on disk before the operator gets the acknowledgement.
     write_is_on_disk_before_it_is_acknowledged fails_with AcknowledgedAtOnce {
         Story::cluster(1)
