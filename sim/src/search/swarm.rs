@@ -350,6 +350,8 @@ impl Draw {
             line.behaviour.finish_ms = self.pick(&[100, 5_000, 30_000, 70_000]);
             line.behaviour.bad_version = 0;
             line.rollout = RolloutPolicy::default();
+            // Runs that preempt a replica each minute would be a fault without an end, after which nothing can settle.
+            line.priority = 0;
             line.cron = Some(Cron {
                 overlap: self.pick(&[Overlap::Allow, Overlap::Forbid, Overlap::Replace]),
                 missed: self.pick(&[MissedPolicy::RunOnce, MissedPolicy::RunOnce, MissedPolicy::Skip]),

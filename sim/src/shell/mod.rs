@@ -422,7 +422,8 @@ impl World {
         let Some(event) = event else { return };
         let host = &self.hosts[no as usize];
         if host.paused_until > self.now {
-            self.queue.push(host.paused_until, Event::Report { host: no, boot: host.boot, event });
+            // The report waits in the agent's backlog, because the pause may end early.
+            self.queue.push(self.now, Event::Report { host: no, boot: host.boot, event });
         } else {
             self.feed(no, Input::Driver(event));
         }
