@@ -10,7 +10,7 @@ services:
 timeline:
   - {at: 5s, name-standby: [1]}
   - {at: 20s, move-data: [1]}
-  - {at: 45s, crash-hosts: [1]}
+  - {at: 30s, crash-hosts: [1]}
   - {at: 65s, set-home: [0]}
   - {at: 80s, restart: kept-disk}
 settle: 150s

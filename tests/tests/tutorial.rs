@@ -87,6 +87,6 @@ fn blog_answers_by_https_and_keeps_its_title_through_a_power_cut() {
     run(&site.hosts[(home + 1) % 3], look);
 
     site.boot(home);
-    wait_for(&site.hosts[home], "dunlin problems", "may have lost writes");
+    wait_for(&site.hosts[(home + 1) % 3], "dunlin whatif --lose-any", "each application would survive");
     site.hosts[home].sh("dunlin rm blog --volumes");
 }

@@ -68,6 +68,26 @@ bugs! {
     OldestCopyPromoted = "oldest-copy-promoted",
     /// An operator returns to a former home, and nothing lists the later writes on the other one (P12).
     ReturnHidesWrites = "return-hides-writes",
+    /// An operator chooses other data, and nothing lists the data of the home before (P12).
+    OverruledDataUnlisted = "overruled-data-unlisted",
+    /// An old home takes the number of its last cut as proof that it has no later writes (P12).
+    ForkCountsAsAncestor = "fork-counts-as-ancestor",
+    /// An old home warns of lost writes, although it has written nothing since its last cut (P12).
+    AncestorCountsAsFork = "ancestor-counts-as-fork",
+    /// An old home without room for a point keeps data that has moved (P12).
+    FullDiskKeepsOldData = "full-disk-keeps-old-data",
+    /// An old home waits for a service that has finished to become ready (P12).
+    OldHomeAwaitsOneShot = "old-home-awaits-one-shot",
+    /// An old home takes no copy for a minute, so two moves leave three hosts without a standby (P3).
+    OldHomeRests = "old-home-rests",
+    /// A home waits five minutes for a standby that nobody has asked for (P3).
+    LoneHostWaits = "lone-host-waits",
+    /// The time in which all hosts were off counts as lost writes, so no standby takes over (P3).
+    BlackoutCountsAsLoss = "blackout-counts-as-loss",
+    /// A voter claims after a boot that it has granted nothing since its first grant (P13).
+    GrantsUnrecorded = "grants-unrecorded",
+    /// A standby that has returned is armed before it gets a new cut (P13).
+    ArmedBeforeCut = "armed-before-cut",
     /// A node without a majority promotes its copy of armed data, although nobody has forced that (P13).
     OutvotedPromotes = "outvoted-promotes",
     /// A volume that both the old and the new home have created keeps its two homes after a takeover (P12).

@@ -157,8 +157,8 @@ pub struct Loaded {
     pub records: Vec<Record>,
     /// The generation of this boot. It becomes durable no later than the first commit.
     pub generation: Generation,
-    /// True if the file has no generation from an earlier boot.
-    pub first: bool,
+    /// The generation of the boot before, if there was one.
+    pub previous: Option<Generation>,
     /// True if the previous boot did not shut down cleanly.
     pub crashed: bool,
     /// The unreadable entries that were skipped, each as its name (or hexadecimal slot) and the reason.
@@ -355,7 +355,7 @@ fn load(database: &Database, path: &Path, cluster: ClusterId, wall: Wall, chance
     let generation = Generation::next(stored, wall.0, chance);
     let crashed = read_meta(database, RUNNING).map_err(fail)?.is_some();
     let Entries { records, skipped, damaged } = read_records(database).map_err(fail)?;
-    Ok(Loaded { records, generation, first: stored.is_none(), crashed, skipped, damaged })
+    Ok(Loaded { records, generation, previous: stored, crashed, skipped, damaged })
 }
 
 fn number(bytes: &[u8]) -> Option<u64> {

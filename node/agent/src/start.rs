@@ -312,7 +312,7 @@ async fn begin(
     let pulse = Arc::clone(pulse);
     let at_hand = guard.at_hand;
     let upgrader = Upgrader::new(settings, me, net.clone(), handle.clone());
-    let transfers = Transfers::new(&settings.data_dir);
+    let transfers = Transfers::new(&settings.data_dir, node.gossip().generation());
     let agent = Agent::new(
         Parts {
             me,
@@ -476,6 +476,7 @@ fn core(
         port_range: settings.ports.clone(),
         rebalance: settings.rebalance,
         crashed: loaded.crashed,
+        horizon: loaded.previous.and_then(|boot| crate::storage::horizon::read(&settings.data_dir, boot)),
         skip: guard.skip.clone(),
         damaged: loaded.damaged,
         at_hand: guard.at_hand.clone(),
@@ -483,7 +484,7 @@ fn core(
     let boot = Boot {
         base: None,
         records: loaded.records,
-        first: loaded.first,
+        first: loaded.previous.is_none(),
         generation: loaded.generation,
         alive: Vec::new(),
     };

@@ -179,7 +179,7 @@ impl Node {
         view.set_header(me, Some(Arc::new(config.header.clone())));
         view.restart_network_versions();
         let startup = Startup::new(&gossip, me, now);
-        let majority = LeaseState::new(gossip.state(), me, now);
+        let majority = LeaseState::new(gossip.state(), me, config.horizon, now);
         let merges = Merges::load(gossip.state(), me);
         let health = HostHealth::new(&gossip, me);
         let protector = Protector::new(&view, now);

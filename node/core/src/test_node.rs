@@ -45,6 +45,7 @@ pub(crate) fn single_node(records: Vec<Record>) -> Node {
         port_range: 20_000..=20_099,
         rebalance: 0,
         crashed: false,
+        horizon: None,
         skip: BTreeSet::new(),
         damaged: Default::default(),
         at_hand: CurrentRecord::default(),

@@ -12,7 +12,9 @@ mod control_group;
 mod error;
 mod file_system;
 mod history;
+mod manifest;
 mod mirror;
+pub mod mount_point;
 pub mod old_copy;
 mod packing;
 mod root;
@@ -29,10 +31,11 @@ pub use error::CopyError;
 pub use file_system::is_on_network;
 pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};
 pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password};
+pub use manifest::{LoggedCut, Manifest};
 pub use mirror::{Cut, Member, Mirror, Mirrored, PinnedPoint, UnfinishedDeletion};
 pub use root::{Examined, examine};
 pub use send::{CutOutcome, FREEZE_LIMIT, Original, Progress, Sender, Writers};
-pub use staging::{CopyId, check_destination, choose_staging_parent, install, is_occupied};
+pub use staging::{CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied};
 pub use wire::Channel;
 
 /// Lowers the priority of this thread for good, and of the threads that it starts.

@@ -8,6 +8,7 @@ mod check;
 mod content;
 mod index;
 mod open_files;
+mod recorder;
 mod source;
 mod watcher;
 
@@ -21,12 +22,14 @@ use std::time::{Duration, Instant, SystemTime};
 use check::{Check, Pass};
 use index::{Content, Copied, Inode, inode_of};
 use open_files::Access;
+use recorder::Recorder;
 use source::Source;
 use watcher::{Events, Hint, Watcher};
 
 use crate::blocks::choose_block_size;
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
+use crate::manifest::Manifest;
 use crate::packing::Packer;
 use crate::root::{measure, read_mark, write_mark};
 use crate::tree::{Entry, Summary, changed_at};
@@ -123,6 +126,7 @@ impl Progress {
 struct Round<'a> {
     channel: &'a mut Channel,
     watcher: &'a mut Option<Watcher>,
+    recorder: &'a mut Option<Recorder>,
     progress: &'a Progress,
     /// The bytes of changes that were sent since the last cut.
     backlog: &'a mut u64,
@@ -146,6 +150,9 @@ impl Round<'_> {
             self.channel.queue(&Command::Select(root as u32), &[]);
         }
         *self.backlog += payload.len() as u64 + 1;
+        if let Some(recorder) = self.recorder {
+            recorder.on_sent(root, command);
+        }
         // A freeze waits neither for the network nor for compression.
         if self.deadline.is_some() {
             self.channel.queue(command, payload);
@@ -252,6 +259,7 @@ pub struct Sender {
     progress: Arc<Progress>,
     sources: Vec<Source>,
     watcher: Option<Watcher>,
+    recorder: Option<Recorder>,
     block_size: u64,
     /// The number of the last cut.
     number: u64,
@@ -299,6 +307,7 @@ impl Sender {
             progress,
             sources: Vec::new(),
             watcher: Watcher::new().ok(),
+            recorder: None,
             block_size: 0,
             number: 0,
             measured: (0, None),
@@ -318,6 +327,11 @@ impl Sender {
         };
         sender.list_copies(originals).map_err(|error| sender.give_up(error))?;
         Ok(sender)
+    }
+
+    /// Logs each further cut in a manifest.
+    pub fn keep_manifest(&mut self, manifest: Manifest) {
+        self.recorder = Some(Recorder::new(manifest));
     }
 
     /// Hashes all files that change, instead of asking the kernel for the ranges that were written.
@@ -368,12 +382,13 @@ impl Sender {
         self.try_cut().map_err(|error| self.give_up(error))
     }
 
-    /// Makes the last cut, and has the receiver seal it. All writers must have stopped.
+    /// Makes the last cut, has the receiver seal it, and returns its number. All writers must have stopped.
     ///
     /// # Errors
     /// Something has written to the original meanwhile, the copy differs, or the receiver fails.
-    pub fn finish(mut self) -> Result<(), CopyError> {
-        self.make_last_cut().map_err(|error| self.give_up(error))
+    pub fn finish(mut self) -> Result<u64, CopyError> {
+        self.make_last_cut().map_err(|error| self.give_up(error))?;
+        Ok(self.number)
     }
 
     fn try_cut(&mut self) -> Result<CutOutcome, CopyError> {
@@ -413,7 +428,14 @@ impl Sender {
         {
             self.commit(moment)?;
         }
+        self.log_cut();
         Ok(CutOutcome { moment: Some(moment), history_error: self.history_error.clone(), ..outcome })
+    }
+
+    fn log_cut(&mut self) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.on_cut(self.number, &self.sources, self.block_size);
+        }
     }
 
     fn make_last_cut(&mut self) -> Result<(), CopyError> {
@@ -456,7 +478,9 @@ impl Sender {
                 return Err(CopyError::Mismatch(path));
             }
         }
-        self.channel.call(&Command::Seal)
+        self.channel.send_now(&Command::Seal)?;
+        self.log_cut();
+        self.read_done()
     }
 
     fn begin_round(&mut self, deadline: Option<Instant>) -> (Round<'_>, &mut [Source]) {
@@ -464,6 +488,7 @@ impl Sender {
             channel: &mut self.channel,
             follows_from: self.follows_from.filter(|_| self.watcher.is_some()),
             watcher: &mut self.watcher,
+            recorder: &mut self.recorder,
             progress: &self.progress,
             backlog: &mut self.backlog,
             block_size: self.block_size,

@@ -1,5 +1,6 @@
 //! The private folder in which a copy is built, and the rename that puts the copy in its place.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -16,6 +17,8 @@ use crate::tree::Entry;
 
 /// The name of the copy in its staging folder.
 pub(crate) const DATA: &str = "data";
+/// The name of a host path's staging folder is this and 16 hexadecimal digits.
+pub const STAGING_PREFIX: &str = ".dunlin-copy-";
 /// A copy leaves this share of its disk free.
 const RESERVE_PERCENT: u64 = 10;
 /// The most bytes that a small file takes beyond its size. ZFS reports far larger blocks, and does not fill them.
@@ -107,6 +110,12 @@ impl Staging {
     }
 }
 
+/// True for the name of a staging folder. One can lie within data, and is no part of it.
+pub(crate) fn is_staging_name(name: &OsStr) -> bool {
+    let digits = name.as_encoded_bytes().strip_prefix(STAGING_PREFIX.as_bytes());
+    digits.is_some_and(|digits| digits.len() == 16 && digits.iter().all(u8::is_ascii_hexdigit))
+}
+
 /// The innermost folder that exists on the way to a path.
 fn find_folder(path: &Path) -> &Path {
     path.ancestors().find(|path| path.is_dir()).unwrap_or(path)
@@ -117,7 +126,7 @@ pub(crate) fn find_device(path: &Path) -> Option<u64> {
     fs::metadata(find_folder(path)).map(|folder| folder.dev()).ok()
 }
 
-fn are_on_different_mounts(one: &Path, other: &Path) -> bool {
+pub(crate) fn are_on_different_mounts(one: &Path, other: &Path) -> bool {
     // Linux compares the mounts before it looks at the name, which is too long to exist.
     let name = "x".repeat(256);
     fs::rename(one.join(&name), other.join(&name)).is_err_and(|error| error.kind() == ErrorKind::CrossesDevices)

@@ -3,6 +3,7 @@
 //! Every entry is opened with `O_PATH` below its root, without following a link or crossing a mount. Only then is its
 //! type known, so no pipe or device is ever opened for reading.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -17,6 +18,7 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
 use crate::error::{AtPath as _, CopyError};
+use crate::staging::is_staging_name;
 
 /// A file's device and inode. On Btrfs, the subvolumes of one mount have different devices and equal inode numbers.
 pub(crate) type Identity = (u64, u64);
@@ -74,8 +76,12 @@ impl Entry {
         Ok(open(OFlags::NOATIME).or_else(|_| open(OFlags::empty()))?.into())
     }
 
-    /// Opens an entry below this one. None if it is a socket, or is not there. `label` is this one's path for messages.
+    /// Opens an entry below this one. None if it is a socket or a staging folder, or is not there. `label` is this
+    /// one's path for messages.
     pub(crate) fn find(&self, path: &Path, label: &Path) -> Result<Option<Self>, CopyError> {
+        if path.iter().any(is_staging_name) {
+            return Ok(None);
+        }
         match self.open(path) {
             Ok(entry) => Ok(Some(entry).filter(|entry| !entry.metadata.file_type().is_socket())),
             Err(error) if has_vanished(&error) => Ok(None),
@@ -84,13 +90,13 @@ impl Entry {
         }
     }
 
-    /// The sorted names in a folder, without those of sockets.
+    /// The sorted names in a folder, without those of sockets and staging folders.
     pub(crate) fn list(&self) -> io::Result<Vec<OsString>> {
         let mut names = Vec::new();
         let read = fs::read_dir(self.alias()).and_then(|entries| {
             for entry in entries {
                 let entry = entry?;
-                if !entry.file_type().is_ok_and(|kind| kind.is_socket()) {
+                if !entry.file_type().is_ok_and(|kind| kind.is_socket()) && !is_staging_name(&entry.file_name()) {
                     names.push(entry.file_name());
                 }
             }
@@ -118,6 +124,13 @@ pub(crate) fn walk(
         }
     }
     Ok(())
+}
+
+/// Removes a path and the paths below it from a map, and returns them.
+pub(crate) fn remove_below<T>(map: &mut BTreeMap<PathBuf, T>, path: &Path) -> Vec<(PathBuf, T)> {
+    let from_here = map.range(path.to_owned()..).map(|(other, _)| other);
+    let below: Vec<PathBuf> = from_here.take_while(|other| other.starts_with(path)).cloned().collect();
+    below.into_iter().filter_map(|other| map.remove_entry(&other)).collect()
 }
 
 /// True if an entry was removed, or a folder above it was replaced by a file or a link.

@@ -133,6 +133,16 @@ pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId, kind:
     }
 }
 
+/// Checks that an old home whose processes were idle sets its data aside only if the new home lacks some of it.
+pub(crate) fn check_set_aside(world: &mut World, no: HostNo, names: &[VolumeName]) {
+    let is_ancestor = |(name, version): (VolumeName, Version)| {
+        world.data.failover.latest.get(&name).is_some_and(|latest| world.data.includes(*latest, version))
+    };
+    if world.data.idle.contains(&no) && world.store(no).content(names.iter()).into_iter().all(is_ancestor) {
+        report(world, no, "false-fork", "sets data aside, although its new home has all of it");
+    }
+}
+
 /// Checks that a home starts or moves nothing with older data than its standby has, if the standby could say so. A home
 /// does not wait for a standby that it has just chosen.
 pub(crate) fn check_not_stale(world: &mut World, no: HostNo, names: Vec<VolumeName>) {
@@ -252,7 +262,7 @@ fn find_hidden_fork(world: &World, node: &Node, name: &VolumeName) -> Option<Hos
 }
 
 /// Checks that each volume has one home and a current standby, and that no order, unsaved old data or hidden fork is
-/// left.
+/// left. Random losses of disks are exempt from the last: a point stays unlisted if the home goes back in time later.
 pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
     let node = world.checked_hosts().find_map(|host| host.node.as_deref());
     let Some(node) = node.filter(|_| !world.data.mounts.is_empty()) else { return Ok(()) };
@@ -280,7 +290,7 @@ pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
             return broken(format!("{name} has no current standby: {:?}", node.view().data_groups()));
         }
         if needs_standby
-            && !world.data.may_hide_forks
+            && (!world.data.is_shaken || world.data.losses.is_empty())
             && let Some(no) = find_hidden_fork(world, node, name)
         {
             return broken(format!("host {no} has writes to {name} that its home lacks, and no problem names them"));

@@ -25,6 +25,8 @@ const AFTERMATH: Nanos = 30 * SECOND;
 const LONG_OUTAGE: Nanos = 8 * SECOND;
 /// A host that returns from such an outage within this time of the others has no fault of its own.
 const LATE_RETURN: Nanos = 20 * SECOND;
+/// The longest time from a home's decision to arm a group until its record shows that, plus the age of a fresh cut.
+const ARMING_TIME: Nanos = 20 * SECOND;
 
 fn report(world: &mut World, no: HostNo, topic: &str, what: &str) {
     world.violation(PROMISE, Subjects::of_hosts([no]).with_topic(topic), format!("host {no} {what}"));
@@ -68,6 +70,24 @@ pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
 pub(crate) fn check_takeover(world: &mut World, no: HostNo, home: HostNo) {
     if is_promised(world) && !world.data.failover.failed_at.contains_key(&home) {
         report(world, no, "needless", &format!("takes over from host {home}, which has not failed"));
+    }
+}
+
+/// Checks that a home arms no standby that has booted and still has an old cut. Runs once a second.
+pub(crate) fn check_arming(world: &mut World, no: HostNo) {
+    let Some(view) = world.hosts[no as usize].node.as_deref().map(Node::view) else { return };
+    let own = view.successions().iter().filter(|(_, record)| record.home == view.me());
+    let armed: Vec<_> = own.filter_map(|(id, record)| Some((*id, *world.by_id.get(&record.heir()?)?))).collect();
+    let before = world.data.failover.armed.insert(no, armed.iter().map(|(id, _)| *id).collect()).unwrap_or_default();
+    if world.data.stalls.get(&no).is_some_and(|at| at + ARMING_TIME > world.now) {
+        return;
+    }
+
+    for (id, standby) in armed.into_iter().filter(|(id, _)| !before.contains(id)) {
+        let boot = world.hosts[standby as usize].boot;
+        if world.store(standby).mirrors.get(&id).is_some_and(|it| it.boot != boot && it.at + ARMING_TIME < world.now) {
+            report(world, no, "armed", &format!("arms host {standby}, which has had no cut since its boot"));
+        }
     }
 }
 

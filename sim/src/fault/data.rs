@@ -105,7 +105,7 @@ impl World {
             let bound = if rng.below(2) == 0 { 4 * SECOND } else { longest };
             rng.range(200 * MS..bound) / MS * MS
         };
-        self.data.may_hide_forks |= !self.data.failover.is_asked;
+        self.data.is_shaken = true;
         let mut at = 0;
         while let Some(no) = rng.pick(hosts).filter(|_| at < within) {
             let host = || Target::Hosts(vec![*no]);

@@ -1,10 +1,14 @@
 //! Operators who protect, move, promote and restore data. Each decides by the records of the node that it asks.
 
-use dunlin_core::contract::{Ack, Input, Promotion, Request};
+use dunlin_core::backup::edits::BackupEdit;
+use dunlin_core::backup::state::{Encoded, Setting};
+use dunlin_core::contract::{Ack, Input, Promotion, Request, SealedEdit};
 use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
 use dunlin_core::{Node, query};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Constraint, CopyState, PointId, ProtectionLevel, Requester, Service, VolumeName};
+use dunlin_gossip::model::{
+    Constraint, CopyState, PointId, Protection, ProtectionLevel, Requester, Service, VolumeName,
+};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 
@@ -42,6 +46,19 @@ impl World {
                 self.faults.count_effect(word);
                 return self.deploy(&[at], Files::Different);
             }
+            DataOrder::ProtectByDefault => {
+                // Only the restore of a backup writes this value into a running cluster.
+                let setting = Setting::Protection(None, Encoded(Protection::OF_NEW_CLUSTER));
+                vec![Request::Sealed(SealedEdit::Backup(Box::new(BackupEdit::RestoreSetting(setting))))]
+            }
+            DataOrder::StopWrites => {
+                self.data.idle.insert(no);
+                return self.faults.count_effect(word);
+            }
+            DataOrder::FillToReserve => {
+                self.hosts[no as usize].disk.data.is_nearly_full = true;
+                return self.faults.count_effect(word);
+            }
             DataOrder::Restore => Vec::from_iter(self.restoration(at, volume)),
             DataOrder::SetHome => volumes.into_iter().map(|volume| set_home(volume, node)).collect(),
             DataOrder::Repair => self.repairs(at),
@@ -66,7 +83,6 @@ impl World {
     /// Does what `dunlin volume home --now` does on the new home: whatever is at the volume's place counts as its data.
     pub(super) fn declare_data(&mut self, volume: VolumeName, node: NodeId) {
         let Some(no) = self.by_id.get(&node).copied() else { return };
-        self.data.may_hide_forks |= !self.store(no).places.contains_key(&volume);
         self.change_store(no, |store| {
             store.seals.retain(|name, seal| *name != volume || seal.is_installed);
             store.places.entry(volume).or_default();

@@ -190,6 +190,12 @@ pub enum DataOrder {
     PromoteSafely,
     /// Deploys the stack at the node, with one more volume for the services that have some.
     AddVolume,
+    /// Gives all data the standby that it has in a new cluster, without anybody's request.
+    ProtectByDefault,
+    /// Makes the host's processes stop writing.
+    StopWrites,
+    /// Fills the host's disk up to its reserve, so that it takes no copy and no point.
+    FillToReserve,
     /// Restores a random point of a volume.
     Restore,
     /// Makes the node the home of all volumes, with whatever data it has.

@@ -94,6 +94,9 @@ actions! { |network|
     "cancel-move": Order { how: Order::Data(DataOrder::Cancel), hosts } => (hosts: TARGET);
     "promote": Order { how: Order::Data(DataOrder::Promote), hosts } => (hosts: TARGET);
     "promote-safely": Order { how: Order::Data(DataOrder::PromoteSafely), hosts } => (hosts: TARGET);
+    "protect-by-default": Order { how: Order::Data(DataOrder::ProtectByDefault), hosts } => (hosts: TARGET);
+    "stop-writes": Order { how: Order::Data(DataOrder::StopWrites), hosts } => (hosts: TARGET);
+    "fill-to-reserve": Order { how: Order::Data(DataOrder::FillToReserve), hosts } => (hosts: TARGET);
     "add-volume": Order { how: Order::Data(DataOrder::AddVolume), hosts } => (hosts: TARGET);
     "restore": Order { how: Order::Data(DataOrder::Restore), hosts } => (hosts: TARGET);
     "set-home": Order { how: Order::Data(DataOrder::SetHome), hosts } => (hosts: TARGET);

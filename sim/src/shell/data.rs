@@ -65,6 +65,9 @@ impl World {
 
     /// Lets a process write to each of its volumes.
     pub(crate) fn write_data(&mut self, no: HostNo, volumes: Vec<VolumeName>) {
+        if self.data.idle.contains(&no) {
+            return;
+        }
         for name in volumes {
             p13_failover::check_write(self, no, &name);
             let store = &mut self.hosts[no as usize].disk.data;
@@ -100,6 +103,7 @@ impl World {
             p12_data::record_unheard(self, no);
             p12_data::check_lag(self, no);
             p13_failover::record_faults(self, no);
+            p13_failover::check_arming(self, no);
             self.finish_departure(no);
         }
     }
@@ -164,6 +168,9 @@ impl World {
             for task in self.data.tasks.values_mut().filter(|task| is_feed(task, group)) {
                 task.reported = None;
             }
+        }
+        if let CopyCommand::SaveHorizon(horizon) = command {
+            self.hosts[no as usize].disk.data.horizon = Some(horizon);
         }
         // Every host has every image.
         if matches!(command, CopyCommand::Feed { .. } | CopyCommand::OldData { .. } | CopyCommand::Inspect(_)) {
@@ -236,6 +243,7 @@ impl World {
             Work::Copy(
                 CopyCommand::Cut(_)
                 | CopyCommand::Stop(_)
+                | CopyCommand::SaveHorizon(_)
                 | CopyCommand::Prepare { .. }
                 | CopyCommand::WriteNotes { .. },
             ) => return,
@@ -263,7 +271,7 @@ impl World {
         if self.hosts[to as usize].boot != boot || self.data.turns.get(&(to, group)) != Some(&id) {
             return Err(passing("the stream has ended"));
         }
-        if self.hosts[to as usize].disk.full {
+        if self.hosts[to as usize].disk.full || self.store(to).is_nearly_full {
             return Ok(Progress::Ends(FeedOutcome::Refused("its disk has no room".to_owned())));
         }
         let source = self.store(task.host);
@@ -287,6 +295,10 @@ impl World {
             }
             cut.members.insert(name.clone(), (transfer.roots[&name], files));
             self.data.copied.insert((group, node, name));
+        }
+        let disk = &mut self.hosts[task.host as usize].disk;
+        if !disk.full {
+            disk.data.manifests.insert(group, (node, cut.clone()));
         }
         self.change_store(to, |store| store.mirrors.insert(group, cut));
         self.data.cuts.insert((group, node), self.now);
@@ -412,7 +424,7 @@ impl World {
             let seal = Sealed { id: order, group: transfer.group, since, files, origin, is_installed: false };
             self.hosts[to as usize].disk.data.seals.insert(name, seal);
         }
-        Ok(Progress::Ends(MoveOutcome::Sealed))
+        Ok(Progress::Ends(MoveOutcome::Sealed((origin != Origin::Restore).then_some(cut.number))))
     }
 
     fn install(&mut self, no: HostNo, group: GroupId, roots: &MovedData) -> Result<MoveOutcome, MoveFailure> {
@@ -448,21 +460,26 @@ impl World {
 
     fn work_on_old_data(&mut self, no: HostNo, group: GroupId, step: OldDataStep) -> OldDataOutcome {
         let now = self.now;
-        if let OldDataStep::Save(names, _) | OldDataStep::Release(names) = &step {
+        if let OldDataStep::Save(names, _) | OldDataStep::Release(names) | OldDataStep::Discard(names) = &step {
             if self.hosts[no as usize].disk.full {
                 return OldDataOutcome::Failed("no space left on device".to_owned());
             }
             p12_data::check_unused(self, no, names.iter());
         }
-        if matches!(step, OldDataStep::Release(_)) {
+        if let OldDataStep::Save(names, PointKind::SetAside) = &step {
+            p12_data::check_set_aside(self, no, names);
+        }
+        if matches!(step, OldDataStep::Release(_) | OldDataStep::Discard(_)) {
             self.data.turns.remove(&(no, group));
         }
         self.change_store(no, |store| match step {
+            OldDataStep::Compare(names) => OldDataOutcome::Compared(store.compare(group, &names)),
+            OldDataStep::Save(..) if store.is_nearly_full => OldDataOutcome::NoRoom("its disk has no room".to_owned()),
             OldDataStep::Save(names, kind) => {
                 let content = store.content(names.iter());
                 OldDataOutcome::Saved((!content.is_empty()).then(|| store.save_point(group, kind, content, now)))
             }
-            OldDataStep::Release(names) => {
+            OldDataStep::Release(names) | OldDataStep::Discard(names) => {
                 for name in names {
                     // The data becomes the base of the next copy, and takes the place of the last cut.
                     if store.places.remove(&name).is_some() {

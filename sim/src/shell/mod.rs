@@ -328,7 +328,8 @@ impl World {
         let now = host.clock.local(self.now);
         let wall = host.clock.wall(self.now);
         let seed = self.seed.split("node").nth(u64::from(no)).nth(u64::from(host.boot));
-        let config = NodeConfig { crashed: host.has_crashed(self.now), ..host.config(self.cluster) };
+        let horizon = host.disk.data.horizon;
+        let config = NodeConfig { crashed: host.has_crashed(self.now), horizon, ..host.config(self.cluster) };
         let past = self.past.as_ref();
         let outputs = &mut self.outputs;
         if let Some(past) = past.filter(|_| host.boot == 1) {

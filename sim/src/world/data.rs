@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::{CopyCommand, Input, MoveCommand, StartSpec};
+use dunlin_core::contract::{Comparison, CopyCommand, GrantHorizon, Input, MoveCommand, StartSpec};
 use dunlin_core::storage::groups::standby::HeldCut;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, Marks, MoveId, MovedData, PointKind, ServiceKey, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, CutId, GroupId, Marks, MoveId, MovedData, PointKind, ServiceKey, VolumeName};
 use dunlin_gossip::rng::{Rng, Seed};
 
 use crate::operators::{service_key, stack};
@@ -102,9 +102,26 @@ pub(crate) struct Store {
     pub(crate) points: BTreeMap<String, Point>,
     /// The data that was in the way of a copy.
     pub(crate) renamed: Vec<Version>,
+    /// The last cut that this host has sent of each group, and its receiver.
+    pub(crate) manifests: BTreeMap<GroupId, (NodeId, Cut)>,
+    pub(crate) horizon: Option<GrantHorizon>,
+    /// Set by a fault: only the disk's reserve is free, which copies and points must not use.
+    pub(crate) is_nearly_full: bool,
 }
 
 impl Store {
+    /// Compares the data in some places with the manifest of a group.
+    pub(crate) fn compare(&self, group: GroupId, names: &[VolumeName]) -> Option<Comparison> {
+        let (node, cut) = self.manifests.get(&group)?;
+        let mut changes = ChangedFiles::default();
+        for (name, version) in self.content(names.iter()) {
+            if cut.content().get(&name) != Some(&version) {
+                changes.add(&name.0);
+            }
+        }
+        Some(Comparison { cut: CutId { node: *node, number: cut.number }, roots: cut.roots(), changes })
+    }
+
     /// The data in the places of these volumes.
     pub(crate) fn content<'a>(&self, names: impl Iterator<Item = &'a VolumeName>) -> Content {
         names.filter_map(|name| Some((name.clone(), self.places.get(name)?.version))).collect()
@@ -187,6 +204,8 @@ pub(crate) struct FailoverTruth {
     pub(crate) failed_at: BTreeMap<HostNo, Nanos>,
     /// When a host was last unable to get a lease.
     pub(crate) outvoted_at: BTreeMap<HostNo, Nanos>,
+    /// The groups that each host had armed at the last look.
+    pub(crate) armed: BTreeMap<HostNo, BTreeSet<GroupId>>,
     /// The agents that prepare to stop, each with its boot and whether its host shuts down.
     pub(crate) departing: BTreeMap<HostNo, (u32, bool)>,
 }
@@ -199,6 +218,8 @@ pub(crate) struct DataWorld {
     pub(crate) mounts: BTreeMap<ServiceKey, Vec<VolumeName>>,
     /// The first version of the stack in which these services also mount [`ADDED_VOLUME`].
     pub(crate) added_in: Option<u64>,
+    /// The hosts whose processes write nothing.
+    pub(crate) idle: BTreeSet<HostNo>,
     pub(crate) tasks: BTreeMap<u64, Task>,
     pub(crate) started_tasks: u64,
     /// The task whose stream a host's mirror takes.
@@ -213,8 +234,8 @@ pub(crate) struct DataWorld {
     pub(crate) copied: BTreeSet<(GroupId, NodeId, VolumeName)>,
     /// The versions that a restore has replaced, as an operator wanted.
     pub(crate) rolled_back: BTreeSet<Version>,
-    /// True after an action whose forks dunlin keeps, but does not always list.
-    pub(crate) may_hide_forks: bool,
+    /// True once random faults have begun.
+    pub(crate) is_shaken: bool,
     /// When a fault last took data from a host.
     pub(crate) losses: BTreeMap<HostNo, Nanos>,
     /// When a host's agent was last unable to write records.
@@ -235,6 +256,7 @@ impl DataWorld {
             rng: seed.split("data").rng(),
             mounts: mounts.collect(),
             added_in: None,
+            idle: BTreeSet::new(),
             tasks: BTreeMap::new(),
             started_tasks: 0,
             turns: BTreeMap::new(),
@@ -243,7 +265,7 @@ impl DataWorld {
             cuts: BTreeMap::new(),
             copied: BTreeSet::new(),
             rolled_back: BTreeSet::new(),
-            may_hide_forks: false,
+            is_shaken: false,
             losses: BTreeMap::new(),
             stalls: BTreeMap::new(),
             homes_elsewhere: BTreeMap::new(),

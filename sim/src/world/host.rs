@@ -350,6 +350,7 @@ impl Host {
             port_range: 20_000..=29_999,
             rebalance: self.rebalance,
             crashed: false,
+            horizon: None,
             skip: self.skip.clone(),
             damaged: Default::default(),
             at_hand: self.at_hand.clone(),

@@ -97,9 +97,33 @@ fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() 
     until_shown(&site.hosts[1], &["events"], "over from h1");
 
     site.boot(0);
-    until_shown(&site.hosts[0], &["volume", "ls"], "h1 has its old data");
-    assert_eq!(list_containers(&site.hosts[0]), "");
-    assert_eq!(site.hosts[0].sh("cat /var/lib/docker/volumes/shop_data/_data/rows"), "one\nunsent");
+    let old_home = &site.hosts[0];
+    until_shown(old_home, &["problems"], r#""shop_data/rows"; h1 keeps them"#);
+    assert_eq!(list_containers(old_home), "");
+    let id = find_point(old_home, "set-aside")["id"].as_str().unwrap().to_owned();
+    run(old_home, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "lost"]).unwrap();
+    assert_eq!(old_home.sh("cat lost/rows"), "one\nunsent");
+}
+
+#[test]
+#[ignore = "takes four minutes"]
+fn standby_takes_over_after_a_blackout_and_the_idle_home_returns_without_a_problem() {
+    if !can_run("standby_takes_over_after_a_blackout_and_the_idle_home_returns_without_a_problem") {
+        return;
+    }
+    let mut site = start_shop();
+    arm(&site.hosts[0]);
+    site.hosts[0].sh("sync");
+    (0..3).for_each(|host| site.cut_power(host));
+    // The blackout is longer than the greatest loss that a standby accepts.
+    std::thread::sleep(std::time::Duration::from_secs(75));
+    site.boot(1);
+    site.boot(2);
+    wait_for_page(&site, "one");
+    wait_for_problem(&site.hosts[1], "writes-set-aside", true);
+
+    site.boot(0);
+    wait_for_problem(&site.hosts[1], "writes-set-aside", false);
 }
 
 #[test]

@@ -87,11 +87,31 @@ fn mount_point_that_the_standby_cannot_take_costs_no_other_data_its_copy() {
     }
     let site = Site::start(2);
     for host in &site.hosts {
-        host.sh("mkdir /disk; mount -t tmpfs disk /disk");
+        host.sh("mkdir /disk; mount -t tmpfs disk /disk; mkdir /disk/films");
     }
     deploy(&site.hosts[0], "shop", "'./data:/data', '/disk:/media'");
     until_shown(&site.hosts[0], &["volume", "ls"], "not copied: on its standby");
     assert_eq!(wait_for_writes(&site.hosts[0], "/root/shop/data"), "h2");
+}
+
+#[test]
+fn data_returns_to_its_mount_point_and_replaces_the_old_copy_there() {
+    if !can_run("data_returns_to_its_mount_point_and_replaces_the_old_copy_there") {
+        return;
+    }
+    let site = Site::start(2);
+    let [first, second] = &site.hosts[..] else { unreachable!() };
+    first.sh("mkdir /disk; mount -t tmpfs disk /disk; echo one | tee /disk/rows /disk/deleted");
+    deploy(first, "shop", "'/disk:/data'");
+    wait_for_writes(first, "/disk");
+
+    first.sh("dunlin volume move /disk h2");
+    inside(second, "shop/db", "echo two >>/data/rows; rm /data/deleted; chown 70 /data; chmod 700 /data");
+    assert_eq!(wait_for_writes(second, "/disk"), "h1");
+    first.sh("dunlin volume move /disk h1");
+
+    assert_eq!(first.sh("ls -A /disk; cat /disk/rows; stat -c '%u %a %m' /disk"), "rows\none\ntwo\n70 700 /disk");
+    assert_eq!(wait_for_writes(first, "/disk"), "h2");
 }
 
 #[test]

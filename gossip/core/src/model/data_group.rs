@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -141,7 +142,7 @@ pub enum Concern {
 pub struct OldDataId(pub u64);
 
 /// Data that a move or a promotion has left on its former home.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OldData {
     /// The former home.
     pub node: NodeId,
@@ -157,6 +158,76 @@ pub struct OldData {
     pub is_released: bool,
     /// Why the node's last step has failed.
     pub error: Option<String>,
+    /// The cut from which the new home began. None if that is unknown, or the data has turned out to differ.
+    pub base: Option<CutId>,
+    /// The files in which the data differs from that cut, if they are known.
+    pub changes: ChangedFiles,
+    /// True if it is left in its place because an operator has chosen other data, which may lack its writes.
+    pub is_overruled: bool,
+}
+
+impl OldData {
+    /// Data that its node has not looked at yet.
+    #[must_use]
+    pub fn new(node: NodeId, group: GroupId, members: MovedData, fate: Fate) -> Self {
+        Self {
+            node,
+            group,
+            members,
+            fate,
+            point: None,
+            is_released: false,
+            error: None,
+            base: None,
+            changes: ChangedFiles::default(),
+            is_overruled: false,
+        }
+    }
+}
+
+/// Identifies a cut of a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CutId {
+    /// The node that has received it.
+    pub node: NodeId,
+    /// Its number.
+    pub number: u64,
+}
+
+/// The files in which two states of some data differ.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ChangedFiles {
+    /// The first of them. Each path begins with its volume or folder.
+    pub first: Vec<String>,
+    /// The number of all of them.
+    pub count: u64,
+}
+
+impl ChangedFiles {
+    const MAX_NAMED: usize = 3;
+    /// The most characters of a path.
+    const MAX_PATH: usize = 200;
+
+    /// Adds a file.
+    pub fn add(&mut self, path: &str) {
+        self.count += 1;
+        if self.first.len() < Self::MAX_NAMED {
+            self.first.push(path.chars().take(Self::MAX_PATH).collect());
+        }
+    }
+}
+
+/// A container has chosen the names, so they are quoted and escaped.
+impl fmt::Display for ChangedFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, path) in self.first.iter().enumerate() {
+            write!(f, "{}{path:?}", if index == 0 { "" } else { ", " })?;
+        }
+        match self.count.saturating_sub(self.first.len() as u64) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
 }
 
 /// The way in which a node puts its [`OldData`] away.

@@ -53,7 +53,8 @@ pub use backup::{BackupStatus, BackupTarget, Retention};
 pub use container::{ContainerFile, ContainerOption, Content, HostDevice, Logging, Ulimit};
 pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
 pub use data_group::{
-    Concern, CopyState, DataGroup, Fate, GroupId, Marks, OldData, OldDataId, Protection, ProtectionLevel,
+    ChangedFiles, Concern, CopyState, CutId, DataGroup, Fate, GroupId, Marks, OldData, OldDataId, Protection,
+    ProtectionLevel,
 };
 pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData, PointId, PointKind};
 pub use dependency::{Dependency, StartCondition};

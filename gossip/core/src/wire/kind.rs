@@ -468,16 +468,14 @@ mod tests {
         let rest = [1, 1, b'a', 7, 0, 0, 3, 9, 1, b'b', 1, 6, 1, b'c', 1];
         assert_eq!(codec::encode(&group), [&[2][..], &[1; 16], &rest, &[1; 16], &[1, 1, 1, b'a', 5]].concat());
         let point = Some("b".into());
-        let old = OldData {
-            node,
-            group: GroupId(3),
-            members: members(),
-            fate: Fate::SetAside,
-            point,
-            is_released: true,
-            error: None,
-        };
-        assert_eq!(codec::encode(&old), [&[1; 16][..], &[3, 1, 1, b'a', 7, 2, 1, 1, b'b', 1, 0]].concat());
+        let old = OldData { point, is_released: true, ..OldData::new(node, GroupId(3), members(), Fate::SetAside) };
+        let released = [&[1; 16][..], &[3, 1, 1, b'a', 7, 2, 1, 1, b'b', 1, 0]].concat();
+        assert_eq!(codec::encode(&old), released);
+        assert_eq!(codec::decode(&released).as_ref(), Ok(&old));
+        let mut compared = OldData { base: Some(crate::model::CutId { node, number: 9 }), is_overruled: true, ..old };
+        compared.changes.add("c");
+        let extensions = format!("eeeeef03011201{}09020401016301030101", "01".repeat(16));
+        assert_eq!(hex(&codec::encode(&compared)), hex(&released) + &extensions);
         let succession = Succession {
             term: Term { epoch: Epoch(5), revision: 6 },
             home: node,

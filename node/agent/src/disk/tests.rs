@@ -43,7 +43,7 @@ fn wait(disk: &Disk, seq: u64) {
 fn puts_and_deletes_survive_a_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, loaded) = open_at(dir.path()).unwrap();
-    assert!(loaded.first && loaded.records.is_empty());
+    assert!(loaded.previous.is_none() && loaded.records.is_empty());
     assert_eq!(loaded.generation, Generation(1_000));
     disk.persist(PersistSeq(1), vec![put(&record(1)), put(&record(2))]);
     disk.persist(PersistSeq(2), vec![PersistOp::Delete { slot: record(1).slot() }]);
@@ -52,7 +52,7 @@ fn puts_and_deletes_survive_a_reopen() {
     let (_disk, loaded) = open_at(dir.path()).unwrap();
     assert_eq!(loaded.records, vec![record(2)]);
     assert_eq!(loaded.generation, Generation(1_001), "one boot, one generation, whatever the wall clock says");
-    assert!(!loaded.first && !loaded.crashed && loaded.skipped.is_empty());
+    assert!(loaded.previous.is_some() && !loaded.crashed && loaded.skipped.is_empty());
 }
 
 #[test]

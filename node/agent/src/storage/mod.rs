@@ -2,5 +2,6 @@
 //! [`dunlin_core::storage`], which decides. It also copies data between nodes.
 
 pub(crate) mod copies;
+pub(crate) mod horizon;
 pub(crate) mod survey;
 pub(crate) mod work_dirs;

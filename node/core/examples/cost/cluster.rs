@@ -77,6 +77,7 @@ impl Cluster {
             port_range: 20_000..=29_999,
             rebalance: 6,
             crashed: false,
+            horizon: None,
             skip: Default::default(),
             damaged: Default::default(),
             at_hand: Default::default(),

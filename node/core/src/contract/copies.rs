@@ -5,8 +5,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Concern, GroupId, Marks, MovedData, OldDataId, PointKind, VolumeName};
-use dunlin_gossip::time::Duration;
+use dunlin_gossip::model::{ChangedFiles, Concern, CutId, GroupId, Marks, MovedData, OldDataId, PointKind, VolumeName};
+use dunlin_gossip::time::{Duration, Wall};
 
 use super::{MoveFailure, Transfer};
 
@@ -57,12 +57,27 @@ pub enum CopyCommand {
         /// The work.
         step: OldDataStep,
     },
+    /// Saves this for the next boot, even on a full disk, or else deletes the last one. The shell reports nothing.
+    SaveHorizon(GrantHorizon),
+}
+
+/// The time after which a voter has granted no lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct GrantHorizon {
+    /// The version of its list of voters.
+    pub list: u64,
+    /// That time, by its own clock.
+    pub until: Wall,
 }
 
 /// The work on old data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OldDataStep {
-    /// Saves these roots as a point. The shell reports `Saved`.
+    /// Compares these roots with the last cut that this node has sent. The shell reports `Compared`.
+    Compare(Vec<VolumeName>),
+    /// Deletes these roots without a point, except for a user's folders. The shell reports `Released`.
+    Discard(Vec<VolumeName>),
+    /// Saves these roots as a point. The shell reports `Saved` or `NoRoom`.
     Save(Vec<VolumeName>, PointKind),
     /// Takes these roots out of their places, except for a user's folders. The shell reports `Released`.
     Release(Vec<VolumeName>),
@@ -138,9 +153,24 @@ pub enum FeedOutcome {
     Failed(MoveFailure),
 }
 
+/// The difference between old data and a cut that its node has sent.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Comparison {
+    /// That cut. Its receiver has confirmed it.
+    pub cut: CutId,
+    /// Its roots.
+    pub roots: MovedData,
+    /// The files that differ.
+    pub changes: ChangedFiles,
+}
+
 /// The result of an [`OldDataStep`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OldDataOutcome {
+    /// The data has been read. None if this node knows the content of no cut.
+    Compared(Option<Comparison>),
+    /// The disk has no room for a point, as this message says.
+    NoRoom(String),
     /// This point has the data. None if the data is gone.
     Saved(Option<String>),
     /// The data has left its place.

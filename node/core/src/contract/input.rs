@@ -16,7 +16,7 @@ use dunlin_gossip::wire::WireVersion;
 use dunlin_network::floating::Change;
 use ipnet::Ipv4Net;
 
-use super::{CopyReport, DriverEvent, MoveReport, NotifyReport, Request, RequestId};
+use super::{CopyReport, DriverEvent, GrantHorizon, MoveReport, NotifyReport, Request, RequestId};
 
 /// The mean load on a host since the last sample, in thousandths.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +46,8 @@ pub struct NodeConfig {
     pub rebalance: u32,
     /// True if the previous agent did not shut down cleanly.
     pub crashed: bool,
+    /// The last horizon that the previous boot has saved as a voter.
+    pub horizon: Option<GrantHorizon>,
     /// The hashes of records on which this node has panicked. It skips them.
     pub skip: alloc::collections::BTreeSet<u64>,
     /// Registers of which the disk holds a damaged record, each with that record's stamp.

@@ -16,7 +16,9 @@ mod rejection;
 mod request;
 mod wait;
 
-pub use copies::{CopyAtRest, CopyCommand, CopyReport, FeedOutcome, OldDataOutcome, OldDataStep};
+pub use copies::{
+    Comparison, CopyAtRest, CopyCommand, CopyReport, FeedOutcome, GrantHorizon, OldDataOutcome, OldDataStep,
+};
 pub use driver::{
     AddressReport, Adopted, ContainerNames, DataOrigin, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit,
     FETCH_PATIENCE, FetchOutcome, HostReport, ImplicitMounts, ProbeOutcome, ProbeRequest, RoutedPort, StartFailure,

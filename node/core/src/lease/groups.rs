@@ -203,7 +203,8 @@ impl Node {
             saved.insert(group, (term, self.gossip.publish(now, wall, Vec::new(), &mut self.gossip_out)));
         }
         if saved.get(&group).is_none_or(|(_, seq)| Some(*seq) <= self.durable) {
-            let idle_ms = millis(self.majority.voter.idle_for(key_of(group), ballot.node, now));
+            let since_earlier_boots = self.majority.horizon.idle_for(list, wall);
+            let idle_ms = millis(self.majority.voter.idle_for(key_of(group), ballot.node, since_earlier_boots, now));
             self.majority.send(ballot.node, Message::Standing { group, ballot, term, idle_ms });
         }
     }

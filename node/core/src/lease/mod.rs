@@ -8,6 +8,7 @@
 //! | `voter` | Grants leases. |
 //! | `protocol` | Requests a lease and counts the grants. |
 //! | `epochs` | Keeps the epochs of a replica's runs in order. |
+//! | `horizon` | Remembers across a boot since when a voter has granted nothing. |
 //! | `list` | Agrees on the list of voters. |
 //! | [`terms`] | Defines the durations. |
 //! | `message` | Encodes the messages. |
@@ -21,6 +22,7 @@
 pub(crate) mod admit;
 mod epochs;
 mod groups;
+mod horizon;
 mod list;
 mod message;
 mod owner;
@@ -31,6 +33,7 @@ pub mod terms;
 mod voter;
 mod voters;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -41,6 +44,7 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 use epochs::EpochLimit;
+use horizon::Horizon;
 use list::{Acceptor, Proposer, Step};
 use message::{Key, Message, RefuseReason};
 use protocol::{Lease, VoteRequest};
@@ -48,7 +52,7 @@ use tenure::{Answer, Tenure, Tenures};
 use voter::Voter;
 
 use crate::allocation::earliest;
-use crate::contract::{Outputs, WaitReason};
+use crate::contract::{CopyCommand, GrantHorizon, Output, Outputs, WaitReason};
 use crate::engine::Node;
 
 /// The most rounds of messages that this node sends to itself in one call. It can be both voter and owner.
@@ -75,6 +79,7 @@ struct PendingPromise {
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseState {
     voter: Voter,
+    horizon: Horizon,
     epoch_limit: EpochLimit,
     /// The newest list; version 0 while there is none.
     list: VoterList,
@@ -113,7 +118,7 @@ fn newest(state: &State) -> VoterList {
 }
 
 impl LeaseState {
-    pub(crate) fn new(state: &State, me: NodeId, now: Instant) -> Self {
+    pub(crate) fn new(state: &State, me: NodeId, horizon: Option<GrantHorizon>, now: Instant) -> Self {
         let list = newest(state);
         // A boot must not shorten the quiet period. The last stamp on disk shows how much of it has certainly passed.
         let since = Duration::from_millis(state.clock().wall().0.saturating_sub(list.version));
@@ -126,6 +131,7 @@ impl LeaseState {
         voter.raise_floor(epochs::highest_limit(state));
         Self {
             voter,
+            horizon: Horizon::new(horizon),
             epoch_limit: EpochLimit::load(state, me),
             on_disk: list.version,
             barrier: None,
@@ -276,6 +282,11 @@ impl Node {
         {
             return self.on_tenure_reply(group, from, &message, now, wall);
         }
+        if let Message::Propose { list, .. } | Message::Renew { list, .. } = message
+            && self.check_may_vote(list, now).is_ok()
+        {
+            self.majority.horizon.on_grant(list, wall);
+        }
         match message {
             Message::Prepare { list, key, ballot } => {
                 let may_vote = self.check_may_vote(list, now).and_then(|()| self.check_may_promise(key, from, now));
@@ -341,14 +352,14 @@ impl Node {
         self.update_epochs(now, wall);
         self.maintain_leases(now, wall, out);
         self.maintain_tenures(now, wall);
-        if self.majority.outbox.is_empty() {
-            return;
-        }
         for _ in 0..MAX_ROUNDS {
             let Some(messages) = self.majority.outbox.remove(&self.me) else { break };
             for message in messages {
                 self.handle_message(self.me, message, now, wall, out);
             }
+        }
+        if let Some(horizon) = self.majority.horizon.take_unsaved() {
+            out.push(Output::Copy(Box::new(CopyCommand::SaveHorizon(horizon))));
         }
         for (to, messages) in core::mem::take(&mut self.majority.outbox) {
             for packet in message::encode_packets(&messages) {

@@ -44,6 +44,8 @@ pub(crate) struct Voter {
     floor: u64,
     /// It knows of each renewal since then.
     remembers_from: Instant,
+    /// True if that is its boot.
+    remembers_boot: bool,
     grants: BTreeMap<Key, Grant>,
 }
 
@@ -51,7 +53,7 @@ impl Voter {
     /// Creates the voter of a node that boots now.
     pub(crate) fn new(now: Instant) -> Self {
         let free_from = if planted(Bug::BootedVoterGrants) { now } else { now + LEASE };
-        Self { free_from, floor: 0, remembers_from: now, grants: BTreeMap::new() }
+        Self { free_from, floor: 0, remembers_from: now, remembers_boot: true, grants: BTreeMap::new() }
     }
 
     /// Records that any replica may have had an epoch up to this one.
@@ -62,13 +64,17 @@ impl Voter {
     /// Records that leases may have been renewed until now without this voter.
     pub(crate) const fn forget_renewals(&mut self, now: Instant) {
         self.remembers_from = now;
+        self.remembers_boot = false;
     }
 
     /// The least time since it has granted a lease to a node other than `asker`.
-    pub(crate) fn idle_for(&self, key: Key, asker: NodeId, now: Instant) -> Duration {
+    pub(crate) fn idle_for(&self, key: Key, asker: NodeId, since_earlier_boots: Duration, now: Instant) -> Duration {
         let mut renewals = self.grants.get(&key).into_iter().flat_map(|grant| grant.renewals).flatten();
-        let last = renewals.find(|(node, _)| *node != asker).map_or(Instant::ZERO, |(_, at)| at);
-        now.since(last.max(self.remembers_from))
+        match renewals.find(|(node, _)| *node != asker) {
+            Some((_, at)) => now.since(at.max(self.remembers_from)),
+            None if self.remembers_boot => now.since(self.remembers_from).max(since_earlier_boots),
+            None => now.since(self.remembers_from),
+        }
     }
 
     /// The earliest time at which it grants a lease.

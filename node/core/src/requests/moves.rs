@@ -72,7 +72,7 @@ pub(crate) fn order(
     let to = preferred.map_or_else(|| choose_target(view, &set, from, to), Ok).map_err(|why| refuse(&why))?;
     if view.awaits_release(to, set.members.keys()) {
         let why = format!(
-            "{0} has not saved its old data yet, so try again in a minute or two; \
+            "{0} has not saved its old data yet, so try again once the services are ready; \
              `dunlin volume home {volume} {0}` returns to that data, without the later writes",
             node_name(view, to)
         );

@@ -9,13 +9,14 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{ServiceKey, ServiceName, StackManifest, StackName};
+use dunlin_gossip::model::{Home, ServiceKey, ServiceName, StackManifest, StackName, VolumeName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
 use crate::contract::{AgentRejection, Reply, RequestRejection};
 use crate::engine::Node;
 use crate::snapshot::Batch;
+use crate::storage::groups::old_data::record_choice;
 use crate::view;
 
 impl Node {
@@ -56,6 +57,13 @@ impl Node {
                 }
                 let manifest = (!manifest.services.is_empty()).then(|| codec::encode(&manifest));
                 batch.extend([(register.clone(), value), (RecordId::stack(&stack), manifest)]);
+                Ok(batch)
+            }
+            (Class::ManyWriters, Kind::VOLUME, _) => {
+                let mut batch = Vec::from([(register.clone(), value)]);
+                if let Some(home) = kept.read_as::<Home>() {
+                    batch.extend(record_choice(self.snapshot(), &VolumeName(key.to_string()), home.node));
+                }
                 Ok(batch)
             }
             (Class::ManyWriters, ..) => Ok(Vec::from([(register.clone(), value)])),

@@ -13,7 +13,7 @@ use dunlin_gossip::time::Wall;
 use crate::contract::{Rejection, Reply, VolumeRejection};
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage::failover::conditions::{find_successor, is_in_force, overlaps};
-use crate::storage::groups::old_data::{record_return, reinstate};
+use crate::storage::groups::old_data::record_choice;
 use crate::storage::homes::{batch_of, home_stamp};
 use crate::storage::implicit::set_superseded;
 use crate::text::{listed, node_name};
@@ -148,7 +148,7 @@ pub(crate) fn set_home(
         check_idle(view, other, home)?;
         homes.extend(set_superseded(other, home, true));
     }
-    Ok([batch_of(&homes), reinstate(view, node, |name| name == volume), record_return(cluster, volume, node)].concat())
+    Ok([batch_of(&homes), record_choice(cluster, volume, node)].concat())
 }
 
 /// The batch that detaches implicit data, and all other data of its owner. The next start then gets a new volume or

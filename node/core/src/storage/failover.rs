@@ -85,6 +85,17 @@ pub(crate) fn lacks_lease(situation: Situation<'_>, own: &OwnAllocation) -> bool
     })
 }
 
+/// Keeps a standby from being armed anew before it gets cuts. One that has been away lacks all writes of that time.
+fn require_cut(
+    protector: &Protector,
+    id: GroupId,
+    record: Option<&Succession>,
+    standby: NodeId,
+) -> Result<NodeId, Unarmed> {
+    let is_armed = record.and_then(Succession::heir) == Some(standby);
+    if is_armed || protector.is_feeding(id, standby) { Ok(standby) } else { Err(Unarmed::NoCurrentCopy) }
+}
+
 /// One update of one group.
 struct Tick<'a> {
     situation: Situation<'a>,
@@ -311,7 +322,7 @@ impl Failover {
                 Tick { situation, id, record, tenure, must_wait, effects: &mut effects, due: &mut due, wall };
             let heir = match &self.departure {
                 Some(departure) => departure.find_standby(view, id).map(Ok),
-                None => heirs.get(&id).cloned(),
+                None => heirs.get(&id).cloned().map(|heir| require_cut(protector, id, record, heir?)),
             };
             let mut duty = self.duties.remove(&id).unwrap_or_default();
             let mut watch = self.watches.remove(&id).unwrap_or_else(|| Watch::new(self.booted, now));

@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::PersistSeq;
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DataGroup, GroupId, ServiceKey, ServiceSpec, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -124,6 +125,11 @@ impl Protector {
     /// True if the standby of a group is known to have a cut from this moment or later.
     pub(crate) fn has_cut_since(&self, group: GroupId, moment: Instant) -> bool {
         self.feeds.get(&group).is_some_and(|feed| feed.last_cut >= Some(moment))
+    }
+
+    /// True if a node gets the cuts of a group now. Its copy counts as current for a minute without any.
+    pub(crate) fn is_feeding(&self, group: GroupId, standby: NodeId) -> bool {
+        self.feeds.get(&group).is_some_and(|feed| feed.is_feeding(standby)) || planted(Bug::ArmedBeforeCut)
     }
 
     /// Records a report of the shell. [`Self::update`] acts on it.

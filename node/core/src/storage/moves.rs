@@ -134,6 +134,8 @@ pub(crate) struct Run {
     set: DataSet,
     /// The data that its transfer covers.
     sent: MovedData,
+    /// The number of the cut that the target has sealed.
+    sealed_cut: Option<u64>,
     /// The attempts that have failed in a row, and those among them that had stopped the services.
     failures: u32,
     stops: u32,
@@ -148,6 +150,7 @@ impl Run {
             attempt: 0,
             set: DataSet::default(),
             sent: MovedData::new(),
+            sealed_cut: None,
             failures: 0,
             stops: 0,
             error: None,
@@ -292,7 +295,10 @@ impl Mover {
                 run.phase = Phase::CaughtUp;
                 run.error = None;
             }
-            (MoveOutcome::Sealed, Phase::Sealing(_)) => run.phase = Phase::Sealed,
+            (MoveOutcome::Sealed(cut), Phase::Sealing(_)) => {
+                run.phase = Phase::Sealed;
+                run.sealed_cut = cut;
+            }
             (MoveOutcome::Done(paths), Phase::Working) => {
                 run.phase = Phase::Done;
                 return paths.into_iter().map(|path| DesiredEvent::DataReplaced { path }).collect();

@@ -66,6 +66,14 @@ impl View {
         &self.copies.backup_targets
     }
 
+    /// True if a group exists, or an order or old data names it.
+    #[must_use]
+    pub fn knows_group(&self, id: GroupId) -> bool {
+        self.copies.groups.contains_key(&id)
+            || self.moves().values().any(|order| order.group == id)
+            || self.copies.old_data.values().any(|old| old.group == id)
+    }
+
     /// True if any data asks for failover, or has had it.
     pub(crate) fn has_failover(&self) -> bool {
         !self.copies.successions.is_empty()

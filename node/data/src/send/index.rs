@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use dunlin_gossip::hash::mix;
 
 use crate::blocks::Block;
-use crate::tree::Identity;
+use crate::manifest::digest_entry;
+use crate::tree::{Identity, remove_below};
 use crate::wire::Shape;
 
 /// A digest of an [`Identity`]. Files that share one by chance are only read more often.
@@ -98,6 +99,16 @@ impl Copied {
             is_unchecked: false,
         }
     }
+
+    /// Its digest in a manifest.
+    pub(super) fn digest(&self) -> u64 {
+        let blocks: &[Block] = match &self.content {
+            Content::Empty => &[],
+            Content::First(hash) => &[Block { index: 0, hash: *hash }],
+            Content::Many(blocks) => blocks,
+        };
+        digest_entry(self.shape, self.attributes, blocks)
+    }
 }
 
 type Entries = BTreeMap<Box<OsStr>, Copied>;
@@ -119,6 +130,14 @@ impl Index {
     pub(super) fn get_mut(&mut self, path: &Path) -> Option<&mut Copied> {
         let Some((parent, name)) = path.parent().zip(path.file_name()) else { return self.root.as_mut() };
         self.folders.get_mut(parent)?.get_mut(name)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (PathBuf, &Copied)> {
+        let below = self
+            .folders
+            .iter()
+            .flat_map(|(folder, entries)| entries.iter().map(move |(name, copied)| (folder.join(&**name), copied)));
+        self.root.iter().map(|root| (PathBuf::new(), root)).chain(below)
     }
 
     pub(super) fn has_folder(&self, path: &Path) -> bool {
@@ -206,11 +225,4 @@ impl Index {
             copied.is_settled &= !copied.rests_on_events;
         }
     }
-}
-
-/// Removes a path and the paths below it from a map, and returns them.
-pub(super) fn remove_below<T>(map: &mut BTreeMap<PathBuf, T>, path: &Path) -> Vec<(PathBuf, T)> {
-    let from_here = map.range(path.to_owned()..).map(|(other, _)| other);
-    let below: Vec<PathBuf> = from_here.take_while(|other| other.starts_with(path)).cloned().collect();
-    below.into_iter().filter_map(|other| map.remove_entry(&other)).collect()
 }

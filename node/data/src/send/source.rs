@@ -13,12 +13,12 @@ use dunlin_gossip::wire::codec;
 
 use super::Round;
 use super::content::Followed;
-use super::index::{Copied, Index, Inode, inode_of, remove_below};
+use super::index::{Copied, Index, Inode, inode_of};
 use super::watcher::Hint;
 use crate::attributes::Attributes;
 use crate::error::{AtPath as _, CopyError};
 use crate::staging::CopyId;
-use crate::tree::{Entry, Identity, stamp_of};
+use crate::tree::{Entry, Identity, remove_below, stamp_of};
 use crate::wire::{Command, Kind, Shape};
 
 /// The names of a file that has several. Only the first is ever written to.

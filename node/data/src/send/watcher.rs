@@ -10,8 +10,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::index::{Inode, inode_of, remove_below};
-use crate::tree::Entry;
+use super::index::{Inode, inode_of};
+use crate::tree::{Entry, remove_below};
 
 const REPLACED: u64 = libc::FAN_CREATE | libc::FAN_DELETE | libc::FAN_MOVED_FROM | libc::FAN_MOVED_TO;
 const WRITTEN: u64 = libc::FAN_MODIFY | libc::FAN_CLOSE_WRITE;

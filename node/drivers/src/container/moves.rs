@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bollard::models::VolumeCreateRequest;
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::contract::MoveFailure;
-use dunlin_data::{CopyError, Member, Mirror, Mirrored};
+use dunlin_data::{CopyError, Member, Mirror, Mirrored, mount_point};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, VolumeName};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::call;
 use super::engine::Engine;
-use super::offers::{engine_failure, is_dispensable, lasting, on_thread, resolve};
+use super::offers::{engine_failure, is_dispensable, is_mount_free, lasting, on_thread, resolve};
 use super::report::is_local;
 use crate::Drivers;
 use crate::files::{AllocDirs, make_private};
@@ -104,6 +104,9 @@ impl Arrival {
     ) -> Result<Option<String>, MoveFailure> {
         let Member { root: Mirrored { name, staging, .. }, id } = &self.member;
         let destination = volume_folder.unwrap_or_else(|| resolve(&name.0));
+        if staging.parent() == Some(&destination) {
+            return self.install_at_mount_point(&destination, dirs);
+        }
         if is_dispensable(name, self.seal.group, &destination, staging) {
             // The services need not wait for its deletion: the mirror clears it once the next standby is current.
             mirror.absorb(&destination, &staging.with_added_extension("old")).map_err(lasting)?;
@@ -121,6 +124,22 @@ impl Arrival {
         }
         Self { is_installed: true, ..self }.save(dirs).map_err(lasting)?;
         Ok(set_aside)
+    }
+
+    /// Files that have appeared since the offer end in a subfolder, whose path it returns. Blocks.
+    fn install_at_mount_point(&self, place: &Path, dirs: &AllocDirs) -> Result<Option<String>, MoveFailure> {
+        let staging = &self.member.root.staging;
+        let aside = place.join(format!(".replaced-{}", self.seal.id));
+        let was_free = is_mount_free(place, self.seal.group);
+        let has_aside = mount_point::install(staging, self.member.id, place, &aside).map_err(lasting)?;
+        if has_aside && was_free {
+            tracing::info!(?aside, "deletes an old copy that nobody has changed; its data has returned");
+            std::fs::remove_dir_all(&aside).map_err(lasting)?;
+        }
+
+        Self { is_installed: true, ..self.clone() }.save(dirs).map_err(lasting)?;
+        mount_point::remove_staging(staging);
+        Ok((has_aside && !was_free).then(|| aside.display().to_string()))
     }
 }
 

@@ -11,7 +11,9 @@ use dunlin_core::backup::summary::Part;
 use dunlin_core::contract::{FetchOutcome, MoveFailure, StartFailure, Transfer};
 use dunlin_core::storage::groups::standby::OfferedData;
 use dunlin_core::storage::is_within;
-use dunlin_data::{CopyError, Examined, Mirrored, Original, choose_staging_parent, old_copy};
+use dunlin_data::{
+    CopyError, Examined, Mirrored, Original, STAGING_PREFIX, choose_staging_parent, mount_point, old_copy,
+};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, VolumeName};
 use futures_util::future::join_all;
@@ -161,7 +163,7 @@ pub(super) fn find_places(
 ) -> (PathBuf, PathBuf) {
     if name.is_folder() {
         let place = resolve(&name.0);
-        let folder = format!(".dunlin-copy-{:016x}", hash64(name.0.as_bytes()) ^ group.0);
+        let folder = format!("{STAGING_PREFIX}{:016x}", hash64(name.0.as_bytes()) ^ group.0);
         let staging = choose_staging_parent(&place, &dirs.folder_copies()).join(folder);
         return (place, staging);
     }
@@ -208,11 +210,24 @@ pub(super) fn is_dispensable(name: &VolumeName, group: GroupId, place: &Path, st
     name.is_folder() && (old_copy::is_replaceable(place, group) || old_copy::is_part_of_copy(place, staging))
 }
 
+/// True if a group's copy may take over a mount point. Other data could not be renamed out of it. Blocks.
+pub(super) fn is_mount_free(place: &Path, group: GroupId) -> bool {
+    mount_point::is_unused(place) || old_copy::is_replaceable(place, group)
+}
+
 /// Checks that a copy could take its place. Blocks.
 fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDirs) -> Result<Mirrored, OfferError> {
     let OfferedRoot { data: OfferedData { name, since, .. }, is_protected, is_marked, labels, options, .. } =
         root.clone();
     let (destination, mut staging) = find_places(&name, offer.group, info, dirs);
+    let is_foreign_folder = name.is_folder() && !root.data.is_file && root.path.is_none();
+    if is_foreign_folder && mount_point::is_mount_point(&destination) && is_mount_free(&destination, offer.group) {
+        let inside = destination.join(staging.file_name().unwrap_or_default());
+        if dunlin_data::check_destination(&inside, &inside).is_ok() {
+            return Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging: inside });
+        }
+    }
+
     if !offer.may_replace
         && dunlin_data::is_occupied(&destination).map_err(lasting)?
         && !is_dispensable(&name, offer.group, &destination, &staging)

@@ -78,6 +78,9 @@ impl Agent {
                     .feeds
                     .insert(group, Feeding { _sending: Sending { task, progress }, requests, last_cut });
             }
+            CopyCommand::SaveHorizon(horizon) => {
+                self.transfers.horizons.send_replace(Some(horizon));
+            }
             CopyCommand::Cut(group) => self.hasten_cut(group),
             CopyCommand::Stop(group) => {
                 self.transfers.feeds.remove(&group);
@@ -184,9 +187,11 @@ impl Feed {
         self.report(FeedOutcome::Found(list_marks(&offer.data()))).await;
         let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
         let trusts_write_events = transfer.trusts_write_events;
+        let manifest = self.copier.plan_manifest(transfer, self.standby.id);
         let (news, mut arriving) = unbounded_channel();
         let cutting = link.run(move |channel| {
             let mut sender = Sender::start(&originals, channel, writers, progress)?;
+            sender.keep_manifest(manifest);
             if !trusts_write_events {
                 sender.distrust_write_events();
             }

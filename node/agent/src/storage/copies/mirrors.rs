@@ -1,7 +1,7 @@
 //! This node's mirrors: one for each group of which it holds a copy or points of history, in `DATA/copies/GROUP`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -64,6 +64,16 @@ impl Slot {
     }
 }
 
+/// The groups that have an entry in a folder.
+pub(super) async fn list_groups_in(folder: &Path) -> Vec<GroupId> {
+    let mut groups = Vec::new();
+    let Ok(mut entries) = tokio::fs::read_dir(folder).await else { return groups };
+    while let Ok(Some(entry)) = entries.next_entry().await {
+        groups.extend(entry.file_name().to_str().and_then(|name| u64::from_str_radix(name, 16).ok()).map(GroupId));
+    }
+    groups
+}
+
 impl Copier {
     pub(super) async fn slot(&self, group: GroupId) -> Result<Slot, MoveFailure> {
         let folder = self.folder.join(group.to_string());
@@ -83,12 +93,7 @@ impl Copier {
 
     /// The groups that have a mirror here.
     pub(super) async fn list_groups(&self) -> Vec<GroupId> {
-        let mut groups = Vec::new();
-        let Ok(mut entries) = tokio::fs::read_dir(&self.folder).await else { return groups };
-        while let Ok(Some(entry)) = entries.next_entry().await {
-            groups.extend(entry.file_name().to_str().and_then(|name| u64::from_str_radix(name, 16).ok()).map(GroupId));
-        }
-        groups
+        list_groups_in(&self.folder).await
     }
 
     /// Deletes a group's copy if no node needs it. With `keeps_last`, its last cut becomes a point first. A cut
@@ -146,6 +151,7 @@ impl Copier {
         }
         loop {
             sleep(UPKEEP_PAUSE).await;
+            self.delete_unused_manifests().await;
             for group in self.list_groups().await {
                 let retired = self.retire(group, true).await;
                 let reported = self.report_set_aside(group).await;

@@ -16,15 +16,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dunlin_core::contract::{Input, MoveFailure};
+use dunlin_core::contract::{GrantHorizon, Input, MoveFailure};
 use dunlin_data::{CopyError, Progress};
 use dunlin_drivers::{Drivers, judge_copy_error};
-use dunlin_gossip::id::NodeId;
+use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{GroupId, MoveId};
 use dunlin_peer::PeerError;
 use dunlin_transport::Net;
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use super::horizon;
 use crate::run::read::{known_name, name};
 use crate::run::{Agent, AgentHandle};
 
@@ -35,12 +37,14 @@ pub(crate) struct Transfers {
     folder: PathBuf,
     moves: BTreeMap<MoveId, moves::Moving>,
     feeds: BTreeMap<GroupId, feed::Feeding>,
+    horizons: watch::Sender<Option<GrantHorizon>>,
 }
 
 impl Transfers {
-    pub(crate) fn new(data_dir: &Path) -> Self {
+    pub(crate) fn new(data_dir: &Path, boot: Generation) -> Self {
+        let horizons = horizon::start_saving(data_dir.to_owned(), boot);
         let folder = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned()).join("copies");
-        Self { folder, moves: BTreeMap::new(), feeds: BTreeMap::new() }
+        Self { folder, moves: BTreeMap::new(), feeds: BTreeMap::new(), horizons }
     }
 }
 

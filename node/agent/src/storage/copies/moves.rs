@@ -146,15 +146,16 @@ impl Attempt {
         let drivers = Arc::clone(&self.copier.drivers);
         let sealed = slot.run(move |mirror| {
             let _turn = turn;
-            let last = mirror.seal()?.members;
-            let mut members = earlier.unwrap_or(last);
+            let last = mirror.seal()?;
+            let number = earlier.is_none().then_some(last.number);
+            let mut members = earlier.unwrap_or(last.members);
             members.retain(|member| transfer.roots.get(&member.root.name) == Some(&member.root.since));
             if members.len() < transfer.roots.len() {
                 return Err(CopyError::Incomplete);
             }
-            drivers.seal_data(seal, &members)
+            drivers.seal_data(seal, &members).map(|()| number)
         });
-        sealed.await.map(|()| MoveOutcome::Sealed)
+        sealed.await.map(MoveOutcome::Sealed)
     }
 
     /// Builds a copy from the point before a deletion, if the last cut is from its middle and must not be promoted.
@@ -217,7 +218,7 @@ impl Attempt {
             }
             drivers.seal_data(seal, &cut.members)
         });
-        sealed.await.map(|()| MoveOutcome::Sealed)
+        sealed.await.map(|()| MoveOutcome::Sealed(None))
     }
 
     /// Returns once the target has sealed its copy.
@@ -255,10 +256,12 @@ impl Attempt {
         let makes_cuts = self.copier.ask(is_standby).await?;
         let has_recent_copy = copy_age.is_some_and(|age| age < MAX_LAG);
         let trusts_write_events = transfer.trusts_write_events;
+        let manifest = self.copier.plan_manifest(transfer, target.id);
         let (caught_up, has_caught_up) = oneshot::channel();
         let (finish, may_finish) = mpsc::channel();
         let copy = link.run(move |channel| {
             let mut sender = Sender::start(&originals, channel, writers, Arc::clone(&progress))?;
+            sender.keep_manifest(manifest);
             // Write events prove themselves only in a freeze.
             if !(makes_cuts && trusts_write_events) {
                 sender.distrust_write_events();
@@ -275,7 +278,7 @@ impl Attempt {
         };
         tokio::select! {
             failure = steer => failure,
-            result = copy => result?.map(|()| MoveOutcome::Sealed).map_err(|error| target.judge_stream(error)),
+            result = copy => Ok(MoveOutcome::Sealed(Some(result?.map_err(|error| target.judge_stream(error))?))),
         }
     }
 }
@@ -292,8 +295,9 @@ struct Passes {
 }
 
 impl Passes {
-    /// Makes passes until they stop getting shorter, and the last one when `may_finish` says so. Blocks.
-    fn run(mut self, caught_up: oneshot::Sender<()>, may_finish: &mpsc::Receiver<()>) -> Result<(), CopyError> {
+    /// Makes passes until they stop getting shorter, and the last one when `may_finish` says so. Returns the number of
+    /// that cut. Blocks.
+    fn run(mut self, caught_up: oneshot::Sender<()>, may_finish: &mpsc::Receiver<()>) -> Result<u64, CopyError> {
         let mut previous = Duration::MAX;
         let mut first = None;
         loop {

@@ -137,6 +137,7 @@ fn of_failover(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup, w
 fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
     let node = home_name(view, old.node);
     let first = old.members.keys().next()?.to_string();
+    let files = if old.changes.count == 0 { String::new() } else { format!(" to {}", old.changes) };
     let (reason, text, remedy) = match (&old.error, &old.point) {
         (Some(error), _) => {
             let text = format!("has old data on {node}, which cannot be put away: {error}");
@@ -144,13 +145,19 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         }
         (None, Some(point)) if old.fate == Fate::SetAside => {
             let point = point.get(..8).unwrap_or(point);
-            let text = format!("may have lost writes; {node} keeps them in the point {point}");
+            let text = format!("may have lost writes{files}; {node} keeps them in the point {point}");
             let look = format!("dunlin volume restore {first} --point {point} --to FOLDER");
             (ProblemReason::WritesSetAside, text, format!("{look} # check all its volumes, then delete the point"))
         }
         (None, None) if old.fate == Fate::SetAside && !old.is_released => {
-            let text = format!("may have lost writes; {node} has them, and will save them as a point");
+            let text = format!("may have lost writes{files}; {node} will save its data as a point");
             (ProblemReason::WritesSetAside, text, "dunlin volume ls".to_string())
+        }
+        (None, _) if old.is_overruled => {
+            let text = format!("may lack writes that its earlier home {node} still has");
+            let look = if first.starts_with('/') { "ls -lt" } else { "docker volume inspect" };
+            let remedy = format!("{look} {} # on {node}: take what you need, then delete it", quoted(&first));
+            (ProblemReason::WritesSetAside, text, remedy)
         }
         (None, _) if old.group == RENAMED => {
             let text = format!("was in the way on {node}, and may have files or edits that the data in use lacks");

@@ -112,7 +112,22 @@ pub(crate) fn awaits_takeover(view: &View, id: GroupId, group: &DataGroup) -> bo
     !view.is_up(group.home) && is_armed(view, id, group) && group.standby.is_some_and(|node| view.is_up(node))
 }
 
-/// The node that could take a group over if its home failed now. Without the time, earlier takeovers do not count.
+/// The standby of a group, if the records let it become the home of all that the group's services need. Arming, each
+/// report about it and the takeover itself depend on this.
+pub(crate) fn check_takeover(view: &View, group: &DataGroup) -> Result<NodeId, Unarmed> {
+    let standby = group.standby.filter(|node| *node != group.home).ok_or(Unarmed::NoCurrentCopy)?;
+    let is_same_data = group.members.iter().all(|(name, since)| view.is_home_of(group.home, name, *since));
+    if !is_same_data || view.is_home_downgraded(group) {
+        return Err(Unarmed::NoCurrentCopy);
+    }
+    if let Some(name) = view.find_uncopied(group).into_iter().next() {
+        return Err(Unarmed::NotCopied(name));
+    }
+    check_members(view, &group.members).map_err(Unarmed::Immovable)?;
+    Ok(standby)
+}
+
+/// The node with which a home should arm a group. Without the time, earlier takeovers do not count.
 pub(crate) fn find_heir(
     view: &View,
     voters: &[NodeId],
@@ -136,14 +151,10 @@ pub(crate) fn find_heir(
     if orders.any(|order| order.state == MoveState::Wanted && view.stage_of(order) != Stage::Void) {
         return Err(Unarmed::Moving);
     }
-    let is_current = group.state == CopyState::Current
-        && !view.is_home_downgraded(group)
-        && group.members.iter().all(|(name, since)| view.is_home_of(group.home, name, *since));
-    let standby = group.standby.filter(|node| is_current && *node != group.home).ok_or(Unarmed::NoCurrentCopy)?;
-    if let Some(name) = view.find_uncopied(group).into_iter().next() {
-        return Err(Unarmed::NotCopied(name));
+    if group.state != CopyState::Current {
+        return Err(Unarmed::NoCurrentCopy);
     }
-    check_members(view, &group.members).map_err(Unarmed::Immovable)?;
+    let standby = check_takeover(view, group)?;
     let takeovers = view.successions().get(&id).map_or(&[][..], |record| &record.takeovers);
     if takeovers.iter().filter(|at| wall.is_some_and(|now| now < at.plus(FLAP_WINDOW))).count() >= MAX_TAKEOVERS {
         return Err(Unarmed::Flapping);
@@ -171,9 +182,7 @@ pub(crate) fn find_heir(
 pub(crate) fn is_armed(view: &View, id: GroupId, group: &DataGroup) -> bool {
     view.successions().get(&id).is_some_and(|record| {
         (record.home, &record.members) == (group.home, &group.members)
-            && group.standby.is_some_and(|standby| record.state == Arming::Armed(standby))
-            && !view.is_home_downgraded(group)
-            && check_members(view, &group.members).is_ok()
+            && check_takeover(view, group).is_ok_and(|standby| record.state == Arming::Armed(standby))
     })
 }
 

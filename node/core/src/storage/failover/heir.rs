@@ -10,14 +10,13 @@ use dunlin_gossip::model::{Arming, Home, Succession};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Tick;
-use super::conditions::{MAX_TAKEOVERS, is_in_force};
+use super::conditions::{MAX_TAKEOVERS, check_takeover, is_in_force};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, Promotion};
 use crate::lease::tenure::Wish;
 use crate::lease::terms::{HELD, LEASE, STOP_AHEAD};
 use crate::requests::copies::order_promotion;
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage::homes::{all_homes, batch_of};
-use crate::storage::moves::check_members;
 use crate::text::node_name;
 
 /// An heir takes over only if its copy was at most this old when the home last renewed the lease.
@@ -139,19 +138,22 @@ impl Watch {
     fn plan_promotion(&self, tick: &Tick<'_>, record: &Succession, idle: Duration) -> Result<Batch, String> {
         let cluster = tick.situation.cluster;
         let view = cluster.view;
-        let is_standby = view.data_groups().get(&tick.id).is_some_and(|group| {
-            group.home == record.home && group.standby == Some(cluster.me) && !view.is_home_downgraded(group)
-        });
+        let changed = "the data or its standby has changed";
+        let group = view.data_groups().get(&tick.id).filter(|group| group.home == record.home).ok_or(changed)?;
+        let standby = check_takeover(view, group).map_err(|why| why.to_string())?;
         let is_same_data = record.members.iter().all(|(name, since)| view.is_home_of(record.home, name, *since));
-        let volume = record.members.keys().next().filter(|_| is_standby && is_same_data);
-        let volume = volume.ok_or("the data or its standby has changed")?.clone();
+        if standby != cluster.me || !is_same_data {
+            return Err(changed.to_string());
+        }
+
+        let volume = record.members.keys().next().ok_or(changed)?.clone();
         let Some((Some(copy), reported_at)) = &self.copy else { return Err("it has no whole copy".to_string()) };
         let age = copy.age.saturating_add(tick.situation.now.since(*reported_at));
         let loss = age.saturating_sub(idle);
         if loss > MAX_LOSS && !planted(Bug::HeirIgnoresLag) {
             return Err(format!("its copy may lack {} s of writes", loss.as_secs()));
         }
-        check_members(view, &record.members)?;
+
         let held = copy.roots.clone();
         let promotion = Promotion { volume, to: cluster.me, group: tick.id, held, without: [].into() };
         let (order, warnings) = order_promotion(cluster, &promotion, tick.wall).map_err(|why| why.to_string())?;

@@ -33,6 +33,8 @@ pub const MAX_LAG: Duration = Duration::from_secs(60);
 pub const STANDBY_PATIENCE: Duration = Duration::from_secs(600);
 /// How long a home that has booted waits for its standby or a majority, before it starts the services.
 pub const BOOT_WAIT: Duration = Duration::from_secs(300);
+/// That wait if nobody has asked for a standby. It covers two hosts that boot together.
+const UNASKED_BOOT_WAIT: Duration = Duration::from_secs(45);
 /// How long an agent that has started waits for the standby's answer, before it takes the standby to be silent.
 const STANDBY_WAIT: Duration = Duration::from_secs(10);
 /// The pause after the first failure. It doubles with each further one, unless services wait for the standby.
@@ -108,6 +110,7 @@ struct Stream {
     transfer: Transfer,
     /// The host paths that the standby was last asked for.
     paths: BTreeSet<String>,
+    has_cut: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -178,6 +181,11 @@ impl Feed {
         self.stream.as_ref().is_some_and(|stream| stream.attempt == attempt)
     }
 
+    /// True if the running stream has brought this node a cut.
+    pub(super) fn is_feeding(&self, standby: NodeId) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.to == standby && stream.has_cut)
+    }
+
     pub(super) const fn is_waiting(&self) -> bool {
         self.waits_since.is_some()
     }
@@ -198,7 +206,7 @@ impl Feed {
 
     /// Records news of the running stream. Returns false if the group's record cannot change with it.
     pub(super) fn on_outcome(&mut self, outcome: FeedOutcome, now: Instant) -> bool {
-        let Some(Stream { to, transfer, .. }) = &self.stream else { return false };
+        let Some(Stream { to, transfer, has_cut, .. }) = &mut self.stream else { return false };
         match outcome {
             FeedOutcome::Accepted { copy_age } => {
                 self.trusted_until = now + MAX_LAG.saturating_sub(copy_age.unwrap_or(MAX_LAG));
@@ -213,6 +221,7 @@ impl Feed {
                 let was_current = self.last_cut.is_some_and(|at| now.since(at) < MAX_LAG);
                 self.last_cut = Some(Instant::from_nanos(now.as_nanos().saturating_sub(age.as_nanos() as u64)));
                 self.last_fed = Some(*to);
+                *has_cut = true;
                 self.refused.remove(to);
                 self.failures = 0;
                 self.error = None;
@@ -378,6 +387,10 @@ impl Feed {
     }
 
     fn update_wait(&mut self, tick: &Tick<'_>, standby: Option<NodeId>) {
+        let mut protections = tick.plan.members.keys().filter_map(|name| tick.cluster.view.protection_of(name));
+        let is_asked = protections.any(|it| it.size_limit.is_none()) || planted(Bug::LoneHostWaits);
+        let longest = if is_asked { BOOT_WAIT } else { UNASKED_BOOT_WAIT };
+
         let is_over = |since: &mut Instant| {
             let waited = tick.now.since(*since);
             // A promotion would be known to the majority.
@@ -385,16 +398,12 @@ impl Feed {
                 |node| waited >= STANDBY_WAIT && !tick.cluster.view.is_up(node) && tick.has_heard_majority();
             // A former home has no copy yet, and takes none before the services have been ready.
             let has_no_copy = |node| tick.cluster.view.awaits_release(node, tick.plan.members.keys());
-            waited >= BOOT_WAIT || standby.is_none_or(|node| is_futile(node) || has_no_copy(node))
+            waited >= longest || standby.is_none_or(|node| is_futile(node) || has_no_copy(node))
         };
         self.waits_since.take_if(is_over);
         let is_notable = self.waits_since.is_some_and(|since| tick.now.since(since) >= STANDBY_WAIT);
         let text = standby.filter(|_| is_notable).map(|node| {
-            format!(
-                "waits up to {} minutes for {}, which may have later data",
-                BOOT_WAIT.as_secs() / 60,
-                tick.name(node)
-            )
+            format!("waits up to {} s for {}, which may have later data", longest.as_secs(), tick.name(node))
         });
         self.set_concern(Concern::Waiting, text);
     }
@@ -419,7 +428,7 @@ impl Feed {
             *tick.attempts += 1;
             let attempt = *tick.attempts;
             tick.commands.push(CopyCommand::Feed { attempt, to, transfer: transfer.clone() });
-            self.stream = Some(Stream { attempt, to, transfer, paths: BTreeSet::new() });
+            self.stream = Some(Stream { attempt, to, transfer, paths: BTreeSet::new(), has_cut: false });
         }
     }
 

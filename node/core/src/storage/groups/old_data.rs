@@ -1,7 +1,8 @@
 //! Puts away the data that a move or a promotion has left on this node.
 //!
-//! The data stays untouched until its services have been ready at the new home for a minute. Each step is in the
-//! record before the next begins, so the data leaves its place only once its point is known.
+//! The data stays untouched until its services are ready at the new home. It is an *ancestor* of the data there if it
+//! equals a cut that the new home had, and otherwise a *fork*. Each step is in the record before the next begins, so the
+//! data leaves its place only once its point is known. Only an ancestor on a full disk goes without a point.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -13,15 +14,15 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Fate, GroupId, Home, Mode, MovedData, OldData, OldDataId, PointKind, ReplicaKey, RestartCondition, ServiceKey,
-    Slot, VolumeName,
+    CopyState, Fate, GroupId, Home, Mode, MovedData, OldData, OldDataId, PointKind, ReplicaKey, RestartCondition,
+    ServiceKey, Slot, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_placement::{Misfit, WaitingReplica, misfit};
 
 use super::{CopyEffects, shorten};
-use crate::contract::{CopyCommand, OldDataOutcome, OldDataStep};
+use crate::contract::{Comparison, CopyCommand, OldDataOutcome, OldDataStep};
 use crate::forecast::misses::home_name;
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage::failover::conditions::overlaps;
@@ -29,8 +30,8 @@ use crate::storage::homes::{all_homes, batch_of};
 use crate::view::View;
 use crate::view::moves::{are_nested, roots_of};
 
-/// How long the services must have been ready at the new home.
-const SETTLING: Duration = Duration::from_secs(60);
+/// How long the services must have been ready at the new home. A home that fails at once is seen as down by then.
+const SETTLING: Duration = Duration::from_secs(10);
 /// The pause between two looks at data that an operator may delete.
 const POLL: Duration = Duration::from_secs(5);
 /// The pause after a failure.
@@ -56,30 +57,57 @@ pub(crate) fn reinstate(view: &View, node: NodeId, is_named: impl Fn(&VolumeName
     writes.collect()
 }
 
+/// The writes by which unsaved old data of these volumes counts as a fork, because the node `to` goes on with a state
+/// that may be earlier. `cut` is the number of that state, if it has one.
+pub(crate) fn doubt_ancestors(
+    view: &View,
+    to: NodeId,
+    cut: Option<u64>,
+    is_named: impl Fn(&VolumeName) -> bool,
+) -> Batch {
+    let mut batch = Batch::new();
+    for (id, old) in &view.copies.old_data {
+        let is_doubtful = match old.base {
+            Some(base) => old.fate != Fate::Left && cut < Some(base.number),
+            None => old.fate == Fate::Point,
+        };
+        if is_doubtful && old.node != to && old.point.is_none() && old.members.keys().any(&is_named) {
+            batch.push(write_old_data(*id, Some(&OldData { fate: Fate::SetAside, base: None, ..old.clone() })));
+        }
+    }
+    batch
+}
+
 /// The write by which a volume counts as old data on the node of this home.
 fn record_replaced(volume: &VolumeName, home: &Home, group: GroupId, fate: Fate) -> (RecordId, Option<Vec<u8>>) {
     let id = OldDataId(mix(mix(home.since.0, hash64(&home.node.0)), hash64(volume.0.as_bytes())));
     let members = [(volume.clone(), home.since)].into();
-    let old = OldData { node: home.node, group, members, fate, point: None, is_released: false, error: None };
+    let old = OldData { is_overruled: fate == Fate::Left, ..OldData::new(home.node, group, members, fate) };
     write_old_data(id, Some(&old))
 }
 
-/// The write that lists a volume's data at its present home, if an operator returns to the old data on the node `to`.
-pub(crate) fn record_return(cluster: Snapshot<'_>, volume: &VolumeName, to: NodeId) -> Batch {
+/// The writes that go with an operator's choice of a volume's data on the node `to`. They list the data of its other
+/// homes. That stays in its place unless `to` has old data, because the operator may be about to copy it by hand.
+pub(crate) fn record_choice(cluster: Snapshot<'_>, volume: &VolumeName, to: NodeId) -> Batch {
     let view = cluster.view;
-    let (Some(home), Some(old)) = (view.volumes().get(volume), view.old_data_at(to, volume)) else {
-        return Batch::new();
-    };
-    if home.node == to
-        || old.group == RENAMED
-        || cluster.gossip.roster().is_removed(home.node)
-        || planted(Bug::ReturnHidesWrites)
-    {
-        return Batch::new();
-    }
+    let mut batch = reinstate(view, to, |name| name == volume);
+    batch.extend(doubt_ancestors(view, to, None, |name| name == volume));
 
-    let fate = if old.fate == Fate::Left { Fate::Left } else { Fate::SetAside };
-    [record_replaced(volume, home, old.group, fate)].into()
+    // Data without a standby may lie on a share, where all hosts see the same files.
+    let is_copied = view.data_groups().values().any(|group| group.members.contains_key(volume));
+    let (group, fate) = match view.old_data_at(to, volume).filter(|old| old.group != RENAMED) {
+        Some(_) if planted(Bug::ReturnHidesWrites) => return batch,
+        Some(old) => (old.group, if old.fate == Fate::Left { Fate::Left } else { Fate::SetAside }),
+        None if is_copied && !planted(Bug::OverruledDataUnlisted) => (GroupId(hash64(volume.0.as_bytes())), Fate::Left),
+        None => return batch,
+    };
+
+    for home in all_homes(cluster, volume) {
+        if home.node != to && !home.vacant && !cluster.gossip.roster().is_removed(home.node) {
+            batch.push(record_replaced(volume, &home, group, fate));
+        }
+    }
+    batch
 }
 
 /// The writes that end conflicts with a home from which this node has taken over. If a deploy adds a volume just as
@@ -139,7 +167,8 @@ fn should_run_with(view: &View, key: &ServiceKey, volume: &VolumeName) -> bool {
     let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
     let home = view.volumes().get(volume).and_then(|home| view.each_candidate().find(|it| it.node == home.node));
     let is_excluded = matches!(home.and_then(|home| misfit(&waiting, &home)), Some(Misfit::Constraint(_)));
-    let may_finish = force.service.spec.restart.condition != RestartCondition::Any;
+    let may_finish =
+        force.service.spec.restart.condition != RestartCondition::Any && !planted(Bug::OldHomeAwaitsOneShot);
     matches!(force.service.mode, Mode::Replicated(1..)) && !may_finish && !is_excluded
 }
 
@@ -157,8 +186,17 @@ fn plan_notes(cluster: Snapshot<'_>, old: &OldData) -> Option<CopyCommand> {
     (!old.is_released && !is_home && !is_used).then_some(CopyCommand::WriteNotes { folders, to })
 }
 
+/// The progress of old data for whose point the disk has no room.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Shortage {
+    Noticed,
+    /// The last step has proved the data to be an ancestor.
+    MayDiscard,
+}
+
 #[derive(Clone, Debug, Default)]
 struct Task {
+    shortage: Option<Shortage>,
     has_notes: bool,
     is_running: bool,
     outcome: Option<OldDataOutcome>,
@@ -197,16 +235,7 @@ impl OldDataKeeper {
         for path in core::mem::take(&mut self.renamed) {
             let id = OldDataId(hash64(path.as_bytes()));
             let members = [(VolumeName(path), Hlc::default())].into();
-            let old = OldData {
-                node,
-                group: RENAMED,
-                members,
-                fate: Fate::Left,
-                point: None,
-                is_released: false,
-                error: None,
-            };
-            batch.push(write_old_data(id, Some(&old)));
+            batch.push(write_old_data(id, Some(&OldData::new(node, RENAMED, members, Fate::Left))));
         }
     }
 
@@ -219,16 +248,9 @@ impl OldDataKeeper {
                 continue;
             }
             let id = OldDataId(hash64(point.as_bytes()));
-            let old = OldData {
-                node: view.me(),
-                group,
-                members: volumes.into_iter().map(|name| (name, Hlc::default())).collect_map(),
-                fate: Fate::SetAside,
-                point: Some(point),
-                is_released: true,
-                error: None,
-            };
-            batch.push(write_old_data(id, Some(&old)));
+            let members = volumes.into_iter().map(|name| (name, Hlc::default())).collect_map();
+            let old = OldData::new(view.me(), group, members, Fate::SetAside);
+            batch.push(write_old_data(id, Some(&OldData { point: Some(point), is_released: true, ..old })));
         }
     }
 
@@ -248,10 +270,11 @@ impl OldDataKeeper {
                 effects.commands.push(command);
             }
             if let Some(outcome) = task.outcome.take() {
-                let is_failure = matches!(outcome, OldDataOutcome::Failed(_));
-                let next = apply(old.clone(), outcome);
-                if is_failure || next.as_ref() == Some(old) {
-                    task.next_at = Some(now + if is_failure { RETRY } else { POLL });
+                let next = task.apply(view, old.clone(), outcome);
+                if next.as_ref().is_some_and(|next| next.error.is_some()) {
+                    task.next_at = Some(now + RETRY);
+                } else if next.as_ref() == Some(old) && task.shortage.is_none() {
+                    task.next_at = Some(now + POLL);
                 }
                 if next.as_ref() != Some(old) {
                     effects.batch.push(write_old_data(*id, next.as_ref()));
@@ -276,27 +299,66 @@ impl Task {
         if self.is_running || self.next_at.is_some_and(|at| at > now) {
             return None;
         }
-        let may_act = self.settled_since.is_some_and(|since| now.since(since) >= SETTLING);
+
+        let settling = if planted(Bug::OldHomeRests) { 6 * SETTLING } else { SETTLING };
+        let may_act = self.settled_since.is_some_and(|since| now.since(since) >= settling);
         let roots = roots_of(&members).into_keys().collect();
-        let kind = if old.fate == Fate::SetAside { PointKind::SetAside } else { PointKind::Last };
+        let is_proven = self.shortage.take_if(|it| *it == Shortage::MayDiscard).is_some();
+        let needs_proof = old.fate == Fate::SetAside || self.shortage.is_some();
         match (old.fate, &old.point) {
             (_, Some(point)) if old.is_released => Some(OldDataStep::FindPoint(point.clone())),
             (Fate::Left, _) => (!is_home).then(|| OldDataStep::Find(members.into_keys().collect())),
-            (_, None) if !planted(Bug::OldDataDroppedUnsaved) => may_act.then_some(OldDataStep::Save(roots, kind)),
-            _ => may_act.then_some(OldDataStep::Release(roots)),
+            _ if !may_act => None,
+            _ if planted(Bug::OldDataDroppedUnsaved) => Some(OldDataStep::Release(roots)),
+            (_, Some(_)) => Some(OldDataStep::Release(roots)),
+            (Fate::Point, None) if is_proven => Some(OldDataStep::Discard(roots)),
+            (_, None) if needs_proof && old.base.is_some() => Some(OldDataStep::Compare(roots)),
+            (Fate::Point, None) => Some(OldDataStep::Save(roots, PointKind::Last)),
+            (Fate::SetAside, None) => Some(OldDataStep::Save(roots, PointKind::SetAside)),
         }
+    }
+
+    /// The record after a step. None if nothing is left to do or to tell.
+    fn apply(&mut self, view: &View, old: OldData, outcome: OldDataOutcome) -> Option<OldData> {
+        let mut old = OldData { error: None, ..old };
+        let lacks_room = self.shortage.take().is_some();
+        match outcome {
+            OldDataOutcome::Compared(comparison) => match comparison.filter(|it| has_reached_new_home(&old, it)) {
+                Some(Comparison { changes, .. }) if changes.count == 0 || planted(Bug::ForkCountsAsAncestor) => {
+                    old.fate = Fate::Point;
+                    self.shortage = lacks_room.then_some(Shortage::MayDiscard);
+                }
+                Some(Comparison { changes, .. }) => old = OldData { fate: Fate::SetAside, base: None, changes, ..old },
+                None => old.base = None,
+            },
+            OldDataOutcome::NoRoom(_) if can_spare(view, &old) => self.shortage = Some(Shortage::Noticed),
+            OldDataOutcome::Saved(point) => old.point = Some(point?),
+            OldDataOutcome::Released => old.is_released = true,
+            OldDataOutcome::Remaining(names) => old.members.retain(|name, _| names.contains(name)),
+            OldDataOutcome::Failed(why) | OldDataOutcome::NoRoom(why) => old.error = Some(shorten(&why)),
+        }
+
+        let is_done = old.is_released && (old.fate != Fate::SetAside || old.point.is_none());
+        (!is_done).then_some(old)
     }
 }
 
-/// The record after a step. None if nothing is left to do or to tell.
-fn apply(old: OldData, outcome: OldDataOutcome) -> Option<OldData> {
-    let mut old = OldData { error: None, ..old };
-    match outcome {
-        OldDataOutcome::Saved(point) => old.point = Some(point?),
-        OldDataOutcome::Released => old.is_released = true,
-        OldDataOutcome::Remaining(names) => old.members.retain(|name, _| names.contains(name)),
-        OldDataOutcome::Failed(why) => old.error = Some(shorten(&why)),
-    }
-    let is_done = old.is_released && (old.fate != Fate::SetAside || old.point.is_none());
-    (!is_done).then_some(old)
+/// True if the new home began from the compared cut, or from a later one.
+fn has_reached_new_home(old: &OldData, Comparison { cut, roots, .. }: &Comparison) -> bool {
+    old.base.is_some_and(|base| base.node == cut.node && base.number >= cut.number)
+        && roots_of(&old.members).iter().all(|(name, since)| roots.get(name) == Some(since))
+        && !planted(Bug::AncestorCountsAsFork)
+}
+
+/// True if an ancestor may go without a point: the node that got it is still the home, and either has a second copy or
+/// can get none elsewhere.
+fn can_spare(view: &View, old: &OldData) -> bool {
+    let is_in_use = |name: &VolumeName| {
+        view.group_of(name).is_some_and(|(_, group)| {
+            old.base.is_some_and(|base| base.node == group.home)
+                && (matches!(group.state, CopyState::Current | CopyState::Missing(_))
+                    || group.standby == Some(old.node))
+        })
+    };
+    old.members.keys().all(is_in_use) && !planted(Bug::FullDiskKeepsOldData)
 }

@@ -84,9 +84,7 @@ pub fn judge_offer(
         return Verdict::NotNow("it expects no copy of that data".to_string());
     }
     if view.awaits_release(view.me(), roots.iter().map(|root| &root.name)) {
-        return Verdict::NotNow(
-            "it saves its old data first, once the services have been ready for a minute".to_string(),
-        );
+        return Verdict::NotNow("it saves its old data first, once the services are ready".to_string());
     }
     held.map_or(Verdict::Accept { last_point: None }, |held| compare_with_copy(view, group, roots, held))
 }

@@ -3,12 +3,12 @@
 use alloc::vec::Vec;
 
 use dunlin_gossip::hash::mix;
-use dunlin_gossip::model::{Fate, Home, MoveId, MoveKind, MoveOrder, MovedData, OldData, OldDataId, VolumeName};
+use dunlin_gossip::model::{CutId, Fate, Home, MoveId, MoveKind, MoveOrder, MovedData, OldData, OldDataId, VolumeName};
 
 use super::write_order;
 use crate::network::open_ports::header_of;
 use crate::snapshot::Batch;
-use crate::storage::groups::old_data::{reinstate, write_old_data};
+use crate::storage::groups::old_data::{doubt_ancestors, reinstate, write_old_data};
 use crate::storage::homes::batch_of;
 use crate::storage::implicit::set_superseded;
 use crate::storage::is_within;
@@ -16,7 +16,8 @@ use crate::view::View;
 use crate::view::moves::roots_of;
 
 /// The batch with the new homes, the order, and the records of the data that stays on the old home.
-pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder) -> Batch {
+/// `cut` is the number of the cut that becomes the data.
+pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<u64>) -> Batch {
     let name = header_of(view, order.to).map(|header| header.name.clone());
     let mut homes = Vec::new();
     for (volume, home) in order.members.keys().filter_map(|volume| view.volumes().get_key_value(volume)) {
@@ -47,24 +48,12 @@ pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder) -> Batch {
     batch.push(write_order(id, Some(order)));
     batch.extend(reinstate(view, order.to, |name| order.members.contains_key(name)));
     if matches!(order.kind, MoveKind::Promotion { .. }) {
-        // The source of an earlier move may have writes that never reached the standby.
-        for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.fate == Fate::Point && old.point.is_none()) {
-            if old.node != order.to && old.members.keys().any(|name| order.members.contains_key(name)) {
-                batch.push(write_old_data(*id, Some(&OldData { fate: Fate::SetAside, ..old.clone() })));
-            }
-        }
+        batch.extend(doubt_ancestors(view, order.to, cut, |name| order.members.contains_key(name)));
     }
     for (members, fate) in [(saved, fate), (left, Fate::Left)] {
         if order.from != order.to && !members.is_empty() {
-            let old = OldData {
-                node: order.from,
-                group: order.group,
-                members,
-                fate,
-                point: None,
-                is_released: false,
-                error: None,
-            };
+            let base = cut.map(|number| CutId { node: order.to, number });
+            let old = OldData { base, ..OldData::new(order.from, order.group, members, fate) };
             batch.push(write_old_data(OldDataId(mix(id.0, fate as u64)), Some(&old)));
         }
     }

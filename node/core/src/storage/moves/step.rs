@@ -351,7 +351,8 @@ impl Step<'_> {
             return Err(MoveFailure::Passing("a deploy has changed the data of its services".to_string()));
         }
         self.check_target()?;
-        self.run.write(hand_over(self.cluster.view, self.id, &MoveOrder { members, ..self.order.clone() }));
+        let order = MoveOrder { members, ..self.order.clone() };
+        self.run.write(hand_over(self.cluster.view, self.id, &order, self.run.sealed_cut));
         Ok(())
     }
 }

@@ -109,7 +109,7 @@ impl World {
                     return lost;
                 };
                 self.disks[to].sealed = self.disks[n].in_place;
-                Some(self.failure.clone().map_or(MoveOutcome::Sealed, MoveOutcome::Failed))
+                Some(self.failure.clone().map_or(MoveOutcome::Sealed(None), MoveOutcome::Failed))
             }
             MoveStep::Promote { .. } | MoveStep::Restore { .. } => unreachable!("these stories have no standby"),
             MoveStep::Discard(_) => Some(MoveOutcome::Done(Vec::new())),

@@ -295,6 +295,7 @@ impl Cluster {
             port_range: 20_000..=20_099,
             rebalance: self.rebalance,
             crashed: std::mem::take(&mut host.crashed),
+            horizon: None,
             skip: host.skip.clone(),
             damaged: Default::default(),
             at_hand: CurrentRecord::default(),

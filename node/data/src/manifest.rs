@@ -1,0 +1,216 @@
+//! The digests of all entries of a cut, which a home keeps on its own disk.
+//!
+//! After a takeover, they show whether the old home has written anything since that cut. Times would not: a power cut
+//! can keep a file's synced content and drop its new time.
+//!
+//! The file is a log: a header, all entries of one cut, and then the changed entries of each later cut. A cut is logged
+//! only after its receiver has confirmed it. So a log that has lost its end still describes a state that was copied.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufReader, BufWriter, Read, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use dunlin_gossip::hash::{hash64, mix};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{ChangedFiles, CutId, MovedData, VolumeName};
+use dunlin_gossip::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use crate::attributes::Attributes;
+use crate::blocks::{Block, Blocks};
+use crate::error::{AtPath as _, CopyError};
+use crate::old_copy::NOTE;
+use crate::tree::{Entry, remove_below, walk};
+use crate::wire::{Shape, WirePath};
+
+/// The longest record. A header has up to 64 paths.
+const MAX_RECORD: u32 = 1 << 20;
+/// A log is written anew once it has this many records more than twice those of its first cut.
+const SLACK: u64 = 10_000;
+
+/// The place and the subject of a manifest.
+#[derive(Clone, Debug)]
+pub struct Manifest {
+    /// Its file.
+    pub path: PathBuf,
+    /// The node that receives the cuts.
+    pub receiver: NodeId,
+    /// The roots, in the order of the originals.
+    pub roots: MovedData,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Record {
+    Header {
+        receiver: NodeId,
+        roots: MovedData,
+        block_size: u64,
+    },
+    /// An entry of the root with this index. Without a digest, it is gone with all below it.
+    Entry {
+        root: u32,
+        path: WirePath,
+        digest: Option<u64>,
+    },
+    /// The entries so far make the cut with this number.
+    Cut(u64),
+}
+
+/// The digest of an entry. That of a folder omits its attributes, because each temporary file changes its time.
+pub(crate) fn digest_entry(shape: Shape, attributes: u64, blocks: &[Block]) -> u64 {
+    let start = mix(shape as u64, if shape == Shape::Folder { 0 } else { attributes });
+    blocks.iter().fold(start, |digest, block| mix(digest ^ u64::from(block.index), hash64(&block.hash)))
+}
+
+/// A manifest that is open for further cuts.
+#[derive(Debug)]
+pub(crate) struct ManifestLog {
+    file: BufWriter<File>,
+    records: u64,
+    first_records: u64,
+    is_synced: bool,
+}
+
+impl ManifestLog {
+    /// Replaces a manifest by one with the cut that `fill` logs.
+    pub(crate) fn create(
+        manifest: &Manifest,
+        block_size: u64,
+        fill: impl FnOnce(&mut Self) -> io::Result<()>,
+    ) -> io::Result<Self> {
+        // The thread of a stream that has ended may still be writing the same file.
+        static CREATING: Mutex<()> = Mutex::new(());
+        let _alone = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let Manifest { path, receiver, roots } = manifest.clone();
+        DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
+        let partial = path.with_file_name("partial");
+        let file = BufWriter::new(File::create(&partial)?);
+        let mut log = Self { file, records: 0, first_records: 0, is_synced: false };
+        if let Err(error) = log.append(&Record::Header { receiver, roots, block_size }).and_then(|()| fill(&mut log)) {
+            return fs::remove_file(partial).and(Err(error));
+        }
+
+        fs::rename(partial, path)?;
+        log.first_records = log.records;
+        Ok(log)
+    }
+
+    pub(crate) const fn is_bloated(&self) -> bool {
+        self.records > 2 * self.first_records + SLACK
+    }
+
+    pub(crate) fn add_entry(&mut self, root: usize, path: &Path, digest: Option<u64>) -> io::Result<()> {
+        self.append(&Record::Entry { root: root as u32, path: path.into(), digest })
+    }
+
+    pub(crate) fn end_cut(&mut self, number: u64) -> io::Result<()> {
+        self.append(&Record::Cut(number))?;
+        self.is_synced = false;
+        self.file.flush()
+    }
+
+    pub(crate) fn sync(&mut self) -> io::Result<()> {
+        if std::mem::replace(&mut self.is_synced, true) { Ok(()) } else { self.file.get_ref().sync_all() }
+    }
+
+    fn append(&mut self, record: &Record) -> io::Result<()> {
+        let bytes = codec::encode(record);
+        self.records += 1;
+        self.file.write_all(&(bytes.len() as u32).to_be_bytes())?;
+        self.file.write_all(&(hash64(&bytes) as u32).to_be_bytes())?;
+        self.file.write_all(&bytes)
+    }
+}
+
+/// None at the end of a log, and at any damage.
+fn read_record(log: &mut impl Read) -> Option<Record> {
+    let mut head = [[0; 4]; 2];
+    log.read_exact(head.as_flattened_mut()).ok()?;
+    let [length, checksum] = head.map(u32::from_be_bytes);
+    let mut bytes = vec![0; length.min(MAX_RECORD) as usize];
+    log.read_exact(&mut bytes).ok()?;
+    if hash64(&bytes) as u32 == checksum { codec::decode(&bytes).ok() } else { None }
+}
+
+type Digests = BTreeMap<PathBuf, u64>;
+
+/// The last whole cut of a manifest.
+#[derive(Debug)]
+pub struct LoggedCut {
+    /// Its receiver and its number.
+    pub id: CutId,
+    /// Its roots.
+    pub roots: MovedData,
+    block_size: u64,
+    digests: Vec<Digests>,
+}
+
+impl LoggedCut {
+    /// Reads a manifest. None if it is missing, or has no readable cut.
+    #[must_use]
+    pub fn read(path: &Path) -> Option<Self> {
+        let mut log = BufReader::new(File::open(path).ok()?);
+        let Record::Header { receiver, roots, block_size } = read_record(&mut log)? else { return None };
+        let mut digests = vec![Digests::new(); roots.len()];
+        let mut pending = Vec::new();
+        let mut last = None;
+        while let Some(record) = read_record(&mut log) {
+            match record {
+                Record::Header { .. } => return None,
+                Record::Entry { root, path, digest } => pending.push((root as usize, PathBuf::from(path), digest)),
+                Record::Cut(number) => {
+                    for (root, path, digest) in std::mem::take(&mut pending) {
+                        let entries = digests.get_mut(root)?;
+                        if let Some(digest) = digest {
+                            entries.insert(path, digest);
+                        } else {
+                            remove_below(entries, &path);
+                        }
+                    }
+                    last = Some(number);
+                }
+            }
+        }
+        Some(Self { id: CutId { node: receiver, number: last? }, roots, block_size, digests })
+    }
+
+    /// Reads all data in these places, and lists the entries that were changed, added or removed since the cut.
+    ///
+    /// # Errors
+    /// The data cannot be read.
+    pub fn compare(self, places: &[(VolumeName, PathBuf)]) -> Result<ChangedFiles, CopyError> {
+        let mut by_root: BTreeMap<VolumeName, Digests> = self.roots.into_keys().zip(self.digests).collect();
+        let mut changes = ChangedFiles::default();
+        for (name, place) in places {
+            let mut unseen = by_root.remove(name).unwrap_or_default();
+            let mut add = |path: &Path| {
+                if path != NOTE {
+                    changes.add(Path::new(&name.0).join(path).to_string_lossy().trim_end_matches('/'));
+                }
+            };
+            walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
+                match unseen.remove(path) {
+                    Some(digest) if has_digest(entry, digest, self.block_size).at(&place.join(path))? => {}
+                    _ => add(path),
+                }
+                Ok(())
+            })?;
+            unseen.keys().for_each(|path| add(path));
+        }
+        Ok(changes)
+    }
+}
+
+fn has_digest(entry: &Entry, digest: u64, block_size: u64) -> io::Result<bool> {
+    // A cut has the content of a file under only one of its names.
+    if digest == digest_entry(Shape::Other, 0, &[]) {
+        return Ok(entry.has_other_names());
+    }
+    let shape = Shape::of(&entry.metadata);
+    let blocks = if shape == Shape::File { Blocks::open(entry, block_size)?.hash(&(0..u32::MAX))? } else { Vec::new() };
+    Ok(digest == digest_entry(shape, Attributes::read(entry)?.digest(entry), &blocks))
+}

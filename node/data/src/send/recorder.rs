@@ -1,0 +1,82 @@
+//! Logs the cuts of a stream in its [`Manifest`]. A failure does not end the stream: it can only cause a needless
+//! warning after a takeover.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use super::index::Copied;
+use super::source::Source;
+use crate::manifest::{Manifest, ManifestLog};
+use crate::wire::Command;
+
+/// A cut that changes more entries gets a new log, so that their paths need no memory.
+const MAX_CHANGED: usize = 10_000;
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Recorder {
+    manifest: Manifest,
+    /// The log, and the number of its last cut. None if the next cut needs a new one.
+    log: Option<(ManifestLog, u64)>,
+    /// The entries that were sent since that cut, each with whether it was removed in between.
+    changed: BTreeMap<(usize, PathBuf), bool>,
+    retry_at: Instant,
+}
+
+impl Recorder {
+    pub(super) fn new(manifest: Manifest) -> Self {
+        Self { manifest, log: None, changed: BTreeMap::new(), retry_at: Instant::now() }
+    }
+
+    pub(super) fn on_sent(&mut self, root: usize, command: &Command) {
+        let (Command::Open(path, _) | Command::Remove(path) | Command::HardLink { path, .. }) = command else { return };
+        if self.changed.len() >= MAX_CHANGED {
+            self.log = None;
+        }
+        if self.log.is_some() {
+            *self.changed.entry((root, path.clone().into())).or_default() |= matches!(command, Command::Remove(_));
+        }
+    }
+
+    /// Logs a cut that the receiver has confirmed. The log is synced once the same cut is seen again: data that is
+    /// still changing will differ from it anyway.
+    pub(super) fn on_cut(&mut self, number: u64, sources: &[Source], block_size: u64) {
+        if Instant::now() < self.retry_at {
+            return;
+        }
+        match self.write_cut(number, sources, block_size) {
+            Ok(log) => self.log = Some((log, number)),
+            Err(error) => {
+                tracing::warn!(path = ?self.manifest.path, %error, "cannot record the digests of a cut");
+                self.retry_at = Instant::now() + RETRY;
+            }
+        }
+    }
+
+    fn write_cut(&mut self, number: u64, sources: &[Source], block_size: u64) -> io::Result<ManifestLog> {
+        let changed = std::mem::take(&mut self.changed);
+        match self.log.take() {
+            Some((mut log, logged)) if logged == number => log.sync().map(|()| log),
+            Some((mut log, _)) if !log.is_bloated() => {
+                for ((root, path), was_removed) in changed {
+                    if was_removed {
+                        log.add_entry(root, &path, None)?;
+                    }
+                    log.add_entry(root, &path, sources[root].index.get(&path).map(Copied::digest))?;
+                }
+                log.end_cut(number).map(|()| log)
+            }
+            _ => ManifestLog::create(&self.manifest, block_size, |log| {
+                for source in sources {
+                    for (path, copied) in source.index.iter() {
+                        log.add_entry(source.number, &path, Some(copied.digest()))?;
+                    }
+                }
+                log.end_cut(number)
+            }),
+        }
+    }
+}
