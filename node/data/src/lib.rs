@@ -35,7 +35,9 @@ pub use manifest::{LoggedCut, Manifest};
 pub use mirror::{Cut, Member, Mirror, Mirrored, PinnedPoint, UnfinishedDeletion};
 pub use root::{Examined, examine};
 pub use send::{CutOutcome, FREEZE_LIMIT, Original, Progress, Sender, Writers};
-pub use staging::{CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied};
+pub use staging::{
+    CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied, is_staging_name,
+};
 pub use wire::Channel;
 
 /// Lowers the priority of this thread for good, and of the threads that it starts.

@@ -153,7 +153,8 @@ impl LoggedCut {
     /// Reads a manifest. None if it is missing, or has no readable cut.
     #[must_use]
     pub fn read(path: &Path) -> Option<Self> {
-        let mut log = BufReader::new(File::open(path).ok()?);
+        let file = File::open(path).inspect_err(|error| tracing::info!(?path, %error, "cannot open a manifest"));
+        let mut log = BufReader::new(file.ok()?);
         let Record::Header { receiver, roots, block_size } = read_record(&mut log)? else { return None };
         let mut digests = vec![Digests::new(); roots.len()];
         let mut pending = Vec::new();
@@ -178,19 +179,25 @@ impl LoggedCut {
         Some(Self { id: CutId { node: receiver, number: last? }, roots, block_size, digests })
     }
 
-    /// Reads all data in these places, and lists the entries that were changed, added or removed since the cut.
+    /// Reads all data of these roots, and lists the entries that were changed, added or removed since the cut. A root
+    /// without a place counts as empty.
     ///
     /// # Errors
     /// The data cannot be read.
-    pub fn compare(self, places: &[(VolumeName, PathBuf)]) -> Result<ChangedFiles, CopyError> {
+    pub fn compare(self, roots: &[VolumeName], places: &[(VolumeName, PathBuf)]) -> Result<ChangedFiles, CopyError> {
         let mut by_root: BTreeMap<VolumeName, Digests> = self.roots.into_keys().zip(self.digests).collect();
         let mut changes = ChangedFiles::default();
-        for (name, place) in places {
+        for name in roots {
             let mut unseen = by_root.remove(name).unwrap_or_default();
             let mut add = |path: &Path| {
                 if path != NOTE {
                     changes.add(Path::new(&name.0).join(path).to_string_lossy().trim_end_matches('/'));
                 }
+            };
+            let Some((_, place)) = places.iter().find(|(found, _)| found == name) else {
+                let folder = digest_entry(Shape::Folder, 0, &[]);
+                unseen.iter().filter(|(_, digest)| **digest != folder).for_each(|(path, _)| add(path));
+                continue;
             };
             walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
                 match unseen.remove(path) {

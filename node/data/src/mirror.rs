@@ -320,6 +320,16 @@ impl Mirror {
         self.forget_cut(Vec::new())
     }
 
+    /// Deletes the old data that [`Self::absorb`] has taken, if its disk is too full for a copy.
+    ///
+    /// # Errors
+    /// A stream is using the mirror, or a file cannot be deleted.
+    pub fn clear_base_if_full(&self) -> Result<(), CopyError> {
+        let Ledger { stagings, cut, .. } = lock(&self.ledger).clone();
+        let room = stagings.iter().try_for_each(|staging| Staging::open(staging)?.check_room(0));
+        if cut.is_none() && matches!(room, Err(CopyError::NoRoom(_))) { self.clear(None) } else { Ok(()) }
+    }
+
     /// Renames old data into a staging folder, so that the next stream need not send all of it again. The last cut
     /// becomes a point first.
     ///

@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn installation_is_completed_after_a_crash_at_any_rename() {
-        const STAGING: &str = ".dunlin-copy-0123456789abcdef";
+        const STAGING: &str = ".dunlin-copy-0123456789abcdef.order";
         let inside = |path: &str| format!("{STAGING}/{path}");
         let renames = [
             ("both".to_owned(), "aside/both".to_owned()),

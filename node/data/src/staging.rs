@@ -17,7 +17,7 @@ use crate::tree::Entry;
 
 /// The name of the copy in its staging folder.
 pub(crate) const DATA: &str = "data";
-/// The name of a host path's staging folder is this and 16 hexadecimal digits.
+/// The name of a host path's staging folder is this and 16 hexadecimal digits, perhaps with an extension.
 pub const STAGING_PREFIX: &str = ".dunlin-copy-";
 /// A copy leaves this share of its disk free.
 const RESERVE_PERCENT: u64 = 10;
@@ -111,8 +111,10 @@ impl Staging {
 }
 
 /// True for the name of a staging folder. One can lie within data, and is no part of it.
-pub(crate) fn is_staging_name(name: &OsStr) -> bool {
-    let digits = name.as_encoded_bytes().strip_prefix(STAGING_PREFIX.as_bytes());
+#[must_use]
+pub fn is_staging_name(name: &OsStr) -> bool {
+    let rest = name.as_encoded_bytes().strip_prefix(STAGING_PREFIX.as_bytes());
+    let digits = rest.and_then(|rest| rest.split(|byte| *byte == b'.').next());
     digits.is_some_and(|digits| digits.len() == 16 && digits.iter().all(u8::is_ascii_hexdigit))
 }
 

@@ -57,10 +57,11 @@ pub fn is_from_other_machine(finding: &Finding) -> bool {
     finding.identity.split(':').next() != Some(&record::boot_id().unwrap_or_default())
 }
 
-/// True for a folder that can be listed and holds nothing but placeholders.
+/// True for a folder that can be listed and holds nothing but placeholders and a standby's copy.
 pub(crate) fn is_empty(folder: &Path) -> bool {
     let is_placeholder = |entry: io::Result<fs::DirEntry>| {
-        entry.is_ok_and(|entry| PLACEHOLDERS.iter().any(|name| entry.file_name() == *name))
+        let name = entry.map(|entry| entry.file_name());
+        name.is_ok_and(|name| PLACEHOLDERS.iter().any(|it| name == *it) || dunlin_data::is_staging_name(&name))
     };
     fs::read_dir(folder).is_ok_and(|mut entries| entries.all(is_placeholder))
 }

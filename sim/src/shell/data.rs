@@ -397,7 +397,10 @@ impl World {
             MoveStep::Restore { since, point, transfer } => {
                 let holder = self.reach(no, point.node).ok_or_else(|| passing("timed out"))?;
                 let content = self.store(holder).points.get(&point.id).into_iter().flat_map(|it| &it.content);
-                let members = content.map(|(name, it)| (name.clone(), (*since, Files { version: *it, mark: None })));
+                let members = content.map(|(name, version)| {
+                    let mark = self.store(no).places.get(name).and_then(|replaced| replaced.mark);
+                    (name.clone(), (*since, Files { version: *version, mark }))
+                });
                 let cut = Cut { members: members.collect(), ..Cut::default() };
                 p12_data::check_unused(self, no, transfer.roots.keys());
                 let present = self.store(no).content(transfer.roots.keys());

@@ -112,6 +112,13 @@ fn data_returns_to_its_mount_point_and_replaces_the_old_copy_there() {
 
     assert_eq!(first.sh("ls -A /disk; cat /disk/rows; stat -c '%u %a %m' /disk"), "rows\none\ntwo\n70 700 /disk");
     assert_eq!(wait_for_writes(first, "/disk"), "h2");
+
+    // A file that appears beside the copy is kept, and does not keep the service down.
+    first.sh("dunlin volume move /disk h2");
+    assert_eq!(wait_for_writes(second, "/disk"), "h1");
+    first.sh("echo mine >/disk/stray; dunlin volume move /disk h1 --replace");
+    wait_for_problem(first, "writes-set-aside", true);
+    assert_eq!(inside(first, "shop/db", "cat /data/rows /data/.replaced-*/stray"), "one\ntwo\nmine");
 }
 
 #[test]

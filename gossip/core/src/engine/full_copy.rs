@@ -142,7 +142,7 @@ impl Gossip {
     /// True while this node lacks a full copy, and may still expect one soon. All nodes that had one may be lost.
     #[must_use]
     pub fn expects_copy(&self) -> bool {
-        self.needs_copy && self.now < self.booted + AGREED
+        self.needs_copy && self.now < self.catch_up_since + AGREED
     }
 
     /// True if all members are alive and match our state. This ends the wait for a source, which may never return.

@@ -185,6 +185,7 @@ impl DesiredKind {
             | Self::Revision
             | Self::Stopped
             | Self::Sizing
+            | Self::OldData
             | Self::Failure => true,
             Self::Wave
             | Self::Voters
@@ -199,7 +200,6 @@ impl DesiredKind {
             | Self::DataMove
             | Self::DataGroup
             | Self::Protection
-            | Self::OldData
             | Self::Succession
             | Self::NotifyTarget
             | Self::NotifyStatus

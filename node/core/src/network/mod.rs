@@ -55,7 +55,7 @@ pub(crate) struct Context<'a> {
     pub(crate) now: Instant,
     /// The cluster's time, as far as this node can tell.
     pub(crate) wall: Wall,
-    /// True once this node has all of its peers' records, or has waited in vain. Until then a missing one proves nothing.
+    /// True once this node has its peers' records, or has waited in vain. Until then a missing one proves nothing.
     pub(crate) knows_cluster: bool,
     /// The time within which a competing claim on the same subnet would arrive.
     pub(crate) settle_time: Duration,

@@ -122,8 +122,8 @@ pub(crate) fn set_home(
         .and_then(|(_, group)| group.standby.filter(|node| *node != group.home))
         .filter(|_| view.protection_of(volume).is_some());
     // Without a promotion, the standby's copy would only be history. An operator may return to a former home.
-    let drops_copy =
-        |standby: &NodeId| to.is_none_or(|to| view.is_up(*standby) && view.old_data_at(to, volume).is_none());
+    let is_return = |to| view.old_data_at(to, volume).is_some_and(|old| !old.is_overruled);
+    let drops_copy = |standby: &NodeId| to.is_none_or(|to| view.is_up(*standby) && !is_return(to));
     if let Some(standby) = standby.filter(drops_copy) {
         return Err(VolumeRejection::HasStandby { volume: volume.clone(), standby: node_name(view, standby) }.into());
     }

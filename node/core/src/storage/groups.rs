@@ -191,6 +191,11 @@ impl Protector {
         }
         self.updated_at = now;
         self.due = Some(now + SHORT_PAUSE);
+        for (_, order) in view.moves().iter().filter(|(id, _)| mover.has_caught_up(**id)) {
+            if let Some((feed, record)) = self.feeds.get_mut(&order.group).zip(view.data_groups().get(&order.group)) {
+                feed.on_fed_by_move(record, order.to);
+            }
+        }
         if self.writing > durable || !cluster.gossip.is_synced() {
             return effects;
         }

@@ -20,6 +20,7 @@ use super::apply::Change;
 use super::moves::are_nested;
 use super::network::values;
 use crate::network::open_ports::header_of;
+use crate::storage::groups::old_data::RENAMED;
 use crate::storage::moves::is_older;
 
 /// The records about second copies.
@@ -144,9 +145,20 @@ impl View {
         old.members.iter().filter(|(name, _)| is_old(name)).map(|(name, since)| (name.clone(), *since)).collect_map()
     }
 
+    /// A folder in or around old data whose home its node still is. `volume home` changes one home at a time.
+    pub(crate) fn find_live_overlap(&self, old: &OldData) -> Option<&VolumeName> {
+        let members = self.old_members(old);
+        let mut there = self.volumes.iter().filter(|(_, home)| home.node == old.node).map(|(live, _)| live);
+        there.find(|live| members.keys().any(|name| are_nested(name, live)))
+    }
+
     /// The old data that lies at a volume's place on a node.
     pub(crate) fn old_data_at(&self, node: NodeId, volume: &VolumeName) -> Option<&OldData> {
-        let mut in_place = self.copies.old_data.values().filter(|old| old.node == node && !old.is_released);
+        // Data that only waits for an operator's look may lie in or around data that is in use.
+        let is_home = self.volumes.get(volume).is_some_and(|home| home.node == node);
+        let is_harmless = |old: &OldData| is_home && (old.is_overruled || old.group == RENAMED);
+        let on_node = self.copies.old_data.values().filter(|old| old.node == node);
+        let mut in_place = on_node.filter(|old| !old.is_released && !is_harmless(old));
         in_place.find(|old| self.old_members(old).keys().any(|name| are_nested(name, volume)))
     }
 

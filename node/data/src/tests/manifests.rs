@@ -17,7 +17,18 @@ fn connect(hosts: &mut Hosts) -> Sender {
 
 fn compare(hosts: &Hosts) -> Option<ChangedFiles> {
     let cut = LoggedCut::read(&hosts.path("manifests/1"))?;
-    Some(cut.compare(&[(VolumeName("data".into()), hosts.path("original"))]).unwrap())
+    let places = [(VolumeName("data".into()), hosts.path("original"))];
+    Some(cut.compare(&[VolumeName("data".into())], &places).unwrap())
+}
+
+#[test]
+fn files_of_a_root_whose_disk_is_not_mounted_count_as_changed() {
+    let mut hosts = Hosts::new();
+    fs::write(hosts.path("original/rows"), "1").unwrap();
+    make_cut(&mut connect(&mut hosts));
+
+    let cut = LoggedCut::read(&hosts.path("manifests/1")).unwrap();
+    assert_eq!(cut.compare(&[VolumeName("data".into())], &[]).unwrap().first, ["data/rows"]);
 }
 
 #[test]

@@ -40,8 +40,8 @@ pub enum InTheWay {
 pub struct RenamedData {
     /// Its new path.
     pub path: String,
-    /// False for a volume.
-    pub is_folder: bool,
+    /// False for a volume without a standby, of which each move leaves an old copy.
+    pub may_matter: bool,
 }
 
 /// The purpose for which a copy is sealed.
@@ -189,9 +189,9 @@ impl Drivers {
         on_thread(move || releasing.release(&stagings)).await?.map_err(lasting)?;
         let mut set_aside = Vec::new();
         for arrival in sealed {
-            let is_folder = arrival.name().is_folder();
+            let may_matter = arrival.name().is_folder() || arrival.member.root.is_protected;
             let path = engine.install_arrival(arrival, Arc::clone(&mirror)).await?;
-            set_aside.extend(path.map(|path| RenamedData { path, is_folder }));
+            set_aside.extend(path.map(|path| RenamedData { path, may_matter }));
         }
         Ok(set_aside)
     }

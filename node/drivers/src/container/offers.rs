@@ -221,9 +221,11 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         root.clone();
     let (destination, mut staging) = find_places(&name, offer.group, info, dirs);
     let is_foreign_folder = name.is_folder() && !root.data.is_file && root.path.is_none();
-    if is_foreign_folder && mount_point::is_mount_point(&destination) && is_mount_free(&destination, offer.group) {
+    if is_foreign_folder && mount_point::is_mount_point(&destination) {
         let inside = destination.join(staging.file_name().unwrap_or_default());
-        if dunlin_data::check_destination(&inside, &inside).is_ok() {
+        // A file that appears later must not cost the group its copy.
+        let may_use = (offer.may_replace && inside.exists()) || is_mount_free(&destination, offer.group);
+        if may_use && dunlin_data::check_destination(&inside, &inside).is_ok() {
             return Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging: inside });
         }
     }
@@ -361,7 +363,11 @@ impl Drivers {
             let Some((path, _)) = locate(&docker, name).await? else { continue };
             let place = tokio::fs::canonicalize(&path).await.map_err(lasting)?;
             let checked = place.clone();
-            if on_thread(move || dunlin_data::is_occupied(&checked)).await?.map_err(lasting)? {
+            let has_data = move || match mount_point::is_mount_point(&checked) {
+                true => Ok(!mount_point::is_unused(&checked)),
+                false => dunlin_data::is_occupied(&checked),
+            };
+            if on_thread(has_data).await?.map_err(lasting)? {
                 found.push((name.clone(), place));
             }
         }

@@ -102,6 +102,22 @@ stories! {
             .settle("160s", [])
     }
 
+    /// The home's disk is full, so its record cannot say that a move has fed the former standby.
+    target_of_a_move_from_a_full_disk_sets_no_writes_aside {
+        Story::cluster(4)
+            .start(Start::Running)
+            .service(DB)
+            .at("4s").order(Order::Data(DataOrder::FailOver), [0])
+            .at("5s").order(Order::Data(DataOrder::NameStandby), [3])
+            .at("15s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("50s").inject(HostFault::FillDisk, [0])
+            .at("52s").order(Order::Data(DataOrder::NameStandby), [2])
+            .at("55s").order(Order::Data(DataOrder::Move), [3])
+            .at("70s").order(Order::Data(DataOrder::Cancel), [3])
+            .at("80s").inject(HostFault::FreeDisk, [0])
+            .settle("130s", [])
+    }
+
     /// No two hosts reach each other for 9 s, which is too short for the heir to suspect the home.
     heir_that_missed_the_silence_of_its_home_waits_for_it {
         Story::cluster(3)

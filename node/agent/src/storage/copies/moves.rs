@@ -126,7 +126,7 @@ impl Attempt {
         let slot = self.copier.slot(group).await?;
         let _turn = slot.take_turn().await;
         let renamed = self.copier.drivers.install_data(data, slot.mirror).await?;
-        for RenamedData { path, .. } in renamed.iter().filter(|it| it.is_folder) {
+        for RenamedData { path, .. } in renamed.iter().filter(|it| it.may_matter) {
             // A folder that cannot be read may have edits too.
             let checked = PathBuf::from(path);
             if on_thread(move || old_copy::has_edits(&checked)).await?.unwrap_or(true) {

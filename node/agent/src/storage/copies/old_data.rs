@@ -32,11 +32,11 @@ impl Copier {
     }
 
     async fn compare(&self, group: GroupId, names: Vec<VolumeName>) -> Result<Option<Comparison>, MoveFailure> {
-        let places = self.drivers.find_data(&names.into_iter().collect(), true).await?;
+        let places = self.drivers.find_data(&names.iter().cloned().collect(), true).await?;
         let manifest = self.locate_manifest(group);
         let compare = move || {
             let Some(cut) = LoggedCut::read(&manifest) else { return Ok(None) };
-            Ok(Some(Comparison { cut: cut.id, roots: cut.roots.clone(), changes: cut.compare(&places)? }))
+            Ok(Some(Comparison { cut: cut.id, roots: cut.roots.clone(), changes: cut.compare(&names, &places)? }))
         };
         let comparison = on_thread(compare).await?.map_err(judge_copy_error)?;
         tracing::info!(%group, ?comparison, "has compared old data with its last cut");
@@ -56,9 +56,7 @@ impl Copier {
                 tracing::info!(%group, ?names, "gives up old data that its new home has; there is no room for a point");
                 self.drivers.write_notes(&names, &self.host, "another host").await?;
                 self.drivers.release_data(group, &names.into_iter().collect(), &slot.mirror).await?;
-                if slot.mirror.cut().is_none() {
-                    slot.run(|mirror| mirror.clear(None)).await?;
-                }
+                slot.run(Mirror::clear_base_if_full).await?;
                 Ok(OldDataOutcome::Released)
             }
             OldDataStep::Save(names, kind) => {

@@ -156,7 +156,10 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         (None, _) if old.is_overruled => {
             let text = format!("may lack writes that its earlier home {node} still has");
             let look = if first.starts_with('/') { "ls -lt" } else { "docker volume inspect" };
-            let remedy = format!("{look} {} # on {node}: take what you need, then delete it", quoted(&first));
+            let remedy = match view.find_live_overlap(old) {
+                Some(live) => format!("dunlin volume home {} NODE # {node} still uses that", quoted(&live.0)),
+                None => format!("{look} {} # on {node}: take what you need, then delete it", quoted(&first)),
+            };
             (ProblemReason::WritesSetAside, text, remedy)
         }
         (None, _) if old.group == RENAMED => {

@@ -129,6 +129,8 @@ pub(super) struct Feed {
     first_marks: Option<Marks>,
     /// The node that has taken the last cut, unless another has accepted a stream since. The record may not say so yet.
     last_fed: Option<NodeId>,
+    /// The former standbys that a move has fed, each with its marks from before. A full disk keeps those in the record.
+    outdated_marks: BTreeMap<NodeId, Marks>,
     /// Since when this node has tried to give this standby these members.
     began: Instant,
     /// Since when the services wait for the standby's answer.
@@ -165,6 +167,7 @@ impl Feed {
             trusted_until: booted + STANDBY_WAIT,
             first_marks: None,
             last_fed: None,
+            outdated_marks: BTreeMap::new(),
             began: now,
             waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
             diverged,
@@ -197,6 +200,12 @@ impl Feed {
     pub(super) fn on_unguarded(&mut self, why: &str, now: Instant) {
         self.set_concern(Concern::Unguarded, Some(format!("a container cannot be guarded: {why}")));
         self.survey_at = now + SURVEY_PAUSE;
+    }
+
+    pub(super) fn on_fed_by_move(&mut self, record: &DataGroup, target: NodeId) {
+        if let Some(Some(marks)) = record.former_standbys.get(&target) {
+            self.outdated_marks.insert(target, marks.clone());
+        }
     }
 
     pub(super) fn forget_refusals(&mut self) {
@@ -310,6 +319,7 @@ impl Feed {
     fn list_former(&self, tick: &Tick<'_>, standby: Option<NodeId>) -> BTreeMap<NodeId, Option<Marks>> {
         let Some(record) = tick.record else { return BTreeMap::new() };
         let mut former = record.former_standbys.clone();
+        former.retain(|node, marks| marks.is_none() || marks.as_ref() != self.outdated_marks.get(node));
         let fed = standby.filter(|_| self.last_cut.is_some());
         former.retain(|node, _| Some(*node) != fed && !tick.is_move_target(*node));
         for marks in former.values_mut().filter(|marks| marks.is_none()) {

@@ -1,8 +1,8 @@
 //! Puts away the data that a move or a promotion has left on this node.
 //!
 //! The data stays untouched until its services are ready at the new home. It is an *ancestor* of the data there if it
-//! equals a cut that the new home had, and otherwise a *fork*. Each step is in the record before the next begins, so the
-//! data leaves its place only once its point is known. Only an ancestor on a full disk goes without a point.
+//! equals a cut that the new home had, and otherwise a *fork*. Each step is in the record before the next begins, so
+//! the data leaves its place only once its point is known. Only an ancestor on a full disk goes without a point.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -28,7 +28,7 @@ use crate::snapshot::{Batch, Snapshot};
 use crate::storage::failover::conditions::overlaps;
 use crate::storage::homes::{all_homes, batch_of};
 use crate::view::View;
-use crate::view::moves::{are_nested, roots_of};
+use crate::view::moves::roots_of;
 
 /// How long the services must have been ready at the new home. A home that fails at once is seen as down by then.
 const SETTLING: Duration = Duration::from_secs(10);
@@ -142,12 +142,6 @@ pub(crate) fn forget_removed(view: &View, is_gone: impl Fn(NodeId) -> bool) -> B
     view.copies.old_data.iter().filter(|(_, old)| is_gone(old.node)).map(|(id, _)| write_old_data(*id, None)).collect()
 }
 
-/// True if this node is still the home of a folder in or around its old data. `volume home` changes one home at a time.
-fn overlaps_live_data(view: &View, members: &MovedData) -> bool {
-    let mut here = view.volumes().iter().filter(|(_, home)| home.node == view.me());
-    here.any(|(live, _)| members.keys().any(|name| are_nested(name, live)))
-}
-
 /// True if the data is in its place at its new home, or has been removed, and its services are ready.
 fn is_settled(view: &View, members: &MovedData) -> bool {
     let is_moving = view.moves().values().any(|order| order.members.keys().any(|name| members.contains_key(name)));
@@ -181,9 +175,10 @@ fn plan_notes(cluster: Snapshot<'_>, old: &OldData) -> Option<CopyCommand> {
     let to = home_name(view, view.volumes().get(folders.first()?)?.node);
 
     let is_home = old.members.iter().any(|(name, since)| view.is_home_of(old.node, name, *since));
-    let is_used = overlaps_live_data(view, &members)
+    let is_used = view.find_live_overlap(old).is_some()
         || cluster.owned.map.values().any(|own| own.may_run() && overlaps(&members, &own.reach(view)));
-    (!old.is_released && !is_home && !is_used).then_some(CopyCommand::WriteNotes { folders, to })
+    // A note says that the folder may be deleted, and would go along with a copy by hand.
+    (!old.is_released && !old.is_overruled && !is_home && !is_used).then_some(CopyCommand::WriteNotes { folders, to })
 }
 
 /// The progress of old data for whose point the disk has no room.
@@ -294,7 +289,7 @@ impl Task {
         // The record may have arrived before the new homes.
         let is_home = old.members.iter().any(|(name, since)| view.is_home_of(old.node, name, *since));
         let is_quiet =
-            !is_home && !old.is_released && !overlaps_live_data(view, &members) && is_settled(view, &members);
+            !is_home && !old.is_released && view.find_live_overlap(old).is_none() && is_settled(view, &members);
         self.settled_since = is_quiet.then(|| self.settled_since.unwrap_or(now));
         if self.is_running || self.next_at.is_some_and(|at| at > now) {
             return None;
@@ -311,7 +306,7 @@ impl Task {
             _ if !may_act => None,
             _ if planted(Bug::OldDataDroppedUnsaved) => Some(OldDataStep::Release(roots)),
             (_, Some(_)) => Some(OldDataStep::Release(roots)),
-            (Fate::Point, None) if is_proven => Some(OldDataStep::Discard(roots)),
+            (Fate::Point, None) if is_proven && can_spare(view, old) => Some(OldDataStep::Discard(roots)),
             (_, None) if needs_proof && old.base.is_some() => Some(OldDataStep::Compare(roots)),
             (Fate::Point, None) => Some(OldDataStep::Save(roots, PointKind::Last)),
             (Fate::SetAside, None) => Some(OldDataStep::Save(roots, PointKind::SetAside)),
@@ -355,9 +350,12 @@ fn has_reached_new_home(old: &OldData, Comparison { cut, roots, .. }: &Compariso
 fn can_spare(view: &View, old: &OldData) -> bool {
     let is_in_use = |name: &VolumeName| {
         view.group_of(name).is_some_and(|(_, group)| {
-            old.base.is_some_and(|base| base.node == group.home)
-                && (matches!(group.state, CopyState::Current | CopyState::Missing(_))
-                    || group.standby == Some(old.node))
+            let is_as_safe_as_possible = match group.state {
+                CopyState::Current | CopyState::Missing(_) => true,
+                CopyState::Copying | CopyState::Behind { .. } => group.standby == Some(old.node),
+                CopyState::Diverged(_) => false,
+            };
+            is_as_safe_as_possible && old.base.is_some_and(|base| base.node == group.home)
         })
     };
     old.members.keys().all(is_in_use) && !planted(Bug::FullDiskKeepsOldData)
