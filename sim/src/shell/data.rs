@@ -14,7 +14,7 @@ use dunlin_gossip::time::Duration;
 
 use crate::check::{p12_data, p13_failover};
 use crate::world::World;
-use crate::world::data::{Cut, Files, Origin, Sealed, Store, Task, Work};
+use crate::world::data::{Content, Cut, Files, Origin, Sealed, Store, Task, Work};
 use crate::world::event::Event;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
@@ -474,6 +474,14 @@ impl World {
         }
         if matches!(step, OldDataStep::Release(_) | OldDataStep::Discard(_)) {
             self.data.turns.remove(&(no, group));
+        }
+        // A disk that returns to a snapshot loses its point, while the record still names it.
+        if let OldDataStep::Release(names) = &step {
+            let content = self.store(no).content(names.iter());
+            let has_all = |saved: &Content| content.iter().all(|(name, version)| saved.get(name) == Some(version));
+            if !content.is_empty() && !self.store(no).points.values().any(|point| has_all(&point.content)) {
+                self.change_store(no, |store| store.save_point(group, PointKind::SetAside, content, now));
+            }
         }
         self.change_store(no, |store| match step {
             OldDataStep::Compare(names) => OldDataOutcome::Compared(store.compare(group, &names)),

@@ -304,7 +304,7 @@ impl Task {
             (_, Some(point)) if old.is_released => Some(OldDataStep::FindPoint(point.clone())),
             (Fate::Left, _) => (!is_home).then(|| OldDataStep::Find(members.into_keys().collect())),
             _ if !may_act => None,
-            _ if planted(Bug::OldDataDroppedUnsaved) => Some(OldDataStep::Release(roots)),
+            _ if planted(Bug::OldDataDroppedUnsaved) => Some(OldDataStep::Discard(roots)),
             (_, Some(_)) => Some(OldDataStep::Release(roots)),
             (Fate::Point, None) if is_proven && can_spare(view, old) => Some(OldDataStep::Discard(roots)),
             (_, None) if needs_proof && old.base.is_some() => Some(OldDataStep::Compare(roots)),
