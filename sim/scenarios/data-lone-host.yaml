@@ -1,5 +1,5 @@
 name: data-lone-host
-about: a home boots while its only peer is off; nobody has asked for that standby, so it soon starts without
+about: a home boots while its peers are off; nobody has asked for a standby, so it soon starts without
 hosts: 2
 start: running
 services:
@@ -9,8 +9,7 @@ services:
     spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}
 timeline:
   - {at: 5s, protect-by-default: [0]}
-  - {at: 30s, crash-hosts: [1]}
-  - {at: 40s, crash-hosts: [0]}
+  - {at: 40s, crash-hosts: 100%}
   - {at: 41s, restart: {disk: kept-disk, hosts: [0]}}
   - {at: 150s, restart: kept-disk}
 settle: 60s

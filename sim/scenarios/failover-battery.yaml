@@ -1,5 +1,5 @@
 name: failover-battery
-about: a home and a voter write on during a blackout and cannot disarm; the standby does not take over afterwards
+about: a home writes on without its standby and cannot disarm, until all lose power; the standby does not take over
 hosts: 3
 start: running
 services:
@@ -11,10 +11,11 @@ timeline:
   - {at: 5s, fail-over: [0]}
   - {at: 6s, name-standby: [1]}
   - {at: 59s, fill-disks: [0, 2]}
-  - {at: 60s, crash-hosts: [1]}
-  - {at: 200s, crash-hosts: [0, 2]}
+  - {at: 60s, sever: [[0, 1]]}
+  - {at: 200s, crash-hosts: 100%}
   - {at: 290s, free-disks: [0, 2]}
-  - {at: 300s, restart: {disk: kept-disk, hosts: [1, 2]}}
-  - {at: 380s, restart: kept-disk}
+  - {at: 290s, clog: [0]}
+  - {at: 300s, restart: kept-disk}
+  - {at: 380s, heal: }
 settle: 90s
 end: 475s

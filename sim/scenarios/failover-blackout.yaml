@@ -1,5 +1,5 @@
 name: failover-blackout
-about: all hosts lose power for ten minutes and the home stays off; its standby takes over
+about: all hosts lose power for nine minutes, and the home of idle data stays off; its standby takes over
 hosts: 3
 start: running
 services:
@@ -10,7 +10,9 @@ services:
 timeline:
   - {at: 5s, fail-over: [0]}
   - {at: 6s, name-standby: [1]}
-  - {at: 60s, crash-hosts: [0, 1, 2]}
-  - {at: 660s, restart: {disk: kept-disk, hosts: [1, 2]}}
+  - {at: 20s, stop-writes: [0]}
+  - {at: 120s, crash-hosts: 100%}
+  - {at: 660s, restart: kept-disk}
+  - {at: 660001ms, crash-hosts: [0]}
 settle: 70s
 end: 735s

@@ -16,3 +16,4 @@ timeline:
   - {at: 130s, heal: }
 settle: 100s
 end: 235s
+faults-may-miss: true

@@ -84,6 +84,8 @@ bugs! {
     LoneHostWaits = "lone-host-waits",
     /// The time in which all hosts were off counts as lost writes, so no standby takes over (P3).
     BlackoutCountsAsLoss = "blackout-counts-as-loss",
+    /// After a blackout, the copy of idle data seems as old as its last change, so no standby takes over (P3).
+    IdleCopyAges = "idle-copy-ages",
     /// A voter claims after a boot that it has granted nothing since its first grant (P13).
     GrantsUnrecorded = "grants-unrecorded",
     /// A standby that has returned is armed before it gets a new cut (P13).

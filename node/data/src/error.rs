@@ -30,7 +30,7 @@ pub enum CopyError {
     #[error("{0:?} is a mount point, which cannot be copied")]
     MountPoint(PathBuf),
     /// A copy could not be renamed into this folder.
-    #[error("{0:?} is a mount point with files of its own, or a subvolume that takes no renames")]
+    #[error("{0:?} takes no copy: it is a separate subvolume, or a mount point that you have to empty first")]
     OtherMount(PathBuf),
     /// The data is not on this host.
     #[error("{0:?} is on a network or FUSE file system, which cannot be copied")]

@@ -12,6 +12,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
@@ -23,7 +24,7 @@ use crate::attributes::Attributes;
 use crate::blocks::{Block, Blocks};
 use crate::error::{AtPath as _, CopyError};
 use crate::old_copy::NOTE;
-use crate::tree::{Entry, remove_below, walk};
+use crate::tree::{Entry, changed_at, remove_below, walk};
 use crate::wire::{Shape, WirePath};
 
 /// The longest record. A header has up to 64 paths.
@@ -146,6 +147,7 @@ pub struct LoggedCut {
     /// Its roots.
     pub roots: MovedData,
     block_size: u64,
+    logged_at: SystemTime,
     digests: Vec<Digests>,
 }
 
@@ -156,6 +158,7 @@ impl LoggedCut {
         let file = File::open(path).inspect_err(|error| tracing::info!(?path, %error, "cannot open a manifest"));
         let mut log = BufReader::new(file.ok()?);
         let Record::Header { receiver, roots, block_size } = read_record(&mut log)? else { return None };
+        let logged_at = log.get_ref().metadata().and_then(|file| file.modified()).ok()?;
         let mut digests = vec![Digests::new(); roots.len()];
         let mut pending = Vec::new();
         let mut last = None;
@@ -176,7 +179,7 @@ impl LoggedCut {
                 }
             }
         }
-        Some(Self { id: CutId { node: receiver, number: last? }, roots, block_size, digests })
+        Some(Self { id: CutId { node: receiver, number: last? }, roots, block_size, logged_at, digests })
     }
 
     /// Reads all data of these roots, and lists the entries that were changed, added or removed since the cut. A root
@@ -201,6 +204,7 @@ impl LoggedCut {
             };
             walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
                 match unseen.remove(path) {
+                    Some(_) if is_unwritten(entry, self.logged_at) => {}
                     Some(digest) if has_digest(entry, digest, self.block_size).at(&place.join(path))? => {}
                     _ => add(path),
                 }
@@ -210,6 +214,11 @@ impl LoggedCut {
         }
         Ok(changes)
     }
+}
+
+/// True for a file whose content never reached the disk before a power cut. A truncation would have changed its time.
+fn is_unwritten(entry: &Entry, logged_at: SystemTime) -> bool {
+    entry.metadata.is_file() && entry.metadata.len() == 0 && changed_at(entry) < logged_at
 }
 
 fn has_digest(entry: &Entry, digest: u64, block_size: u64) -> io::Result<bool> {

@@ -3,6 +3,7 @@
 //! Its folder has the file `state.json`, the journal and the history. Each root has a staging folder on the file system
 //! of its final place. The staging folders, with the journal replayed, always hold one whole cut.
 
+mod age;
 mod apply;
 mod deletions;
 mod journal;
@@ -209,6 +210,11 @@ impl Mirror {
             Ok(None) | Err(_) => {}
         }
         ledger.follow_renames();
+        if let Some(cut) = &mut ledger.cut
+            && let Some(at) = age::read_confirmation(folder, cut)
+        {
+            cut.at = cut.at.max(at);
+        }
         Ok(Self {
             folder: folder.to_owned(),
             host: host.to_owned(),

@@ -172,6 +172,14 @@ impl World {
         if let CopyCommand::SaveHorizon(horizon) = command {
             self.hosts[no as usize].disk.data.horizon = Some(horizon);
         }
+        if let CopyCommand::SaveAges(groups) = &command {
+            let host = &mut self.hosts[no as usize];
+            for (_, cut) in
+                host.disk.data.mirrors.iter_mut().filter(|(id, it)| groups.contains(id) && it.boot == host.boot)
+            {
+                cut.saved_at = cut.at;
+            }
+        }
         // Every host has every image.
         if matches!(command, CopyCommand::Feed { .. } | CopyCommand::OldData { .. } | CopyCommand::Inspect(_)) {
             self.start_task(no, Work::Copy(command));
@@ -235,7 +243,7 @@ impl World {
             Work::Copy(CopyCommand::Inspect(group)) => {
                 let copy = self.store(no).mirrors.get(&group).map(|cut| CopyAtRest {
                     roots: cut.roots(),
-                    age: Duration::from_nanos(self.now - cut.at),
+                    age: Duration::from_nanos(self.now - if cut.boot == boot { cut.at } else { cut.saved_at }),
                     was_fed: cut.boot == self.hosts[no as usize].boot,
                 });
                 return self.feed(no, Input::Copy(Box::new(CopyReport::Inspected(group, copy))));
@@ -243,6 +251,7 @@ impl World {
             Work::Copy(
                 CopyCommand::Cut(_)
                 | CopyCommand::Stop(_)
+                | CopyCommand::SaveAges(_)
                 | CopyCommand::SaveHorizon(_)
                 | CopyCommand::Prepare { .. }
                 | CopyCommand::WriteNotes { .. },
@@ -287,7 +296,8 @@ impl World {
         let before = task.number.or_else(|| marks.chain(last.map(|cut| cut.number)).max()).unwrap_or(0);
         let number = before + u64::from(task.number.is_none() || last.is_none_or(|cut| cut.content() != content));
         task.number = Some(number);
-        let mut cut = Cut { number, at: self.now, boot: self.hosts[to as usize].boot, ..Cut::default() };
+        let saved_at = last.filter(|cut| cut.number == number).map_or(self.now, |cut| cut.saved_at);
+        let mut cut = Cut { number, at: self.now, saved_at, boot: self.hosts[to as usize].boot, ..Cut::default() };
         for (name, version) in content {
             let files = Files { version, mark: transfer.protected.contains_key(&name).then_some(number) };
             if files.mark.is_some() {

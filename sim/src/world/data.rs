@@ -39,6 +39,8 @@ pub(crate) struct Files {
 pub(crate) struct Cut {
     pub(crate) number: u64,
     pub(crate) at: Nanos,
+    /// Its time as the disk has it. A cut without changes touches no disk.
+    pub(crate) saved_at: Nanos,
     /// The boot of the agent that received it.
     pub(crate) boot: u32,
     /// Each root with the stamp of its home. Only protected roots have a mark.

@@ -106,17 +106,18 @@ fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() 
 }
 
 #[test]
-#[ignore = "takes four minutes"]
+#[ignore = "takes five minutes"]
 fn standby_takes_over_after_a_blackout_and_the_idle_home_returns_without_a_problem() {
     if !can_run("standby_takes_over_after_a_blackout_and_the_idle_home_returns_without_a_problem") {
         return;
     }
     let mut site = start_shop();
     arm(&site.hosts[0]);
-    site.hosts[0].sh("sync");
+    // The data rests, and the power then stays off, each for longer than the greatest loss that a standby accepts.
+    let longer_than_loss = std::time::Duration::from_secs(75);
+    std::thread::sleep(longer_than_loss);
     (0..3).for_each(|host| site.cut_power(host));
-    // The blackout is longer than the greatest loss that a standby accepts.
-    std::thread::sleep(std::time::Duration::from_secs(75));
+    std::thread::sleep(longer_than_loss);
     site.boot(1);
     site.boot(2);
     wait_for_page(&site, "one");

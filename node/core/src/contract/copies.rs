@@ -28,6 +28,8 @@ pub enum CopyCommand {
     Stop(GroupId),
     /// Looks at this node's copy of a group. The shell reports [`CopyReport::Inspected`].
     Inspect(GroupId),
+    /// Writes to the disk how recent this node's copies of these groups are. The shell reports nothing.
+    SaveAges(Vec<GroupId>),
     /// Has a standby fetch images and look for host paths. The shell reports [`Concern::NoImage`] or its end.
     Prepare {
         /// The group.

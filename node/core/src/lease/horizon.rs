@@ -9,7 +9,7 @@ use dunlin_gossip::time::{Duration, Wall};
 use crate::contract::GrantHorizon;
 
 /// A new horizon lies this far ahead. A standby counts up to this much as lost writes.
-const AHEAD: Duration = Duration::from_secs(30);
+const AHEAD: Duration = Duration::from_secs(25);
 /// The next horizon is written this long before the last one is reached. Grants do not wait for the disk.
 const MARGIN: Duration = Duration::from_secs(10);
 

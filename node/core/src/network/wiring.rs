@@ -143,12 +143,14 @@ impl Node {
         let owned = self.owned.map.iter().filter(|(_, own)| own.record.holds_resources());
         let containers = owned.map(|(id, own)| (*id, own.container())).collect_map();
         let is_alone = self.gossip.roster_size() <= 1;
+        let awaits_copy =
+            if self.view.services().is_empty() { self.gossip.needs_copy() } else { self.gossip.expects_copy() };
         let context = Context {
             view: &self.view,
             state: self.gossip.state(),
             now,
             wall: self.gossip.median_wall(wall),
-            knows_cluster: self.gossip.is_synced() && !self.gossip.expects_copy(),
+            knows_cluster: self.gossip.is_synced() && !awaits_copy,
             settle_time: if is_alone { Duration::ZERO } else { (self.gossip.spread_time() * 2).min(LONGEST_SETTLE) },
         };
         let effects = self.network.update(&context, &containers);

@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 
 use conditions::{Unarmed, binds, find_heir, find_successor, overlaps};
 use departure::Departure;
+use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Arming, Epoch, GroupId, MoveKind, MoveOrder, Succession, VolumeName};
@@ -37,6 +38,8 @@ use crate::view::View;
 const TICK: Duration = Duration::from_secs(2);
 /// The heirs are chosen again this often, because they also depend on the time and on the voters.
 const PLAN_PAUSE: Duration = Duration::from_secs(10);
+/// An armed standby saves the age of its copy this often. After a blackout, up to this much counts as lost writes.
+const AGE_PAUSE: Duration = Duration::from_secs(10);
 
 /// The cluster and the leases, as an update sees them.
 #[derive(Clone, Copy)]
@@ -137,6 +140,7 @@ pub(crate) struct Failover {
     /// The heir of each own group that asks for failover, or why it has none. None before the first update.
     heirs: Option<BTreeMap<GroupId, Result<NodeId, Unarmed>>>,
     plan_at: Instant,
+    save_ages_at: Instant,
     duties: BTreeMap<GroupId, Duty>,
     guards: Guards,
     watches: BTreeMap<GroupId, Watch>,
@@ -153,6 +157,7 @@ impl Failover {
             booted: now,
             heirs: None,
             plan_at: now,
+            save_ages_at: now,
             duties: BTreeMap::new(),
             guards: Guards::default(),
             watches: BTreeMap::new(),
@@ -334,6 +339,7 @@ impl Failover {
                 self.watches.insert(id, watch);
             }
         }
+        effects.copy_commands.extend(self.plan_age_save(view, now));
         self.guards.update(situation, &self.duties, &mut effects);
         if let Some(departure) = &mut self.departure {
             if !must_wait {
@@ -344,6 +350,16 @@ impl Failover {
         }
         self.due = due;
         Some(effects)
+    }
+
+    fn plan_age_save(&mut self, view: &View, now: Instant) -> Option<CopyCommand> {
+        if now < self.save_ages_at || planted(Bug::IdleCopyAges) {
+            return None;
+        }
+        self.save_ages_at = now + AGE_PAUSE;
+        let armed = view.successions().iter().filter(|(_, record)| record.heir() == Some(view.me()));
+        let groups: Vec<GroupId> = armed.map(|(id, _)| *id).collect();
+        (!groups.is_empty()).then_some(CopyCommand::SaveAges(groups))
     }
 
     /// Chooses the heirs, and removes the records of groups that are gone and of handovers that came too late.

@@ -70,6 +70,18 @@ fn changes_since_the_cut_are_listed_even_if_size_and_time_are_the_same() {
 }
 
 #[test]
+fn empty_file_is_a_change_only_if_it_was_emptied_after_the_cut() {
+    let mut hosts = Hosts::new();
+    fs::write(hosts.path("original/rows"), "1").unwrap();
+    make_cut(&mut connect(&mut hosts));
+    fs::write(hosts.path("original/rows"), "").unwrap();
+    assert_eq!(compare(&hosts).unwrap().first, ["data/rows"]);
+
+    File::open(hosts.path("manifests/1")).unwrap().set_modified(SystemTime::now() + SETTLING).unwrap();
+    assert_eq!(compare(&hosts).unwrap().count, 0);
+}
+
+#[test]
 fn damaged_or_truncated_manifest_never_vouches_for_its_last_cut() {
     let mut hosts = Hosts::new();
     let mut sender = connect(&mut hosts);

@@ -228,6 +228,10 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         if may_use && dunlin_data::check_destination(&inside, &inside).is_ok() {
             return Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging: inside });
         }
+        // `--replace` would not help.
+        if !offer.may_replace && !inside.exists() && !may_use {
+            return Err(lasting(CopyError::OtherMount(destination)).into());
+        }
     }
 
     if !offer.may_replace

@@ -81,6 +81,9 @@ impl Agent {
             CopyCommand::SaveHorizon(horizon) => {
                 self.transfers.horizons.send_replace(Some(horizon));
             }
+            CopyCommand::SaveAges(groups) => {
+                tokio::spawn(copier.save_ages(groups));
+            }
             CopyCommand::Cut(group) => self.hasten_cut(group),
             CopyCommand::Stop(group) => {
                 self.transfers.feeds.remove(&group);

@@ -120,6 +120,17 @@ impl Copier {
         Ok(())
     }
 
+    pub(super) async fn save_ages(self, groups: Vec<GroupId>) {
+        // A disk that hangs must not collect threads.
+        static SAVING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let Ok(_alone) = SAVING.try_lock() else { return };
+        for group in groups {
+            if let Err(error) = async { self.slot(group).await?.run(Mirror::save_age).await }.await {
+                tracing::warn!(%group, %error, "cannot record the age of a copy");
+            }
+        }
+    }
+
     /// Saves and expires the points of a group.
     async fn keep_history(&self, group: GroupId) -> Result<(), MoveFailure> {
         let slot = self.slot(group).await?;

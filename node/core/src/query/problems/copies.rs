@@ -64,7 +64,8 @@ fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
     rows.extend(match &group.state {
         _ if awaits_takeover(view, id, group) => {
             let text = format!("is on {home}, which is down; {standby} takes over, unless an event says why not");
-            Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin events # on {standby}")))
+            let remedy = format!("dunlin events # on {standby}; if it refuses: dunlin volume promote {first}");
+            Some(of_all(ProblemReason::HomeDown, text, &remedy))
         }
         _ if !view.is_up(group.home) && group.standby == Some(group.home) => None,
         CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_) if !view.is_up(group.home) => {

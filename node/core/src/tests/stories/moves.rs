@@ -166,7 +166,7 @@ fn service_follows_its_data_and_comes_back() {
 }
 
 #[test]
-fn folder_is_no_old_copy_while_a_folder_in_it_is_still_at_home() {
+fn folder_is_not_offered_for_deletion_while_a_folder_in_it_is_still_at_home() {
     let (mut world, home) = World::new(&[("db", mounting(&["data", "/srv/app", "/srv/app/db"]))]);
     let target = (home + 1) % 3;
     written(&world.order(target));
@@ -180,7 +180,10 @@ fn folder_is_no_old_copy_while_a_folder_in_it_is_still_at_home() {
         written(&world.ask(Request::SetVolumeHome { volume: volume(name), node, stack: None, ack: Ack::All, timeout }));
         world.run(5);
         let mut commands = world.cluster.hosts[target].copy_commands.iter();
-        assert_eq!(commands.any(|command| matches!(command, CopyCommand::WriteNotes { .. })), is_old, "{name}");
+        assert!(!commands.any(|command| matches!(command, CopyCommand::WriteNotes { .. })), "{name}");
+        let view = world.node(target).view();
+        let outer = view.old_data_at(id(target), &volume("/srv/app")).expect("a record");
+        assert_eq!(view.find_live_overlap(outer).is_none(), is_old, "{name}");
     }
 }
 
