@@ -38,7 +38,11 @@ use writes::Writes;
 /// The number of hosts. Three of them vote, so a lost voter has a replacement.
 const HOSTS: usize = 4;
 const USAGE: &str = "usage: nemesis [--seed N] [--rounds FIRST..LAST] [--no-writes] [KIND[:HOSTS],...[,long]]...
-       nemesis --data [--seed N] [--rounds FIRST..LAST] [COMMAND | FAULT | COMMAND,FAULT]...";
+       nemesis --data [--seed N] [--rounds FIRST..LAST] [COMMAND | FAULT | COMMAND,FAULT]...
+
+Starts hosts on this machine and breaks them, so it needs root. The seed and a round's number fix its faults, unless you
+name them. With --data, it mixes faults with an operator's commands about data.
+";
 /// The folder for the logs of failed rounds.
 const LOGS: &str = "target/nemesis";
 
