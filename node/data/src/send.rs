@@ -9,22 +9,23 @@ mod content;
 mod index;
 mod open_files;
 mod recorder;
+mod round;
 mod source;
 mod watcher;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use check::{Check, Pass};
-use index::{Content, Copied, Inode, inode_of};
-use open_files::Access;
+use index::{Content, Copied};
 use recorder::Recorder;
+use round::Round;
 use source::Source;
-use watcher::{Events, Hint, Watcher};
+use watcher::{Hint, Watcher};
 
 use crate::blocks::choose_block_size;
 use crate::error::{AtPath as _, CopyError};
@@ -32,21 +33,17 @@ use crate::file_system::FileSystem;
 use crate::manifest::Manifest;
 use crate::packing::Packer;
 use crate::root::{measure, read_mark, write_mark};
-use crate::tree::{Entry, Summary, changed_at};
+use crate::tree::{Entry, Summary};
 use crate::wire::{Channel, Command, Commit, Reply};
 
 /// The longest freeze.
 pub const FREEZE_LIMIT: Duration = Duration::from_millis(500);
-/// The most bytes that a freeze may spool.
-const MAX_SPOOL: usize = 64 << 20;
 /// After a round this short, another would not shorten the freeze.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// A stamp proves nothing if it is younger than this, because two writes can get the same time.
 const SETTLING: Duration = Duration::from_secs(2);
 /// An empty cut goes to the receiver only if the last one that did is older than this.
 const QUIET: Duration = Duration::from_secs(6);
-/// A direct write gets its time before it reaches the disk, which may take this many times [`SETTLING`].
-const DIRECT_SETTLING: u32 = 30;
 /// Files of this size are followed by write events while they are busy.
 const LARGE: u64 = 4 << 20;
 /// The changes that wait for a cut may have this many bytes more than twice the data.
@@ -119,136 +116,6 @@ impl Progress {
     fn advance(&self, bytes: u64) -> Result<(), CopyError> {
         self.copied.fetch_add(bytes, Ordering::Relaxed);
         if self.is_cancelled.load(Ordering::Relaxed) { Err(CopyError::Cancelled) } else { Ok(()) }
-    }
-}
-
-/// The state that all roots share during one round.
-struct Round<'a> {
-    channel: &'a mut Channel,
-    watcher: &'a mut Option<Watcher>,
-    recorder: &'a mut Option<Recorder>,
-    progress: &'a Progress,
-    /// The bytes of changes that were sent since the last cut.
-    backlog: &'a mut u64,
-    block_size: u64,
-    follows_from: Option<u64>,
-    settling: Duration,
-    /// The end of the freeze, if the writers are frozen.
-    deadline: Option<Instant>,
-    /// True if the freeze had better fail than read a large file whole.
-    may_postpone: bool,
-    open_files: BTreeMap<Inode, Access>,
-    /// The time before `open_files` was read. A mapping that it lacks has changed its file's stamp since.
-    began: SystemTime,
-    selected: Option<usize>,
-    packer: Packer,
-}
-
-impl Round<'_> {
-    fn send(&mut self, root: usize, command: &Command, payload: &[u8]) -> Result<(), CopyError> {
-        if self.selected.replace(root) != Some(root) {
-            self.channel.queue(&Command::Select(root as u32), &[]);
-        }
-        *self.backlog += payload.len() as u64 + 1;
-        if let Some(recorder) = self.recorder {
-            recorder.on_sent(root, command);
-        }
-        // A freeze waits neither for the network nor for compression.
-        if self.deadline.is_some() {
-            self.channel.queue(command, payload);
-            return Ok(());
-        }
-        if let Command::Write { offset, length: size } = *command
-            && let Some(packed) = self.packer.pack(payload)
-        {
-            return self.channel.send(&Command::WritePacked { offset, length: packed.len() as u32, size }, packed);
-        }
-        self.channel.send(command, payload)
-    }
-
-    /// True if the freeze has to end.
-    fn is_spent(&self) -> bool {
-        self.deadline.is_some_and(|deadline| deadline <= Instant::now() || self.channel.spool.len() > MAX_SPOOL)
-    }
-
-    fn is_mapped(&self, file: &Entry) -> bool {
-        self.open_files.get(&inode_of(file.identity())) == Some(&Access::Mapped)
-    }
-
-    /// True if any write after this round will change a file's stamp.
-    fn is_settled(&self, file: &Entry) -> bool {
-        match self.open_files.get(&inode_of(file.identity())) {
-            Some(Access::Mapped) => false,
-            Some(Access::Direct) => changed_at(file) + self.settling * DIRECT_SETTLING < self.began,
-            Some(Access::Buffered) | None => changed_at(file) + self.settling < self.began,
-        }
-    }
-
-    /// Watches a folder. If that fails, each later round walks all roots.
-    fn watch(&mut self, root: usize, path: &Path, folder: &Entry) {
-        self.watcher.take_if(|watcher| watcher.add(root, path, folder).is_err());
-    }
-
-    fn forget(&mut self, root: usize, path: &Path) {
-        if let Some(watcher) = self.watcher {
-            watcher.forget(root, path);
-        }
-    }
-
-    /// Sends all that has changed before the round. Returns false if its budget was spent first.
-    fn run(&mut self, sources: &mut [Source]) -> Result<bool, CopyError> {
-        let roots: Vec<Entry> = sources.iter().map(Source::open).collect::<Result<_, _>>()?;
-        let mut events = self.watcher.as_mut().and_then(|watcher| watcher.drain(&roots).ok());
-        if let Some(events) = &mut events {
-            for inode in self.open_files.keys() {
-                events.files.entry(*inode).or_insert(Hint::Touched);
-            }
-        }
-        for source in sources.iter_mut() {
-            source.followed.retain(|_, followed| !followed.is_idle());
-            let regular = source.followed.keys().cloned().chain(source.id.is_none().then(PathBuf::new));
-            for path in regular.collect::<Vec<_>>() {
-                source.add_hint(path, Hint::Touched);
-            }
-        }
-        loop {
-            distribute(events, sources);
-            for (source, root) in sources.iter_mut().zip(&roots) {
-                while !self.is_spent() && !source.hints.is_empty() {
-                    source.follow_hints(self, root)?;
-                    let linked = std::mem::take(&mut source.newly_linked);
-                    for (path, _) in source.index.find(&linked) {
-                        source.add_hint(path, Hint::Touched);
-                    }
-                }
-            }
-            if sources.iter().any(|source| !source.hints.is_empty()) {
-                return Ok(false);
-            }
-            // A writer that is not frozen, such as an editor on the host, may have changed what this round has read.
-            match self.watcher.as_mut().filter(|watcher| self.deadline.is_some() && watcher.has_events()) {
-                Some(watcher) => events = watcher.drain(&roots).ok(),
-                None => return Ok(true),
-            }
-        }
-    }
-}
-
-/// Turns events into hints. Without events, or after a gap in them, all roots are walked.
-fn distribute(events: Option<Events>, sources: &mut [Source]) {
-    let Events { named, files, has_overflowed } =
-        events.unwrap_or_else(|| Events { has_overflowed: true, ..Events::default() });
-    for (root, path, hint) in named {
-        sources[root].add_hint(path, hint);
-    }
-    let inodes: BTreeSet<Inode> = files.keys().copied().collect();
-    for source in sources {
-        if has_overflowed {
-            source.add_hint(PathBuf::new(), Hint::Replaced);
-        }
-        for (path, inode) in source.index.find(&inodes) {
-            source.add_hint(path, files[&inode]);
-        }
     }
 }
 

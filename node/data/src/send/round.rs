@@ -1,0 +1,151 @@
+//! One round of a cut: it collects hints, and sends what they lead to until its budget is spent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use super::Progress;
+use super::index::{Inode, inode_of};
+use super::open_files::Access;
+use super::recorder::Recorder;
+use super::source::Source;
+use super::watcher::{Events, Hint, Watcher};
+use crate::error::CopyError;
+use crate::packing::Packer;
+use crate::tree::{Entry, changed_at};
+use crate::wire::{Channel, Command};
+
+/// The most bytes that a freeze may spool.
+const MAX_SPOOL: usize = 64 << 20;
+/// A direct write gets its time before it reaches the disk, which may take this many times the settling time.
+const DIRECT_SETTLING: u32 = 30;
+
+/// The state that all roots share during one round.
+pub(super) struct Round<'a> {
+    pub(super) channel: &'a mut Channel,
+    pub(super) watcher: &'a mut Option<Watcher>,
+    pub(super) recorder: &'a mut Option<Recorder>,
+    pub(super) progress: &'a Progress,
+    /// The bytes of changes that were sent since the last cut.
+    pub(super) backlog: &'a mut u64,
+    pub(super) block_size: u64,
+    pub(super) follows_from: Option<u64>,
+    pub(super) settling: Duration,
+    /// The end of the freeze, if the writers are frozen.
+    pub(super) deadline: Option<Instant>,
+    /// True if the freeze had better fail than read a large file whole.
+    pub(super) may_postpone: bool,
+    pub(super) open_files: BTreeMap<Inode, Access>,
+    /// The time before `open_files` was read. A mapping that it lacks has changed its file's stamp since.
+    pub(super) began: SystemTime,
+    pub(super) selected: Option<usize>,
+    pub(super) packer: Packer,
+}
+
+impl Round<'_> {
+    pub(super) fn send(&mut self, root: usize, command: &Command, payload: &[u8]) -> Result<(), CopyError> {
+        if self.selected.replace(root) != Some(root) {
+            self.channel.queue(&Command::Select(root as u32), &[]);
+        }
+        *self.backlog += payload.len() as u64 + 1;
+        if let Some(recorder) = self.recorder {
+            recorder.on_sent(root, command);
+        }
+        // A freeze waits neither for the network nor for compression.
+        if self.deadline.is_some() {
+            self.channel.queue(command, payload);
+            return Ok(());
+        }
+        if let Command::Write { offset, length: size } = *command
+            && let Some(packed) = self.packer.pack(payload)
+        {
+            return self.channel.send(&Command::WritePacked { offset, length: packed.len() as u32, size }, packed);
+        }
+        self.channel.send(command, payload)
+    }
+
+    /// True if the freeze has to end.
+    pub(super) fn is_spent(&self) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= Instant::now() || self.channel.spool.len() > MAX_SPOOL)
+    }
+
+    pub(super) fn is_mapped(&self, file: &Entry) -> bool {
+        self.open_files.get(&inode_of(file.identity())) == Some(&Access::Mapped)
+    }
+
+    /// True if any write after this round will change a file's stamp.
+    pub(super) fn is_settled(&self, file: &Entry) -> bool {
+        match self.open_files.get(&inode_of(file.identity())) {
+            Some(Access::Mapped) => false,
+            Some(Access::Direct) => changed_at(file) + self.settling * DIRECT_SETTLING < self.began,
+            Some(Access::Buffered) | None => changed_at(file) + self.settling < self.began,
+        }
+    }
+
+    /// Watches a folder. If that fails, each later round walks all roots.
+    pub(super) fn watch(&mut self, root: usize, path: &Path, folder: &Entry) {
+        self.watcher.take_if(|watcher| watcher.add(root, path, folder).is_err());
+    }
+
+    pub(super) fn forget(&mut self, root: usize, path: &Path) {
+        if let Some(watcher) = self.watcher {
+            watcher.forget(root, path);
+        }
+    }
+
+    /// Sends all that has changed before the round. Returns false if its budget was spent first.
+    pub(super) fn run(&mut self, sources: &mut [Source]) -> Result<bool, CopyError> {
+        let roots: Vec<Entry> = sources.iter().map(Source::open).collect::<Result<_, _>>()?;
+        let mut events = self.watcher.as_mut().and_then(|watcher| watcher.drain(&roots).ok());
+        if let Some(events) = &mut events {
+            for inode in self.open_files.keys() {
+                events.files.entry(*inode).or_insert(Hint::Touched);
+            }
+        }
+        for source in sources.iter_mut() {
+            source.followed.retain(|_, followed| !followed.is_idle());
+            let regular = source.followed.keys().cloned().chain(source.id.is_none().then(PathBuf::new));
+            for path in regular.collect::<Vec<_>>() {
+                source.add_hint(path, Hint::Touched);
+            }
+        }
+        loop {
+            distribute(events, sources);
+            for (source, root) in sources.iter_mut().zip(&roots) {
+                while !self.is_spent() && !source.hints.is_empty() {
+                    source.follow_hints(self, root)?;
+                    let linked = std::mem::take(&mut source.newly_linked);
+                    for (path, _) in source.index.find(&linked) {
+                        source.add_hint(path, Hint::Touched);
+                    }
+                }
+            }
+            if sources.iter().any(|source| !source.hints.is_empty()) {
+                return Ok(false);
+            }
+            // A writer that is not frozen, such as an editor on the host, may have changed what this round has read.
+            match self.watcher.as_mut().filter(|watcher| self.deadline.is_some() && watcher.has_events()) {
+                Some(watcher) => events = watcher.drain(&roots).ok(),
+                None => return Ok(true),
+            }
+        }
+    }
+}
+
+/// Turns events into hints. Without events, or after a gap in them, all roots are walked.
+fn distribute(events: Option<Events>, sources: &mut [Source]) {
+    let Events { named, files, has_overflowed } =
+        events.unwrap_or_else(|| Events { has_overflowed: true, ..Events::default() });
+    for (root, path, hint) in named {
+        sources[root].add_hint(path, hint);
+    }
+    let inodes: BTreeSet<Inode> = files.keys().copied().collect();
+    for source in sources {
+        if has_overflowed {
+            source.add_hint(PathBuf::new(), Hint::Replaced);
+        }
+        for (path, inode) in source.index.find(&inodes) {
+            source.add_hint(path, files[&inode]);
+        }
+    }
+}
