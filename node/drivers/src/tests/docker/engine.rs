@@ -1,7 +1,6 @@
 //! Tests an engine that starts, hangs and returns, simulated by a proxy.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use dunlin_core::contract::{Adopted, DriverEvent, Exit, ProbeOutcome, StartFailure};
 use dunlin_gossip::model::{AllocId, ContainerOption, DriverKind, HostPath, Mount, MountSource, Workload};
@@ -60,25 +59,6 @@ fn exited(host: &Host, attempt: u32, exit: Exit) -> DriverEvent {
 async fn in_any_order(host: &mut Host, expected: [DriverEvent; 2]) {
     let found = [host.event().await, host.event().await];
     assert!(expected.iter().all(|event| found.contains(event)), "{found:?}");
-}
-
-#[tokio::test]
-async fn unadopted_container_is_removed_when_engine_returns() {
-    let test = "unadopted_container_is_removed_when_engine_returns";
-    let Some(image) = image(test, &[]) else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let proxy = Arc::new(std::sync::Mutex::new(EngineProxy::new(dir.path())));
-    proxy.lock().unwrap().open();
-    let address = proxy.lock().unwrap().address();
-    let mut host = Host::with_engine(&address).await;
-    assert_eq!(host.adopted().await, []);
-    host.run(host.spec(1, &image.name, "while :; do sleep 0.05; done")).await;
-    host = host.restart(async || proxy.lock().unwrap().close()).await;
-    assert_eq!(host.adopted().await, [], "the engine is down");
-    assert_eq!(host.containers().len(), 1);
-    proxy.lock().unwrap().open();
-    assert!(matches!(host.event().await, DriverEvent::Drivers(_)));
-    host.no_containers().await;
 }
 
 #[tokio::test]
@@ -147,7 +127,9 @@ async fn unclaimed_container_gets_its_stop_signal_before_it_is_removed() {
     std::fs::remove_file(wait_for_process_record(&host).await).unwrap();
     host = host.restart(async || proxy.close()).await;
     assert_eq!(host.adopted().await, []);
+    assert_eq!(host.containers().len(), 1);
     proxy.open();
+    assert!(matches!(host.event().await, DriverEvent::Drivers(_)));
     host.no_containers().await;
     assert!(data.path().join("saved").exists());
 }
