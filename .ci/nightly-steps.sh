@@ -147,11 +147,12 @@ step_upgrade-0.2.0() { test_upgrade_from 898bf389; }
 # Agents of 0.3.0 beside this build
 step_upgrade-0.3.0() { test_upgrade_from cd941127; }
 
-# Data and requests while hosts go from 0.2.0 to this build and back
+# Data and requests while hosts go from 0.2.0 and 0.3.0 to this build
 step_upgrade-data() {
   prepare_hosts
-  previous=$(.ci/previous 898bf389)
-  DUNLIN_SECOND_RELEASE=$previous DUNLIN_SYSTEMD=1 test_on_hosts --ignored storage::versions::
+  second=$(.ci/previous 898bf389)
+  third=$(.ci/previous cd941127)
+  DUNLIN_SECOND_RELEASE=$second DUNLIN_THIRD_RELEASE=$third DUNLIN_SYSTEMD=1 test_on_hosts --ignored storage::versions::
 }
 
 # Power cuts and shutdowns under real applications; each returns, and no row is lost for good

@@ -60,6 +60,26 @@ bugs! {
     LagRestarts = "lag-restarts",
     /// A former standby lets its copy expire, although the home has returned without its last writes (P12).
     ForkUnnoticed = "fork-unnoticed",
+    /// A point stays unlisted and expires, although the live data has since gone back to before it (P12).
+    ForkedPointExpires = "forked-point-expires",
+    /// A standby takes the cuts of a home that has returned to another branch with a higher number (P12).
+    BranchIgnored = "branch-ignored",
+    /// A point expires while the home and the standby of its data are gone (P12).
+    LastResortExpires = "last-resort-expires",
+    /// A node deletes a copy although the save of its point has failed (P12).
+    FailedSaveIgnored = "failed-save-ignored",
+    /// A node forgets its cut before it installs that, so a power cut in between leaves files that nothing saves (P12).
+    CutForgottenEarly = "cut-forgotten-early",
+    /// `whatif` says that a standby takes over, although it is not armed (P13).
+    UnarmedCalledSafe = "unarmed-called-safe",
+    /// A takeover waits for an operator after one error of the disk (P3).
+    TakeoverGivesUp = "takeover-gives-up",
+    /// A point expires by its own age, although it has the state until its successor (P14).
+    PointExpiresByOwnAge = "point-expires-by-own-age",
+    /// The points of an expired backup are deleted while the target still lists it (P14).
+    PointsGoBeforeBackup = "points-go-before-backup",
+    /// A coordinator works on a target that another has locked (P14).
+    TargetLockIgnored = "target-lock-ignored",
     /// A standby gives its copy up when that group joins another, which has no whole copy yet (P12).
     CopyDroppedAtMerge = "copy-dropped-at-merge",
     /// A standby lets writes expire that the home's next cuts replace (P12).

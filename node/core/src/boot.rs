@@ -95,6 +95,12 @@ impl Node {
     pub fn has_come_up(&self) -> bool {
         self.startup.adopted && self.gossip.is_synced()
     }
+
+    /// The view, once the node has come up. Until then its records may be as old as its last run.
+    #[must_use]
+    pub fn current_view(&self) -> Option<&View> {
+        self.has_come_up().then_some(&self.view)
+    }
 }
 
 /// The part of a node's configuration that the gossip engine needs.

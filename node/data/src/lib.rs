@@ -32,8 +32,8 @@ pub use file_system::is_on_network;
 pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};
 pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password};
 pub use manifest::{LoggedCut, Manifest};
-pub use mirror::{Cut, Member, Mirror, Mirrored, PinnedPoint, UnfinishedDeletion};
-pub use root::{Examined, examine};
+pub use mirror::{Cut, Member, Mirror, Mirrored, PinnedPoint};
+pub use root::{Examined, examine, find_mark};
 pub use send::{CutOutcome, FREEZE_LIMIT, Original, Progress, Sender, Writers};
 pub use staging::{
     CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied, is_staging_name,

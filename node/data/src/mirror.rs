@@ -7,157 +7,37 @@ mod age;
 mod apply;
 mod deletions;
 mod journal;
+mod ledger;
 mod points;
 mod receive;
 mod rehearsal;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apply::Applier;
-pub use deletions::UnfinishedDeletion;
 use deletions::{Deletions, Position};
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
-use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::VolumeName;
-use dunlin_gossip::time::Wall;
 use journal::{JournalReader, JournalWriter, Record};
+use ledger::Ledger;
+pub use ledger::{Cut, Member, Mirrored};
 pub use points::PinnedPoint;
 use receive::Receiver;
-use serde::{Deserialize, Serialize};
 
 use crate::error::{AtPath as _, CopyError};
 use crate::history::PointKind;
-use crate::root::{read_mark, write_mark};
-use crate::staging::{self, CopyId, DATA, Staging, identify};
-use crate::tree::Entry;
+use crate::staging::{self, DATA, Staging};
 use crate::wire::{Channel, Command, Reply};
 
 const STATE: &str = "state.json";
 const JOURNAL: &str = "journal";
-
-/// A volume, folder or file that a mirror receives.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Mirrored {
-    /// Its name.
-    pub name: VolumeName,
-    /// The stamp of its home, which tells it from other data of that name.
-    pub since: Hlc,
-    /// True if it has a standby, and so a history. Other data only passes through in a move.
-    pub is_protected: bool,
-    /// True if the original has the number of each cut as its mark.
-    pub is_marked: bool,
-    /// The labels of a volume.
-    pub labels: BTreeMap<String, String>,
-    /// The options of a volume.
-    pub options: BTreeMap<String, String>,
-    /// Its staging folder.
-    pub staging: PathBuf,
-}
-
-impl Mirrored {
-    /// A root without a standby, labels or options.
-    #[must_use]
-    pub fn passing(name: VolumeName, since: Hlc, staging: PathBuf) -> Self {
-        Self { name, since, is_protected: false, is_marked: false, labels: [].into(), options: [].into(), staging }
-    }
-}
-
-/// A root that is part of a cut.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Member {
-    /// The root.
-    pub root: Mirrored,
-    /// Identifies its copy.
-    pub id: CopyId,
-}
-
-impl Member {
-    fn is_present(&self) -> bool {
-        identify(&self.root.staging).ok() == Some(self.id)
-    }
-
-    /// Gives the copy the mark of the data that it is to replace, if that has one.
-    ///
-    /// # Errors
-    /// The mark cannot be written.
-    pub fn inherit_mark(&self, data: &Path) -> Result<(), CopyError> {
-        Entry::open_root(data).and_then(|data| read_mark(&data)).ok().flatten().map_or(Ok(()), |mark| self.mark(mark))
-    }
-
-    /// Gives the copy the mark of data that has had a standby, so that it gets one again whatever its size.
-    pub fn mark_as_protected(&self) {
-        let _can_have_no_standby = self.mark(0);
-    }
-
-    /// Gives the copy the number of a cut.
-    ///
-    /// # Errors
-    /// The mark cannot be written.
-    pub fn mark(&self, number: u64) -> Result<(), CopyError> {
-        let copy = Entry::open_root(&self.root.staging).and_then(|folder| folder.open(Path::new(DATA)));
-        copy.and_then(|copy| write_mark(&copy, number)).at(&self.root.staging)
-    }
-}
-
-/// A state that the originals had. All times are by this host's clock.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Cut {
-    /// Grows with each cut that changes something.
-    pub number: u64,
-    /// The first moment at which the originals were seen in this state.
-    pub changed_at: Wall,
-    /// The last such moment.
-    pub at: Wall,
-    /// When both sides were last compared whole.
-    pub checked_at: Wall,
-    /// The size of the data.
-    pub bytes: u64,
-    /// Its roots.
-    pub members: Vec<Member>,
-}
-
-impl Cut {
-    /// Checks that the staging folders still have their copies.
-    ///
-    /// # Errors
-    /// One was deleted, or its disk is not mounted.
-    pub fn check_present(&self) -> Result<(), CopyError> {
-        let lost = self.members.iter().find(|member| !member.is_present());
-        lost.map_or(Ok(()), |member| Err(CopyError::Lost(member.root.staging.clone())))
-    }
-}
-
-/// The content of `state.json`. In memory it also has the cuts that only the journal knows of.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Ledger {
-    /// The staging folders, in the order in which the journal numbers them.
-    stagings: Vec<PathBuf>,
-    cut: Option<Cut>,
-    epoch: u64,
-    /// The part of the journal that the staging folders lack. It ends with `cut`.
-    unapplied: Range<u64>,
-}
-
-impl Ledger {
-    /// Finds the copies whose staging folders have been renamed.
-    fn follow_renames(&mut self) {
-        for member in self.cut.iter_mut().flat_map(|cut| &mut cut.members) {
-            let mut namesakes = self.stagings.iter().filter(|it| it.file_name() == member.root.staging.file_name());
-            if let Some(found) = namesakes.find(|staging| identify(staging).is_ok_and(|id| id == member.id)) {
-                member.root.staging.clone_from(found);
-            }
-        }
-    }
-}
 
 /// The right to read or change the files of the last cut.
 #[derive(Debug)]
@@ -210,6 +90,7 @@ impl Mirror {
             Ok(None) | Err(_) => {}
         }
         ledger.follow_renames();
+        ledger.attach_lineages();
         if let Some(cut) = &mut ledger.cut
             && let Some(at) = age::read_confirmation(folder, cut)
         {
@@ -233,6 +114,18 @@ impl Mirror {
     #[must_use]
     pub fn cut(&self) -> Option<Cut> {
         lock(&self.ledger).cut.clone()
+    }
+
+    /// The roots of the last cut that have these names.
+    ///
+    /// # Errors
+    /// It lacks one.
+    pub fn find_members(&self, names: &[VolumeName]) -> Result<Vec<Member>, CopyError> {
+        let members = self.cut().ok_or(CopyError::Incomplete)?.members;
+        let find = |name: &VolumeName| {
+            members.iter().find(|member| member.root.name == *name).cloned().ok_or(CopyError::Incomplete)
+        };
+        names.iter().map(find).collect()
     }
 
     /// True if it has staging folders, with or without a whole cut.
@@ -259,7 +152,7 @@ impl Mirror {
         let result = std::thread::scope(|scope| {
             self.save_before_deletion()?;
             if let Some(kind) = last_point {
-                self.save_last_point(kind)?;
+                self.save_cut(kind)?;
                 lock(&self.deletions).forget()?;
             }
             Receiver::new(self, &mut channel, roots, last_point.is_some())?.run(scope)?;
@@ -272,9 +165,7 @@ impl Mirror {
         let told = channel.send_now(&reply);
         drop(channel);
         let _is_dropped_later = self.drop_journal_tail();
-        if let Err(CopyError::NoRoom(disk)) = &result {
-            self.make_room(disk)?;
-        } else if matches!(result, Err(CopyError::Peer(_))) {
+        if matches!(result, Err(CopyError::Peer(_))) {
             self.save_before_deletion()?;
         }
         result.and(told)
@@ -294,31 +185,30 @@ impl Mirror {
         self.settle()
     }
 
-    /// Forgets the last cut, and these staging folders without deleting them, because they are about to be installed.
-    /// A cut with further roots becomes a point first.
+    /// Runs `install`, which renames a root of the copy, while no point is being saved from that.
+    pub fn hold_files<T>(&self, install: impl FnOnce() -> T) -> T {
+        let _files = self.take_files();
+        install()
+    }
+
+    /// Forgets the last cut, and the staging folders that are gone.
     ///
     /// # Errors
     /// The state cannot be written.
-    pub fn release(&self, installed: &[PathBuf]) -> Result<(), CopyError> {
+    pub fn end_cut(&self) -> Result<(), CopyError> {
         let _stream = lock(&self.stream);
-        let mut others = lock(&self.ledger).stagings.clone();
-        others.retain(|staging| !installed.contains(staging));
-        if !others.is_empty() {
-            self.save_last_point(PointKind::Last)?;
-        }
         let _files = self.take_files();
-        self.forget_cut(others)
+        let mut stagings = lock(&self.ledger).stagings.clone();
+        stagings.retain(|staging| staging.try_exists().unwrap_or(true));
+        self.forget_cut(stagings)
     }
 
-    /// Deletes the copy. It first saves the last cut as `last_point`, if that is set.
+    /// Deletes the copy.
     ///
     /// # Errors
     /// A stream is using it, or a file cannot be written.
-    pub fn clear(&self, last_point: Option<PointKind>) -> Result<(), CopyError> {
+    pub fn clear(&self) -> Result<(), CopyError> {
         let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
-        if let Some(kind) = last_point {
-            self.save_last_point(kind)?;
-        }
         let _files = self.take_files();
         let stagings = lock(&self.ledger).stagings.clone();
         self.forget_cut(stagings.clone())?;
@@ -333,22 +223,25 @@ impl Mirror {
     pub fn clear_base_if_full(&self) -> Result<(), CopyError> {
         let Ledger { stagings, cut, .. } = lock(&self.ledger).clone();
         let room = stagings.iter().try_for_each(|staging| Staging::open(staging)?.check_room(0));
-        if cut.is_none() && matches!(room, Err(CopyError::NoRoom(_))) { self.clear(None) } else { Ok(()) }
+        if cut.is_none() && matches!(room, Err(CopyError::NoRoom(_))) { self.clear() } else { Ok(()) }
     }
 
-    /// Renames old data into a staging folder, so that the next stream need not send all of it again. The last cut
-    /// becomes a point first.
+    /// Renames old data into a staging folder, so that the next stream need not send all of it again. No cut may
+    /// have that folder, and the journal must be empty.
     ///
     /// # Errors
     /// A stream is using the mirror, or the data cannot be renamed.
     pub fn absorb(&self, data: &Path, staging: &Path) -> Result<(), CopyError> {
         let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
-        self.save_last_point(PointKind::Last)?;
         let _files = self.take_files();
-        let mut stagings = lock(&self.ledger).stagings.clone();
-        stagings.retain(|other| other != staging);
-        stagings.push(staging.to_owned());
-        self.forget_cut(stagings)?;
+        let mut ledger = lock(&self.ledger).clone();
+        if ledger.cut.iter().flat_map(|cut| &cut.members).any(|member| member.root.staging == staging) {
+            return Err(CopyError::Occupied(staging.to_owned()));
+        }
+        if !ledger.stagings.iter().any(|other| other == staging) {
+            ledger.stagings.push(staging.to_owned());
+        }
+        self.replace_ledger(ledger)?;
         staging::discard(staging)?;
         let folder = Staging::open(staging)?;
         tracing::info!(from = ?data, to = ?staging, "takes old data out of its place; a point or the copy has had it");
@@ -364,24 +257,6 @@ impl Mirror {
         files
     }
 
-    /// Saves the last cut as a point, unless it is gone or has been saved so already.
-    ///
-    /// # Errors
-    /// The history cannot be read or written.
-    pub fn save_last_point(&self, kind: PointKind) -> Result<(), CopyError> {
-        let Some(cut) = self.cut() else { return Ok(()) };
-        if kind == PointKind::Last && self.is_remnant()? {
-            return Ok(());
-        }
-        if self.points()?.iter().any(|point| point.kind == kind && point.at == cut.at) {
-            return Ok(());
-        }
-        match self.save_point(kind) {
-            Ok(_) | Err(CopyError::Incomplete) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Puts the last cut on the disk, with its marks.
     fn settle(&self) -> Result<Cut, CopyError> {
         self.save_before_deletion()?;
@@ -389,7 +264,14 @@ impl Mirror {
         let cut = self.cut().ok_or(CopyError::Incomplete)?;
         cut.check_present()?;
         self.empty_journal(&mut files)?;
-        cut.members.iter().filter(|member| member.root.is_marked).try_for_each(|member| member.mark(cut.number))?;
+        for member in cut.members.iter().filter(|member| member.root.is_marked) {
+            // Data without a standby may move to a file system that takes no marks.
+            if let Err(error) = member.mark(cut.number)
+                && member.root.is_protected
+            {
+                return Err(error);
+            }
+        }
         Ok(cut)
     }
 
@@ -409,6 +291,7 @@ impl Mirror {
             cut.members.retain(|member| wanted.contains(&member.root.staging));
         }
         ledger.cut.take_if(|cut| cut.members.is_empty());
+        ledger.begin_stream(roots);
         // The state names each staging folder for as long as it may exist.
         self.replace_ledger(Ledger { stagings: [&wanted[..], &unwanted].concat(), ..ledger.clone() })?;
         unwanted.iter().try_for_each(|staging| staging::discard(staging))?;
@@ -510,7 +393,7 @@ impl Mirror {
 
     fn forget_cut(&self, stagings: Vec<PathBuf>) -> Result<(), CopyError> {
         let epoch = lock(&self.ledger).epoch + 1;
-        self.replace_ledger(Ledger { stagings, cut: None, epoch, unapplied: 0..0 })?;
+        self.replace_ledger(Ledger { stagings, epoch, ..Ledger::default() })?;
         lock(&self.deletions).forget()?;
         ignore_missing(fs::remove_file(self.folder.join(JOURNAL))).at(&self.folder)
     }

@@ -79,7 +79,7 @@ fn copy_attributes(copy: &Path, place: &Path) -> std::io::Result<()> {
     let place = Entry::open_root(place)?;
     Attributes::read(&copy)?.apply(&place)?;
     if let Ok(Some(mark)) = read_mark(&copy) {
-        return write_mark(&place, mark);
+        return write_mark(&place, &mark);
     }
     let _had_none = rustix::fs::removexattr(place.alias(), MARK);
     place.open_for_reading()?.sync_all()

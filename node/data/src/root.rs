@@ -1,12 +1,14 @@
-//! Examines a folder or file before it is copied, and keeps the number of its last cut on it.
+//! Examines a folder or file before it is copied, and keeps the [`Mark`] of its last cut on it.
 //!
-//! That number is the *mark*. It is an extended attribute that containers cannot see, and it shares the fate of the
-//! data: a snapshot has an older one, and an empty mount point or a new volume has none.
+//! The mark lies in two extended attributes that containers cannot see. It shares the fate of the data: a snapshot has
+//! an older one, and an empty mount point or a new volume has none.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
+use dunlin_gossip::model::{Lineage, Mark};
+use dunlin_gossip::wire::codec;
 use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 
@@ -16,12 +18,16 @@ use crate::file_system::FileSystem;
 use crate::tree::{Entry, walk};
 
 pub(crate) const MARK: &str = "trusted.dunlin.cut";
+/// No version copies an attribute whose name begins with [`MARK`].
+const LINEAGE: &str = "trusted.dunlin.cut.lineage";
+/// The most bytes of a lineage.
+const MAX_LINEAGE: usize = 1_024;
 
 /// The facts about a root that a standby needs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Examined {
-    /// The number of its last cut.
-    pub mark: Option<u64>,
+    /// Its last cut.
+    pub mark: Option<Mark>,
     /// True unless it is a folder.
     pub is_file: bool,
 }
@@ -38,7 +44,7 @@ pub fn examine(path: &Path, size_limit: Option<u64>) -> Result<Examined, CopyErr
         Ok(mark) if rustix::process::geteuid().is_root() => mark,
         _ => return Err(CopyError::CannotMark(path.to_owned())),
     };
-    if let (None, Some(limit)) = (mark, size_limit) {
+    if let (None, Some(limit)) = (&mark, size_limit) {
         measure(&root, path, |bytes| if bytes > limit { Err(CopyError::TooLarge(limit)) } else { Ok(()) })?;
     }
     Ok(Examined { mark, is_file: !root.metadata.is_dir() })
@@ -61,16 +67,41 @@ pub(crate) fn measure(
     Ok(bytes)
 }
 
-pub(crate) fn read_mark(root: &Entry) -> io::Result<Option<u64>> {
+/// The mark of the data at a path. None if it has none, or cannot have one.
+#[must_use]
+pub fn find_mark(path: &Path) -> Option<Mark> {
+    Entry::open_root(path).and_then(|root| read_mark(&root)).ok()?
+}
+
+pub(crate) fn read_mark(root: &Entry) -> io::Result<Option<Mark>> {
     let mut value = [0; 8];
     match rustix::fs::getxattr(root.alias(), MARK, &mut value) {
-        Err(Errno::NODATA) => Ok(None),
-        read => read.map(|_| Some(u64::from_be_bytes(value))).map_err(Into::into),
+        Err(Errno::NODATA) => return Ok(None),
+        read => read?,
+    };
+    Ok(Some(read_lineage(root)?.mark_at(u64::from_be_bytes(value))))
+}
+
+fn read_lineage(root: &Entry) -> io::Result<Lineage> {
+    let mut value = [0; MAX_LINEAGE];
+    match rustix::fs::getxattr(root.alias(), LINEAGE, &mut value) {
+        Err(Errno::NODATA | Errno::RANGE) => Ok(Lineage::default()),
+        // Without a lineage, the numbers decide.
+        read => Ok(codec::decode(&value[..read?]).unwrap_or_default()),
     }
 }
 
-/// Returns once the mark is on the disk.
-pub(crate) fn write_mark(root: &Entry, number: u64) -> io::Result<()> {
+/// Returns once the mark is on the disk. The lineage goes first: a new branch counts only once the number is on it.
+pub(crate) fn write_mark(root: &Entry, Mark { number, lineage }: &Mark) -> io::Result<()> {
+    let before = read_lineage(root)?;
+    if before != *lineage {
+        match rustix::fs::setxattr(root.alias(), LINEAGE, &codec::encode(lineage), XattrFlags::empty()) {
+            // It may need a block of its own, and data has to be able to leave a full disk.
+            Err(Errno::NOSPC | Errno::DQUOT) if before.is_empty() => {}
+            Err(Errno::NOSPC | Errno::DQUOT) => rustix::fs::removexattr(root.alias(), LINEAGE)?,
+            written => written?,
+        }
+    }
     rustix::fs::setxattr(root.alias(), MARK, &number.to_be_bytes(), XattrFlags::empty())?;
     root.open_for_reading()?.sync_all()
 }

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use check::{Check, Pass};
+use dunlin_gossip::model::Lineage;
 use index::{Content, Copied};
 use recorder::Recorder;
 use round::Round;
@@ -73,8 +74,8 @@ pub trait Writers: Send {
 pub struct Original {
     /// Its path.
     pub path: PathBuf,
-    /// True if it gets the number of each cut as its mark.
-    pub is_marked: bool,
+    /// The lineage of the cuts, if it gets the mark of each.
+    pub lineage: Option<Lineage>,
 }
 
 /// The result of an attempt to make a cut.
@@ -231,6 +232,8 @@ impl Sender {
     /// # Errors
     /// The receiver fails.
     pub fn sync(&mut self) -> Result<(), CopyError> {
+        // A move should fail before it stops the services.
+        self.check_marks().map_err(|error| self.give_up(error))?;
         self.channel.send_now(&Command::Sync).and_then(|()| self.read_done()).map_err(|error| self.give_up(error))
     }
 
@@ -392,10 +395,7 @@ impl Sender {
         if self.backlog > 0 || !self.is_committed {
             self.number += 1;
             bytes = self.count_bytes();
-            // A home that returns with a lower mark than the receiver's cut has lost data.
-            for source in self.sources.iter().filter(|source| source.is_marked) {
-                write_mark(&source.open()?, self.number).at(&source.path)?;
-            }
+            self.write_marks()?;
         }
         let after_reply = moment.saturating_duration_since(self.replied_at);
         let is_checked = matches!(self.check, Check::Ended { .. });
@@ -411,6 +411,27 @@ impl Sender {
         Ok(())
     }
 
+    /// Marks the originals before the receiver has the cut. So a home that returns with an earlier mark has lost data.
+    fn write_marks(&self) -> Result<(), CopyError> {
+        self.check_marks()?;
+        for source in &self.sources {
+            let Some(lineage) = &source.lineage else { continue };
+            write_mark(&source.open()?, &lineage.mark_at(self.number)).at(&source.path)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if this stream has been replaced, or the one before has made a last cut since the offer.
+    fn check_marks(&self) -> Result<(), CopyError> {
+        for source in &self.sources {
+            let Some(lineage) = &source.lineage else { continue };
+            if read_mark(&source.open()?).at(&source.path)?.is_some_and(|last| !lineage.contains(&last)) {
+                return Err(CopyError::Busy);
+            }
+        }
+        self.progress.advance(0)
+    }
+
     /// The size of the data: as it was measured at the start, plus the blocks that have come or gone since.
     fn count_bytes(&mut self) -> u64 {
         let blocks: u64 = self.sources.iter().map(|source| source.index.count_blocks(|_| true)).sum();
@@ -420,13 +441,19 @@ impl Sender {
 
     fn list_copies(&mut self, originals: &[Original]) -> Result<(), CopyError> {
         let mut sizes = Vec::new();
-        for (number, Original { path, is_marked }) in originals.iter().enumerate() {
+        for (number, Original { path, lineage }) in originals.iter().enumerate() {
             let root = Entry::open_root(path).at(path)?;
             let file_system = FileSystem::of(&root).at(path)?;
             file_system.check_local(path)?;
-            self.number = self.number.max(read_mark(&root).ok().flatten().unwrap_or(0));
+            self.number = self.number.max(read_mark(&root).ok().flatten().map_or(0, |mark| mark.number));
             sizes.push(measure(&root, path, |_| self.progress.advance(0))?);
-            self.sources.push(Source::new(number, path.clone(), *is_marked, &root, file_system.has_reliable_stamps()));
+            self.sources.push(Source::new(
+                number,
+                path.clone(),
+                lineage.clone(),
+                &root,
+                file_system.has_reliable_stamps(),
+            ));
         }
         self.measured.0 = sizes.iter().sum();
         self.progress.total.store(self.measured.0, Ordering::Relaxed);

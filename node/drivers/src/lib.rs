@@ -43,7 +43,7 @@ use container::engine::Engine;
 pub use container::engine::LOOKUP_TIMEOUT;
 pub use container::engine::{Login, SocketOffers};
 use container::guard::Guards;
-pub use container::moves::{InTheWay, RenamedData, Seal};
+pub use container::moves::RenamedData;
 pub use container::network::{AppliedMap, EngineObstacle, NameTag};
 pub use container::network::{NetworkLink, remove_docker_networks};
 pub use container::offers::{Offer, OfferError, judge_copy_error, on_thread};

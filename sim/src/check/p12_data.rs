@@ -13,9 +13,9 @@ use super::Broken;
 use crate::check::subjects::Subjects;
 use crate::check::{node_view, p13_failover};
 use crate::world::World;
-use crate::world::data::{Content, Files, Origin, Sealed, Version};
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
+use crate::world::store::{Content, Files, Origin, Sealed, Version};
 use crate::world::workload::Behaviour;
 
 const PROMISE: &str = "p12-data";
@@ -88,7 +88,7 @@ pub(crate) fn check_offer(world: &mut World, from: HostNo, to: HostNo, roots: &M
 pub(crate) fn check_promotion(world: &mut World, at: HostNo, promotion: &Promotion) {
     let Promotion { volume, to, group, .. } = promotion;
     let Some(holder) = world.by_id.get(to) else { return };
-    let (since, chosen) = world.store(*holder).mirrors[group].members[volume];
+    let (since, chosen) = world.store(*holder).mirrors[group].members[volume].clone();
     let is_later = |(other_since, other): &(Hlc, Files)| {
         *other_since == since && other.version != chosen.version && world.data.includes(other.version, chosen.version)
     };
@@ -119,17 +119,33 @@ pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId, kind:
             && own.is_some_and(|own| !world.data.includes(own.version, files.version))
     };
     let is_forked = kind == PointKind::SetAside;
-    // A home that is cut off may feed a standby with writes that a takeover has dropped.
-    let may_fork = !world.data.losses.is_empty()
-        || world.data.failover.is_overridden
-        || view.successions().get(&id).is_some_and(|record| !record.takeovers.is_empty());
     if !group.members.is_empty() && group.standby.is_none_or(|next| !world.data.cuts.contains_key(&(id, next))) {
         report(world, no, "retired", "gives its copy up before the next standby has one");
     } else if cut.members.iter().any(is_unheard) && !is_forked {
         let what = format!("lets writes expire that the home has returned without: {cut:?} of {group:?}");
         report(world, no, "fork", &what);
-    } else if is_forked && !may_fork {
+    } else if is_forked && !may_fork(world, no, id) {
         report(world, no, "false-fork", "sets writes aside, although no disk and no operator has dropped any");
+    }
+}
+
+fn may_fork(world: &World, no: HostNo, group: GroupId) -> bool {
+    // A home that is cut off may feed a standby with writes that a takeover has dropped.
+    let succession = world.ready_node(no).and_then(|node| node.view().successions().get(&group));
+    !world.data.losses.is_empty()
+        || world.data.failover.is_overridden
+        || succession.is_some_and(|record| !record.takeovers.is_empty())
+}
+
+/// Checks that a point is set aside only if its data can have forked.
+pub(crate) fn check_fork(world: &mut World, no: HostNo, point: &str) {
+    let saved = &world.store(no).points[point];
+    let is_ancestor = |(name, version): (&VolumeName, &Version)| {
+        world.data.failover.latest.get(name).is_some_and(|latest| world.data.includes(*latest, *version))
+    };
+    let has_gone_back = !world.data.losses.is_empty() || world.data.failover.is_overridden;
+    if !has_gone_back && saved.content.iter().all(is_ancestor) {
+        report(world, no, "false-fork", "sets a point aside, although the data in use has all its writes");
     }
 }
 
@@ -249,7 +265,7 @@ fn find_hidden_fork(world: &World, node: &Node, name: &VolumeName) -> Option<Hos
         if !old.is_released && old.fate != Fate::Point && old.members.contains_key(name) {
             kept.extend(store.places.get(name).map(|files| files.version));
         }
-        let point = old.point.and_then(|id| store.points.get(&id)).filter(|point| point.kind == PointKind::SetAside);
+        let point = old.point.and_then(|id| store.points.get(&id)).filter(|it| it.point.kind == PointKind::SetAside);
         kept.extend(point.and_then(|point| point.content.get(name)));
     }
 
@@ -262,7 +278,7 @@ fn find_hidden_fork(world: &World, node: &Node, name: &VolumeName) -> Option<Hos
 }
 
 /// Checks that each volume has one home and a current standby, and that no order, unsaved old data or hidden fork is
-/// left. Random losses of disks are exempt from the last: a point stays unlisted if the home goes back in time later.
+/// left.
 pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
     let node = world.checked_hosts().find_map(|host| host.node.as_deref());
     let Some(node) = node.filter(|_| !world.data.mounts.is_empty()) else { return Ok(()) };
@@ -289,11 +305,11 @@ pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
         if needs_standby && !is_current {
             return broken(format!("{name} has no current standby: {:?}", node.view().data_groups()));
         }
-        if needs_standby
-            && (!world.data.is_shaken || world.data.losses.is_empty())
-            && let Some(no) = find_hidden_fork(world, node, name)
-        {
-            return broken(format!("host {no} has writes to {name} that its home lacks, and no problem names them"));
+        if needs_standby && let Some(no) = find_hidden_fork(world, node, name) {
+            return broken(format!(
+                "host {no} has writes to {name} that its home lacks, and no problem names them: {:?}",
+                (world.store(no), group)
+            ));
         }
     }
     Ok(())

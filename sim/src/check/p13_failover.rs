@@ -5,6 +5,7 @@
 
 use dunlin_core::Node;
 use dunlin_core::lease::terms::LEASE;
+use dunlin_core::query::ask::{Change, suppose};
 use dunlin_core::storage::failover::MAX_LOSS;
 use dunlin_gossip::model::{Arming, ProtectionLevel, VolumeName, VoterList};
 use dunlin_gossip::wire::{Kind, Record};
@@ -27,6 +28,8 @@ const LONG_OUTAGE: Nanos = 8 * SECOND;
 const LATE_RETURN: Nanos = 20 * SECOND;
 /// The longest time from a home's decision to arm a group until its record shows that, plus the age of a fresh cut.
 const ARMING_TIME: Nanos = 20 * SECOND;
+/// The time in which services survive the loss of a host. A standby that has just booted waits for 30 s.
+const SURVIVAL_TIME: Nanos = 50 * SECOND;
 
 fn report(world: &mut World, no: HostNo, topic: &str, what: &str) {
     world.violation(PROMISE, Subjects::of_hosts([no]).with_topic(topic), format!("host {no} {what}"));
@@ -88,6 +91,26 @@ pub(crate) fn check_arming(world: &mut World, no: HostNo) {
         if world.store(standby).mirrors.get(&id).is_some_and(|it| it.boot != boot && it.at + ARMING_TIME < world.now) {
             report(world, no, "armed", &format!("arms host {standby}, which has had no cut since its boot"));
         }
+    }
+}
+
+/// True if `whatif` on another host says that all applications survive the loss of this one.
+pub(crate) fn is_called_safe(world: &World, no: HostNo) -> bool {
+    let mut others = (0..world.host_count()).filter(|other| *other != no);
+    let Some(node) = others.find_map(|other| world.ready_node(other)) else { return false };
+    let loss = [Change::Lose(format!("node={}", world.hosts[no as usize].id))];
+    suppose(node.view(), &node.voters().voters, &loss).is_ok_and(|it| it.applications.iter().all(|it| it.survives))
+}
+
+/// Checks that all volumes are in use again after a loss that `whatif` has called safe. Runs once a second.
+pub(crate) fn check_survival(world: &mut World) {
+    let now = world.now;
+    let Some((no, _)) = world.data.failover.safe_loss.take_if(|(_, at)| *at + SURVIVAL_TIME <= now) else { return };
+    let ready = world.hosts.iter().flat_map(|host| host.processes.all.values()).filter(|it| it.is_ready(now));
+    let used: Vec<VolumeName> = ready.flat_map(|process| world.data.volumes_in(process)).collect();
+    if let Some(name) = world.data.mounts.values().flatten().find(|name| !used.contains(name)) {
+        let what = format!("was lost, which `whatif` had called safe, and nothing runs with {name}");
+        report(world, no, "whatif", &what);
     }
 }
 

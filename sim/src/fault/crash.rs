@@ -13,10 +13,10 @@ use crate::check::{p5_jobs, p12_data};
 use crate::scenario::{Action, Crash, Cut, DiskState, Target};
 use crate::trace::failover::Loss;
 use crate::world::World;
-use crate::world::data::Files;
 use crate::world::event::Event;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
+use crate::world::store::Files;
 use crate::world::workload::{Process, ProcessStep};
 
 /// How far `restart: old-disk-and-clock` sets a clock back. It exceeds the age of the saved disk, so the next boot gets

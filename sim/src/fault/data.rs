@@ -4,6 +4,7 @@ use dunlin_core::contract::Input;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
+use crate::check::p13_failover;
 use crate::scenario::{Action, Crash, Cut, DataOrder, DiskState, HostFault, Order, Target};
 use crate::world::World;
 use crate::world::net::HostNo;
@@ -38,7 +39,7 @@ fn choose_for_failover(hosts: &[HostNo], no: HostNo, time: Nanos, rng: &mut Rng)
     let cut = |how| (Action::Cut { how, hosts: target() }, Some(Action::Heal(Some(target()))));
     let order = |how| (Action::Order { how: Order::Data(how), hosts: host() }, None);
     let node_order = |how| Action::Order { how, hosts: host() };
-    match rng.below(30) {
+    match rng.below(32) {
         0 | 1 => crash(Crash::Agents),
         2..=5 => crash(Crash::Hosts),
         6 | 7 => cut(Cut::Clog),
@@ -64,11 +65,41 @@ fn choose_for_failover(hosts: &[HostNo], no: HostNo, time: Nanos, rng: &mut Rng)
         }
         26 => (fault(HostFault::DriftClock(MAX_DRIFT)), Some(fault(HostFault::DriftClock(0)))),
         27 => (fault(HostFault::DriftClock(-MAX_DRIFT)), Some(fault(HostFault::DriftClock(0)))),
+        28 | 29 => shake_copies(hosts),
         _ => order(DataOrder::FailOver),
     }
 }
 
+fn shake_copies(hosts: &[HostNo]) -> Episode {
+    let order = |how| Action::Order { how: Order::Data(how), hosts: Target::Hosts(hosts.to_vec()) };
+    (order(DataOrder::ShakeCopies), Some(order(DataOrder::CalmCopies)))
+}
+
 impl World {
+    /// Returns true if the next operation on a host's copy fails. It may also cut the power right after that operation.
+    pub(crate) fn shake_operation(&mut self, no: HostNo) -> bool {
+        if !self.data.shaky.contains(&no) {
+            return false;
+        }
+        self.faults.count_effect("shake-copies");
+        if self.data.rng.below(6) == 0 {
+            let hosts = Target::Hosts(vec![no]);
+            let outage = self.data.rng.range(1..15) * SECOND;
+            self.later(0, Action::Crash { what: Crash::Hosts, hosts: hosts.clone() });
+            self.later(outage, Action::Restart { hosts: Some(hosts), disk: DiskState::Kept, version: None });
+        }
+        self.data.rng.below(4) == 0
+    }
+
+    /// Cuts a host's power. That counts as an effect only if `whatif` has called it safe.
+    pub(crate) fn pull_plug(&mut self, word: &'static str, no: HostNo) {
+        if p13_failover::is_called_safe(self, no) {
+            self.data.failover.safe_loss = Some((no, self.now));
+            self.faults.count_effect(word);
+        }
+        self.crash_host(no);
+    }
+
     /// Tells an agent that it is about to stop.
     pub(crate) fn begin_departure(&mut self, word: &'static str, no: HostNo, is_shutdown: bool) {
         let host = &self.hosts[no as usize];
@@ -105,7 +136,6 @@ impl World {
             let bound = if rng.below(2) == 0 { 4 * SECOND } else { longest };
             rng.range(200 * MS..bound) / MS * MS
         };
-        self.data.is_shaken = true;
         let mut at = 0;
         while let Some(no) = rng.pick(hosts).filter(|_| at < within) {
             let host = || Target::Hosts(vec![*no]);
@@ -113,7 +143,7 @@ impl World {
             let restart = |disk| Action::Restart { hosts: Some(host()), disk, version: None };
             let crash = |what| Action::Crash { what, hosts: host() };
             let time = pause(rng, 90 * SECOND).min(within - at);
-            let (begin, end) = match rng.below(25) {
+            let (begin, end) = match rng.below(28) {
                 _ if self.data.failover.is_asked => choose_for_failover(hosts, *no, time, rng),
                 0 | 1 => (crash(Crash::Agents), Some(restart(DiskState::Kept))),
                 2 | 3 => (crash(Crash::Hosts), Some(restart(DiskState::Kept))),
@@ -124,6 +154,7 @@ impl World {
                 10 => (fault(HostFault::Pause(time)), None),
                 11 | 12 => (fault(HostFault::SaveDisk), None),
                 13 => (crash(Crash::Hosts), Some(restart(DiskState::Lost))),
+                14..=16 => shake_copies(hosts),
                 _ => {
                     let how = Order::Data(rng.pick(&ORDERS).copied().unwrap_or(DataOrder::Move));
                     (Action::Order { how, hosts: host() }, None)

@@ -3,13 +3,15 @@
 use dunlin_core::backup::edits::BackupEdit;
 use dunlin_core::backup::state::{Encoded, Setting};
 use dunlin_core::contract::{Ack, Input, Promotion, Request, SealedEdit};
+use dunlin_core::jobs::cron;
 use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
 use dunlin_core::{Node, query};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Constraint, CopyState, PointId, Protection, ProtectionLevel, Requester, Service, VolumeName,
+    BackupTarget, Constraint, CopyState, PointId, Protection, ProtectionLevel, Requester, Sealed, Service, VolumeName,
+    ZoneName,
 };
-use dunlin_gossip::time::Duration;
+use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::RecordId;
 
 use super::TIMEOUT;
@@ -17,8 +19,10 @@ use super::state::Pending;
 use crate::check::{p12_data, p13_failover};
 use crate::scenario::{DataOrder, Files};
 use crate::world::World;
-use crate::world::data::{ADDED_VOLUME, Point};
+use crate::world::bucket::{KEEP, TARGET};
+use crate::world::data::ADDED_VOLUME;
 use crate::world::net::HostNo;
+use crate::world::store::SavedPoint;
 
 impl World {
     /// Sends an order about a random volume to the host `no`, or else to the next responsive one.
@@ -59,15 +63,37 @@ impl World {
                 self.hosts[no as usize].disk.data.is_nearly_full = true;
                 return self.faults.count_effect(word);
             }
+            DataOrder::ShakeCopies => {
+                self.data.shaky.insert(no);
+                return;
+            }
+            DataOrder::CalmCopies => {
+                self.data.shaky.remove(&no);
+                return self.faults.count_effect(word);
+            }
+            DataOrder::HastenHistory => {
+                self.data.hastened_at.get_or_insert(self.now);
+                return self.faults.count_effect(word);
+            }
+            DataOrder::UseOldFormats => {
+                self.data.old_formats.insert(no);
+                return self.faults.count_effect(word);
+            }
+            DataOrder::UseNewFormats => {
+                self.data.old_formats.remove(&no);
+                return self.begin_departure(word, no, false);
+            }
+            DataOrder::AddBucket => vec![add_bucket(self.hosts[at as usize].clock.wall(self.now))],
+            DataOrder::ShareBucket => {
+                self.data.bucket.is_shared = true;
+                return self.faults.count_effect(word);
+            }
+            DataOrder::PullPlug => return self.pull_plug(word, no),
             DataOrder::Restore => Vec::from_iter(self.restoration(at, volume)),
             DataOrder::SetHome => volumes.into_iter().map(|volume| set_home(volume, node)).collect(),
             DataOrder::Repair => self.repairs(at),
         };
         for request in requests {
-            let new_home = match &request {
-                Request::SetVolumeHome { volume, node: Some(node), .. } => Some((volume.clone(), *node)),
-                _ => None,
-            };
             if let Request::Promote(promotion) = &request {
                 p12_data::check_promotion(self, at, promotion);
             }
@@ -75,9 +101,17 @@ impl World {
             self.data.failover.is_overridden |= may_override
                 && matches!(request, Request::SetVolumeHome { .. } | Request::Promote(_) | Request::RestoreData { .. });
             self.state_changed();
-            let id = self.operator.ask(Pending::Data { host: at, word, new_home });
-            self.feed(at, Input::Request(id, Requester::new("operator"), Box::new(request)));
+            self.send_data_request(at, word, request);
         }
+    }
+
+    pub(crate) fn send_data_request(&mut self, at: HostNo, word: &'static str, request: Request) {
+        let new_home = match &request {
+            Request::SetVolumeHome { volume, node: Some(node), .. } => Some((volume.clone(), *node)),
+            _ => None,
+        };
+        let id = self.operator.ask(Pending::Data { host: at, word, new_home });
+        self.feed(at, Input::Request(id, Requester::new("operator"), Box::new(request)));
     }
 
     /// Does what `dunlin volume home --now` does on the new home: whatever is at the volume's place counts as its data.
@@ -119,7 +153,7 @@ impl World {
         let mut requests = Vec::new();
         for (node, no) in self.survey(at) {
             let points = self.store(no).points.iter().filter(|(_, point)| point.content.contains_key(&volume));
-            for (id, Point { group, content, .. }) in points {
+            for (id, SavedPoint { group, content, .. }) in points {
                 let point = PointId { node, group: *group, id: id.clone(), target: None };
                 let roots = content.keys().cloned().collect();
                 requests.push(Request::RestoreData { volume: volume.clone(), point, roots });
@@ -177,6 +211,19 @@ pub(super) fn mount_added_volume(service: &mut Service) {
     if constraints.iter().any(|constraint| constraint.data().is_some()) {
         constraints.push(Constraint::on_volume(ADDED_VOLUME));
     }
+}
+
+fn add_bucket(since: Wall) -> Request {
+    let target = BackupTarget {
+        since,
+        location: format!("s3:{TARGET}"),
+        node: None,
+        calendar: cron::parse("* * * * *").expect("a valid schedule"),
+        zone: ZoneName::UTC,
+        keep: KEEP,
+        secrets: Sealed { authority: 0, bytes: Vec::new() },
+    };
+    Request::Sealed(SealedEdit::Backup(Box::new(BackupEdit::SetTarget(TARGET.to_owned(), target))))
 }
 
 const fn set_home(volume: VolumeName, node: NodeId) -> Request {

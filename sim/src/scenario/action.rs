@@ -196,6 +196,22 @@ pub enum DataOrder {
     StopWrites,
     /// Fills the host's disk up to its reserve, so that it takes no copy and no point.
     FillToReserve,
+    /// Makes operations on the host's copies fail at random, or end in a power cut.
+    ShakeCopies,
+    /// Ends [`Self::ShakeCopies`].
+    CalmCopies,
+    /// Makes all histories age by an hour each second.
+    HastenHistory,
+    /// Makes the host keep its data as version 0.3.0 does.
+    UseOldFormats,
+    /// Ends [`Self::UseOldFormats`], and restarts the agent.
+    UseNewFormats,
+    /// Backs the cluster up to a bucket each minute.
+    AddBucket,
+    /// Lets another cluster back up to that bucket.
+    ShareBucket,
+    /// Asks `whatif` about the loss of the host, and then cuts its power.
+    PullPlug,
     /// Restores a random point of a volume.
     Restore,
     /// Makes the node the home of all volumes, with whatever data it has.

@@ -89,6 +89,12 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("data-full-disk", include_str!("../../scenarios/data-full-disk.yaml")),
     ("data-one-shot", include_str!("../../scenarios/data-one-shot.yaml")),
     ("data-lone-host", include_str!("../../scenarios/data-lone-host.yaml")),
+    ("data-forked-point", include_str!("../../scenarios/data-forked-point.yaml")),
+    ("data-old-branch", include_str!("../../scenarios/data-old-branch.yaml")),
+    ("data-weeks", include_str!("../../scenarios/data-weeks.yaml")),
+    ("data-last-resort", include_str!("../../scenarios/data-last-resort.yaml")),
+    ("data-shaky", include_str!("../../scenarios/data-shaky.yaml")),
+    ("data-backups", include_str!("../../scenarios/data-backups.yaml")),
     ("data-random", include_str!("../../scenarios/data-random.yaml")),
     ("failover-power", include_str!("../../scenarios/failover-power.yaml")),
     ("failover-cut-off", include_str!("../../scenarios/failover-cut-off.yaml")),
@@ -103,6 +109,9 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("failover-blackout", include_str!("../../scenarios/failover-blackout.yaml")),
     ("failover-battery", include_str!("../../scenarios/failover-battery.yaml")),
     ("failover-standby-boots", include_str!("../../scenarios/failover-standby-boots.yaml")),
+    ("failover-plugs", include_str!("../../scenarios/failover-plugs.yaml")),
+    ("failover-upgrade", include_str!("../../scenarios/failover-upgrade.yaml")),
+    ("failover-shaky", include_str!("../../scenarios/failover-shaky.yaml")),
     ("failover-random", include_str!("../../scenarios/failover-random.yaml")),
     ("conflicting-writes", include_str!("../../scenarios/conflicting-writes.yaml")),
     ("tight", include_str!("../../scenarios/tight.yaml")),
@@ -368,6 +377,13 @@ impl Scenario {
                 Action::Order { how: Order::Data(_), .. } | Action::Crash { what: Crash::ShakeData { .. }, .. }
             )
         })
+    }
+
+    /// True if the cluster gets a target for backups.
+    pub(crate) fn has_bucket(&self) -> bool {
+        self.timeline
+            .iter()
+            .any(|step| matches!(step.action, Action::Order { how: Order::Data(DataOrder::AddBucket), .. }))
     }
 }
 

@@ -97,6 +97,14 @@ actions! { |network|
     "protect-by-default": Order { how: Order::Data(DataOrder::ProtectByDefault), hosts } => (hosts: TARGET);
     "stop-writes": Order { how: Order::Data(DataOrder::StopWrites), hosts } => (hosts: TARGET);
     "fill-to-reserve": Order { how: Order::Data(DataOrder::FillToReserve), hosts } => (hosts: TARGET);
+    "shake-copies": Order { how: Order::Data(DataOrder::ShakeCopies), hosts } => (hosts: TARGET);
+    "calm-copies": Order { how: Order::Data(DataOrder::CalmCopies), hosts } => (hosts: TARGET);
+    "hasten-history": Order { how: Order::Data(DataOrder::HastenHistory), hosts } => (hosts: TARGET);
+    "use-old-formats": Order { how: Order::Data(DataOrder::UseOldFormats), hosts } => (hosts: TARGET);
+    "use-new-formats": Order { how: Order::Data(DataOrder::UseNewFormats), hosts } => (hosts: TARGET);
+    "add-bucket": Order { how: Order::Data(DataOrder::AddBucket), hosts } => (hosts: TARGET);
+    "share-bucket": Order { how: Order::Data(DataOrder::ShareBucket), hosts } => (hosts: TARGET);
+    "pull-plug": Order { how: Order::Data(DataOrder::PullPlug), hosts } => (hosts: TARGET);
     "add-volume": Order { how: Order::Data(DataOrder::AddVolume), hosts } => (hosts: TARGET);
     "restore": Order { how: Order::Data(DataOrder::Restore), hosts } => (hosts: TARGET);
     "set-home": Order { how: Order::Data(DataOrder::SetHome), hosts } => (hosts: TARGET);

@@ -2,22 +2,27 @@
 //!
 //! Each command is a task that takes steps at random intervals. A step is atomic and durable at once.
 
+use std::task::Poll;
+
 use dunlin_core::Node;
 use dunlin_core::contract::{
     CopyAtRest, CopyCommand, CopyReport, DriverCommand, DriverEvent, FeedOutcome, Input, MoveCommand, MoveFailure,
     MoveOutcome, MoveReport, MoveStep, OldDataOutcome, OldDataStep, StartFailure, Transfer,
 };
-use dunlin_core::storage::groups::standby::{OfferedData, Verdict, judge_offer, judge_retirement, list_marks};
+use dunlin_core::storage::copies::verdict::{OfferedData, Verdict, judge_offer, list_lineages};
+use dunlin_core::storage::copies::{Goal, InTheWay, Operation, Seal};
+use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointKind, VolumeName};
+use dunlin_gossip::model::{BranchId, GroupId, Lineage, Lineages, MoveId, MovedData, PointKind, VolumeName};
 use dunlin_gossip::time::Duration;
 
 use crate::check::{p12_data, p13_failover};
 use crate::world::World;
-use crate::world::data::{Content, Cut, Files, Origin, Sealed, Store, Task, Work};
+use crate::world::data::{FAST_HOUR, Task, Work};
 use crate::world::event::Event;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
+use crate::world::store::{Cut, Files, Origin, Store};
 
 /// The core hears of a cut this often.
 const REPORT_INTERVAL: Nanos = 15 * SECOND;
@@ -91,13 +96,15 @@ impl World {
     /// Runs once a second: processes write, and some agents look after their mirrors.
     pub(crate) fn data_round(&mut self) {
         self.queue.push(self.now + SECOND, Event::DataRound);
+        self.backup_round();
+        p13_failover::check_survival(self);
+        let pause = if self.data.hastened_at.is_some() { FAST_HOUR } else { UPKEEP_PAUSE };
         for no in 0..self.host_count() {
             let host = &self.hosts[no as usize];
             let running = host.processes.all.values().filter(|it| it.runs() && host.clock.suspended_until <= self.now);
             let volumes = running.flat_map(|process| self.data.volumes_in(process)).collect();
-            if host.answers(self.now) && (self.now / SECOND + 7 * u64::from(no)).is_multiple_of(UPKEEP_PAUSE) {
-                self.maintain_mirrors(no);
-                self.report_set_aside(no);
+            if host.answers(self.now) && (self.now / SECOND + 7 * u64::from(no)).is_multiple_of(pause) {
+                self.begin_upkeep(no);
             }
             self.write_data(no, volumes);
             p12_data::record_unheard(self, no);
@@ -105,37 +112,6 @@ impl World {
             p13_failover::record_faults(self, no);
             p13_failover::check_arming(self, no);
             self.finish_departure(no);
-        }
-    }
-
-    /// Gives up the copies that no node needs. The first point of a group stands for the hourly ones.
-    fn maintain_mirrors(&mut self, no: HostNo) {
-        let now = self.now;
-        for (group, cut) in self.store(no).mirrors.clone() {
-            let stream = self.data.turns.get(&(no, group)).and_then(|id| self.data.tasks.get(id));
-            let is_busy = stream.is_some_and(|task| self.hosts[task.host as usize].boot == task.boot);
-            if !is_busy
-                && let Some(node) = self.ready_node(no)
-                && let Some(kind) = judge_retirement(node.view(), group, &cut.roots(), Some(&cut.describe()))
-            {
-                p12_data::check_retirement(self, no, group, kind);
-                self.change_store(no, |store| {
-                    store.unseal(group, None);
-                    store.save_cut(group, kind, now);
-                    store.mirrors.remove(&group);
-                });
-            } else if self.store(no).points.values().all(|point| point.group != group) {
-                self.change_store(no, |store| store.save_cut(group, PointKind::Hourly, now));
-            }
-        }
-    }
-
-    fn report_set_aside(&mut self, no: HostNo) {
-        for (id, point) in self.store(no).points.clone() {
-            if point.kind == PointKind::SetAside {
-                let volumes = point.content.into_keys().collect();
-                self.feed(no, Input::Copy(Box::new(CopyReport::SetAside { group: point.group, point: id, volumes })));
-            }
         }
     }
 
@@ -169,7 +145,9 @@ impl World {
                 task.reported = None;
             }
         }
-        if let CopyCommand::SaveHorizon(horizon) = command {
+        if let CopyCommand::SaveHorizon(horizon) = command
+            && !self.data.old_formats.contains(&no)
+        {
             self.hosts[no as usize].disk.data.horizon = Some(horizon);
         }
         if let CopyCommand::SaveAges(groups) = &command {
@@ -186,25 +164,30 @@ impl World {
         }
     }
 
-    fn start_task(&mut self, host: HostNo, work: Work) {
+    pub(super) fn start_task(&mut self, host: HostNo, work: Work) {
         let boot = self.hosts[host as usize].boot;
+        self.data.started_tasks += 1;
         let task = Task {
+            id: self.data.started_tasks,
             host,
             boot,
             work,
             accepted_by: None,
-            marks: None,
+            lineages: Lineages::new(),
+            holder: None,
             number: None,
             reported: None,
             may_finish: false,
             result: None,
         };
-        self.data.started_tasks += 1;
-        self.schedule_task(self.data.started_tasks, task);
+        self.schedule_task(task);
     }
 
-    fn schedule_task(&mut self, id: u64, task: Task) {
-        let longest = if self.data.rng.below(2) == 0 { 20 * MS } else { 2 * SECOND };
+    fn schedule_task(&mut self, task: Task) {
+        let id = task.id;
+        let is_local = task.holder.is_some() || matches!(task.work, Work::Upkeep(..));
+        let is_quick = is_local && !self.data.shaky.contains(&task.host);
+        let longest = if is_quick || self.data.rng.below(2) == 0 { 20 * MS } else { 2 * SECOND };
         let after = self.data.rng.range(MS..longest) + self.hosts[task.host as usize].disk.slower;
         self.queue.push(self.now + self.lag + after, Event::DataTask { host: task.host, id });
         self.data.tasks.insert(id, task);
@@ -221,7 +204,7 @@ impl World {
         match task.work.clone() {
             Work::Move(MoveCommand { id: order, attempt, step }) => {
                 let input = |outcome| Input::Move(Box::new(MoveReport { id: order, attempt, outcome }));
-                match self.step_move(id, &mut task, order, &step) {
+                match self.step_move(&mut task, order, &step) {
                     Ok(Progress::Continues(outcome)) => news = outcome.map(input),
                     Ok(Progress::Ends(outcome)) => task.result = Some(input(outcome)),
                     Err(failure) => task.result = Some(input(MoveOutcome::Failed(failure))),
@@ -230,15 +213,21 @@ impl World {
             Work::Copy(CopyCommand::Feed { attempt, to, transfer }) => {
                 let input =
                     |outcome| Input::Copy(Box::new(CopyReport::Feed { group: transfer.group, attempt, outcome }));
-                match self.step_stream(id, &mut task, to, &transfer) {
+                match self.step_stream(&mut task, to, &transfer) {
                     Ok(Progress::Continues(outcome)) => news = outcome.map(input),
                     Ok(Progress::Ends(outcome)) => task.result = Some(input(outcome)),
                     Err(failure) => task.result = Some(input(FeedOutcome::Failed(failure))),
                 }
             }
             Work::Copy(CopyCommand::OldData { id, group, step }) => {
-                let outcome = self.work_on_old_data(no, group, step);
-                task.result = Some(Input::Copy(Box::new(CopyReport::OldData(id, outcome))));
+                let outcome = self.work_on_old_data(&mut task, group, step);
+                task.result = outcome.map(|outcome| Input::Copy(Box::new(CopyReport::OldData(id, outcome))));
+            }
+            Work::Upkeep(group, mut goals) => {
+                let Some(goal) = goals.pop_front() else { return self.report_set_aside(no, group) };
+                if self.pursue(&mut task, group, goal).is_ready() {
+                    task.work = Work::Upkeep(group, goals);
+                }
             }
             Work::Copy(CopyCommand::Inspect(group)) => {
                 let copy = self.store(no).mirrors.get(&group).map(|cut| CopyAtRest {
@@ -257,7 +246,7 @@ impl World {
                 | CopyCommand::WriteNotes { .. },
             ) => return,
         }
-        self.schedule_task(id, task);
+        self.schedule_task(task);
         if let Some(input) = news {
             self.feed(no, input);
         }
@@ -266,7 +255,6 @@ impl World {
     /// Offers a stream, or sends its next cut.
     fn step_stream(
         &mut self,
-        id: u64,
         task: &mut Task,
         node: NodeId,
         transfer: &Transfer,
@@ -275,12 +263,13 @@ impl World {
             // A stream may outlive a short fault.
             return if self.data.rng.below(8) == 0 { Err(passing("timed out")) } else { Ok(Progress::Continues(None)) };
         };
-        let Some(boot) = task.accepted_by else { return self.offer(id, task, to, transfer) };
+        let Some(boot) = task.accepted_by else { return self.offer(task, to, transfer) };
         let group = transfer.group;
-        if self.hosts[to as usize].boot != boot || self.data.turns.get(&(to, group)) != Some(&id) {
+        if self.hosts[to as usize].boot != boot || self.data.turns.get(&(to, group)) != Some(&task.id) {
             return Err(passing("the stream has ended"));
         }
         if self.hosts[to as usize].disk.full || self.store(to).is_nearly_full {
+            self.start_task(to, Work::Upkeep(group, [Goal::MakeRoom].into()));
             return Ok(Progress::Ends(FeedOutcome::Refused("its disk has no room".to_owned())));
         }
         let source = self.store(task.host);
@@ -288,26 +277,46 @@ impl World {
         if content.len() < transfer.roots.len() || content.keys().any(|name| source.is_sealed(name)) {
             return Err(lasting("the data is not in its place"));
         }
-        if let Some(marks) = task.marks.take() {
-            return Ok(Progress::Continues(Some(FeedOutcome::Found(marks))));
+        if task.lineages.iter().any(|(name, own)| source.places[name].mark.as_ref().is_some_and(|it| !own.contains(it)))
+        {
+            return Err(passing("another stream has made a cut since the offer"));
         }
+
         let last = self.store(to).mirrors.get(&group);
-        let marks = content.keys().filter_map(|name| source.places[name].mark);
+        let marks = content.keys().filter_map(|name| Some(source.places[name].mark.as_ref()?.number));
         let before = task.number.or_else(|| marks.chain(last.map(|cut| cut.number)).max()).unwrap_or(0);
         let number = before + u64::from(task.number.is_none() || last.is_none_or(|cut| cut.content() != content));
         task.number = Some(number);
-        let saved_at = last.filter(|cut| cut.number == number).map_or(self.now, |cut| cut.saved_at);
-        let mut cut = Cut { number, at: self.now, saved_at, boot: self.hosts[to as usize].boot, ..Cut::default() };
+        let same = last.filter(|cut| cut.number == number);
+        let today = self.data.read_calendar(self.now);
+        let mut cut = Cut {
+            number,
+            at: self.now,
+            seen: (same.map_or(today, |cut| cut.seen.0), today),
+            saved_at: same.map_or(self.now, |cut| cut.saved_at),
+            boot,
+            members: [].into(),
+            protected: transfer.protected.keys().cloned().collect(),
+        };
         for (name, version) in content {
-            let files = Files { version, mark: transfer.protected.contains_key(&name).then_some(number) };
-            if files.mark.is_some() {
-                self.hosts[task.host as usize].disk.data.places.insert(name.clone(), files);
+            let mut files = Files { version, mark: None };
+            if transfer.protected.contains_key(&name) || task.lineages.contains_key(&name) {
+                files.mark = Some(task.lineages.get(&name).cloned().unwrap_or_default().mark_at(number));
+                self.hosts[task.host as usize].disk.data.places.insert(name.clone(), files.clone());
+                if self.data.old_formats.contains(&to) {
+                    files.mark = Some(Lineage::default().mark_at(number));
+                }
             }
             cut.members.insert(name.clone(), (transfer.roots[&name], files));
-            self.data.copied.insert((group, node, name));
         }
+        // The home has its marks by now.
+        if self.data.shaky.contains(&to) && self.data.rng.below(20) == 0 {
+            return Err(passing("the cut was lost"));
+        }
+
+        self.data.copied.extend(cut.members.keys().map(|name| (group, node, name.clone())));
         let disk = &mut self.hosts[task.host as usize].disk;
-        if !disk.full {
+        if !disk.full && !self.data.old_formats.contains(&task.host) {
             disk.data.manifests.insert(group, (node, cut.clone()));
         }
         self.change_store(to, |store| store.mirrors.insert(group, cut));
@@ -321,15 +330,26 @@ impl World {
 
     fn offer(
         &mut self,
-        id: u64,
         task: &mut Task,
         to: HostNo,
         transfer: &Transfer,
     ) -> Result<Progress<FeedOutcome>, MoveFailure> {
         let group = transfer.group;
+        if self.find_turn(to, group).is_some_and(|other| other.holder.is_some()) {
+            return Ok(Progress::Continues(None));
+        }
         let offered = transfer.roots.iter().map(|(name, since)| {
-            let files = self.store(task.host).places.get(name).filter(|_| transfer.protected.contains_key(name));
-            OfferedData { name: name.clone(), since: *since, mark: files.and_then(|files| files.mark), is_file: false }
+            let mut root = OfferedData::unmarked(name.clone(), *since);
+            if let Some(files) = self.store(task.host).places.get(name)
+                && (transfer.protected.contains_key(name) || files.mark.is_some())
+            {
+                let run = mix(task.host.into(), task.boot.into());
+                root.set_mark(files.mark.clone(), false, BranchId::new(run, self.hosts[to as usize].id, *since));
+            }
+            if self.data.old_formats.contains(&task.host) {
+                root.lineage = Lineage::default();
+            }
+            root
         });
         let offered: Vec<OfferedData> = offered.collect();
         let held = self.store(to).mirrors.get(&group).map(Cut::describe);
@@ -341,177 +361,146 @@ impl World {
         };
         p12_data::check_offer(self, task.host, to, &transfer.roots);
         let now = self.now;
+        self.pursue_at_once(to, group, Goal::Receive)?;
+        if let Some(kind) = last_point
+            && let Err(error) = self.try_operation(to, group, Operation::SaveCut(kind))
+        {
+            return Ok(Progress::Ends(FeedOutcome::Refused(error.failure.to_string())));
+        }
         self.change_store(to, |store| {
-            store.unseal(group, None);
-            if let Some(kind) = last_point {
-                store.save_cut(group, kind, now);
-            }
             if let Some(cut) = store.mirrors.get_mut(&group) {
                 cut.members.retain(|name, _| transfer.roots.contains_key(name));
             }
         });
-        self.data.turns.insert((to, group), id);
+        self.data.turns.insert((to, group), task.id);
         task.accepted_by = Some(self.hosts[to as usize].boot);
         let last_cut = self.data.cuts.get(&(group, self.hosts[to as usize].id));
-        task.marks = Some(list_marks(&offered));
+        task.lineages = list_lineages(&offered);
         let copy_age =
             last_cut.filter(|_| held.is_some() && last_point.is_none()).map(|at| Duration::from_nanos(now - at));
-        Ok(Progress::Continues(Some(FeedOutcome::Accepted { copy_age })))
+        Ok(Progress::Continues(Some(FeedOutcome::Accepted { copy_age, lineages: task.lineages.clone() })))
     }
 
     fn step_move(
         &mut self,
-        id: u64,
         task: &mut Task,
-        order: MoveId,
+        id: MoveId,
         step: &MoveStep,
     ) -> Result<Progress<MoveOutcome>, MoveFailure> {
         let no = task.host;
-        let now = self.now;
-        let is_caught_up = task.reported.is_some();
-        let (to, transfer, renewed, origin, mut cut) = match step {
-            MoveStep::Send { to, transfer } => {
-                let is_last = is_caught_up && task.may_finish;
-                // Only a cut counts as progress here, so the stream has to report each one.
-                let reported = task.reported.take();
-                let progress = self.step_stream(id, task, *to, transfer)?;
-                task.reported = task.reported.or(reported);
-                match (progress, self.reach(no, *to)) {
-                    (Progress::Ends(why), _) => return Err(lasting(&format!("{why:?}"))),
-                    (Progress::Continues(Some(FeedOutcome::Cut(_))), Some(to)) if is_last => {
-                        p12_data::check_unused(self, no, transfer.roots.keys());
-                        p12_data::check_not_stale(self, no, transfer.roots.keys().cloned().collect());
-                        let cut = self.store(to).mirrors.get(&transfer.group).cloned().unwrap_or_default();
-                        (to, transfer, None, Origin::Move(no, now), cut)
-                    }
-                    _ => {
-                        let is_news = !is_caught_up && task.reported.is_some();
-                        return Ok(Progress::Continues(is_news.then_some(MoveOutcome::CaughtUp)));
-                    }
+        let (group, goal, outcome) = match step {
+            MoveStep::Send { to, transfer } => return self.step_send(task, id, *to, transfer),
+            MoveStep::Restore { since, point, transfer } if task.reported.is_none() => {
+                let holder = self.reach(no, point.node).ok_or_else(|| passing("timed out"))?;
+                let saved = self.store(holder).points.get(&point.id).ok_or_else(|| lasting("the point is gone"))?;
+                let mut cut = Cut::default();
+                for name in transfer.roots.keys() {
+                    let version = *saved.content.get(name).ok_or_else(|| lasting("the point lacks a volume"))?;
+                    cut.members.insert(name.clone(), (*since, Files { version, mark: None }));
                 }
+                self.pursue_at_once(no, transfer.group, Goal::Receive)?;
+                self.hosts[no as usize].disk.data.mirrors.insert(transfer.group, cut);
+                task.reported = Some(self.now);
+                return Ok(Progress::Continues(Some(MoveOutcome::CaughtUp)));
             }
-            MoveStep::Promote { .. } | MoveStep::Restore { .. } if !is_caught_up || !task.may_finish => {
-                task.reported = Some(now);
-                return Ok(Progress::Continues((!is_caught_up).then_some(MoveOutcome::CaughtUp)));
+            MoveStep::Promote { .. } | MoveStep::Restore { .. } if task.reported.is_none() || !task.may_finish => {
+                let is_news = task.reported.replace(self.now).is_none();
+                return Ok(Progress::Continues(is_news.then_some(MoveOutcome::CaughtUp)));
             }
-            MoveStep::Promote { since, transfer } => {
-                self.data.turns.remove(&(no, transfer.group));
-                let group = self.ready_node(no).and_then(|node| node.view().data_groups().get(&transfer.group));
-                if let Some(home) = group.and_then(|group| self.by_id.get(&group.home)).copied() {
+            MoveStep::Promote { since, transfer: Transfer { group, roots, .. }, .. } => {
+                let record = self.ready_node(no).and_then(|node| node.view().data_groups().get(group));
+                if let Some(home) = record.and_then(|record| self.by_id.get(&record.home)).copied() {
                     p13_failover::check_takeover(self, no, home);
                 }
-                let mut cut = self.store(no).mirrors.get(&transfer.group).cloned().unwrap_or_default();
-                cut.members.retain(|name, (since, _)| transfer.roots.get(name) == Some(since));
-                (no, transfer, Some(*since), Origin::Promotion, cut)
+                let goal = Goal::Promote { id, since: *since, roots: roots.clone(), is_rebuilt: false };
+                (*group, goal, MoveOutcome::Sealed(self.store(no).mirrors.get(group).map(|cut| cut.number)))
             }
             MoveStep::Restore { since, point, transfer } => {
-                let holder = self.reach(no, point.node).ok_or_else(|| passing("timed out"))?;
-                let content = self.store(holder).points.get(&point.id).into_iter().flat_map(|it| &it.content);
-                let members = content.map(|(name, version)| {
-                    let mark = self.store(no).places.get(name).and_then(|replaced| replaced.mark);
-                    (name.clone(), (*since, Files { version: *version, mark }))
-                });
-                let cut = Cut { members: members.collect(), ..Cut::default() };
-                p12_data::check_unused(self, no, transfer.roots.keys());
-                let present = self.store(no).content(transfer.roots.keys());
-                self.data.rolled_back.extend(present.values());
-                self.change_store(no, |store| store.save_point(point.group, PointKind::Last, present, now));
-                (no, transfer, Some(*since), Origin::Restore, cut)
+                (transfer.group, Goal::Restore { id, since: *since, history: point.group }, MoveOutcome::Sealed(None))
             }
-            MoveStep::Install(group, roots) => return self.install(no, *group, roots).map(Progress::Ends),
-            MoveStep::Discard(group) => {
-                self.change_store(no, |store| {
-                    store.unseal(*group, Some(order));
-                    store.mirrors.retain(|other, _| other != group || group.0 != order.0);
-                });
-                return Ok(Progress::Ends(MoveOutcome::Done(Vec::new())));
-            }
+            MoveStep::Install(group, roots) => (*group, Goal::Install(roots.clone()), MoveOutcome::Done(Vec::new())),
+            MoveStep::Discard(group) => (*group, Goal::Abandon(id), MoveOutcome::Done(Vec::new())),
             MoveStep::Finish | MoveStep::Abort => unreachable!("no task is started for {step:?}"),
         };
-        cut.members.retain(|name, _| transfer.roots.contains_key(name));
-        if cut.members.len() < transfer.roots.len() {
-            return Err(lasting("the copy is incomplete"));
-        }
-        for (name, (since, files)) in cut.members {
-            let since = renewed.unwrap_or(since);
-            let seal = Sealed { id: order, group: transfer.group, since, files, origin, is_installed: false };
-            self.hosts[to as usize].disk.data.seals.insert(name, seal);
-        }
-        Ok(Progress::Ends(MoveOutcome::Sealed((origin != Origin::Restore).then_some(cut.number))))
+        Ok(if self.pursue(task, group, goal)?.is_ready() { Progress::Ends(outcome) } else { Progress::Continues(None) })
     }
 
-    fn install(&mut self, no: HostNo, group: GroupId, roots: &MovedData) -> Result<MoveOutcome, MoveFailure> {
-        self.data.turns.remove(&(no, group));
-        let seals = &self.store(no).seals;
-        let mut due = Vec::new();
-        for (name, since) in roots {
-            let seal =
-                seals.get(name).filter(|seal| seal.since == *since).ok_or_else(|| lasting("the copy is gone"))?;
-            due.extend((!seal.is_installed).then(|| (name.clone(), *seal)));
-        }
-        let Some(id) = due.first().map(|(_, seal)| seal.id) else { return Ok(MoveOutcome::Done(Vec::new())) };
-        if seals.iter().any(|(name, seal)| seal.id == id && !seal.is_installed && !roots.contains_key(name)) {
-            return Err(passing("this node is not the home of all data yet"));
-        }
-        p12_data::check_installation(self, no, &due);
-        self.faults.count_effect("install-data");
-        self.data.failover.installed.extend(due.iter().map(|(name, _)| (no, name.clone())));
-        let now = self.now;
-        self.change_store(no, |store| {
-            if store.mirrors.get(&group).is_some_and(|cut| cut.content().len() > due.len()) {
-                store.save_cut(group, PointKind::Last, now);
+    /// Sends the next cut of a move. The target seals the last one.
+    fn step_send(
+        &mut self,
+        task: &mut Task,
+        id: MoveId,
+        to: NodeId,
+        transfer: &Transfer,
+    ) -> Result<Progress<MoveOutcome>, MoveFailure> {
+        let no = task.host;
+        // Only a cut counts as progress here, so the stream has to report each one.
+        let caught_up = task.reported.take();
+        let progress = self.step_stream(task, to, transfer)?;
+        task.reported = task.reported.or(caught_up);
+
+        match (progress, self.reach(no, to)) {
+            (Progress::Ends(why), _) => Err(lasting(&format!("{why:?}"))),
+            (Progress::Continues(Some(FeedOutcome::Cut(_))), Some(to)) if caught_up.is_some() && task.may_finish => {
+                let names: Vec<VolumeName> = transfer.roots.keys().cloned().collect();
+                let seal = Seal { id, group: transfer.group, renewed: None, in_the_way: InTheWay::IsRenamed };
+                self.hosts[to as usize].disk.data.seal(seal, &names, Origin::Move(no, self.now));
+                p12_data::check_unused(self, no, names.iter());
+                p12_data::check_not_stale(self, no, names);
+                Ok(Progress::Ends(MoveOutcome::Sealed(task.number)))
             }
-            store.mirrors.remove(&group);
-            for (name, seal) in due {
-                let other = store.places.insert(name.clone(), seal.files).filter(|_| seal.origin != Origin::Restore);
-                store.renamed.extend(other.map(|files| files.version));
-                store.seals.insert(name, Sealed { is_installed: true, ..seal });
-            }
-        });
-        Ok(MoveOutcome::Done(Vec::new()))
+            _ => Ok(Progress::Continues(
+                (caught_up.is_none() && task.reported.is_some()).then_some(MoveOutcome::CaughtUp),
+            )),
+        }
     }
 
-    fn work_on_old_data(&mut self, no: HostNo, group: GroupId, step: OldDataStep) -> OldDataOutcome {
-        let now = self.now;
-        if let OldDataStep::Save(names, _) | OldDataStep::Release(names) | OldDataStep::Discard(names) = &step {
-            if self.hosts[no as usize].disk.full {
-                return OldDataOutcome::Failed("no space left on device".to_owned());
-            }
-            p12_data::check_unused(self, no, names.iter());
-        }
-        if let OldDataStep::Save(names, PointKind::SetAside) = &step {
-            p12_data::check_set_aside(self, no, names);
-        }
-        if matches!(step, OldDataStep::Release(_) | OldDataStep::Discard(_)) {
-            self.data.turns.remove(&(no, group));
-        }
-        // A disk that returns to a snapshot loses its point, while the record still names it.
-        if let OldDataStep::Release(names) = &step {
-            let content = self.store(no).content(names.iter());
-            let has_all = |saved: &Content| content.iter().all(|(name, version)| saved.get(name) == Some(version));
-            if !content.is_empty() && !self.store(no).points.values().any(|point| has_all(&point.content)) {
-                self.change_store(no, |store| store.save_point(group, PointKind::SetAside, content, now));
-            }
-        }
-        self.change_store(no, |store| match step {
+    /// Returns None while the step goes on.
+    fn work_on_old_data(&mut self, task: &mut Task, group: GroupId, step: OldDataStep) -> Option<OldDataOutcome> {
+        let store = self.store(task.host);
+        let needs_point = matches!(step, OldDataStep::Release(_));
+        Some(match step {
             OldDataStep::Compare(names) => OldDataOutcome::Compared(store.compare(group, &names)),
-            OldDataStep::Save(..) if store.is_nearly_full => OldDataOutcome::NoRoom("its disk has no room".to_owned()),
-            OldDataStep::Save(names, kind) => {
-                let content = store.content(names.iter());
-                OldDataOutcome::Saved((!content.is_empty()).then(|| store.save_point(group, kind, content, now)))
-            }
-            OldDataStep::Release(names) | OldDataStep::Discard(names) => {
-                for name in names {
-                    // The data becomes the base of the next copy, and takes the place of the last cut.
-                    if store.places.remove(&name).is_some() {
-                        store.save_cut(group, PointKind::Last, now);
-                        store.mirrors.remove(&group);
-                    }
+            OldDataStep::Save { roots, kind, last_cut } => self.save_old_data(task.host, group, roots, kind, last_cut),
+            OldDataStep::Release(roots) | OldDataStep::Discard(roots) => {
+                match self.pursue(task, group, Goal::Release { roots, needs_point }) {
+                    Poll::Pending => return None,
+                    Poll::Ready(Ok(())) => OldDataOutcome::Released,
+                    Poll::Ready(Err(failure)) => OldDataOutcome::Failed(failure.to_string()),
                 }
-                OldDataOutcome::Released
             }
             OldDataStep::Find(names) => OldDataOutcome::Remaining(store.content(names.iter()).into_keys().collect()),
             OldDataStep::FindPoint(id) => OldDataOutcome::Saved(store.points.contains_key(&id).then_some(id)),
         })
+    }
+
+    fn save_old_data(
+        &mut self,
+        no: HostNo,
+        group: GroupId,
+        roots: MovedData,
+        kind: PointKind,
+        last_cut: u64,
+    ) -> OldDataOutcome {
+        if self.hosts[no as usize].disk.full || self.shake_operation(no) {
+            return OldDataOutcome::Failed("its disk takes no writes".to_owned());
+        }
+        let names: Vec<VolumeName> = roots.keys().cloned().collect();
+        p12_data::check_unused(self, no, names.iter());
+        if kind == PointKind::SetAside {
+            p12_data::check_set_aside(self, no, &names);
+        }
+
+        let now = self.data.read_calendar(self.now);
+        let store = &mut self.hosts[no as usize].disk.data;
+        if store.is_nearly_full {
+            return OldDataOutcome::NoRoom("its disk has no room".to_owned());
+        }
+        let marks = roots.into_iter().filter_map(|(name, since)| {
+            let mark = store.places.get(&name)?.mark.as_ref()?.limit_to(last_cut);
+            Some((name, (since, mark)))
+        });
+        let point = store.save_data(group, &names, kind, marks.collect(), now);
+        OldDataOutcome::Saved(point.map(|id| if kind == PointKind::SetAside { store.set_aside(&id, now) } else { id }))
     }
 }

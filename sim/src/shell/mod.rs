@@ -3,8 +3,10 @@
 
 mod agent;
 mod backlog;
+mod backups;
 mod data;
 mod deliver;
+mod holder;
 mod initial_orders;
 pub(crate) mod join_queue;
 pub(crate) mod load;

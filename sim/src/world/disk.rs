@@ -14,8 +14,8 @@ use dunlin_gossip::rng::Rng;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record};
 
-use crate::world::data::Store;
 use crate::world::queue::{MS, Nanos};
+use crate::world::store::Store;
 
 /// The pause before an agent retries a commit that found no room.
 pub(crate) const FULL_RETRY: Nanos = 2_000 * MS;

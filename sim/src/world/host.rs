@@ -110,8 +110,8 @@ pub(crate) struct Host {
     paused_from: Nanos,
     /// The host's container engine is stopped. Its containers keep running.
     pub(crate) is_engine_stopped: bool,
-    /// True if the agent's header shows a release that autoscales. Only scenarios with load need that.
-    can_autoscale: bool,
+    /// True if the agent's header shows a release that autoscales and backs up. Few scenarios need that.
+    can_notify: bool,
     /// The host's drivers hang until this time.
     pub(crate) hung_until: Nanos,
     /// The host's drivers drop commands until this time.
@@ -159,7 +159,7 @@ impl Host {
             wire: WireVersion::CURRENT,
             disk: Disk::default(),
             is_engine_stopped: false,
-            can_autoscale: !scenario.load.is_empty(),
+            can_notify: !scenario.load.is_empty() || scenario.has_bucket(),
             processes: Processes::default(),
             network: HostNetwork::new(scenario, no),
             rng: own.split("chance").rng(),
@@ -342,7 +342,7 @@ impl Host {
                 version: format!("0.{}.0", self.wire.0),
                 certificate: Default::default(),
                 supply: self.supply.clone(),
-                can_notify: self.can_autoscale,
+                can_notify: self.can_notify,
                 ..NodeHeader::named(self.name.clone())
             }),
             wire: self.wire,

@@ -1,6 +1,7 @@
 //! The state of a simulated run: hosts, network, time and the ground truth. `shell` changes it, and `check` reads it.
 
 pub(crate) mod boot;
+pub(crate) mod bucket;
 pub(crate) mod by_id;
 pub(crate) mod clock;
 pub(crate) mod data;
@@ -15,6 +16,7 @@ pub(crate) mod net;
 pub(crate) mod past;
 pub(crate) mod past_records;
 pub(crate) mod queue;
+pub(crate) mod store;
 pub(crate) mod workload;
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! The upgrade from version 0.2.0, and standbys, moves, promotions and failover beside nodes of that version.
+//! Upgrades from versions 0.2.0 and 0.3.0, and standbys, moves, promotions and failover beside their nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +34,20 @@ services:
     environment: {ANSWER: "wget -qO- http://db/ 2>&1 | tee -a /answers"}
     ports: ["8080:80"]
     deploy: {mode: global}
+volumes: {data: {}}
+"#;
+
+/// Appends ten rows a second. Each has its number and a random one, so no lost row is written again.
+const COUNTER: &str = r#"name: shop
+services:
+  db:
+    image: busybox
+    command:
+      - sh
+      - -c
+      - trap exit TERM; cd /data; touch rows;
+        while :; do echo $$(($$(wc -l <rows) + 1)) $$RANDOM >>rows; sync rows; sleep 0.1; done
+    volumes: ["data:/data", "./uploads:/uploads"]
 volumes: {data: {}}
 "#;
 
@@ -186,4 +200,67 @@ fn downgrade_of_any_node_disarms_and_stops_no_container() {
     }
     site.cut_power(0);
     wait_for_page(&site, "one");
+}
+
+/// The rows in each point of the shop that is not hourly, by its id.
+fn read_points(host: &Machine) -> BTreeMap<String, String> {
+    let ids = host.sh(r#"dunlin volume history shop_data --json | jq -r '.points[] | select(.kind != "hourly").id'"#);
+    let read =
+        |id| host.sh(&format!("rm -rf out; dunlin volume restore shop_data --point {id} --to out >&2; cat out/rows"));
+    ids.lines().map(|id| (id.to_owned(), read(id))).collect()
+}
+
+/// Cuts the power of the shop's home, boots it after the takeover, and checks that a point has the rows that are lost.
+fn lose_home(site: &mut Site) {
+    let home = host_of(site, "shop/db");
+    wait_until_armed(&site.hosts[home], true);
+    let copied = inside(&site.hosts[home], "shop/db", "cat /data/rows");
+    let standby = wait_for_writes(&site.hosts[home], "shop_data");
+    let standby = site.hosts.iter().position(|host| host.name == standby).unwrap();
+    site.set_link(home, false);
+    let written = site.hosts[home].sh("sleep 1; cat /var/lib/docker/volumes/shop_data/_data/rows; sync");
+    site.cut_power(home);
+
+    until("the takeover", 2 * TIMEOUT, || {
+        if list_containers(&site.hosts[standby]).is_empty() { Err("no container".to_owned()) } else { Ok(()) }
+    });
+    assert!(inside(&site.hosts[standby], "shop/db", "cat /data/rows").starts_with(&copied));
+    site.boot(home);
+    until("a point with the last rows", 4 * TIMEOUT, || {
+        let points = read_points(&site.hosts[standby]);
+        let (id, _) = points.iter().find(|(_, rows)| rows.starts_with(&written)).ok_or("no such point")?;
+        let problems = site.hosts[standby].query("problems")?.to_string();
+        if problems.contains(&id[..8]) { Ok(()) } else { Err(problems) }
+    });
+}
+
+#[test]
+#[ignore = "takes seven minutes, and needs the binary of `.ci/previous cd941127`"]
+fn armed_cluster_of_the_third_release_loses_a_host_during_its_upgrade_and_keeps_all_rows() {
+    if !can_run("armed_cluster_of_the_third_release_loses_a_host_during_its_upgrade_and_keeps_all_rows") {
+        return;
+    }
+    let older = PathBuf::from(std::env::var_os("DUNLIN_THIRD_RELEASE").expect("DUNLIN_THIRD_RELEASE names 0.3.0"));
+    let mut site = Site::new(3);
+    site.hosts.iter().for_each(|host| host.install(&older));
+    site.form_cluster();
+    site.hosts[0].deploy("shop", COUNTER);
+    arm(&site.hosts[0]);
+    lose_home(&mut site);
+    let released = read_points(&site.hosts[0]);
+
+    // The home is upgraded first, so a standby of the release takes over from this build.
+    let first = host_of(&site, "shop/db");
+    restart_with(&site, first, dunlin());
+    lose_home(&mut site);
+    for n in (0..3).filter(|n| *n != first) {
+        restart_with(&site, n, dunlin());
+    }
+    lose_home(&mut site);
+
+    let points = read_points(&site.hosts[0]);
+    assert!(released.iter().all(|(id, rows)| points.get(id) == Some(rows)));
+    let problems = site.hosts[0].query("problems").unwrap();
+    let forks = problems.as_array().unwrap().iter().filter(|row| row["reason"] == "writes-set-aside");
+    assert_eq!(forks.count(), 3, "one for each takeover: {problems}");
 }

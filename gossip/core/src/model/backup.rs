@@ -5,8 +5,9 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use super::{Calendar, Sealed, ZoneName};
+use crate::canary::{Bug, planted};
 use crate::id::NodeId;
-use crate::time::Wall;
+use crate::time::{Duration, Wall};
 
 /// A bucket or folder that gets backups. The key of its register is its name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -59,4 +60,46 @@ pub struct BackupStatus {
     pub damage: Option<String>,
     /// The size of all backups together.
     pub stored_bytes: u64,
+}
+
+/// A snapshot in a group's repository at a target.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StoredPoint {
+    /// A point with the data of this moment.
+    Own(Wall),
+    /// It fails its checks.
+    Damaged,
+    /// Somebody has made it with restic, or it was not read because a backup that stays names it.
+    Other,
+}
+
+/// The file by which a node has a target for itself. The node writes it, and gives up if it then finds another.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TargetLock {
+    /// The node's id.
+    pub node: String,
+    /// Its name.
+    pub host: String,
+    /// The last renewal.
+    pub at: Wall,
+}
+
+impl TargetLock {
+    /// The time between two renewals.
+    pub const RENEW_EVERY: Duration = Duration::from_secs(20);
+    /// How long after a renewal its holder may begin requests, and after how long others ignore the lock.
+    const VALID_FOR: Duration = Duration::from_mins(2);
+    const STALE_AFTER: Duration = Duration::from_mins(5);
+
+    /// The time from which its holder must begin no request, even after a later renewal.
+    #[must_use]
+    pub fn end(&self) -> Wall {
+        self.at.plus(Self::VALID_FOR)
+    }
+
+    /// False if the holder of `own` may remove this lock: it is stale, or of an earlier agent of that node.
+    #[must_use]
+    pub fn excludes(&self, own: &Self, now: Wall) -> bool {
+        self.node != own.node && self.at.distance(now) < Self::STALE_AFTER && !planted(Bug::TargetLockIgnored)
+    }
 }

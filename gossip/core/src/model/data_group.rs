@@ -7,7 +7,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{MovedData, StackName, VolumeName};
+use super::{Ancestry, MovedData, StackName, VolumeName};
 use crate::id::NodeId;
 use crate::time::Wall;
 
@@ -72,7 +72,7 @@ impl fmt::Display for GroupId {
 
 /// Volumes and folders that are copied, moved and restored as one. Their home writes the record. Among concurrent
 /// values, the greatest counts.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct DataGroup {
     /// Grows with each change of the home.
     pub generation: u64,
@@ -88,13 +88,12 @@ pub struct DataGroup {
     pub state: CopyState,
     /// Other things that are wrong, each with its details.
     pub concerns: BTreeMap<Concern, String>,
-    /// The nodes that were the standby, each with the marks that the data had when the next standby first accepted it.
-    /// None until then. A copy with a higher number has writes that the data lacks, because it came from a snapshot.
-    pub former_standbys: BTreeMap<NodeId, Option<Marks>>,
+    /// The nodes that were the standby under version 0.3.0, whose cuts have no lineage. Each has the numbers of the
+    /// cuts from which the next standby went on. A copy with a higher number is a fork.
+    pub former_standbys: BTreeMap<NodeId, Option<BTreeMap<VolumeName, u64>>>,
+    /// The descent of each member, and of each former one that no other group has yet.
+    pub ancestry: BTreeMap<VolumeName, Ancestry>,
 }
-
-/// Volumes and folders, each with the number of its last cut, or 0 if it has had none.
-pub type Marks = BTreeMap<VolumeName, u64>;
 
 /// The state of a group's copy, as its home knows it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

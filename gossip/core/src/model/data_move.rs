@@ -6,7 +6,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupId, VolumeName};
+use super::{GroupId, PointId, VolumeName};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 
@@ -79,31 +79,6 @@ pub enum MoveKind {
         /// The point.
         point: PointId,
     },
-}
-
-/// Why a point of history was saved. This decides when it expires.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum PointKind {
-    /// A regular point.
-    Hourly,
-    /// The last state of data that was removed.
-    Last,
-    /// Data that other data has replaced. It stays until an operator deletes it.
-    SetAside,
-}
-
-/// Identifies a point of history.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PointId {
-    /// The node that has it.
-    pub node: NodeId,
-    /// The group in whose history it is.
-    pub group: GroupId,
-    /// The id of its snapshot.
-    pub id: String,
-    /// Set if the snapshot is at the backup target of this name. The node then plays no part.
-    pub target: Option<String>,
 }
 
 /// The state of a [`MoveOrder`]. Among concurrent values, the greatest counts.

@@ -19,6 +19,7 @@ mod host_fault;
 mod http;
 mod ingress;
 mod job;
+mod lineage;
 mod listening;
 mod name;
 mod naming;
@@ -29,6 +30,7 @@ mod orders;
 mod origin;
 mod peer;
 mod placing;
+mod point;
 mod ports;
 mod provenance;
 mod registry;
@@ -49,14 +51,13 @@ pub use allocation::{
     AllocId, Allocation, Endpoint, Epoch, ExitKind, LastExit, Phase, PublishedPort, Reach, Refusal, RefusalReason,
 };
 pub use autoscale::{Autoscale, Metric, SizeDecision, Sizing};
-pub use backup::{BackupStatus, BackupTarget, Retention};
+pub use backup::{BackupStatus, BackupTarget, Retention, StoredPoint, TargetLock};
 pub use container::{ContainerFile, ContainerOption, Content, HostDevice, Logging, Ulimit};
 pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
 pub use data_group::{
-    ChangedFiles, Concern, CopyState, CutId, DataGroup, Fate, GroupId, Marks, OldData, OldDataId, Protection,
-    ProtectionLevel,
+    ChangedFiles, Concern, CopyState, CutId, DataGroup, Fate, GroupId, OldData, OldDataId, Protection, ProtectionLevel,
 };
-pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData, PointId, PointKind};
+pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData};
 pub use dependency::{Dependency, StartCondition};
 pub use device::{
     DeviceGroup, DeviceHold, DeviceRequest, ExtraCapacity, ExtraReservation, ExtraResources, MAX_DEVICES,
@@ -73,6 +74,7 @@ pub use ingress::{
     TakenPort, is_public, is_shared,
 };
 pub use job::{Job, ServiceKind, SlotResult};
+pub use lineage::{Ancestry, BranchId, Lineage, Lineages, Mark};
 pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{NameError, NodeName, ReplicaKey, Requester, ServiceKey, ServiceName, Slot, StackName};
 pub use naming::DnsPolicy;
@@ -86,6 +88,7 @@ pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};
 pub use origin::Origin;
 pub use peer::{Peer, SharedPart, VolumesFrom};
 pub use placing::{Affinity, PlacementRules, Preemptible, Skew, Strategy};
+pub use point::{Point, PointId, PointKind, PointMarks, UnfinishedDeletion};
 pub use ports::PortRange;
 pub use provenance::Provenance;
 pub use registry::RegistryLogin;

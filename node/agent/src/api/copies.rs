@@ -12,7 +12,7 @@ use dunlin_core::contract::{
     AccessRejection, MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection,
 };
 use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
-use dunlin_core::storage::groups::standby::should_undo_deletion;
+use dunlin_core::storage::copies::verdict::should_undo_deletion;
 use dunlin_core::{Node, query};
 use dunlin_data::{Point, PointKind};
 use dunlin_gossip::id::NodeId;

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use dunlin_api::{BackupCheck, BackupData, BackupRow, BackupRun};
 use dunlin_core::backup::coverage::{Source, Sources, list_left_out};
+use dunlin_core::backup::deletion::{Deletion, Stored, plan_deletions};
 use dunlin_core::backup::edits::{BackupEdit, Progress, find_target};
 use dunlin_core::backup::schedule::read_status;
 use dunlin_core::backup::summary::{Catalog, Part, Summary, Upload, shorten_id};
 use dunlin_core::text::listed;
 use dunlin_data::{CopyError, Depth, Findings, Target};
 use dunlin_gossip::model::{BackupTarget, GroupId, Requester};
-use dunlin_gossip::time::Wall;
 use dunlin_host::clock;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
@@ -150,26 +150,26 @@ impl Backups {
         (group, async { self.ask(source.standby?, job).await.map_err(|Failure(why)| why) }.await)
     }
 
-    /// Deletes backups, and then the points that no backup names. Unless it `sweeps`, a group that exists keeps the
-    /// packs with which its interrupted upload can go on.
+    /// Deletes backups, and then the points that no backup names. With `sweeps`, interrupted uploads go too.
     async fn remove(&self, target: &Opened, ids: Vec<String>, sweeps: bool) -> Result<(), Failure> {
         let live: BTreeSet<GroupId> =
             self.copier.agent.run(|it| it.node.view().data_groups().keys().copied().collect()).await?;
         // A backup whose save has failed for this node may have arrived, so the list is read again.
-        let mut catalog = target.read_catalog().await?;
-        let since = catalog.known_since().unwrap_or(Wall(u64::MAX));
-        catalog.backups.retain(|(id, _)| !ids.contains(id));
-        let since = Some(since).filter(|_| catalog.unreadable.iter().all(|id| ids.contains(id)));
+        let catalog = target.read_catalog().await?;
         let remove = move |target: &Target| {
-            if sweeps || !ids.is_empty() {
-                tracing::info!(?ids, "deletes backups, and the points that no other backup names");
-                target.remove_backups(&ids)?;
-            }
-            let Some(since) = since else { return Ok(()) };
-            let mut points = catalog.list_points();
+            let mut kept = catalog.list_points(&ids);
+            let mut points = BTreeMap::new();
             for group in target.list_groups()? {
-                let kept = points.remove(&group).unwrap_or_default();
-                target.retain_points(group, &kept, since, sweeps || (kept.is_empty() && !live.contains(&group)))?;
+                points.insert(group, target.list_points(group, &kept.remove(&group).unwrap_or_default())?);
+            }
+
+            for deletion in plan_deletions(Stored { catalog, points }, &ids, &live, sweeps) {
+                tracing::info!(?deletion, "deletes at a backup's target");
+                match deletion {
+                    Deletion::Backups(ids) => target.remove_backups(&ids)?,
+                    Deletion::Points(group, ids) => target.remove_points(group, &ids)?,
+                    Deletion::Repository(group) => target.remove_repository(group)?,
+                }
             }
             Ok::<_, CopyError>(())
         };
@@ -216,7 +216,7 @@ pub(crate) fn verify_all(target: &Target, depth: Depth, repairs: bool) -> Result
     let catalog = Catalog::parse(target.list_backups()?);
     let mut findings = Findings::default();
     target.verify(None, &catalog.backups.iter().map(|(id, _)| id.clone()).collect(), depth, repairs, &mut findings)?;
-    for (group, snapshots) in catalog.list_points() {
+    for (group, snapshots) in catalog.list_points(&[]) {
         target.verify(Some(group), &snapshots, depth, repairs, &mut findings)?;
     }
     // The backups that lack each thing, newest first.

@@ -6,10 +6,12 @@
 //! | [`coverage`] | which data a backup should have |
 //! | [`state`] | which records it has, and their format |
 //! | [`summary`] | which points it consists of, and which backups expire |
+//! | [`deletion`] | which points go with them |
 //! | [`restore`] | what a restore puts on which node |
 //! | [`edits`] | the writes |
 
 pub mod coverage;
+pub mod deletion;
 pub mod edits;
 pub mod restore;
 pub mod schedule;

@@ -187,11 +187,11 @@ impl Catalog {
         self.backups.iter().map(|(_, summary)| summary.known_since).min()
     }
 
-    /// The snapshots that the backups name, for each group.
+    /// The snapshots that the backups name, for each group. The backups in `except` do not count.
     #[must_use]
-    pub fn list_points(&self) -> BTreeMap<GroupId, BTreeSet<String>> {
+    pub fn list_points(&self, except: &[String]) -> BTreeMap<GroupId, BTreeSet<String>> {
         let mut points: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for part in self.backups.iter().flat_map(|(_, summary)| &summary.parts) {
+        for part in self.backups.iter().filter(|(id, _)| !except.contains(id)).flat_map(|(_, summary)| &summary.parts) {
             points.entry(part.group).or_default().insert(part.snapshot.clone());
         }
         points

@@ -5,7 +5,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ChangedFiles, Concern, CutId, GroupId, Marks, MovedData, OldDataId, PointKind, VolumeName};
+use dunlin_gossip::model::{
+    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, PointKind, VolumeName,
+};
 use dunlin_gossip::time::{Duration, Wall};
 
 use super::{MoveFailure, Transfer};
@@ -80,7 +82,14 @@ pub enum OldDataStep {
     /// Deletes these roots without a point, except for a user's folders. The shell reports `Released`.
     Discard(Vec<VolumeName>),
     /// Saves these roots as a point. The shell reports `Saved` or `NoRoom`.
-    Save(Vec<VolumeName>, PointKind),
+    Save {
+        /// The roots, each with the stamp of its home here.
+        roots: MovedData,
+        /// The kind of the point.
+        kind: PointKind,
+        /// The data has no writes beyond this cut. Its mark may be that of the next, which has never arrived.
+        last_cut: u64,
+    },
     /// Takes these roots out of their places, except for a user's folders. The shell reports `Released`.
     Release(Vec<VolumeName>),
     /// Looks for these volumes and folders. The shell reports `Remaining`.
@@ -94,6 +103,8 @@ pub enum OldDataStep {
 pub enum CopyReport {
     /// A folder with files of its own was in the way of data, and has this path now.
     EditsRenamed(String),
+    /// These volumes and folders are in their places, with the marks of this node's cuts. The shell repeats this.
+    Marked(Vec<VolumeName>),
     /// News of a feed.
     Feed {
         /// The group.
@@ -136,9 +147,9 @@ pub enum FeedOutcome {
     Accepted {
         /// The age of its copy, if the stream continues one.
         copy_age: Option<Duration>,
+        /// The lineages of the stream's cuts.
+        lineages: Lineages,
     },
-    /// The data is in its place, and had these marks before the stream's first cut.
-    Found(Marks),
     /// The standby has the state that the data had this long ago on its disk.
     Cut(Duration),
     /// Several cuts in a row have failed, for this reason. The feed keeps trying.

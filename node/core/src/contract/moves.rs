@@ -36,6 +36,8 @@ pub enum MoveStep {
     Promote {
         /// The stamp of the new homes.
         since: Hlc,
+        /// True if a cut from the middle of a mass deletion gives way to the point from before.
+        undoes_deletion: bool,
         /// The data, with the stamps that the copy must have.
         transfer: Transfer,
     },

@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Concern, CopyState, DataGroup, GroupId, Home};
 use schemars::JsonSchema;
@@ -109,7 +110,7 @@ pub(super) fn predict_loss(
     }
     let has_majority = has_majority_without(view, voters, |node| gone.contains(&node));
     for (id, group) in current_groups(view) {
-        let is_armed = is_armed(view, *id, group);
+        let is_armed = is_armed(view, *id, group) || planted(Bug::UnarmedCalledSafe);
         let is_last_copy = !view.is_up(group.home) && group.standby.is_some_and(|node| gone.contains(&node));
         if gone.contains(&group.home) || is_last_copy {
             let mut change = judge_standby(view, group, gone);

@@ -6,7 +6,6 @@
 mod feed;
 pub(crate) mod old_data;
 mod plan;
-pub mod standby;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -117,7 +116,9 @@ impl Protector {
         let own = view.data_groups().iter().filter(|(_, group)| group.home == view.me() && group.standby.is_some());
         let held = own.filter(move |(id, _)| match self.feeds.get(id) {
             Some(feed) => feed.holds_services(),
-            None => self.plans.is_none() && now < self.booted + BOOT_WAIT,
+            None if self.plans.is_none() => now < self.booted + BOOT_WAIT,
+            // A node that has returned to a snapshot learns of its groups from others.
+            None => self.is_stale,
         });
         held.map(|(_, group)| group)
     }
@@ -140,6 +141,10 @@ impl Protector {
                 true
             }
             CopyReport::Inspected(..) => false,
+            CopyReport::Marked(names) => {
+                self.old_data.on_marked(names);
+                true
+            }
             CopyReport::EditsRenamed(path) => {
                 self.old_data.on_renamed(path);
                 true
@@ -191,21 +196,20 @@ impl Protector {
         }
         self.updated_at = now;
         self.due = Some(now + SHORT_PAUSE);
-        for (_, order) in view.moves().iter().filter(|(id, _)| mover.has_caught_up(**id)) {
-            if let Some((feed, record)) = self.feeds.get_mut(&order.group).zip(view.data_groups().get(&order.group)) {
-                feed.on_fed_by_move(record, order.to);
-            }
-        }
         if self.writing > durable || !cluster.gossip.is_synced() {
             return effects;
         }
+        let is_first = self.plans.is_none();
         if core::mem::take(&mut self.is_stale) || self.planned_at + PLAN_PAUSE <= now || self.writing.take().is_some() {
             self.replan(cluster, wall, &mut effects);
             self.planned_at = now;
         }
         for plan in self.plans.iter().flatten() {
             let record = view.data_groups().get(&plan.id);
-            let feed = self.feeds.entry(plan.id).or_insert_with(|| Feed::new(cluster, plan, self.booted, now));
+            let feed = self.feeds.entry(plan.id).or_insert_with(|| {
+                let is_learnt_late = !is_first && record.is_some_and(|record| record.members == plan.members);
+                Feed::new(cluster, plan, if is_learnt_late { now } else { self.booted }, now)
+            });
             let attempts = &mut self.attempts;
             let mut tick = Tick { cluster, mover, plan, record, attempts, commands: &mut effects.commands, now, wall };
             let wanted = feed.update(&mut tick);

@@ -13,6 +13,7 @@
 
 pub(crate) mod apply;
 mod continuity;
+pub mod copies;
 pub(crate) mod facts;
 pub mod failover;
 pub mod groups;

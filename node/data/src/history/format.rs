@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{PointMarks, VolumeName};
 use dunlin_gossip::time::Wall;
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
@@ -316,6 +316,9 @@ pub(super) struct Snapshot {
     hostname: String,
     #[serde(default)]
     tags: Vec<String>,
+    /// The cuts of a point's roots. They are too long for a tag, and a copy of the snapshot does not need them.
+    #[serde(default, rename = "dunlin_marks", skip_serializing_if = "PointMarks::is_empty")]
+    marks: PointMarks,
     /// The summary of a cluster's backup.
     #[serde(default, rename = "dunlin", skip_serializing_if = "Option::is_none")]
     pub(super) summary: Option<serde_json::Value>,
@@ -335,6 +338,7 @@ impl Snapshot {
             paths: point.volumes.iter().map(format_path).collect(),
             hostname: host.to_owned(),
             tags,
+            marks: point.marks.clone(),
             summary: None,
         }
     }
@@ -342,7 +346,15 @@ impl Snapshot {
     pub(super) fn of_cluster(at: Wall, tree: Id, summary: serde_json::Value) -> Self {
         let paths = vec!["/".to_owned()];
         let hostname = "dunlin".to_owned();
-        Self { time: Time::from_wall(at), tree, paths, hostname, tags: Vec::new(), summary: Some(summary) }
+        Self {
+            time: Time::from_wall(at),
+            tree,
+            paths,
+            hostname,
+            tags: Vec::new(),
+            marks: PointMarks::new(),
+            summary: Some(summary),
+        }
     }
 
     /// Returns `None` for a snapshot that dunlin did not make.
@@ -359,6 +371,7 @@ impl Snapshot {
             is_suspect: false,
             volumes: names.map(|name| Some(VolumeName(name?.to_owned()))).collect::<Option<_>>()?,
             bytes: find_number("bytes=")?,
+            marks: self.marks.clone(),
         })
     }
 

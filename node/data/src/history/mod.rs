@@ -13,70 +13,36 @@ mod packs;
 mod prune;
 mod read;
 mod repository;
-mod retention;
 mod save;
 mod storage;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dunlin_atomic_file::ignore_missing;
-pub use dunlin_gossip::model::PointKind;
 use dunlin_gossip::model::VolumeName;
+pub use dunlin_gossip::model::{Point, PointKind};
 use dunlin_gossip::time::Wall;
-use serde::{Deserialize, Serialize};
 
 use self::crypto::draw_random;
 use self::format::{Id, Snapshot};
 pub(crate) use self::read::send_volumes;
 use self::repository::{DATA, INDEX, Location, Repository, SNAPSHOTS};
-pub(crate) use self::retention::Ages;
 pub use self::storage::{FolderStorage, Storage};
 use crate::error::{AtPath as _, CopyError};
 
 /// The size of a chunk. A changed page of a database costs one.
 const CHUNK: u64 = 64 * 1024;
-/// The file beside the repository that lists the ids of suspect points, one a line.
+/// The files beside the repository with ids, one a line: of suspect points, and of those whose marks do not count.
 const SUSPECT: &str = "suspect";
-/// The file beside the repository with the [`Ages`] of its points.
-const AGES: &str = "ages.json";
+const DISMISSED: &str = "dismissed";
 const REPOSITORY: &str = "repository";
 const PASSWORD: &str = "password";
-
-/// The state of a group's volumes at one moment.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Point {
-    /// The id of restic's snapshot.
-    pub id: String,
-    /// The moment of the data.
-    pub at: Wall,
-    /// The start of the save, by this host's clock.
-    pub saved_at: Wall,
-    /// Why it was saved.
-    pub kind: PointKind,
-    /// True for an hourly point that has the state from just before a mass deletion. That is no kind of its own,
-    /// because version 0.3.0 could not list it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub precedes_deletion: bool,
-    /// True if the copy that it was saved from may have been wrong.
-    pub is_suspect: bool,
-    /// The roots.
-    pub volumes: Vec<VolumeName>,
-    /// The room that the files took on their disk, without holes.
-    pub bytes: u64,
-}
-
-impl Point {
-    /// A point that is not saved yet.
-    pub(crate) const fn new(at: Wall, kind: PointKind) -> Self {
-        let id = String::new();
-        Self { id, at, saved_at: at, kind, precedes_deletion: false, is_suspect: false, volumes: Vec::new(), bytes: 0 }
-    }
-}
 
 /// Why a point cannot be saved, read or removed.
 #[derive(Debug, thiserror::Error)]
@@ -152,28 +118,23 @@ impl History {
         Self { folder: folder.to_owned(), repository }.list_points()
     }
 
-    /// Brings the ages of the points up to date. Ages that cannot be read begin anew, which only keeps points longer.
-    pub(crate) fn count_ages(&mut self, points: &[Point], has_copy: bool) -> Ages {
-        let stored = fs::read(self.folder.join(AGES)).unwrap_or_default();
-        let before: Ages = serde_json::from_slice(&stored).unwrap_or_default();
-        let ages = before.advance(points, has_copy, crate::now());
-
-        // A full disk must not keep points from making room.
-        if ages != before
-            && let Ok(bytes) = serde_json::to_vec(&ages)
-            && let Err(error) = FolderStorage(self.folder.clone()).write(AGES, &bytes)
-        {
-            tracing::warn!(folder = ?self.folder, %error, "cannot record the ages of points");
+    fn read_ids(&self, file: &str) -> Result<BTreeSet<String>, CopyError> {
+        let path = self.folder.join(file);
+        match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
+            read => Ok(String::from_utf8_lossy(&read.at(&path)?).lines().map(str::to_owned).collect()),
         }
-        ages
+    }
+
+    /// Replaces a file with the ids of the points that `is_listed` chooses.
+    fn write_ids(&mut self, file: &str, is_listed: impl Fn(&Point) -> bool) -> Result<(), CopyError> {
+        let lines: String = self.list_points()?.into_iter().filter(is_listed).map(|point| point.id + "\n").collect();
+        FolderStorage(self.folder.clone()).write(file, lines.as_bytes()).at(&self.folder)
     }
 
     pub(crate) fn list_points(&self) -> Result<Vec<Point>, CopyError> {
-        let path = self.folder.join(SUSPECT);
-        let suspects = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            read => read.at(&path)?,
-        };
+        let suspects = self.read_ids(SUSPECT)?;
+        let dismissed = self.read_ids(DISMISSED)?;
         let mut points = Vec::new();
         for id in self.repository.list(SNAPSHOTS)? {
             match self.load_snapshot(id) {
@@ -183,7 +144,10 @@ impl History {
             }
         }
         for point in &mut points {
-            point.is_suspect = suspects.split(|byte| *byte == b'\n').any(|line| line == point.id.as_bytes());
+            point.is_suspect = suspects.contains(&point.id);
+            if dismissed.contains(&point.id) {
+                point.marks.clear();
+            }
         }
         points.sort_by_key(|point| (point.at, point.saved_at));
         Ok(points)
@@ -242,9 +206,24 @@ impl History {
     /// # Errors
     /// The list of suspect points cannot be written.
     pub(crate) fn mark_suspect(&mut self, since: Wall) -> Result<(), CopyError> {
-        let suspects = self.list_points()?.into_iter().filter(|point| point.is_suspect || point.at >= since);
-        let lines: String = suspects.map(|point| point.id + "\n").collect();
-        FolderStorage(self.folder.clone()).write(SUSPECT, lines.as_bytes()).at(&self.folder)
+        self.write_ids(SUSPECT, |point| point.is_suspect || point.at >= since)
+    }
+
+    pub(crate) fn dismiss(&mut self, ids: &[String]) -> Result<(), CopyError> {
+        self.write_ids(DISMISSED, |point| point.marks.is_empty() || ids.contains(&point.id))
+    }
+
+    /// Adds a set-aside point with the files of another. It keeps that one's time of save, on which later saves rely.
+    pub(crate) fn set_aside(&mut self, id: &str, host: &str) -> Result<Point, CopyError> {
+        let original = self.list_points()?.into_iter().find(|point| point.id == id);
+        let original = original.ok_or_else(|| HistoryError::NoPoint(id.to_owned()))?;
+        let point = Point { kind: PointKind::SetAside, precedes_deletion: false, ..original };
+        let tree = self.load_snapshot(parse_id(id)?)?.tree;
+        let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?.to_string();
+        if point.is_suspect {
+            self.write_ids(SUSPECT, |other| other.is_suspect || other.id == id)?;
+        }
+        Ok(Point { id, ..point })
     }
 
     /// Emits the commands that build a root of a point, or a folder or file within a host path, where nothing is yet.

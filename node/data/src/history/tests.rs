@@ -399,15 +399,20 @@ fn restic_lists_checks_and_restores_points() {
 }
 
 #[test]
-fn only_point_of_quiet_data_outlives_the_next_change() {
+fn set_aside_point_keeps_its_marks_and_files_after_the_original_is_dismissed_and_removed() {
     let mut fixture = Fixture::new();
+    fs::write(fixture.path("data/table"), make_noise(1, 5)).unwrap();
     let roots = [(VolumeName("data".into()), fixture.path("data"))];
-    let now = crate::now();
-    for at in [Wall(now.0 - 8 * DAY), now] {
-        fixture.history.save(Point::new(at, PointKind::Hourly), "oslo", &roots, &|| false).unwrap();
-    }
+    let new = Point {
+        marks: [(roots[0].0.clone(), Default::default())].into(),
+        ..Point::new(Wall(START), PointKind::Hourly)
+    };
+    let original = [fixture.history.save(new, "oslo", &roots, &|| false).unwrap().id];
+    let kept = fixture.history.set_aside(&original[0], "oslo").unwrap();
 
-    let mirror = crate::Mirror::open(fixture.folder.path(), "oslo").unwrap();
-    mirror.maintain_history().unwrap();
-    assert_eq!(mirror.points().unwrap().len(), 2);
+    fixture.history.dismiss(&original).unwrap();
+    let marked = fixture.history.list_points().unwrap().into_iter().filter(|point| !point.marks.is_empty());
+    assert_eq!(Vec::from_iter(marked.map(|point| point.kind)), [PointKind::SetAside]);
+    fixture.history.remove(&original).unwrap();
+    fixture.assert_restores_data(&kept);
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{UnfinishedDeletion, VolumeName};
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -95,15 +95,6 @@ struct MassDeletion {
     point: Option<String>,
     is_over: bool,
     has_later_writes: bool,
-}
-
-/// A mass deletion that was going on at the last cut.
-#[derive(Clone, Debug)]
-pub struct UnfinishedDeletion {
-    /// The id of the point from before it.
-    pub point: String,
-    /// True if the last cut has writes that this point lacks.
-    pub has_later_writes: bool,
 }
 
 /// A run of cuts that shrink the data.

@@ -1,25 +1,27 @@
-//! Saves the cuts of a mirror as points of history, lets them expire, and sends them to another mirror.
+//! Saves the cuts of a mirror as points of history, deletes them, and sends them to another mirror.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, TryLockError};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
-use dunlin_gossip::model::{GroupId, VolumeName};
+use dunlin_gossip::model::{GroupId, PointMarks, UnfinishedDeletion, VolumeName};
 use dunlin_gossip::time::{Wall, millis};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use super::{Cut, Files, Mirror, UnfinishedDeletion, lock};
+use super::{Cut, Files, Mirror, lock};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::backup::Target;
-use crate::history::{Ages, History, Point, PointKind, send_volumes};
+use crate::history::{FolderStorage, History, Point, PointKind, Storage as _, send_volumes};
 use crate::old_copy::find_last_change;
 use crate::staging::{DATA, find_device};
 use crate::wire::Channel;
 
 const HISTORY: &str = "history";
-/// The time between two points of a group that changes.
-const INTERVAL: Duration = Duration::from_secs(3_600);
+/// The file in that folder with the ages of the points.
+const AGES: &str = "ages.json";
 
 /// A point that a backup reads. No point of its mirror expires meanwhile. It holds no lock, so a slow target delays
 /// neither cuts nor a promotion.
@@ -56,6 +58,25 @@ impl Mirror {
         History::list(&self.history_folder())
     }
 
+    /// Saves the last cut as a point, unless it is gone or a point has it. An hourly point gives way to a promotion.
+    ///
+    /// # Errors
+    /// The history cannot be read or written.
+    pub fn save_cut(&self, kind: PointKind) -> Result<(), CopyError> {
+        let Some(cut) = self.cut() else { return Ok(()) };
+        if kind != PointKind::SetAside && self.is_remnant()? {
+            return Ok(());
+        }
+        if self.points()?.iter().any(|point| point.kind == kind && point.at == cut.at) {
+            return Ok(());
+        }
+        match self.save_point(kind) {
+            Err(CopyError::Cancelled) if kind == PointKind::Hourly => Ok(()),
+            Ok(_) | Err(CopyError::Incomplete) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Saves the last cut as a point. Further cuts wait in the journal meanwhile.
     ///
     /// # Errors
@@ -77,7 +98,9 @@ impl Mirror {
                 return Err(CopyError::Incomplete);
             }
             let gives_way = || kind == PointKind::Hourly && self.waiting.load(Ordering::Relaxed) > 0;
-            let point = history.save(Point::new(cut.at, kind), &self.host, &roots, &gives_way)?;
+            // The marks must not be earlier than the files, or a fork could pass for an ancestor.
+            let marks = self.cut().ok_or(CopyError::Incomplete)?.list_marks();
+            let point = history.save(Point { marks, ..Point::new(cut.at, kind) }, &self.host, &roots, &gives_way)?;
             if is_suspect {
                 history.mark_suspect(cut.at)?;
             }
@@ -88,8 +111,10 @@ impl Mirror {
     /// Applies the whole journal. On the way, it saves the state from before a mass deletion.
     fn catch_up_saving(&self, history: &mut History, files: &mut Files) -> Result<(), CopyError> {
         while let Some(before) = self.catch_up(files)? {
-            let roots = list_protected(&self.cut().ok_or(CopyError::Incomplete)?);
-            let new = Point { precedes_deletion: true, ..Point::new(before.at, PointKind::Hourly) };
+            let cut = self.cut().ok_or(CopyError::Incomplete)?;
+            let roots = list_protected(&cut);
+            let new =
+                Point { precedes_deletion: true, marks: cut.list_marks(), ..Point::new(before.at, PointKind::Hourly) };
             let Point { id, volumes, .. } = history.save(new, &self.host, &roots, &|| false)?;
             tracing::info!(?volumes, point = id, "many files were deleted; a point has the state from before");
             lock(&self.deletions).record_point(id)?;
@@ -97,23 +122,28 @@ impl Mirror {
         Ok(())
     }
 
-    /// Saves the state from before a mass deletion, if cuts wait for that.
-    pub(super) fn save_before_deletion(&self) -> Result<(), CopyError> {
+    /// True if cuts wait for the point from before a mass deletion.
+    #[must_use]
+    pub fn has_unsaved_deletion(&self) -> bool {
         let is_due = lock(&self.deletions).find_unsaved().is_some();
-        if !is_due || self.cut().is_none_or(|cut| cut.check_present().is_err()) {
+        is_due && self.cut().is_some_and(|cut| cut.check_present().is_ok())
+    }
+
+    /// Saves the state from before a mass deletion, if cuts wait for that.
+    ///
+    /// # Errors
+    /// The history cannot be written.
+    pub fn save_before_deletion(&self) -> Result<(), CopyError> {
+        if !self.has_unsaved_deletion() {
             return Ok(());
         }
         self.change_history(|history| self.catch_up_saving(history, &mut lock(&self.files)))
     }
 
-    /// The mass deletion that was going on at the last cut, unless an operator has deleted its point.
-    ///
-    /// # Errors
-    /// The history cannot be read or written.
-    pub fn find_unfinished_deletion(&self) -> Result<Option<UnfinishedDeletion>, CopyError> {
-        self.save_before_deletion()?;
-        let Some(deletion) = lock(&self.deletions).find_unfinished() else { return Ok(None) };
-        Ok(self.points()?.iter().any(|point| point.id == deletion.point).then_some(deletion))
+    /// The mass deletion that was going on at the last cut, once it has had its point.
+    #[must_use]
+    pub fn find_unfinished_deletion(&self) -> Option<UnfinishedDeletion> {
+        lock(&self.deletions).find_unfinished()
     }
 
     /// True if the last cut is from the middle of a mass deletion.
@@ -123,8 +153,10 @@ impl Mirror {
     }
 
     /// True if the last cut is only a part of the point from before its deletion. A point of it would hide that one.
-    pub(super) fn is_remnant(&self) -> Result<bool, CopyError> {
-        Ok(self.find_unfinished_deletion()?.is_some_and(|deletion| !deletion.has_later_writes))
+    fn is_remnant(&self) -> Result<bool, CopyError> {
+        self.save_before_deletion()?;
+        let Some(deletion) = self.find_unfinished_deletion() else { return Ok(false) };
+        Ok(!deletion.has_later_writes && self.points()?.iter().any(|point| point.id == deletion.point))
     }
 
     /// Saves data that is in its place, and that nothing writes to, as a point. Its time is that of the last change.
@@ -132,7 +164,12 @@ impl Mirror {
     ///
     /// # Errors
     /// The data cannot be read, or the repository cannot be written.
-    pub fn save_data(&self, roots: &[(VolumeName, PathBuf)], kind: PointKind) -> Result<Point, CopyError> {
+    pub fn save_data(
+        &self,
+        roots: &[(VolumeName, PathBuf)],
+        kind: PointKind,
+        marks: PointMarks,
+    ) -> Result<Point, CopyError> {
         let mut changed = UNIX_EPOCH;
         for (_, path) in roots {
             changed = changed.max(find_last_change(path)?);
@@ -146,7 +183,9 @@ impl Mirror {
         if let Some(point) = self.points()?.into_iter().rfind(has_data) {
             return Ok(point);
         }
-        self.change_history(|history| history.save(Point::new(at, kind), &self.host, roots, &|| false))
+        self.change_history(|history| {
+            history.save(Point { marks, ..Point::new(at, kind) }, &self.host, roots, &|| false)
+        })
     }
 
     /// Deletes points, and the data that only they have.
@@ -154,79 +193,66 @@ impl Mirror {
     /// # Errors
     /// The repository cannot be written.
     pub fn remove_points(&self, ids: &[String]) -> Result<(), CopyError> {
-        if ids.is_empty() {
-            return Ok(());
-        }
-        tracing::info!(folder = ?self.folder, ?ids, "deletes points on request");
         self.change_history(|history| history.remove(ids))
     }
 
-    /// Saves the hourly point if it is due, and deletes the points that have expired. The sender learns of an error.
+    /// Deletes points, unless a restore or a backup reads the history. A prune would move their chunks.
     ///
     /// # Errors
-    /// The repository cannot be read or written.
-    pub fn maintain_history(&self) -> Result<(), CopyError> {
-        let saved = self.save_if_due();
-        let expired = self.expire_points();
-        let result = saved.and(expired);
-        if let Err(CopyError::NoRoom(disk)) = &result {
-            self.make_room(disk)?;
-        }
-        *lock(&self.history_error) = result.as_ref().err().map(ToString::to_string);
-        result
-    }
-
-    fn save_if_due(&self) -> Result<(), CopyError> {
-        if self.is_remnant()? {
-            return Ok(());
-        }
-        let now = crate::now();
-        let points = self.points()?;
-        let last = points.iter().rfind(|point| point.kind == PointKind::Hourly && point.at <= now);
-        let cut = self.cut().filter(|cut| cut.members.iter().any(|member| member.root.is_protected));
-        if cut.is_some_and(|cut| last.is_none_or(|last| last.at < cut.changed_at && last.at.plus(INTERVAL) <= now)) {
-            match self.save_point(PointKind::Hourly) {
-                Ok(_) | Err(CopyError::Cancelled | CopyError::Incomplete) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    fn expire_points(&self) -> Result<(), CopyError> {
-        // The upkeep of other groups must not wait for a long restore.
+    /// The repository cannot be written.
+    pub fn remove_points_if_idle(&self, ids: &[String]) -> Result<(), CopyError> {
         if matches!(self.history.try_lock(), Err(TryLockError::WouldBlock)) {
             return Ok(());
         }
-        self.drop_points("they have expired", Ages::list_expired)
+        self.change_history(|history| if Arc::strong_count(&self.pins) > 1 { Ok(()) } else { history.remove(ids) })
     }
 
-    /// Deletes the points that `choose` names, unless a backup reads the history. A prune would move its chunks.
-    fn drop_points(&self, why: &str, choose: impl FnOnce(&Ages, &[Point]) -> Vec<String>) -> Result<(), CopyError> {
-        if !self.history_folder().exists() {
-            return Ok(());
-        }
-        self.change_history(|history| {
-            let points = history.list_points()?;
-            let ids = choose(&history.count_ages(&points, self.has_copy()), &points);
-            if ids.is_empty() || Arc::strong_count(&self.pins) > 1 {
-                return Ok(());
-            }
-            tracing::info!(folder = ?self.folder, ?ids, why, "deletes points");
-            history.remove(&ids)
-        })
+    /// Saves a point again, as a set-aside one. That takes no room for data.
+    ///
+    /// # Errors
+    /// The point is gone, or the repository cannot be written.
+    pub fn set_aside(&self, id: &str) -> Result<Point, CopyError> {
+        self.change_history(|history| history.set_aside(id, &self.host))
     }
 
-    /// Deletes the mirror's folder if it has neither a copy nor a point. Returns true if so.
+    /// Lists these points without their marks from now on.
+    ///
+    /// # Errors
+    /// The history cannot be written.
+    pub fn dismiss_points(&self, ids: &[String]) -> Result<(), CopyError> {
+        self.change_history(|history| history.dismiss(ids))
+    }
+
+    /// The ages of the points. Ages that cannot be read begin anew, which only keeps points longer.
+    #[must_use]
+    pub fn read_ages<T: DeserializeOwned + Default>(&self) -> T {
+        serde_json::from_slice(&fs::read(self.history_folder().join(AGES)).unwrap_or_default()).unwrap_or_default()
+    }
+
+    /// Records the ages of the points.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save_ages(&self, ages: &impl Serialize) -> Result<(), CopyError> {
+        let folder = self.history_folder();
+        FolderStorage(folder.clone()).write(AGES, &serde_json::to_vec(ages).at(&folder)?).at(&folder)
+    }
+
+    /// Sets the trouble with the history, of which the sender learns with each cut.
+    pub fn set_history_error(&self, error: Option<String>) {
+        *lock(&self.history_error) = error;
+    }
+
+    /// Deletes the mirror's folder if it has neither a copy nor a point.
     ///
     /// # Errors
     /// The folder cannot be read or deleted.
-    pub fn delete_if_empty(&self) -> Result<bool, CopyError> {
-        let (Ok(_stream), Ok(_history)) = (self.stream.try_lock(), self.history.try_lock()) else { return Ok(false) };
+    pub fn delete_if_empty(&self) -> Result<(), CopyError> {
+        let (Ok(_stream), Ok(_history)) = (self.stream.try_lock(), self.history.try_lock()) else { return Ok(()) };
         if self.has_copy() || !self.points()?.is_empty() {
-            return Ok(false);
+            return Ok(());
         }
-        dunlin_atomic_file::ignore_missing(fs::remove_dir_all(&self.folder)).at(&self.folder).map(|()| true)
+        dunlin_atomic_file::ignore_missing(fs::remove_dir_all(&self.folder)).at(&self.folder)
     }
 
     /// Sends volumes and folders of a point to a mirror that has no cut, as one final cut.
@@ -257,14 +283,10 @@ impl Mirror {
         self.change_history(|history| history.mark_suspect(cut.checked_at))
     }
 
-    /// Gives up one point if the history is on the disk of this folder, and can spare one.
-    pub(super) fn make_room(&self, disk: &Path) -> Result<(), CopyError> {
-        if find_device(disk) != find_device(&self.folder) {
-            return Ok(());
-        }
-        self.drop_points("the disk is full", |ages, points| {
-            Vec::from_iter(ages.choose_for_room(points).map(|point| point.id.clone()))
-        })
+    /// True if an error tells of a full disk on which the history could make room.
+    #[must_use]
+    pub fn shares_full_disk(&self, error: &CopyError) -> bool {
+        matches!(error, CopyError::NoRoom(disk) if find_device(disk) == find_device(&self.folder))
     }
 
     fn change_history<T>(&self, change: impl FnOnce(&mut History) -> Result<T, CopyError>) -> Result<T, CopyError> {

@@ -12,6 +12,8 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::wire::codec;
 
 use super::Round;
+use dunlin_gossip::model::Lineage;
+
 use super::content::Followed;
 use super::index::{Copied, Index, Inode, inode_of};
 use super::watcher::Hint;
@@ -55,7 +57,8 @@ pub(super) struct Source {
     /// Its index among the roots.
     pub(super) number: usize,
     pub(super) path: PathBuf,
-    pub(super) is_marked: bool,
+    /// The lineage of its cuts, if it gets their marks.
+    pub(super) lineage: Option<Lineage>,
     /// Identifies the root, if it is a folder.
     pub(super) id: Option<CopyId>,
     pub(super) has_reliable_stamps: bool,
@@ -77,11 +80,17 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(number: usize, path: PathBuf, is_marked: bool, root: &Entry, has_reliable_stamps: bool) -> Self {
+    pub(super) fn new(
+        number: usize,
+        path: PathBuf,
+        lineage: Option<Lineage>,
+        root: &Entry,
+        has_reliable_stamps: bool,
+    ) -> Self {
         Self {
             number,
             path,
-            is_marked,
+            lineage,
             id: root.metadata.is_dir().then(|| CopyId::of(&root.metadata)),
             has_reliable_stamps,
             index: Index::default(),

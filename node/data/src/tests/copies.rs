@@ -223,7 +223,7 @@ fn links_pipes_and_odd_names_are_copied_as_they_are() {
 fn mirror_is_not_cleared_during_a_stream() {
     let mut hosts = Hosts::new();
     let _sender = hosts.connect();
-    assert!(matches!(hosts.mirror.clear(None), Err(CopyError::Busy)));
+    assert!(matches!(hosts.mirror.clear(), Err(CopyError::Busy)));
 }
 
 #[test]

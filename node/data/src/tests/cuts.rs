@@ -118,16 +118,36 @@ fn mark_follows_the_cuts_and_reaches_the_sealed_copy() {
     let read_mark = |path: &Path| examine(path, None).unwrap().mark;
     assert_eq!(read_mark(&original), None);
     for number in 1..=2 {
+        hosts.branch_off(number);
         let mut sender = hosts.connect();
         make_cut(&mut sender);
         fs::write(original.join("file"), [number as u8]).unwrap();
         make_cut(&mut sender);
-        assert_eq!(read_mark(&original), Some(2 * number));
+        assert_eq!(read_mark(&original), Some(hosts.lineage.mark_at(2 * number)));
         assert_eq!(hosts.mirror.cut().unwrap().number, 2 * number);
     }
     hosts.restart();
+
+    // A stream of other data ends before its first cut.
+    hosts.lineage = Default::default();
+    drop(hosts.connect());
+    hosts.restart();
     hosts.mirror.seal().unwrap();
-    assert_eq!(read_mark(&hosts.copy()), Some(4));
+    assert_eq!(read_mark(&hosts.copy()), read_mark(&original));
+}
+
+#[test]
+fn stream_ends_if_the_one_before_has_made_a_cut_since_its_offer() {
+    if lacks_root("stream_ends_if_the_one_before_has_made_a_cut_since_its_offer") {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    hosts.branch_off(1);
+    let mut sender = hosts.connect();
+    hosts.branch_off(2);
+    make_cut(&mut sender);
+    drop(sender);
+    assert!(matches!(hosts.connect().cut(), Err(CopyError::Busy)));
 }
 
 #[test]

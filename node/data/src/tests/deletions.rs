@@ -163,5 +163,6 @@ fn writes_to_another_root_do_not_split_a_deletion() {
         hosts.mirror.apply_journal();
     }
     assert_eq!(hosts.mirror.points().unwrap().len(), 1);
-    assert!(hosts.mirror.find_unfinished_deletion().unwrap().unwrap().has_later_writes);
+    hosts.mirror.save_before_deletion().unwrap();
+    assert!(hosts.mirror.find_unfinished_deletion().unwrap().has_later_writes);
 }

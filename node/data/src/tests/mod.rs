@@ -21,7 +21,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{BranchId, Lineage, VolumeName};
 use tempfile::TempDir;
 
 use crate::blocks::MIN_BLOCK as BLOCK;
@@ -104,6 +105,8 @@ pub(crate) struct Hosts {
     pub(crate) mirror: Arc<Mirror>,
     sent: Arc<AtomicU64>,
     progress: Arc<Progress>,
+    /// The lineage of the next stream.
+    lineage: Lineage,
     receiver: Option<JoinHandle<Result<(), CopyError>>>,
 }
 
@@ -119,6 +122,7 @@ impl Hosts {
             mirror,
             sent: Arc::default(),
             progress: Arc::default(),
+            lineage: Lineage::default(),
             receiver: None,
         }
     }
@@ -142,6 +146,12 @@ impl Hosts {
         self.mirror = Arc::new(Mirror::open(&self.path("standby/mirror"), "bergen").unwrap());
     }
 
+    /// Puts the next stream on a branch of its own, which starts from the original's mark.
+    fn branch_off(&mut self, run: u64) {
+        let mark = find_mark(&self.path("original")).unwrap_or_default();
+        self.lineage = mark.continue_on(BranchId::new(run, NodeId([1; 16]), Hlc::default()));
+    }
+
     /// Starts a receiver, once the last one has ended.
     fn listen(&mut self) -> UnixStream {
         self.join();
@@ -151,6 +161,7 @@ impl Hosts {
             since: Hlc::default(),
             is_protected: self.is_protected,
             is_marked: is_root(),
+            lineage: self.lineage.clone(),
             labels: BTreeMap::new(),
             options: BTreeMap::new(),
             staging: self.path(&format!("standby/staging{suffix}")),
@@ -163,7 +174,10 @@ impl Hosts {
 
     fn start(&mut self, channel: Channel, writers: impl Writers + 'static) -> Result<Sender, CopyError> {
         self.progress = Arc::default();
-        let original = |suffix| Original { path: self.path(&format!("original{suffix}")), is_marked: is_root() };
+        let original = |suffix| Original {
+            path: self.path(&format!("original{suffix}")),
+            lineage: is_root().then(|| self.lineage.clone()),
+        };
         let originals: Vec<Original> = self.suffixes.iter().map(original).collect();
         let mut sender = Sender::start(&originals, channel, Box::new(writers), Arc::clone(&self.progress))?;
         sender.settling = SETTLING;

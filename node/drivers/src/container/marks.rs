@@ -3,9 +3,12 @@
 //! If such data is there without its mark, other data has taken its place, as when its disk is not mounted. Then no
 //! container starts with it and no standby gets it, even if the standby that could say so is down.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bollard::Docker;
+use dunlin_data::find_mark;
+use dunlin_data::old_copy::find_note;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::VolumeName;
 use tokio::fs;
@@ -16,6 +19,25 @@ use crate::Drivers;
 use crate::blocking::blocking;
 
 impl Drivers {
+    /// The data that this node has marked and still has, except for that in `known`, and for old copies with a note.
+    pub async fn list_marked(&self, known: &BTreeSet<VolumeName>) -> Vec<VolumeName> {
+        let mut found = Vec::new();
+        let Ok(mut markers) = fs::read_dir(self.shared.engine.dirs.marked()).await else { return found };
+        while let Ok(Some(marker)) = markers.next_entry().await {
+            if let Ok(name) = fs::read_to_string(marker.path()).await.map(VolumeName)
+                && !known.contains(&name)
+                && let Ok(places) = self.find_data(&[name].into(), false).await
+            {
+                let marked =
+                    places.into_iter().filter(|(_, path)| find_mark(path).is_some() && find_note(path).is_none());
+                found.extend(
+                    blocking(move || Ok(Vec::from_iter(marked.map(|(name, _)| name)))).await.unwrap_or_default(),
+                );
+            }
+        }
+        found
+    }
+
     /// Records that the folders of an offer have got their marks.
     pub async fn record_marks(&self, offer: &Offer) {
         let engine = &self.shared.engine;

@@ -3,6 +3,7 @@
 //! Each volume or folder that is *sealed* has a record in `DATA/moves`. A copy is installed only if its record is for
 //! that very data. No container starts with the data between the seal and the installation.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,10 +11,10 @@ use std::sync::Arc;
 use bollard::models::VolumeCreateRequest;
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::contract::MoveFailure;
+use dunlin_core::storage::copies::{HeldSeal, InTheWay, Seal};
 use dunlin_data::{CopyError, Member, Mirror, Mirrored, mount_point};
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{GroupId, MoveId, MovedData, VolumeName};
+use dunlin_gossip::model::{GroupId, MoveId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::calls::call;
@@ -24,17 +25,6 @@ use crate::Drivers;
 use crate::files::{AllocDirs, make_private};
 use crate::keeper::record;
 
-/// The treatment of other data that is in the way of a copy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum InTheWay {
-    /// The installation of a volume fails. A folder gets another name.
-    Stays,
-    /// It gets another name.
-    IsRenamed,
-    /// It is deleted, because a point of history has it.
-    IsDeleted,
-}
-
 /// Data that was in the way of a copy.
 #[derive(Debug)]
 pub struct RenamedData {
@@ -42,19 +32,6 @@ pub struct RenamedData {
     pub path: String,
     /// False for a volume without a standby, of which each move leaves an old copy.
     pub may_matter: bool,
-}
-
-/// The purpose for which a copy is sealed.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Seal {
-    /// The order.
-    pub id: MoveId,
-    /// The group in whose name this node holds the copy.
-    pub group: GroupId,
-    /// The stamp of the new homes, unless they keep theirs.
-    pub renewed: Option<Hlc>,
-    /// The treatment of other data.
-    pub in_the_way: InTheWay,
 }
 
 /// The record of a volume or folder that is sealed.
@@ -70,11 +47,9 @@ fn file_name(volume: &VolumeName) -> String {
 }
 
 impl Arrival {
-    /// The copies that are sealed and not installed.
-    fn list(dirs: &AllocDirs) -> Vec<Self> {
+    fn list(dirs: &AllocDirs) -> impl Iterator<Item = Self> {
         let files = std::fs::read_dir(dirs.moves()).into_iter().flatten().flatten();
-        let all = files.filter_map(|file| record::read::<Self>(&dirs.moves(), file.file_name().to_str()?).ok()?);
-        all.filter(|arrival| !arrival.is_installed).collect()
+        files.filter_map(|file| record::read(&dirs.moves(), file.file_name().to_str()?).ok()?)
     }
 
     const fn name(&self) -> &VolumeName {
@@ -105,7 +80,7 @@ impl Arrival {
         let Member { root: Mirrored { name, staging, .. }, id } = &self.member;
         let destination = volume_folder.unwrap_or_else(|| resolve(&name.0));
         if staging.parent() == Some(&destination) {
-            return self.install_at_mount_point(&destination, dirs);
+            return mirror.hold_files(|| self.install_at_mount_point(&destination, dirs));
         }
         if is_dispensable(name, self.seal.group, &destination, staging) {
             // The services need not wait for its deletion: the mirror clears it once the next standby is current.
@@ -116,7 +91,8 @@ impl Arrival {
         let aside = format!("{}.replaced-{}", beside.display(), self.seal.id);
         // A folder that could be replaced at the start of the move may have changed. It is too late to refuse.
         let may_replace = self.seal.in_the_way != InTheWay::Stays || name.is_folder();
-        let installed = dunlin_data::install(staging, *id, &destination, may_replace.then_some(aside.as_ref()));
+        let installed = mirror
+            .hold_files(|| dunlin_data::install(staging, *id, &destination, may_replace.then_some(aside.as_ref())));
         let mut set_aside = installed.map_err(lasting)?.then_some(aside);
         if let Some(path) = set_aside.take_if(|_| self.seal.in_the_way == InTheWay::IsDeleted) {
             tracing::info!(%name, path, "deletes the data that a restore has replaced; a point has it");
@@ -162,38 +138,32 @@ impl Drivers {
         self.shared.engine.remove_arrivals(is_meant).await
     }
 
-    /// Puts sealed copies in their places, and returns the new paths of other data that was there. Repeating it is
-    /// harmless.
+    /// The seals of a group's copy. Blocks.
+    #[must_use]
+    pub fn list_seals(&self, group: GroupId) -> BTreeMap<VolumeName, HeldSeal> {
+        let own = Arrival::list(&self.shared.engine.dirs).filter(|arrival| arrival.seal.group == group);
+        let seals = own.map(|Arrival { seal, member: Member { root, .. }, is_installed }| {
+            (root.name, HeldSeal { id: seal.id, since: seal.renewed.unwrap_or(root.since), is_installed })
+        });
+        seals.collect()
+    }
+
+    /// Puts a sealed copy in its place, and returns the new path of other data that was there.
     ///
     /// # Errors
-    /// This node has no sealed copy of that data, or it cannot be renamed.
-    pub async fn install_data(&self, data: &MovedData, mirror: Arc<Mirror>) -> Result<Vec<RenamedData>, MoveFailure> {
+    /// An operator has ended its seal, or it cannot be renamed.
+    pub async fn install_data(
+        &self,
+        name: &VolumeName,
+        mirror: &Arc<Mirror>,
+    ) -> Result<Option<RenamedData>, MoveFailure> {
         let engine = &self.shared.engine;
         let _alone = engine.installing.lock().await;
-        let mut sealed = Vec::new();
-        for (name, since) in data {
-            let arrival = engine.read_arrival(name).await.map_err(lasting)?;
-            let arrival = arrival.filter(|it| it.seal.renewed.unwrap_or(it.member.root.since) == *since);
-            let arrival = arrival.ok_or_else(|| lasting(format!("the copy of {} is gone", name.describe())))?;
-            sealed.extend((!arrival.is_installed).then_some(arrival));
-        }
-        let Some(id) = sealed.first().map(|arrival| arrival.seal.id) else { return Ok(Vec::new()) };
-        let dirs = engine.dirs.clone();
-        let all = on_thread(move || Arrival::list(&dirs)).await?;
-        // The records of one handover may arrive apart.
-        if let Some(other) = all.iter().find(|other| other.seal.id == id && !data.contains_key(other.name())) {
-            return Err(MoveFailure::Passing(format!("this node is not the home of {} yet", other.name())));
-        }
-        let stagings: Vec<PathBuf> = sealed.iter().map(|arrival| arrival.member.root.staging.clone()).collect();
-        let releasing = Arc::clone(&mirror);
-        on_thread(move || releasing.release(&stagings)).await?.map_err(lasting)?;
-        let mut set_aside = Vec::new();
-        for arrival in sealed {
-            let may_matter = arrival.name().is_folder() || arrival.member.root.is_protected;
-            let path = engine.install_arrival(arrival, Arc::clone(&mirror)).await?;
-            set_aside.extend(path.map(|path| RenamedData { path, may_matter }));
-        }
-        Ok(set_aside)
+        let arrival = engine.read_arrival(name).await.map_err(lasting)?;
+        let arrival = arrival.ok_or_else(|| lasting(format!("the copy of {} is gone", name.describe())))?;
+        let may_matter = name.is_folder() || arrival.member.root.is_protected;
+        let path = engine.install_arrival(arrival, Arc::clone(mirror)).await?;
+        Ok(path.map(|path| RenamedData { path, may_matter }))
     }
 }
 
@@ -207,7 +177,9 @@ impl Engine {
     async fn remove_arrivals(&self, is_meant: impl Fn(&Arrival) -> bool + Send + 'static) -> Result<(), MoveFailure> {
         let _alone = self.installing.lock().await;
         let dirs = self.dirs.clone();
-        let remove = move || Arrival::list(&dirs).iter().filter(|it| is_meant(it)).try_for_each(|it| it.remove(&dirs));
+        let remove = move || {
+            Arrival::list(&dirs).filter(|it| !it.is_installed && is_meant(it)).try_for_each(|it| it.remove(&dirs))
+        };
         crate::blocking::blocking(remove).await.map_err(lasting)
     }
 

@@ -2,20 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, SystemInfo, Volume};
 use bollard::query_parameters::{InspectContainerOptions, ListContainersOptions};
 use dunlin_core::backup::summary::Part;
 use dunlin_core::contract::{FetchOutcome, MoveFailure, StartFailure, Transfer};
-use dunlin_core::storage::groups::standby::OfferedData;
+use dunlin_core::storage::copies::verdict::OfferedData;
 use dunlin_core::storage::is_within;
 use dunlin_data::{
     CopyError, Examined, Mirrored, Original, STAGING_PREFIX, choose_staging_parent, mount_point, old_copy,
 };
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::{GroupId, MoveId, MovedData, VolumeName};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{BranchId, GroupId, MoveId, MovedData, VolumeName};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +31,9 @@ use crate::files::AllocDirs;
 
 /// The folder for copies of volumes, in the engine's root. The engine takes each folder in `volumes` for a volume.
 const ENGINE_STAGING: &str = "dunlin-copies";
+
+/// Tells this run of the agent from all others. Nothing on the disk could, because that may return to a snapshot.
+static RUN: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(()));
 
 /// The data that a node offers to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -63,12 +69,6 @@ struct OfferedRoot {
 }
 
 impl Offer {
-    /// The place of a root on the node that has made the offer.
-    #[must_use]
-    pub fn find_path(&self, name: &VolumeName) -> Option<&Path> {
-        self.roots.iter().find(|root| root.data.name == *name)?.path.as_deref()
-    }
-
     /// Its volumes and folders.
     #[must_use]
     pub fn data(&self) -> Vec<OfferedData> {
@@ -183,11 +183,28 @@ fn check_nested(roots: &MovedData, nested: &[VolumeName]) -> Result<(), MoveFail
 }
 
 /// Reads the marks of the protected roots, and decides which of them get one. Blocks.
-fn examine(roots: &mut [OfferedRoot], size_limits: &BTreeMap<VolumeName, Option<u64>>) -> Result<(), OfferError> {
+fn examine(
+    roots: &mut [OfferedRoot],
+    size_limits: &BTreeMap<VolumeName, Option<u64>>,
+    to: NodeId,
+    is_move: bool,
+) -> Result<(), OfferError> {
     for root in roots.iter_mut() {
-        let (Some(path), Some(limit)) = (&root.path, size_limits.get(&root.data.name)) else { continue };
+        let Some(path) = &root.path else { continue };
+        let branch = BranchId::new(*RUN, to, root.data.since);
+        let Some(limit) = size_limits.get(&root.data.name) else {
+            // Data that has had a standby takes its mark along. Its points would otherwise look like forks.
+            if let Some(mark) = dunlin_data::find_mark(path)
+                && is_move
+                && path.is_dir()
+            {
+                root.data.set_mark(Some(mark), false, branch);
+                root.is_marked = true;
+            }
+            continue;
+        };
         match dunlin_data::examine(path, *limit) {
-            Ok(Examined { mark, is_file }) => root.data = OfferedData { mark, is_file, ..root.data.clone() },
+            Ok(Examined { mark, is_file }) => root.data.set_mark(mark, is_file, branch),
             Err(error @ CopyError::File { .. }) => return Err(lasting(error).into()),
             Err(error @ CopyError::TooLarge(_)) => {
                 let name = &root.data.name;
@@ -200,7 +217,7 @@ fn examine(roots: &mut [OfferedRoot], size_limits: &BTreeMap<VolumeName, Option<
     // A mark changes a file's stamp, so the next cut reads it again. Files get one only in a group without a folder.
     let has_folder = roots.iter().any(|root| root.is_protected && !root.data.is_file);
     for root in roots {
-        root.is_marked = root.is_protected && !(root.data.is_file && has_folder);
+        root.is_marked |= root.is_protected && !(root.data.is_file && has_folder);
     }
     Ok(())
 }
@@ -217,8 +234,9 @@ pub(super) fn is_mount_free(place: &Path, group: GroupId) -> bool {
 
 /// Checks that a copy could take its place. Blocks.
 fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDirs) -> Result<Mirrored, OfferError> {
-    let OfferedRoot { data: OfferedData { name, since, .. }, is_protected, is_marked, labels, options, .. } =
-        root.clone();
+    let OfferedRoot {
+        data: OfferedData { name, since, lineage, .. }, is_protected, is_marked, labels, options, ..
+    } = root.clone();
     let (destination, mut staging) = find_places(&name, offer.group, info, dirs);
     let is_foreign_folder = name.is_folder() && !root.data.is_file && root.path.is_none();
     if is_foreign_folder && mount_point::is_mount_point(&destination) {
@@ -226,7 +244,7 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         // A file that appears later must not cost the group its copy.
         let may_use = (offer.may_replace && inside.exists()) || is_mount_free(&destination, offer.group);
         if may_use && dunlin_data::check_destination(&inside, &inside).is_ok() {
-            return Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging: inside });
+            return Ok(Mirrored { name, since, is_protected, is_marked, labels, options, lineage, staging: inside });
         }
         // `--replace` would not help.
         if !offer.may_replace && !inside.exists() && !may_use {
@@ -265,7 +283,7 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
             checked => checked.map_err(lasting)?,
         }
     }
-    Ok(Mirrored { name, since, is_protected, is_marked, labels, options, staging })
+    Ok(Mirrored { name, since, is_protected, is_marked, labels, options, lineage, staging })
 }
 
 /// The place of a volume or folder on this node, and the engine's record of a volume. None if it is not there.
@@ -285,11 +303,16 @@ pub(super) async fn locate(
 }
 
 impl Drivers {
-    /// Describes data for another node. Data that is gone is part of the offer, because its standby may have it.
+    /// Describes data for the node `to`. Data that is gone is part of the offer, because its standby may have it.
     ///
     /// # Errors
     /// The data cannot be copied, or the engine does not answer.
-    pub async fn offer_data(&self, transfer: &Transfer, moving: Option<MoveId>) -> Result<Offer, OfferError> {
+    pub async fn offer_data(
+        &self,
+        transfer: &Transfer,
+        to: NodeId,
+        moving: Option<MoveId>,
+    ) -> Result<Offer, OfferError> {
         let (docker, info) = self.shared.engine.connect_for_copy().await?;
         let mut roots = Vec::new();
         for (name, since) in &transfer.roots {
@@ -299,7 +322,7 @@ impl Drivers {
                 return Err(OfferError::Unfit(name.clone(), "it keeps its data in a plugin or on a device".to_owned()));
             }
             roots.push(OfferedRoot {
-                data: OfferedData { name: name.clone(), since: *since, mark: None, is_file: false },
+                data: OfferedData::unmarked(name.clone(), *since),
                 is_protected: transfer.protected.contains_key(name),
                 is_marked: false,
                 labels: volume.iter().flat_map(|volume| volume.labels.clone()).collect(),
@@ -308,7 +331,8 @@ impl Drivers {
             });
         }
         let size_limits = transfer.protected.clone();
-        let roots = on_thread(move || examine(&mut roots, &size_limits).map(|()| roots)).await??;
+        let roots =
+            on_thread(move || examine(&mut roots, &size_limits, to, moving.is_some()).map(|()| roots)).await??;
         let user_mapping = describe_user_mapping(&info);
         Ok(Offer {
             group: transfer.group,
@@ -343,9 +367,18 @@ impl Drivers {
             let gone =
                 || lasting(format!("{} is gone; `dunlin volume rm {name} --forget` gives it up", name.describe()));
             let path = root.path.clone().ok_or_else(gone)?;
-            Ok(Original { path, is_marked: root.is_marked })
+            Ok(Original { path, lineage: root.is_marked.then(|| root.data.lineage.clone()) })
         };
         offer.roots.iter().map(original).collect()
+    }
+
+    /// The place of a volume or folder that exists here, even if it is empty.
+    ///
+    /// # Errors
+    /// The engine does not answer.
+    pub async fn find_place(&self, name: &VolumeName) -> Result<Option<PathBuf>, MoveFailure> {
+        let (docker, _) = self.shared.engine.connect_for_copy().await?;
+        Ok(locate(&docker, name).await?.map(|(path, _)| path))
     }
 
     /// The places of those of these volumes and folders that hold data here. With `must_be_unused`, no container may
@@ -407,7 +440,7 @@ impl Drivers {
     /// The data could not take its place on this host.
     pub async fn accept_backup(&self, part: &Part, id: MoveId) -> Result<Vec<Mirrored>, MoveFailure> {
         let roots = part.roots.iter().map(|(name, root)| OfferedRoot {
-            data: OfferedData { name: name.clone(), since: root.since, mark: None, is_file: false },
+            data: OfferedData::unmarked(name.clone(), root.since),
             is_protected: false,
             is_marked: false,
             labels: root.labels.clone(),
@@ -429,7 +462,7 @@ impl Drivers {
         .map_err(MoveFailure::from)
     }
 
-    /// Finds the staging folders for an offer. An earlier seal of the group's copy ends here.
+    /// Finds the staging folders for an offer.
     ///
     /// # Errors
     /// The data could not take its place on this host.
@@ -445,7 +478,6 @@ impl Drivers {
         if offer.moving.is_some() {
             check_writers(&docker, &offer.names(), Writers::All).await?;
         }
-        self.unseal_data(offer.group, None).await?;
         let offer = offer.clone();
         let dirs = self.shared.engine.dirs.clone();
         on_thread(move || offer.roots.iter().map(|root| prepare(&offer, root, &info, &dirs)).collect()).await?

@@ -1,6 +1,5 @@
 //! Puts away the data whose home this node has ceased to be. A user's folder stays in its place, as an old copy.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -78,13 +77,12 @@ impl Drivers {
     pub async fn release_data(
         &self,
         group: GroupId,
-        names: &BTreeSet<VolumeName>,
+        name: VolumeName,
         mirror: &Arc<Mirror>,
     ) -> Result<(), MoveFailure> {
         let (_, info) = self.shared.engine.connect_for_copy().await?;
-        for (name, path) in self.find_data(names, true).await? {
+        if let Some((name, path)) = self.find_data(&[name.clone()].into(), true).await?.pop() {
             let mirror = Arc::clone(mirror);
-            let info = info.clone();
             let dirs = self.shared.engine.dirs.clone();
             let release = move || {
                 if belongs_to_user(&name, &dirs) {
@@ -97,10 +95,11 @@ impl Drivers {
             on_thread(release).await?.map_err(lasting)?;
         }
 
-        for name in names.iter().filter(|name| !name.is_folder()) {
-            if let Err(why) = self.remove_volume(&name.0).await {
-                tracing::warn!(%name, why, "cannot remove a volume whose old data is saved; it stays, empty");
-            }
+        self.shared.engine.forget_mark(&name).await;
+        if !name.is_folder()
+            && let Err(why) = self.remove_volume(&name.0).await
+        {
+            tracing::warn!(%name, why, "cannot remove a volume whose old data is saved; it stays, empty");
         }
         Ok(())
     }

@@ -86,6 +86,38 @@ stories! {
             .settle("60s", [])
     }
 
+    /// The snapshot is from before the old home has saved its writes as a point.
+    fork_stays_listed_when_its_host_returns_to_a_snapshot {
+        Story::cluster(4)
+            .start(Start::Running)
+            .service(DB)
+            .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("15s").cut(Cut::Clog, [0])
+            .at("70s").order(Order::Data(DataOrder::Promote), [2])
+            .at("71s").inject(HostFault::SaveDisk, [0])
+            .at("110s").heal([0])
+            .at("200s").crash(Crash::Hosts, [0])
+            .at("215s").restart(DiskState::Old, [0])
+            .settle("150s", [])
+    }
+
+    /// The snapshot is from a time at which the data had another home, so the node learns of its group from others.
+    home_that_has_forgotten_its_group_waits_for_the_standby {
+        Story::cluster(3)
+            .start(Start::Running)
+            .service(DB)
+            .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("35s").order(Order::Data(DataOrder::Move), [1])
+            .at("45s").inject(HostFault::SaveDisk, [0])
+            .at("100s").order(Order::Data(DataOrder::Move), [0])
+            .at("150s").cut(Cut::Clog, [0])
+            .at("151s").crash(Crash::Hosts, [0])
+            .at("155s").restart(DiskState::Old, [0])
+            .at("500s").heal([0])
+            .at("530s").order(Order::Data(DataOrder::Repair), [2])
+            .settle("150s", [])
+    }
+
     /// A move gives a former standby new cuts, and is cancelled.
     target_of_a_cancelled_move_sets_no_writes_aside {
         Story::cluster(4)

@@ -1,7 +1,14 @@
-//! The layout of old data.
+//! The layouts of groups and of old data.
 
 use super::record::record;
-use crate::model::OldData;
+use crate::model::{DataGroup, OldData};
+
+record!(DataGroup {
+    fields { generation, home, members, excluded, standby, state, concerns, former_standbys }
+    extensions {
+        1 => ancestry,
+    }
+});
 
 record!(OldData {
     fields { node, group, members, fate, point, is_released, error }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use dunlin_core::backup::edits::{BackupEdit, Progress};
 use dunlin_core::backup::summary::{Part, Root, Upload};
 use dunlin_core::contract::{BackupRejection, MoveFailure};
+use dunlin_core::storage::copies::{Goal, InTheWay, Seal};
 use dunlin_data::{CopyError, HistoryError, Member, PointKind};
-use dunlin_drivers::{InTheWay, Seal};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId, VolumeName};
 use dunlin_gossip::wire::codec;
@@ -57,8 +57,9 @@ impl Copier {
         // A second attempt gets the same mirror, and so clears up after the first.
         let group = GroupId(hash64(&codec::encode(&names)));
         let roots = self.drivers.accept_backup(part, MoveId(group.0)).await?;
+        self.pursue(group, Goal::Receive).await?;
         let source = PointSource::Backup(target, part.group, part.snapshot.clone());
-        let (cut, _turn) = self.fetch_point(source, group, roots).await?;
+        let (cut, turn) = self.fetch_point(source, group, roots).await?;
         self.drivers.find_data(&names, true).await?;
         let homed = self.ask(|agent| names.into_iter().find(|name| agent.node.view().volumes().contains_key(name)));
         if let Some(name) = homed.await? {
@@ -74,7 +75,8 @@ impl Copier {
             drivers.seal_data(seal, &cut.members)
         });
         sealed.await?;
-        Ok(self.drivers.install_data(&data, slot.mirror).await?.into_iter().map(|it| it.path).collect())
+        let installed = self.pursue_in_turn(group, Goal::Install(data), &turn).await?;
+        Ok(installed.renamed.into_iter().map(|it| it.path).collect())
     }
 
     /// Makes an error of a restore a problem of its target, if it tells of damage there. A file that has vanished

@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use dunlin_core::contract::{CopyCommand, CopyReport, FeedOutcome, Input, MoveFailure, OldDataOutcome, Transfer};
-use dunlin_core::storage::groups::standby::list_marks;
+use dunlin_core::storage::copies::verdict::list_lineages;
 use dunlin_data::{CopyError, CutOutcome, Progress, Sender};
 use dunlin_drivers::{OfferError, release_free_heap};
 use dunlin_gossip::model::{Concern, GroupId};
@@ -173,7 +173,7 @@ impl Feed {
         last_cut: LastCut,
     ) -> Result<Infallible, FeedOutcome> {
         let drivers = &self.copier.drivers;
-        let mut offer = drivers.offer_data(transfer, None).await.map_err(|error| match error {
+        let mut offer = drivers.offer_data(transfer, self.standby.id, None).await.map_err(|error| match error {
             OfferError::Unfit(name, why) => FeedOutcome::Excluded(name, why),
             OfferError::Failed(failure) => FeedOutcome::Failed(failure),
         })?;
@@ -185,9 +185,8 @@ impl Feed {
                 Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
                 Refusal::Failed(failure) => FeedOutcome::Failed(failure),
             })?;
-        self.report(FeedOutcome::Accepted { copy_age }).await;
+        self.report(FeedOutcome::Accepted { copy_age, lineages: list_lineages(&offer.data()) }).await;
         let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
-        self.report(FeedOutcome::Found(list_marks(&offer.data()))).await;
         let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
         let trusts_write_events = transfer.trusts_write_events;
         let manifest = self.copier.plan_manifest(transfer, self.standby.id);

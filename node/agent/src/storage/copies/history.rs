@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dunlin_core::contract::{CopyAtRest, MoveFailure};
+use dunlin_core::storage::copies::Goal;
 use dunlin_core::storage::is_within;
 use dunlin_data::{CopyError, Cut, Mirror, Mirrored, Point, PointKind};
 use dunlin_drivers::judge_copy_error;
@@ -143,23 +144,23 @@ impl Copier {
     ) -> Result<Vec<Point>, MoveFailure> {
         let slot = self.slot(group).await?;
         let mut points = slot.run(Mirror::points).await?;
-        match change {
+        let goal = match change {
             HistoryChange::Save => {
                 if !self.await_cut(group, &slot.mirror).await {
                     return Err(MoveFailure::Passing("the standby gets no cuts".to_owned()));
                 }
                 return Ok(vec![slot.run(|mirror| mirror.save_point(PointKind::Last)).await?]);
             }
-            HistoryChange::Delete(id) => points.retain(|point| point.id == id),
+            HistoryChange::Delete(id) => Goal::DeletePoint(id),
             HistoryChange::Purge(removed) => {
-                points.retain(|point| covers(point.volumes.iter(), &removed));
-                self.retire(group, false).await?;
-                let homes = self.ask(|agent| agent.node.view().volumes().keys().cloned().collect::<Vec<_>>()).await?;
-                points.retain(|point| !homes.iter().any(|volume| covers(point.volumes.iter(), volume)));
+                self.pursue(group, Goal::Retire { keeps_last: false }).await?;
+                Goal::Purge(removed)
             }
-        }
-        let ids: Vec<String> = points.iter().map(|point| point.id.clone()).collect();
-        slot.run(move |mirror| mirror.remove_points(&ids).and_then(|()| mirror.delete_if_empty())).await?;
+        };
+        self.pursue(group, goal).await?;
+
+        let left = slot.run(Mirror::points).await?;
+        points.retain(|point| left.iter().all(|other| other.id != point.id));
         Ok(points)
     }
 
@@ -190,7 +191,7 @@ impl Copier {
         tracing::debug!(?result, "a point of history was sent");
     }
 
-    /// Makes roots of a point the copy of a mirror, and returns that cut.
+    /// Makes roots of a point the copy of a mirror that serves only one order, and returns that cut.
     pub(super) async fn fetch_point(
         &self,
         source: PointSource,
@@ -215,7 +216,7 @@ impl Copier {
             }
         };
         let received = link.run(move |channel| {
-            slot.mirror.clear(None)?;
+            slot.mirror.clear()?;
             slot.mirror.receive(&roots, None, channel, |_| Ok(()))?;
             Ok((slot.mirror.cut().ok_or(CopyError::Incomplete)?, turn))
         });
@@ -249,7 +250,7 @@ impl Copier {
             for member in &cut.members {
                 dunlin_data::install(&member.root.staging, member.id, &destination, None)?;
             }
-            slot.mirror.clear(None)
+            slot.mirror.clear()
         };
         dunlin_drivers::on_thread(install).await?.map_err(judge_copy_error)
     }

@@ -7,16 +7,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_core::contract::{CopyReport, Input, MoveFailure};
-use dunlin_core::storage::groups::standby::judge_retirement;
+use dunlin_core::storage::copies::UPKEEP;
 use dunlin_data::{CopyError, Mirror, PointKind};
 use dunlin_drivers::{judge_copy_error, on_thread};
-use dunlin_gossip::model::{GroupId, MovedData};
+use dunlin_gossip::model::GroupId;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Copier;
-use super::receive::describe_cut;
 use crate::run::Agent;
 
 /// The pause between two rounds in which points are saved and expire, and copies are given up.
@@ -41,15 +40,20 @@ pub(super) struct Slot {
 }
 
 /// The right to change a mirror's copy. It goes to the thread that does so, which may outlive its task.
-pub(super) type Turn = OwnedMutexGuard<()>;
+pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
 
 impl Slot {
+    /// The turn, if no stream and no other task has it.
+    pub(super) fn try_turn(&self) -> Option<Turn> {
+        Arc::clone(&self.turn).try_lock_owned().ok().map(Arc::new)
+    }
+
     /// Ends the stream that the mirror is receiving, and waits for the turn.
     pub(super) async fn take_turn(&self) -> Turn {
         loop {
             self.interrupt.notify_waiters();
             if let Ok(turn) = timeout(INTERRUPT_PAUSE, Arc::clone(&self.turn).lock_owned()).await {
-                return turn;
+                return Arc::new(turn);
             }
         }
     }
@@ -96,30 +100,6 @@ impl Copier {
         list_groups_in(&self.folder).await
     }
 
-    /// Deletes a group's copy if no node needs it. With `keeps_last`, its last cut becomes a point first. A cut
-    /// with writes that the home lacks always does.
-    pub(super) async fn retire(&self, group: GroupId, keeps_last: bool) -> Result<(), MoveFailure> {
-        let slot = self.slot(group).await?;
-        let Some(turn) = Arc::clone(&slot.turn).try_lock_owned().ok().filter(|_| slot.mirror.has_copy()) else {
-            return Ok(());
-        };
-        let cut = slot.mirror.cut();
-        let held = cut.clone().map(describe_cut);
-        let members = cut.into_iter().flat_map(|cut| cut.members);
-        let roots: MovedData = members.map(|member| (member.root.name, member.root.since)).collect();
-        let judge = move |agent: &mut Agent| match agent.node.has_come_up() {
-            true => judge_retirement(agent.node.view(), group, &roots, held.as_ref()),
-            false => None,
-        };
-        if let Some(kind) = self.ask(judge).await? {
-            let point = (keeps_last || kind == PointKind::SetAside).then_some(kind);
-            tracing::info!(%group, saved_as = ?point, "gives up a copy that no node needs");
-            self.drivers.unseal_data(group, None).await?;
-            slot.run(move |mirror| mirror.clear(point).map(|()| drop(turn))).await?;
-        }
-        Ok(())
-    }
-
     pub(super) async fn save_ages(self, groups: Vec<GroupId>) {
         // A disk that hangs must not collect threads.
         static SAVING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -131,20 +111,21 @@ impl Copier {
         }
     }
 
-    /// Saves and expires the points of a group.
-    async fn keep_history(&self, group: GroupId) -> Result<(), MoveFailure> {
+    /// Does the upkeep of one group, and tells the core of the points that wait for an operator.
+    async fn look_after(&self, group: GroupId) -> Result<(), MoveFailure> {
         let slot = self.slot(group).await?;
-        slot.run(|mirror| mirror.maintain_history().and_then(|()| mirror.delete_if_empty())).await.map(drop)
-    }
+        let mut result = Ok(());
+        for goal in UPKEEP {
+            result = result.and(self.pursue(group, goal).await.map(drop));
+        }
+        slot.mirror.set_history_error(result.as_ref().err().map(ToString::to_string));
 
-    /// Tells the core of the points of a group that wait for an operator.
-    async fn report_set_aside(&self, group: GroupId) -> Result<(), MoveFailure> {
-        let points = self.slot(group).await?.run(Mirror::points).await?;
+        let points = slot.run(Mirror::points).await?;
         for point in points.into_iter().filter(|point| point.kind == PointKind::SetAside) {
             let report = CopyReport::SetAside { group, point: point.id, volumes: point.volumes };
             self.report(Input::Copy(Box::new(report))).await;
         }
-        Ok(())
+        result
     }
 
     /// Looks after the mirrors, for as long as the agent runs.
@@ -164,12 +145,11 @@ impl Copier {
             sleep(UPKEEP_PAUSE).await;
             self.delete_unused_manifests().await;
             for group in self.list_groups().await {
-                let retired = self.retire(group, true).await;
-                let reported = self.report_set_aside(group).await;
-                if let Err(error) = self.keep_history(group).await.and(retired).and(reported) {
+                if let Err(error) = self.look_after(group).await {
                     tracing::warn!(%group, %error, "cannot look after a copy of data");
                 }
             }
+            self.report_marked().await;
         }
     }
 }

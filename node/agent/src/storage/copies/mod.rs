@@ -3,6 +3,7 @@
 mod backups;
 mod feed;
 pub(crate) mod history;
+mod holder;
 pub(crate) mod host_paths;
 pub(crate) mod lag;
 mod link;

@@ -7,16 +7,14 @@ use std::time::{Duration, Instant};
 
 use dunlin_core::contract::{CopyReport, Input, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
 use dunlin_core::query::{self, MoveProgress};
+use dunlin_core::storage::copies::Goal;
 use dunlin_core::storage::groups::MAX_LAG;
-use dunlin_core::storage::groups::standby::should_undo_deletion;
-use dunlin_data::{CopyError, Member, Mirror, Mirrored, PointKind, Progress, Sender, old_copy};
-use dunlin_drivers::{InTheWay, RenamedData, Seal, on_thread};
+use dunlin_data::{CopyError, Progress, Sender, old_copy};
+use dunlin_drivers::{RenamedData, on_thread};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId};
 use tokio::sync::oneshot;
 
-use super::history::PointSource;
-use super::mirrors::Slot;
 use super::peers::FETCH_IMAGES;
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
@@ -66,7 +64,7 @@ impl Agent {
                     return;
                 }
                 MoveStep::Install(group, data) => {
-                    tokio::spawn(async move { attempt.report(attempt.install(group, &data).await).await });
+                    tokio::spawn(async move { attempt.report(attempt.install(group, data).await).await });
                     return;
                 }
                 MoveStep::Send { to, transfer } => {
@@ -76,9 +74,9 @@ impl Agent {
                         attempt.report(attempt.send(&target, &transfer, progress, finishing).await).await
                     })
                 }
-                MoveStep::Promote { since, transfer } => {
-                    tokio::spawn(async move { attempt.report(attempt.promote(since, transfer, finishing).await).await })
-                }
+                MoveStep::Promote { since, undoes_deletion, transfer } => tokio::spawn(async move {
+                    attempt.report(attempt.promote(since, undoes_deletion, transfer, finishing).await).await
+                }),
                 MoveStep::Restore { since, point, transfer } => tokio::spawn(async move {
                     attempt.report(attempt.restore(since, &point, &transfer, finishing).await).await
                 }),
@@ -111,21 +109,11 @@ impl Attempt {
     }
 
     async fn discard(&self, group: GroupId) -> Outcome {
-        // A thread of an attempt that was given up may still be about to seal.
-        let slot = self.copier.slot(group).await?;
-        let turn = slot.take_turn().await;
-        self.copier.drivers.unseal_data(group, Some(self.id)).await?;
-        // The copy of a group may be that of its standby. The upkeep deletes it once no node needs it.
-        if group.0 == self.id.0 {
-            slot.run(move |mirror| mirror.clear(None).map(|()| drop(turn))).await?;
-        }
-        Ok(MoveOutcome::Done(Vec::new()))
+        self.copier.pursue(group, Goal::Abandon(self.id)).await.map(|_| MoveOutcome::Done(Vec::new()))
     }
 
-    async fn install(&self, group: GroupId, data: &MovedData) -> Outcome {
-        let slot = self.copier.slot(group).await?;
-        let _turn = slot.take_turn().await;
-        let renamed = self.copier.drivers.install_data(data, slot.mirror).await?;
+    async fn install(&self, group: GroupId, data: MovedData) -> Outcome {
+        let renamed = self.copier.pursue(group, Goal::Install(data)).await?.renamed;
         for RenamedData { path, .. } in renamed.iter().filter(|it| it.may_matter) {
             // A folder that cannot be read may have edits too.
             let checked = PathBuf::from(path);
@@ -137,53 +125,18 @@ impl Attempt {
     }
 
     /// Seals this node's copy.
-    async fn promote(&self, since: Hlc, transfer: Transfer, finishing: oneshot::Receiver<()>) -> Outcome {
-        let slot = self.copier.slot(transfer.group).await?;
-        let earlier = self.fetch_before_deletion(transfer.group, &slot).await?;
+    async fn promote(
+        &self,
+        since: Hlc,
+        undoes_deletion: bool,
+        transfer: Transfer,
+        finishing: oneshot::Receiver<()>,
+    ) -> Outcome {
+        let Transfer { group, roots, .. } = transfer;
+        let is_rebuilt = undoes_deletion && self.copier.pursue(group, Goal::UndoDeletion(self.id)).await?.is_rebuilt;
         self.await_stop(finishing).await?;
-        let turn = slot.take_turn().await;
-        let seal = Seal { id: self.id, group: transfer.group, renewed: Some(since), in_the_way: InTheWay::IsRenamed };
-        let drivers = Arc::clone(&self.copier.drivers);
-        let sealed = slot.run(move |mirror| {
-            let _turn = turn;
-            let last = mirror.seal()?;
-            let number = earlier.is_none().then_some(last.number);
-            let mut members = earlier.unwrap_or(last.members);
-            members.retain(|member| transfer.roots.get(&member.root.name) == Some(&member.root.since));
-            if members.len() < transfer.roots.len() {
-                return Err(CopyError::Incomplete);
-            }
-            drivers.seal_data(seal, &members).map(|()| number)
-        });
-        sealed.await.map(MoveOutcome::Sealed)
-    }
-
-    /// Builds a copy from the point before a deletion, if the last cut is from its middle and must not be promoted.
-    async fn fetch_before_deletion(&self, group: GroupId, slot: &Slot) -> Result<Option<Vec<Member>>, MoveFailure> {
-        if !self.copier.ask(move |agent| should_undo_deletion(agent.node.view(), group)).await? {
-            return Ok(None);
-        }
-        let deletion = slot.run(Mirror::find_unfinished_deletion).await?;
-        let Some((deletion, last)) = deletion.zip(slot.mirror.cut()) else { return Ok(None) };
-        tracing::info!(%group, point = deletion.point, "promotes the state from before a deletion");
-        if deletion.has_later_writes {
-            slot.run(|mirror| mirror.save_last_point(PointKind::SetAside)).await?;
-        }
-
-        let protected = last.members.into_iter().map(|member| member.root).filter(|root| root.is_protected);
-        let roots = protected.map(|root| {
-            let staging = root.staging.with_added_extension(self.id.to_string());
-            Mirrored { staging, is_protected: false, ..root }
-        });
-        let point = PointId { node: self.copier.me, group, id: deletion.point, target: None };
-        let (cut, _) =
-            self.copier.fetch_point(PointSource::History(point), GroupId(self.id.0), roots.collect()).await?;
-
-        let marked = slot.run(move |_| {
-            cut.members.iter().filter(|it| it.root.is_marked).try_for_each(|member| member.mark(last.number))?;
-            Ok(Some(cut.members))
-        });
-        marked.await
+        let sealed = self.copier.pursue(group, Goal::Promote { id: self.id, since, roots, is_rebuilt }).await?;
+        Ok(MoveOutcome::Sealed(if is_rebuilt { None } else { sealed.settled }))
     }
 
     /// Fetches a point, saves the present data as another, and seals the first.
@@ -195,30 +148,14 @@ impl Attempt {
         finishing: oneshot::Receiver<()>,
     ) -> Outcome {
         let Copier { drivers, .. } = &self.copier;
-        let offer = drivers.offer_data(transfer, None).await?;
+        let offer = drivers.offer_data(transfer, self.copier.me, None).await?;
         let roots = drivers.accept_data(&offer).await?;
+        self.copier.pursue(transfer.group, Goal::Receive).await?;
         let source = self.copier.find_source(point).await?;
-        let (cut, turn) = self.copier.fetch_point(source, transfer.group, roots).await?;
+        let (_, turn) = self.copier.fetch_point(source, transfer.group, roots).await?;
         self.await_stop(finishing).await?;
-        let present = drivers.find_data(&transfer.roots.keys().cloned().collect(), true).await?;
-        let seal = Seal { id: self.id, group: transfer.group, renewed: Some(since), in_the_way: InTheWay::IsDeleted };
-        let drivers = Arc::clone(drivers);
-        let history = self.copier.slot(point.group).await?;
-        let sealed = history.run(move |mirror| {
-            let _turn = turn;
-            if !present.is_empty() {
-                mirror.save_data(&present, PointKind::Last)?;
-            }
-            // The data stays protected whatever its size, and the standby sees that none of its writes is dropped.
-            // An empty volume has a mark too, though it is not among the present data.
-            for member in &cut.members {
-                if let Some(path) = offer.find_path(&member.root.name) {
-                    member.inherit_mark(path)?;
-                }
-            }
-            drivers.seal_data(seal, &cut.members)
-        });
-        sealed.await.map(|()| MoveOutcome::Sealed(None))
+        let goal = Goal::Restore { id: self.id, since, history: point.group };
+        self.copier.pursue_in_turn(transfer.group, goal, &turn).await.map(|_| MoveOutcome::Sealed(None))
     }
 
     /// Returns once the target has sealed its copy.
@@ -233,7 +170,7 @@ impl Attempt {
         if let Some(why) = self.copier.find_lack(target, transfer.host_paths.clone()).await? {
             return Err(target.blame(MoveFailure::Lasting(why)));
         }
-        let offer = drivers.offer_data(transfer, Some(self.id)).await?;
+        let offer = drivers.offer_data(transfer, target.id, Some(self.id)).await?;
         let originals = drivers.find_originals(&offer, transfer).await?;
         loop {
             let answer = FETCH_IMAGES.ask(net, target.id, &transfer.images).await;

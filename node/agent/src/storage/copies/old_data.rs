@@ -2,14 +2,16 @@
 
 use std::path::PathBuf;
 
-use dunlin_core::contract::{Comparison, MoveFailure, OldDataOutcome, OldDataStep, Transfer};
-use dunlin_data::{CopyError, LoggedCut, Manifest, Mirror, PointKind};
+use dunlin_core::contract::{Comparison, CopyReport, Input, MoveFailure, OldDataOutcome, OldDataStep, Transfer};
+use dunlin_core::storage::copies::Goal;
+use dunlin_data::{CopyError, LoggedCut, Manifest, Mirror, PointKind, find_mark};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, VolumeName};
 
 use super::Copier;
 use super::mirrors::list_groups_in;
+use crate::run::Agent;
 
 /// The folder in `DATA` with a manifest for each group that this node has sent.
 const MANIFESTS: &str = "manifests";
@@ -31,6 +33,19 @@ impl Copier {
         }
     }
 
+    /// Tells the core of data that may have returned with a snapshot of the disk.
+    pub(super) async fn report_marked(&self) {
+        let list_own = |agent: &mut Agent| {
+            let own = agent.node.view().volumes().iter().filter(|(_, home)| home.node == agent.me);
+            own.map(|(name, _)| name.clone()).collect()
+        };
+        let Ok(own) = self.ask(list_own).await else { return };
+        let marked = self.drivers.list_marked(&own).await;
+        if !marked.is_empty() {
+            self.report(Input::Copy(Box::new(CopyReport::Marked(marked)))).await;
+        }
+    }
+
     async fn compare(&self, group: GroupId, names: Vec<VolumeName>) -> Result<Option<Comparison>, MoveFailure> {
         let places = self.drivers.find_data(&names.iter().cloned().collect(), true).await?;
         let manifest = self.locate_manifest(group);
@@ -43,6 +58,17 @@ impl Copier {
         Ok(comparison)
     }
 
+    async fn release(
+        &self,
+        group: GroupId,
+        roots: Vec<VolumeName>,
+        needs_point: bool,
+    ) -> Result<OldDataOutcome, MoveFailure> {
+        // The first attempt to write the notes may have failed.
+        self.drivers.write_notes(&roots, &self.host, "another host").await?;
+        self.pursue(group, Goal::Release { roots, needs_point }).await.map(|_| OldDataOutcome::Released)
+    }
+
     pub(super) async fn work_on_old_data(
         &self,
         group: GroupId,
@@ -51,37 +77,28 @@ impl Copier {
         let slot = self.slot(group).await?;
         match step {
             OldDataStep::Compare(names) => self.compare(group, names).await.map(OldDataOutcome::Compared),
-            OldDataStep::Discard(names) => {
-                let _turn = slot.take_turn().await;
-                tracing::info!(%group, ?names, "gives up old data that its new home has; there is no room for a point");
-                self.drivers.write_notes(&names, &self.host, "another host").await?;
-                self.drivers.release_data(group, &names.into_iter().collect(), &slot.mirror).await?;
-                slot.run(Mirror::clear_base_if_full).await?;
-                Ok(OldDataOutcome::Released)
-            }
-            OldDataStep::Save(names, kind) => {
-                let roots = self.drivers.find_data(&names.into_iter().collect(), true).await?;
-                if roots.is_empty() {
+            OldDataStep::Discard(names) => self.release(group, names, false).await,
+            OldDataStep::Release(names) => self.release(group, names, true).await,
+            OldDataStep::Save { roots, kind, last_cut } => {
+                let places = self.drivers.find_data(&roots.keys().cloned().collect(), true).await?;
+                if places.is_empty() {
                     return Ok(OldDataOutcome::Saved(None));
                 }
-                let save = move |mirror: &Mirror| match mirror.save_data(&roots, kind) {
-                    Err(error @ CopyError::NoRoom(_)) => Ok(OldDataOutcome::NoRoom(error.to_string())),
-                    saved => Ok(OldDataOutcome::Saved(Some(saved?.id))),
+                let save = move |mirror: &Mirror| {
+                    let marks = places.iter().filter_map(|(name, path)| {
+                        Some((name.clone(), (*roots.get(name)?, find_mark(path)?.limit_to(last_cut))))
+                    });
+                    let point = match mirror.save_data(&places, kind, marks.collect()) {
+                        Err(error @ CopyError::NoRoom(_)) => return Ok(OldDataOutcome::NoRoom(error.to_string())),
+                        // The data counted as an ancestor when it was first saved.
+                        Ok(earlier) if kind == PointKind::SetAside && earlier.kind != kind => {
+                            mirror.set_aside(&earlier.id)?
+                        }
+                        saved => saved?,
+                    };
+                    Ok(OldDataOutcome::Saved(Some(point.id)))
                 };
                 slot.run(save).await
-            }
-            OldDataStep::Release(names) => {
-                let _turn = slot.take_turn().await;
-                // The first attempt may have failed.
-                self.drivers.write_notes(&names, &self.host, "another host").await?;
-                let names = names.into_iter().collect();
-                // The data may have changed since its point was saved, and that point may be gone.
-                let roots = self.drivers.find_data(&names, true).await?;
-                if !roots.is_empty() {
-                    slot.run(move |mirror| mirror.save_data(&roots, PointKind::SetAside)).await?;
-                }
-                self.drivers.release_data(group, &names, &slot.mirror).await?;
-                Ok(OldDataOutcome::Released)
             }
             OldDataStep::Find(names) => {
                 let found = self.drivers.find_data(&names.into_iter().collect(), false).await?;

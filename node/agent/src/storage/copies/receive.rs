@@ -5,16 +5,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dunlin_core::contract::{MoveFailure, Transfer};
-use dunlin_core::storage::groups::standby::{HeldCut, Verdict, judge_offer, list_marks};
+use dunlin_core::storage::copies::verdict::{Verdict, judge_offer};
+use dunlin_core::storage::copies::{Goal, InTheWay, Seal};
 use dunlin_data::{Cut, Mirror, Mirrored, PointKind};
-use dunlin_drivers::{InTheWay, Offer, OfferError, Seal};
+use dunlin_drivers::{Offer, OfferError};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{GroupId, VolumeName};
 use dunlin_host::clock;
 use dunlin_peer::Incoming;
 use serde::{Deserialize, Serialize};
 use tokio::sync::futures::OwnedNotified;
 
+use super::holder::describe_cut;
 use super::link::Link;
 use super::mirrors::{Slot, Turn};
 use super::peers::{MAX_MESSAGE, RECEIVE};
@@ -51,6 +53,7 @@ impl From<MoveFailure> for Refusal {
 
 /// A stream that this node has accepted.
 struct Reception {
+    group: GroupId,
     slot: Slot,
     turn: Turn,
     interrupted: OwnedNotified,
@@ -70,11 +73,6 @@ fn measure_copy_age(mirror: &Mirror, roots: &[Mirrored]) -> Option<Duration> {
     clock::wall().0.checked_sub(cut.at.0).filter(|_| has_all).map(Duration::from_millis)
 }
 
-pub(super) fn describe_cut(cut: Cut) -> HeldCut {
-    let protected = cut.members.into_iter().map(|member| member.root).filter(|root| root.is_protected);
-    HeldCut { number: cut.number, roots: protected.map(|root| (root.name, root.since, root.is_marked)).collect() }
-}
-
 impl Copier {
     /// Returns the stream once the peer has accepted the offer, with the age of its copy. The peer may be this node.
     pub(super) async fn offer(
@@ -86,8 +84,8 @@ impl Copier {
         let answer = self.send_offer(peer, offer).await;
         if matches!(answer, Err(Refusal::Diverged(_))) {
             // The stream before this one may have made a last cut since the marks were read.
-            let present = self.drivers.offer_data(transfer, offer.moving).await.map_err(MoveFailure::from)?;
-            if list_marks(&present.data()) != list_marks(&offer.data()) {
+            let present = self.drivers.offer_data(transfer, peer.id, offer.moving).await.map_err(MoveFailure::from)?;
+            if present.data() != offer.data() {
                 return Err(MoveFailure::Passing("the last stream had not ended yet".to_owned()).into());
             }
         }
@@ -133,9 +131,9 @@ impl Copier {
             let group = offer.group;
             let data = offer.data();
             let held = slot.mirror.cut().map(describe_cut);
-            let verdict = self.ask(move |agent| match agent.node.has_come_up() {
-                true => judge_offer(agent.node.view(), from, group, &data, held.as_ref()),
-                false => Verdict::NotNow("its agent is starting".to_owned()),
+            let verdict = self.ask(move |agent| match agent.node.current_view() {
+                Some(view) => judge_offer(view, from, group, &data, held.as_ref()),
+                None => Verdict::NotNow("its agent is starting".to_owned()),
             });
             match verdict.await? {
                 Verdict::Accept { last_point } => return Ok(last_point),
@@ -155,26 +153,33 @@ impl Copier {
         let interrupted = slot.interrupt.clone().notified_owned();
         let last_point = self.judge(from, offer, &slot).await?;
         let roots = self.drivers.accept_data(offer).await?;
+        self.pursue_in_turn(offer.group, Goal::Receive, &turn).await?;
         let in_the_way = if offer.may_replace { InTheWay::IsRenamed } else { InTheWay::Stays };
         let seal = offer.moving.map(|id| Seal { id, group: offer.group, renewed: None, in_the_way });
         let measured = roots.clone();
         let copy_age = slot.run(move |mirror| Ok(measure_copy_age(mirror, &measured))).await?;
         let copy_age = copy_age.filter(|_| last_point.is_none());
-        Ok(Reception { slot, turn, interrupted, roots, last_point, copy_age, seal })
+        Ok(Reception { group: offer.group, slot, turn, interrupted, roots, last_point, copy_age, seal })
     }
 
     /// Takes a stream until it ends. Its sender learns of any error.
     async fn receive(self, reception: Reception, link: Link) {
-        let Reception { slot, turn, interrupted, roots, last_point, seal, .. } = reception;
+        let Reception { group, slot, turn, interrupted, roots, last_point, seal, .. } = reception;
         slot.was_fed.store(true, Ordering::Relaxed);
+        let drivers = self.drivers.clone();
         let received = link.run(move |channel| {
             let _turn = turn;
-            let record = |cut: &Cut| seal.map_or(Ok(()), |seal| self.drivers.seal_data(seal, &cut.members));
-            slot.mirror.receive(&roots, last_point, channel, record)
+            let record = |cut: &Cut| seal.map_or(Ok(()), |seal| drivers.seal_data(seal, &cut.members));
+            let result = slot.mirror.receive(&roots, last_point, channel, record);
+            tracing::debug!(?result, "a stream of data has ended");
+            result.is_err_and(|error| slot.mirror.shares_full_disk(&error))
         });
-        tokio::select! {
-            result = received => tracing::debug!(?result, "a stream of data has ended"),
-            () = interrupted => {}
+        let lacks_room = tokio::select! {
+            lacks_room = received => lacks_room == Ok(true),
+            () = interrupted => false,
+        };
+        if lacks_room && let Err(error) = self.pursue(group, Goal::MakeRoom).await {
+            tracing::warn!(%group, %error, "cannot make room for a copy");
         }
     }
 }

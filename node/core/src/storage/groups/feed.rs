@@ -11,7 +11,7 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Concern, CopyState, DataGroup, DriverKind, Marks, MoveKind, MoveState, NodeHeader, VolumeName,
+    Ancestry, Concern, CopyState, DataGroup, DriverKind, Lineage, Lineages, MoveKind, MoveState, NodeHeader, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
@@ -45,8 +45,6 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const SURVEY_PAUSE: Duration = Duration::from_secs(60);
 /// The most nodes that one search asks whether they could run the services.
 const MAX_TRIED: usize = 8;
-/// The most former standbys in a record.
-const MAX_FORMER: usize = 4;
 
 /// The input and the commands of one update of a feed.
 pub(super) struct Tick<'a> {
@@ -81,12 +79,6 @@ impl Tick<'_> {
         })
     }
 
-    /// True if a move has copied the group to a node, and is about to end.
-    fn is_move_target(&self, node: NodeId) -> bool {
-        let mut orders = self.cluster.view.moves().iter();
-        orders.any(|(id, order)| order.group == self.plan.id && order.to == node && self.mover.has_caught_up(*id))
-    }
-
     fn has_heard_majority(&self) -> bool {
         let Snapshot { view, gossip, .. } = self.cluster;
         let members = || view.nodes().keys().filter(|node| gossip.roster().admits(**node));
@@ -110,6 +102,8 @@ struct Stream {
     transfer: Transfer,
     /// The host paths that the standby was last asked for.
     paths: BTreeSet<String>,
+    /// The lineages of its cuts, until the first has arrived.
+    offered: Lineages,
     has_cut: bool,
 }
 
@@ -125,12 +119,8 @@ pub(super) struct Feed {
     /// Until then the record may go on calling the copy current without a cut, if the stream has no trouble. An agent
     /// that has started does not know the lag.
     trusted_until: Instant,
-    /// The data's marks when this standby first accepted a stream.
-    first_marks: Option<Marks>,
-    /// The node that has taken the last cut, unless another has accepted a stream since. The record may not say so yet.
-    last_fed: Option<NodeId>,
-    /// The former standbys that a move has fed, each with its marks from before. A full disk keeps those in the record.
-    outdated_marks: BTreeMap<NodeId, Marks>,
+    /// The lineage of each root's last cut, with the stamp of its home.
+    lineages: BTreeMap<VolumeName, (Hlc, Lineage)>,
     /// Since when this node has tried to give this standby these members.
     began: Instant,
     /// Since when the services wait for the standby's answer.
@@ -165,9 +155,7 @@ impl Feed {
             error: None,
             last_cut: None,
             trusted_until: booted + STANDBY_WAIT,
-            first_marks: None,
-            last_fed: None,
-            outdated_marks: BTreeMap::new(),
+            lineages: BTreeMap::new(),
             began: now,
             waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
             diverged,
@@ -202,12 +190,6 @@ impl Feed {
         self.survey_at = now + SURVEY_PAUSE;
     }
 
-    pub(super) fn on_fed_by_move(&mut self, record: &DataGroup, target: NodeId) {
-        if let Some(Some(marks)) = record.former_standbys.get(&target) {
-            self.outdated_marks.insert(target, marks.clone());
-        }
-    }
-
     pub(super) fn forget_refusals(&mut self) {
         self.refused.clear();
         self.retry_at = Instant::ZERO;
@@ -215,22 +197,25 @@ impl Feed {
 
     /// Records news of the running stream. Returns false if the group's record cannot change with it.
     pub(super) fn on_outcome(&mut self, outcome: FeedOutcome, now: Instant) -> bool {
-        let Some(Stream { to, transfer, has_cut, .. }) = &mut self.stream else { return false };
+        let Some(Stream { to, transfer, offered, has_cut, .. }) = &mut self.stream else { return false };
         match outcome {
-            FeedOutcome::Accepted { copy_age } => {
+            FeedOutcome::Accepted { copy_age, lineages } => {
                 self.trusted_until = now + MAX_LAG.saturating_sub(copy_age.unwrap_or(MAX_LAG));
                 self.waits_since = None;
                 self.diverged = None;
-                self.last_fed.take_if(|fed| fed != to);
-            }
-            FeedOutcome::Found(marks) => {
-                self.first_marks.get_or_insert(marks);
+                *offered = lineages;
             }
             FeedOutcome::Cut(age) => {
                 let was_current = self.last_cut.is_some_and(|at| now.since(at) < MAX_LAG);
                 self.last_cut = Some(Instant::from_nanos(now.as_nanos().saturating_sub(age.as_nanos() as u64)));
-                self.last_fed = Some(*to);
-                *has_cut = true;
+                if !core::mem::replace(has_cut, true) {
+                    let roots = transfer.roots.clone().into_iter();
+                    let lineages = roots.map(|(name, since)| {
+                        let lineage = offered.remove(&name).unwrap_or_default();
+                        (name, (since, lineage))
+                    });
+                    self.lineages = lineages.collect();
+                }
                 self.refused.remove(to);
                 self.failures = 0;
                 self.error = None;
@@ -289,7 +274,6 @@ impl Feed {
             self.error = None;
         }
         if own.is_none() {
-            self.first_marks = None;
             self.unfit_since = None;
             self.concerns.retain(|concern, _| matches!(concern, Concern::MissedWrite | Concern::Damaged));
         }
@@ -302,7 +286,9 @@ impl Feed {
         let generation = tick.record.map_or(0, |record| record.generation + u64::from(record.home != me));
         let state = self.judge(tick, standby, continued.map_or(&CopyState::Copying, |record| &record.state));
         let concerns = self.concerns.clone();
-        let former_standbys = self.list_former(tick, standby);
+        let mut former_standbys = tick.record.map(|record| record.former_standbys.clone()).unwrap_or_default();
+        // A node that takes cuts again has judged its old copy.
+        former_standbys.retain(|node, _| *node != me && (Some(*node) != standby || self.last_cut.is_none()));
         DataGroup {
             generation,
             home: me,
@@ -312,35 +298,36 @@ impl Feed {
             state,
             concerns,
             former_standbys,
+            ancestry: self.list_ancestry(tick),
         }
     }
 
-    /// The former standbys of the record. One that takes cuts again has saved its point before, and leaves the list.
-    fn list_former(&self, tick: &Tick<'_>, standby: Option<NodeId>) -> BTreeMap<NodeId, Option<Marks>> {
-        let Some(record) = tick.record else { return BTreeMap::new() };
-        let mut former = record.former_standbys.clone();
-        former.retain(|node, marks| marks.is_none() || marks.as_ref() != self.outdated_marks.get(node));
-        let fed = standby.filter(|_| self.last_cut.is_some());
-        former.retain(|node, _| Some(*node) != fed && !tick.is_move_target(*node));
-        for marks in former.values_mut().filter(|marks| marks.is_none()) {
-            marks.clone_from(&self.first_marks);
-        }
-        if let Some(last) = record.standby.filter(|node| Some(*node) != standby) {
-            let marks = former.entry(last).or_default();
-            // Marks from its earlier time as a former standby would make its newer cuts look like a fork.
-            marks.take_if(|_| self.last_fed == Some(last));
-            if former.len() > MAX_FORMER {
-                // A node that is up has judged its copy by now.
-                let others = former.keys().copied().filter(|node| *node != last);
-                let dropped = others.max_by_key(|node| tick.cluster.view.is_up(*node));
-                former.retain(|node, _| Some(*node) != dropped);
-            }
-        }
-        // The copy of a new home has become the data.
-        if record.home != tick.cluster.me {
-            former.remove(&tick.cluster.me);
-        }
-        former
+    /// The descent of the members, and of former ones that still exist and have no group yet.
+    fn list_ancestry(&self, tick: &Tick<'_>) -> BTreeMap<VolumeName, Ancestry> {
+        let view = tick.cluster.view;
+        let members = &tick.plan.members;
+        let mut all = tick.record.map(|record| record.ancestry.clone()).unwrap_or_default();
+        all.retain(|name, _| {
+            !members.contains_key(name) && view.volumes().contains_key(name) && view.group_of(name).is_none()
+        });
+        all.extend(members.iter().map(|(name, since)| (name.clone(), self.trace(tick, name, *since))));
+        all
+    }
+
+    /// The descent of a member. It continues that in the last record, which may be of another group or home.
+    fn trace(&self, tick: &Tick<'_>, name: &VolumeName, since: Hlc) -> Ancestry {
+        let mut records = tick.record.into_iter().chain(tick.cluster.view.data_groups().values());
+        let record = records.find(|record| record.members.contains_key(name) || record.ancestry.contains_key(name));
+        let earlier = record.and_then(|record| record.ancestry.get(name));
+        let earlier_since = record.and_then(|record| record.members.get(name)).copied();
+
+        let lineage = match (self.lineages.get(name), earlier) {
+            (Some((stamp, lineage)), _) if *stamp == since => lineage.clone(),
+            (_, Some(earlier)) if earlier_since == Some(since) => earlier.lineage.clone(),
+            _ => Lineage::default(),
+        };
+        let first_since = earlier.map(|it| it.first_since).or(earlier_since).unwrap_or(since);
+        Ancestry { first_since: first_since.min(since), lineage }
     }
 
     fn choose_standby(&mut self, tick: &Tick<'_>) -> Option<NodeId> {
@@ -438,7 +425,14 @@ impl Feed {
             *tick.attempts += 1;
             let attempt = *tick.attempts;
             tick.commands.push(CopyCommand::Feed { attempt, to, transfer: transfer.clone() });
-            self.stream = Some(Stream { attempt, to, transfer, paths: BTreeSet::new(), has_cut: false });
+            self.stream = Some(Stream {
+                attempt,
+                to,
+                transfer,
+                paths: BTreeSet::new(),
+                offered: Lineages::new(),
+                has_cut: false,
+            });
         }
     }
 

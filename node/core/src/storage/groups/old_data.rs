@@ -28,7 +28,7 @@ use crate::snapshot::{Batch, Snapshot};
 use crate::storage::failover::conditions::overlaps;
 use crate::storage::homes::{all_homes, batch_of};
 use crate::view::View;
-use crate::view::moves::roots_of;
+use crate::view::moves::{are_nested, roots_of};
 
 /// How long the services must have been ready at the new home. A home that fails at once is seen as down by then.
 const SETTLING: Duration = Duration::from_secs(10);
@@ -194,6 +194,8 @@ struct Task {
     shortage: Option<Shortage>,
     has_notes: bool,
     is_running: bool,
+    /// The fate in the record when the last step began.
+    fate: Option<Fate>,
     outcome: Option<OldDataOutcome>,
     next_at: Option<Instant>,
     settled_since: Option<Instant>,
@@ -207,6 +209,8 @@ pub(super) struct OldDataKeeper {
     points: BTreeMap<String, (GroupId, Vec<VolumeName>)>,
     /// The folders with files of their own that the shell has renamed since the last update.
     renamed: Vec<String>,
+    /// The data that the shell has found, and that no record explains. True if it was so in the report before, too.
+    strays: BTreeMap<VolumeName, bool>,
 }
 
 impl OldDataKeeper {
@@ -223,6 +227,24 @@ impl OldDataKeeper {
 
     pub(super) fn on_renamed(&mut self, path: String) {
         self.renamed.push(path);
+    }
+
+    pub(super) fn on_marked(&mut self, names: Vec<VolumeName>) {
+        self.strays = names.into_iter().map(|name| (name.clone(), self.strays.contains_key(&name))).collect();
+    }
+
+    /// Gives a record to old data that this node had put away, before its disk returned to a snapshot.
+    fn record_strays(&mut self, view: &View, batch: &mut Batch) {
+        let me = view.me();
+        self.strays.retain(|name, _| {
+            let is_used = view.volumes().iter().any(|(other, home)| home.node == me && are_nested(name, other));
+            !is_used && view.group_of(name).is_some() && view.old_data_at(me, name).is_none()
+        });
+        for (name, _) in self.strays.extract_if(.., |_, is_confirmed| *is_confirmed) {
+            let Some(home) = view.volumes().get(&name) else { continue };
+            let former = Home { node: me, since: Hlc::default(), ..home.clone() };
+            batch.push(record_replaced(&name, &former, GroupId(hash64(name.0.as_bytes())), Fate::Left));
+        }
     }
 
     /// Gives each renamed folder a record, which makes it a problem until an operator deletes it.
@@ -253,6 +275,7 @@ impl OldDataKeeper {
     pub(super) fn update(&mut self, cluster: Snapshot<'_>, now: Instant, effects: &mut CopyEffects) -> bool {
         let view = cluster.view;
         self.record_points(view, &mut effects.batch);
+        self.record_strays(view, &mut effects.batch);
         self.record_renamed(cluster.me, &mut effects.batch);
         effects.batch.extend(overrule_old_homes(cluster));
         self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
@@ -264,7 +287,10 @@ impl OldDataKeeper {
                 task.has_notes = true;
                 effects.commands.push(command);
             }
-            if let Some(outcome) = task.outcome.take() {
+            // Another node may have doubted an ancestor while that was saved as a point that expires.
+            if let Some(outcome) = task.outcome.take()
+                && task.fate == Some(old.fate)
+            {
                 let next = task.apply(view, old.clone(), outcome);
                 if next.as_ref().is_some_and(|next| next.error.is_some()) {
                     task.next_at = Some(now + RETRY);
@@ -276,6 +302,7 @@ impl OldDataKeeper {
                 }
             } else if let Some(step) = task.choose_step(view, old, now) {
                 task.is_running = true;
+                task.fate = Some(old.fate);
                 effects.commands.push(CopyCommand::OldData { id: *id, group: old.group, step });
             }
         }
@@ -300,16 +327,18 @@ impl Task {
         let roots = roots_of(&members).into_keys().collect();
         let is_proven = self.shortage.take_if(|it| *it == Shortage::MayDiscard).is_some();
         let needs_proof = old.fate == Fate::SetAside || self.shortage.is_some();
+        let last_cut = old.base.map_or(u64::MAX, |base| base.number);
+        let save = |kind| Some(OldDataStep::Save { roots: roots_of(&members), kind, last_cut });
         match (old.fate, &old.point) {
             (_, Some(point)) if old.is_released => Some(OldDataStep::FindPoint(point.clone())),
-            (Fate::Left, _) => (!is_home).then(|| OldDataStep::Find(members.into_keys().collect())),
+            (Fate::Left, _) => (!is_home).then(|| OldDataStep::Find(members.keys().cloned().collect())),
             _ if !may_act => None,
             _ if planted(Bug::OldDataDroppedUnsaved) => Some(OldDataStep::Discard(roots)),
             (_, Some(_)) => Some(OldDataStep::Release(roots)),
             (Fate::Point, None) if is_proven && can_spare(view, old) => Some(OldDataStep::Discard(roots)),
             (_, None) if needs_proof && old.base.is_some() => Some(OldDataStep::Compare(roots)),
-            (Fate::Point, None) => Some(OldDataStep::Save(roots, PointKind::Last)),
-            (Fate::SetAside, None) => Some(OldDataStep::Save(roots, PointKind::SetAside)),
+            (Fate::Point, None) => save(PointKind::Last),
+            (Fate::SetAside, None) => save(PointKind::SetAside),
         }
     }
 

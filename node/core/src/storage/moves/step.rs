@@ -21,6 +21,8 @@ use crate::claims::judge::cannot_stay;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
 use crate::forecast::data_move::find_obstacle;
 use crate::snapshot::Snapshot;
+use crate::storage::copies::verdict::should_undo_deletion;
+use crate::storage::failover::conditions::find_successor;
 use crate::storage::groups::Protector;
 use crate::text::node_name;
 use crate::view::moves::{DataSet, Stage, roots_of};
@@ -211,9 +213,25 @@ impl Step<'_> {
             self.command(MoveStep::Abort);
             self.run.fail(failure, self.now);
         }
-        if let Phase::Failed(why) = self.run.phase.clone() {
-            self.record_failure(&why);
+        match self.run.phase.clone() {
+            // The old home is barred, and no operator watches.
+            Phase::Failed(why) if self.is_takeover() && !self.has_timed_out() => {
+                self.run.stops = 0;
+                self.run.fail(MoveFailure::Passing(why), self.now);
+            }
+            Phase::Failed(why) => self.record_failure(&why),
+            _ => {}
         }
+    }
+
+    fn is_takeover(&self) -> bool {
+        matches!(self.order.kind, MoveKind::Promotion { .. })
+            && find_successor(self.cluster.view, self.order.from, &self.names()) == Some(self.cluster.me)
+            && !planted(Bug::TakeoverGivesUp)
+    }
+
+    fn has_timed_out(&self) -> bool {
+        matches!(self.order.kind, MoveKind::Promotion { since, .. } if since.wall().plus(PROMOTION_TIMEOUT) < self.wall)
     }
 
     fn advance(&mut self) -> Result<(), MoveFailure> {
@@ -248,7 +266,7 @@ impl Step<'_> {
             set.members = self.order.members.clone();
         }
         let checked = match self.order.kind {
-            MoveKind::Promotion { since, .. } if since.wall().plus(PROMOTION_TIMEOUT) < self.wall => {
+            MoveKind::Promotion { .. } if self.has_timed_out() => {
                 Err(format!("the promotion was ordered more than {} s ago", PROMOTION_TIMEOUT.as_secs()))
             }
             MoveKind::Promotion { .. } => {
@@ -301,7 +319,10 @@ impl Step<'_> {
         let transfer = Transfer { may_replace: self.order.may_replace, ..transfer };
         let step = match &self.order.kind {
             MoveKind::Move => MoveStep::Send { to: self.order.to, transfer },
-            MoveKind::Promotion { since, .. } => MoveStep::Promote { since: *since, transfer },
+            MoveKind::Promotion { since, .. } => {
+                let undoes_deletion = should_undo_deletion(self.cluster.view, self.order.group);
+                MoveStep::Promote { since: *since, undoes_deletion, transfer }
+            }
             MoveKind::Restore { since, point } => MoveStep::Restore { since: *since, point: point.clone(), transfer },
         };
         self.begin_attempt(step, phase);

@@ -2,7 +2,7 @@
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Arming, Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Mount, MountSource, NodeOrders,
+    Arming, Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Lineage, Mount, MountSource, NodeOrders,
     Protection, ProtectionLevel, Service, Succession, Term, VolumeName, Workload,
 };
 use dunlin_gossip::time::Wall;
@@ -13,12 +13,13 @@ use crate::contract::{CopyCommand, VolumeRejection};
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
 use crate::requests::copies::{SurveyedCopy, choose_copy, protect};
+use crate::storage::copies::verdict::{has_forked, is_copy_needed};
+use crate::storage::copies::{HeldCut, HeldRoot};
 use crate::storage::failover::conditions::{Unarmed, find_heir, is_outvoted};
-use crate::storage::groups::standby::{HeldCut, has_forked, is_copy_needed};
 use crate::storage::{Decided, Note};
 use crate::view::View;
 
-const GROUP: GroupId = GroupId(1);
+pub(super) const GROUP: GroupId = GroupId(1);
 
 pub(super) fn volume(name: &str) -> VolumeName {
     VolumeName(name.to_string())
@@ -51,7 +52,7 @@ fn view_of(cluster: &Cluster) -> View {
 }
 
 /// A view in which `db` mounts these volumes, and only `data` has a current copy. Also returns the home and standby.
-fn with_standby(volumes: &[&str]) -> (View, String, String) {
+pub(super) fn with_standby(volumes: &[&str]) -> (View, String, String) {
     with_standby_among(3, volumes)
 }
 
@@ -68,6 +69,7 @@ fn with_standby_among(nodes: usize, volumes: &[&str]) -> (View, String, String) 
         standby: Some(id(standby)),
         state: CopyState::Current,
         former_standbys: [].into(),
+        ancestry: [].into(),
         concerns: BTreeMap::new(),
     };
     view.copies.groups.insert(GROUP, group);
@@ -245,10 +247,12 @@ fn home_without_a_majority_is_outvoted_only_if_it_has_armed_its_data() {
 }
 
 #[test]
-fn former_standby_has_forked_only_if_a_volume_of_its_own_copy_has_gone_back() {
+fn former_standby_of_version_0_3_has_forked_only_if_a_volume_of_its_own_copy_has_gone_back() {
     let (mut view, ..) = with_standby(&["data"]);
     let me = view.me();
-    let held = HeldCut { number: 500, roots: Vec::from([(volume("data"), dunlin_gossip::hlc::Hlc::default(), true)]) };
+    let mark = Some(Lineage::default().mark_at(500));
+    let root = HeldRoot { since: dunlin_gossip::hlc::Hlc::default(), is_protected: true, mark };
+    let held = HeldCut { changed_at: Wall(0), roots: [(volume("data"), root)].into() };
     for (marks, is_forked) in [([("data", 500), ("added", 30)], false), ([("data", 0), ("added", 500)], true)] {
         let marks = marks.map(|(name, mark)| (volume(name), mark)).into();
         view.copies.groups.get_mut(&GROUP).expect("a group").former_standbys = [(me, Some(marks))].into();

@@ -18,6 +18,7 @@ mod fetches;
 mod forecasts;
 mod half_dead;
 mod holddown;
+mod holder;
 mod implicit_data;
 mod jobs;
 mod learnt_reservations;

@@ -9,22 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::TargetLock;
 use dunlin_gossip::time::Wall;
-use serde::{Deserialize, Serialize};
 
 use super::Target;
 use crate::error::CopyError;
 use crate::history::repository::Location;
 use crate::history::{HistoryError, Storage, draw_password};
 use crate::now;
-
-const RENEW_EVERY: Duration = Duration::from_secs(20);
-/// How long after a renewal its holder may begin requests, and after how long others ignore the lock.
-const VALID_FOR: Duration = Duration::from_mins(2);
-const STALE_AFTER: Duration = Duration::from_mins(5);
 
 /// The right to send requests to a target. It has no end unless a [`Lock`] gives it one.
 #[derive(Debug)]
@@ -91,17 +85,10 @@ impl Storage for Guarded {
     }
 }
 
-#[derive(Serialize, Deserialize)]
-struct LockFile {
-    node: String,
-    host: String,
-    at: Wall,
-}
-
 struct Holder {
     folder: Location,
     name: String,
-    file: LockFile,
+    file: TargetLock,
     permit: Arc<Permit>,
 }
 
@@ -109,16 +96,16 @@ impl Holder {
     fn write(&mut self) -> Result<(), CopyError> {
         self.file.at = now();
         self.folder.write(&self.name, &serde_json::to_vec(&self.file).map_err(io::Error::from)?)?;
-        self.permit.extend(self.file.at.plus(VALID_FOR));
+        self.permit.extend(self.file.end());
         Ok(())
     }
 
     /// Fails if another node has a lock. Removes stale locks, and those of this node's earlier agents.
     fn check_alone(&self) -> Result<(), CopyError> {
         for (name, _) in self.folder.list("")?.into_iter().filter(|(name, _)| *name != self.name) {
-            let found = self.folder.find(&name)?.and_then(|bytes| serde_json::from_slice::<LockFile>(&bytes).ok());
+            let found = self.folder.find(&name)?.and_then(|bytes| serde_json::from_slice::<TargetLock>(&bytes).ok());
             let Some(other) = found else { continue };
-            if other.node != self.file.node && other.at.distance(now()) < STALE_AFTER {
+            if other.excludes(&self.file, now()) {
                 return Err(HistoryError::Locked(other.host).into());
             }
             self.folder.remove(&name)?;
@@ -167,15 +154,17 @@ impl Target {
         let mut holder = Holder {
             folder: Location { storage: Arc::clone(&self.storage), ..self.cluster.location.with_folder(super::LOCKS) },
             name: draw_password()?,
-            file: LockFile { node: node.to_string(), host: host.to_owned(), at: now() },
+            file: TargetLock { node: node.to_string(), host: host.to_owned(), at: now() },
             permit: Arc::clone(&self.permit),
         };
         holder.write()?;
         holder.check_alone()?;
         let (holding, released) = mpsc::channel();
         let thread = thread::Builder::new().name("backup-lock".to_owned()).spawn(move || {
-            while released.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
-                let _is_tried_again = holder.renew();
+            while released.recv_timeout(TargetLock::RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+                if let Err(error) = holder.renew() {
+                    tracing::warn!(%error, "cannot renew the lock on a backup's target");
+                }
             }
         })?;
         Ok(Lock { holding, thread })

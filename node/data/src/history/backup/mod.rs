@@ -8,11 +8,10 @@ mod lock;
 mod upload;
 mod verify;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_gossip::model::{GroupId, VolumeName};
-use dunlin_gossip::time::Wall;
+use dunlin_gossip::model::{GroupId, StoredPoint, VolumeName};
 
 pub use self::archive::Archive;
 use self::lock::Guarded;
@@ -101,38 +100,40 @@ impl Target {
 
     /// Deletes backups, and the data of the cluster's repository that no other uses. It needs the [`Lock`].
     pub fn remove_backups(&self, ids: &[String]) -> Result<(), CopyError> {
-        let ids = ids.iter().map(|id| parse_id(id)).collect::<Result<Vec<_>, _>>()?;
-        remove_snapshots(&self.cluster, &ids)
+        remove_snapshots(&self.cluster, ids)
     }
 
-    /// Deletes the other points of a group from `since` on, and the data that only they use. It needs the [`Lock`].
-    /// With `sweeps`, the packs of interrupted uploads go in any case, and so does a repository without points.
-    pub fn retain_points(
+    /// The snapshots of a group. It reads none of those in `kept`.
+    pub fn list_points(
         &self,
         group: GroupId,
         kept: &BTreeSet<String>,
-        since: Wall,
-        sweeps: bool,
-    ) -> Result<(), CopyError> {
+    ) -> Result<BTreeMap<String, StoredPoint>, CopyError> {
         let repository = self.repository(Some(group));
-        let all = repository.list(SNAPSHOTS)?;
-        let mut unused = Vec::new();
-        for id in all.iter().filter(|id| !kept.contains(&id.to_string())) {
-            let snapshot = ignore_damage(repository.load::<Snapshot>(SNAPSHOTS, *id))?;
-            // A snapshot that somebody has made with restic stays.
-            unused.extend(
-                snapshot
-                    .is_none_or(|snapshot| snapshot.to_point(*id).is_some_and(|point| point.at >= since))
-                    .then_some(*id),
-            );
+        let mut points = BTreeMap::new();
+        for id in repository.list(SNAPSHOTS)? {
+            let point = if kept.contains(&id.to_string()) {
+                StoredPoint::Other
+            } else if let Some(snapshot) = ignore_damage(repository.load::<Snapshot>(SNAPSHOTS, id))? {
+                snapshot.to_point(id).map_or(StoredPoint::Other, |point| StoredPoint::Own(point.at))
+            } else {
+                StoredPoint::Damaged
+            };
+            points.insert(id.to_string(), point);
         }
-        if sweeps && kept.is_empty() && unused == all {
-            repository.remove(SNAPSHOTS, &unused)?;
-            return repository.location.list("")?.iter().try_for_each(|(name, _)| repository.location.remove(name));
-        }
-        // The data of a kept point that is missing stays too, because `restic recover` can find it.
-        let has_all = kept.iter().all(|id| Id::parse(id).is_some_and(|id| all.contains(&id)));
-        if (unused.is_empty() && !sweeps) || !has_all { Ok(()) } else { remove_snapshots(&repository, &unused) }
+        Ok(points)
+    }
+
+    /// Deletes points of a group, and all packs that no other uses. It needs the [`Lock`].
+    pub fn remove_points(&self, group: GroupId, ids: &[String]) -> Result<(), CopyError> {
+        remove_snapshots(&self.repository(Some(group)), ids)
+    }
+
+    /// Deletes all files of a group, its points first. It needs the [`Lock`].
+    pub fn remove_repository(&self, group: GroupId) -> Result<(), CopyError> {
+        let repository = self.repository(Some(group));
+        repository.remove(SNAPSHOTS, &repository.list(SNAPSHOTS)?)?;
+        repository.location.list("")?.iter().try_for_each(|(name, _)| repository.location.remove(name))
     }
 
     /// Sends volumes and folders of a group's snapshot to a mirror that has no cut, as one final cut.
@@ -161,7 +162,8 @@ fn list_groups(location: &Location) -> Result<BTreeSet<GroupId>, CopyError> {
 }
 
 /// Damage stops the prune, and is left for [`Target::verify`] to report.
-fn remove_snapshots(repository: &Repository, ids: &[Id]) -> Result<(), CopyError> {
-    repository.remove(SNAPSHOTS, ids)?;
+fn remove_snapshots(repository: &Repository, ids: &[String]) -> Result<(), CopyError> {
+    let ids = ids.iter().map(|id| parse_id(id)).collect::<Result<Vec<_>, _>>()?;
+    repository.remove(SNAPSHOTS, &ids)?;
     ignore_damage(prune::prune(repository)).map(drop)
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::GroupId;
+use dunlin_gossip::model::{GroupId, StoredPoint};
 use serde_json::json;
 
 use super::*;
@@ -162,7 +162,9 @@ fn failure_of_any_request_of_an_upload_or_a_prune_harms_no_kept_backup() {
     let files: Vec<_> = files.collect();
     let run = |target: &Target| {
         let (new, _) = target.upload(&fixture.history, &point.id, GROUP)?;
-        target.retain_points(GROUP, &[kept.clone(), new.clone()].into(), Wall(0), false).map(|()| new)
+        let mut unused = target.list_points(GROUP, &[kept.clone(), new.clone()].into())?;
+        unused.retain(|_, point| *point != StoredPoint::Other);
+        target.remove_points(GROUP, &Vec::from_iter(unused.into_keys())).map(|()| new)
     };
     for (requests, recovers) in (0..).flat_map(|requests| [(requests, true), (requests, false)]) {
         fs::remove_dir_all(fixture.path("target")).unwrap();
@@ -235,12 +237,11 @@ fn blob_of_an_image_with_another_hash_is_not_saved() {
 }
 
 #[test]
-fn point_stays_if_it_is_older_than_all_known_backups() {
+fn point_is_listed_with_its_moment_until_its_repository_is_removed() {
     let (mut fixture, target) = Fixture::with_target();
     let (snapshot, _) = fixture.back_up(&target);
-    target.retain_points(GROUP, &BTreeSet::new(), Wall(START + 1), true).unwrap();
-    assert_eq!(verify(&target, &snapshot, false).incomplete, BTreeSet::new());
-    target.retain_points(GROUP, &BTreeSet::new(), Wall(START), true).unwrap();
+    assert_eq!(target.list_points(GROUP, &[].into()).unwrap(), [(snapshot, StoredPoint::Own(Wall(START)))].into());
+    target.remove_repository(GROUP).unwrap();
     assert_eq!(target.list_groups().unwrap(), BTreeSet::new());
 }
 
@@ -259,8 +260,8 @@ fn file_that_the_disk_cannot_read_hides_no_other_backup_and_is_never_deleted() {
     }
     assert_eq!(target.list_backups().unwrap().into_iter().filter_map(|(_, summary)| summary).count(), 1);
     assert_eq!(verify(&target, &snapshot, true).incomplete, [snapshot.clone()].into());
-    fixture.back_up(&target);
-    target.retain_points(GROUP, &[snapshot.clone()].into(), Wall(0), true).unwrap();
+    let (later, _) = fixture.back_up(&target);
+    target.remove_points(GROUP, &[later]).unwrap();
     assert_eq!(fetch(&target, &snapshot).unwrap(), describe(&fixture.path("data")));
     assert!(bad.iter().all(|path| path.is_symlink()));
 }

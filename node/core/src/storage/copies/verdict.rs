@@ -8,16 +8,18 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    CopyState, DataGroup, GroupId, Marks, MoveKind, MoveOrder, MoveState, MovedData, PointKind, VolumeName,
+    BranchId, CopyState, DataGroup, GroupId, Lineage, Lineages, Mark, MoveKind, MoveOrder, MoveState, PointKind,
+    VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
+use super::{HeldCut, HeldRoot};
 use crate::storage::failover::conditions::find_successor;
 use crate::view::View;
 use crate::view::moves::Stage;
 
 /// A root that a home offers.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OfferedData {
     /// Its name.
     pub name: VolumeName,
@@ -27,15 +29,37 @@ pub struct OfferedData {
     pub mark: Option<u64>,
     /// True for a file. An editor that saves it drops its mark.
     pub is_file: bool,
+    /// The lineage of the cuts that the stream brings.
+    #[serde(default)]
+    pub lineage: Lineage,
 }
 
-/// The last cut that a node holds of a group.
-#[derive(Clone, Debug)]
-pub struct HeldCut {
-    /// Its number.
-    pub number: u64,
-    /// Its protected roots, each with the stamp of its home and whether the home has marked it.
-    pub roots: Vec<(VolumeName, Hlc, bool)>,
+impl OfferedData {
+    /// A root without a standby.
+    #[must_use]
+    pub fn unmarked(name: VolumeName, since: Hlc) -> Self {
+        Self { name, since, mark: None, is_file: false, lineage: Lineage::default() }
+    }
+
+    /// Adds what the disk says about a root with a standby. Its next cuts belong to `branch`.
+    pub fn set_mark(&mut self, mark: Option<Mark>, is_file: bool, branch: BranchId) {
+        self.mark = mark.as_ref().map(|mark| mark.number);
+        self.is_file = is_file;
+        // A folder without a mark descends from nothing. The descent of such a file is unknown.
+        if mark.is_some() || !is_file {
+            self.lineage = mark.unwrap_or_default().continue_on(branch);
+        }
+    }
+
+    fn read_mark(&self) -> Mark {
+        self.lineage.mark_at(self.mark.unwrap_or(0))
+    }
+}
+
+/// The lineages of a stream's cuts.
+#[must_use]
+pub fn list_lineages(roots: &[OfferedData]) -> Lineages {
+    roots.iter().filter(|root| !root.lineage.is_empty()).map(|root| (root.name.clone(), root.lineage.clone())).collect()
 }
 
 /// The answer to an offer.
@@ -93,46 +117,53 @@ pub fn judge_offer(
 fn compare_with_copy(view: &View, group: GroupId, roots: &[OfferedData], held: &HeldCut) -> Verdict {
     let is_new_standby = view.data_groups().get(&group).is_some_and(|it| it.state == CopyState::Copying);
     let is_forked = has_forked(view, group, held);
-    let number = held.number;
-    let mut keeps_last = is_forked;
-    for (name, since, is_marked) in &held.roots {
-        match roots.iter().find(|root| root.name == *name && root.since == *since) {
-            Some(root) if *is_marked && root.mark.map_or(!root.is_file, |mark| mark < number) => {
-                if !planted(Bug::StaleHomeOverwrites) {
-                    return Verdict::Diverged(name.clone());
-                }
-            }
-            // Cuts for other nodes raise the mark too, even that of a home which has lost writes of this copy.
-            Some(root) => keeps_last |= is_new_standby || root.mark.map_or(*is_marked, |mark| mark > number + 1),
-            None => keeps_last = true,
+    let mut needs_point = is_forked;
+    let mut drops_writes = is_forked;
+    for (name, own) in held.roots.iter().filter(|(_, root)| root.is_protected) {
+        let offered = roots.iter().find(|root| root.name == *name);
+        needs_point |= offered.is_none_or(|root| root.since != own.since);
+        let (Some(root), Some(cut)) = (offered, &own.mark) else {
+            needs_point |= is_new_standby;
+            continue;
+        };
+
+        let mark = root.read_mark();
+        if mark.includes(cut) || (mark.number >= cut.number && planted(Bug::BranchIgnored)) {
+            // Without a lineage, cuts for other nodes may have raised the number of a home that has lost writes.
+            needs_point |= !mark.surely_includes(cut) && (is_new_standby || mark.number > cut.number + 1);
+        } else if root.since != own.since || is_fork(view, name, own.since, cut) {
+            // An operator has chosen that data, or it has long been in use with another standby.
+            drops_writes |= !planted(Bug::ReplacedWritesExpire);
+        } else if root.is_file && root.mark.is_none() {
+            needs_point = true;
+        } else if !planted(Bug::StaleHomeOverwrites) {
+            return Verdict::Diverged(name.clone());
         }
     }
 
-    let kind = if is_forked || has_later_writes(held, roots) { PointKind::SetAside } else { PointKind::Last };
-    Verdict::Accept { last_point: (keeps_last && !planted(Bug::LastCutUnsaved)).then_some(kind) }
+    let kind = if drops_writes { PointKind::SetAside } else { PointKind::Last };
+    Verdict::Accept { last_point: (needs_point && !planted(Bug::LastCutUnsaved)).then_some(kind) }
 }
 
-/// The marks of offered roots. A file without one is left out, because an editor may have saved it.
-#[must_use]
-pub fn list_marks(roots: &[OfferedData]) -> Marks {
-    let known = roots.iter().filter(|root| root.mark.is_some() || !root.is_file);
-    known.map(|root| (root.name.clone(), root.mark.unwrap_or(0))).collect()
+/// The lineage of the live data, if that is known and has once had its home with this stamp.
+pub(super) fn find_lineage<'a>(view: &'a View, name: &VolumeName, since: Hlc) -> Option<&'a Lineage> {
+    let ancestry = view.group_of(name)?.1.ancestry.get(name)?;
+    (ancestry.first_since <= since && !ancestry.lineage.is_empty()).then_some(&ancestry.lineage)
 }
 
-/// True if this node's last cut of a group is later than the state with which the home went on to another standby. The
-/// home has then returned from a snapshot, or with an empty disk, while this node was away.
+/// True if the live data has gone on without the writes of a cut.
+pub(super) fn is_fork(view: &View, name: &VolumeName, since: Hlc, cut: &Mark) -> bool {
+    find_lineage(view, name, since).is_some_and(|live| live.has_left(cut)) && !planted(Bug::ForkUnnoticed)
+}
+
+/// True if a root of this node's last cut of a group is a fork.
 pub(crate) fn has_forked(view: &View, group: GroupId, held: &HeldCut) -> bool {
-    let former = view.data_groups().get(&group).and_then(|record| record.former_standbys.get(&view.me()));
-    let Some(Some(marks)) = former else { return false };
-    let is_older = |name: &VolumeName| marks.get(name).is_some_and(|mark| *mark < held.number);
-    held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_older(name)) && !planted(Bug::ForkUnnoticed)
-}
-
-/// True if an offer would replace writes that its data does not have. They stay as a point until an operator decides.
-fn has_later_writes(held: &HeldCut, roots: &[OfferedData]) -> bool {
-    let is_older = |root: &OfferedData| root.mark.is_none_or(|mark| mark < held.number);
-    let is_replaced = |name: &VolumeName| roots.iter().any(|root| root.name == *name && is_older(root));
-    held.roots.iter().any(|(name, _, is_marked)| *is_marked && is_replaced(name)) && !planted(Bug::ReplacedWritesExpire)
+    let former = view.data_groups().get(&group).and_then(|record| record.former_standbys.get(&view.me())?.as_ref());
+    held.roots.iter().any(|(name, root)| match &root.mark {
+        Some(cut) if cut.lineage.is_empty() => former.and_then(|it| it.get(name)).is_some_and(|at| *at < cut.number),
+        Some(cut) => is_fork(view, name, root.since, cut),
+        None => false,
+    })
 }
 
 /// True if a promotion should return to the state from before an unfinished deletion: the home has lost the data, and
@@ -146,10 +177,9 @@ pub fn should_undo_deletion(view: &View, group: GroupId) -> bool {
 }
 
 /// The kind of point that this node's copy of a group becomes before it is deleted. None if the copy has to stay.
-/// `roots` has all roots of its last cut, including those without protection.
-#[must_use]
-pub fn judge_retirement(view: &View, group: GroupId, roots: &MovedData, held: Option<&HeldCut>) -> Option<PointKind> {
-    if is_copy_needed(view, group) || (lacks_other_copy(view, roots) && !planted(Bug::CopyDroppedAtMerge)) {
+pub(super) fn judge_retirement(view: &View, group: GroupId, held: Option<&HeldCut>) -> Option<PointKind> {
+    let is_only_copy = held.is_some_and(|held| lacks_other_copy(view, held));
+    if is_copy_needed(view, group) || (is_only_copy && !planted(Bug::CopyDroppedAtMerge)) {
         return None;
     }
     Some(if held.is_some_and(|held| has_forked(view, group, held)) { PointKind::SetAside } else { PointKind::Last })
@@ -161,9 +191,9 @@ fn has_successor(view: &View, group: &DataGroup) -> bool {
     is_current && (group.standby != Some(group.home) || group.home == view.me())
 }
 
-/// True if one of these roots is in a group whose standby has no current copy yet, as after two groups have merged.
-fn lacks_other_copy(view: &View, roots: &MovedData) -> bool {
-    roots.iter().any(|(name, since)| {
+/// True if a root of a cut is in a group whose standby has no current copy yet, as after two groups have merged.
+fn lacks_other_copy(view: &View, held: &HeldCut) -> bool {
+    held.roots.iter().any(|(name, HeldRoot { since, .. })| {
         view.group_of(name).is_some_and(|(_, it)| it.members.get(name) == Some(since) && !has_successor(view, it))
     })
 }

@@ -5,13 +5,15 @@
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
 
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::model::{Point, PointKind};
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
-
-use super::{Point, PointKind};
 
 const HOUR_MS: u64 = 3_600_000;
 /// Spans of time, in hours.
@@ -23,7 +25,7 @@ const MIN_DELETION_POINTS: usize = 5;
 /// The ages of the points of one history, in hours that this host has seen begin. So a jump of the clock, or a week
 /// without power, counts as one hour.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Ages {
+pub struct Ages {
     /// The hours since 1970 at the last count.
     counted_at: u64,
     points: BTreeMap<String, u64>,
@@ -33,7 +35,7 @@ pub(crate) struct Ages {
 
 impl Ages {
     /// The ages at a later look at the history.
-    pub(crate) fn advance(&self, points: &[Point], has_copy: bool, now: Wall) -> Self {
+    pub(super) fn advance(&self, points: &[Point], has_copy: bool, now: Wall) -> Self {
         let counted_at = now.0 / HOUR_MS;
         let passed = u64::from(counted_at != self.counted_at);
         let ages = points.iter().map(|it| (it.id.clone(), self.points.get(&it.id).map_or(0, |age| age + passed)));
@@ -62,13 +64,14 @@ impl Ages {
     /// | hourly: the newest | until the copy has been gone for a week |
     /// | last | for a week |
     /// | set aside | always |
-    pub(crate) fn list_expired(&self, points: &[Point]) -> Vec<String> {
+    pub(super) fn list_expired(&self, points: &[Point]) -> Vec<String> {
         let mut expired: Vec<&Point> =
             points.iter().filter(|point| point.kind == PointKind::Last && self.of(point) > WEEK).collect();
 
         let hourly = self.list_hourly(points);
         for (index, point) in hourly.iter().enumerate() {
             let is_expired = match hourly.get(index + 1) {
+                Some(_) if planted(Bug::PointExpiresByOwnAge) => self.of(point) > WEEK,
                 Some(successor) if index == 0 => self.of(successor) > WEEK,
                 Some(successor) => self.of(successor) > choose_span(point, successor),
                 None => self.without_copy > WEEK,
@@ -82,7 +85,7 @@ impl Ages {
 
     /// The point to delete when the disk is full. The history gets thinner, and never shorter: the oldest and the
     /// newest point stay, and so does each that has stood for two days.
-    pub(crate) fn choose_for_room<'a>(&self, points: &'a [Point]) -> Option<&'a Point> {
+    pub(super) fn choose_for_room<'a>(&self, points: &'a [Point]) -> Option<&'a Point> {
         let hourly = self.list_hourly(points);
         let brief = hourly.windows(2).skip(1).filter(|pair| self.of(pair[0]) - self.of(pair[1]) < 2 * DAY);
         let (before_deletions, regular): (Vec<&Point>, Vec<&Point>) =

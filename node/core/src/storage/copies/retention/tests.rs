@@ -1,7 +1,6 @@
 //! Runs a standby's upkeep over random calendars, and checks what a restore would find.
 
-use rand::{RngExt as _, SeedableRng as _};
-use rand_chacha::ChaCha8Rng;
+use dunlin_gossip::rng::{Rng, Seed};
 
 use super::*;
 
@@ -50,7 +49,7 @@ impl Standby {
     }
 
     fn list_kept(&self) -> Vec<u64> {
-        self.points.iter().map(|point| point.id.parse().unwrap()).collect()
+        self.points.iter().map(|point| point.id.parse().expect("an hour")).collect()
     }
 
     /// The states of the last hours: each with the hour of its save, and that of the next.
@@ -75,14 +74,14 @@ impl Standby {
 }
 
 /// Mixes busy, slow and quiet spells. Calls `each_hour` after each upkeep.
-fn run_calendars(each_hour: impl Fn(&mut Standby, &mut ChaCha8Rng)) {
+fn run_calendars(each_hour: impl Fn(&mut Standby, &mut Rng)) {
     for seed in 0..40 {
-        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut rng = Seed(seed).rng();
         let mut standby = Standby::default();
         for _ in 0..10 {
-            let activity = [0.0, 0.02, 0.3, 1.0][rng.random_range(0..4)];
-            for _ in 0..rng.random_range(1..2 * WEEK) {
-                standby.pass_hour(rng.random_bool(activity).then_some(PointKind::Hourly));
+            let activity = [0, 2, 30, 100][rng.below(4) as usize];
+            for _ in 0..rng.range(1..2 * WEEK) {
+                standby.pass_hour((rng.below(100) < activity).then_some(PointKind::Hourly));
                 each_hour(&mut standby, &mut rng);
             }
         }
@@ -106,8 +105,8 @@ fn clock_that_jumps_either_way_expires_nothing_early() {
     run_calendars(|standby, rng| {
         standby.assert_day();
         standby.assert_week(DAY);
-        if rng.random_bool(0.01) {
-            standby.clock_error = [0, 40, -40, 5_000, -19_000][rng.random_range(0..5)] * 24;
+        if rng.below(100) == 0 {
+            standby.clock_error = [0, 40, -40, 5_000, -19_000][rng.below(5) as usize] * 24;
         }
     });
 }
@@ -115,7 +114,7 @@ fn clock_that_jumps_either_way_expires_nothing_early() {
 #[test]
 fn full_disk_leaves_a_week_of_history_with_each_state_that_lasted_two_days() {
     run_calendars(|standby, rng| {
-        if rng.random_bool(0.05) {
+        if rng.below(20) == 0 {
             standby.fill_disk();
             assert!(standby.points.len() <= 6, "{:?}", standby.list_kept());
         }

@@ -1,0 +1,82 @@
+//! The holder's plans for a history, in the cases that no scenario has: operators' deletions, and removed volumes.
+
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{Ancestry, BranchId, Lineage, Mark, Point, PointKind};
+use dunlin_gossip::time::Wall;
+
+use super::copy_reports::{GROUP, volume, with_standby};
+use super::id;
+use crate::storage::copies::{Goal, Holder, Inventory, Operation};
+use crate::view::View;
+
+const SINCE: Hlc = Hlc(5);
+
+fn branch_off(mark: Mark, run: u64) -> Lineage {
+    mark.continue_on(BranchId::new(run, id(0), SINCE))
+}
+
+/// Hourly points of the cuts 10, 20 and 30, and live data that has gone on from cut 10.
+fn fork(first_since: Hlc) -> (View, Inventory) {
+    let old = branch_off(Mark::default(), 1);
+    let (mut view, ..) = with_standby(&["data"]);
+    let ancestry = Ancestry { first_since, lineage: branch_off(old.mark_at(10), 2) };
+    view.copies.groups.get_mut(&GROUP).expect("a group").ancestry.insert(volume("data"), ancestry);
+
+    let mut disk = Inventory::default();
+    for number in [10, 20, 30] {
+        let marks = [(volume("data"), (SINCE, old.mark_at(number)))].into();
+        disk.history.points.push(Point {
+            id: number.to_string(),
+            marks,
+            ..Point::new(Wall(number), PointKind::Hourly)
+        });
+    }
+    (view, disk)
+}
+
+/// Returns the ids of the points at the goal.
+fn pursue(view: &View, disk: &mut Inventory, goal: Goal) -> Vec<String> {
+    let mut holder = Holder::new(GROUP, goal);
+    while let Some(operation) = holder.step(Some(view), disk, Wall(100)).continue_value() {
+        let points = &mut disk.history.points;
+        match operation {
+            Operation::SetAside(id) => {
+                let point = points.iter().find(|point| point.id == id).expect("a point").clone();
+                points.push(Point { id: format!("kept {id}"), kind: PointKind::SetAside, ..point });
+            }
+            Operation::Dismiss(ids) => {
+                points.iter_mut().filter(|it| ids.contains(&it.id)).for_each(|it| it.marks.clear())
+            }
+            Operation::DeletePoints(ids, _) => points.retain(|point| !ids.contains(&point.id)),
+            Operation::SaveAges(ages) => disk.history.ages = ages,
+            other => panic!("{other:?}"),
+        }
+    }
+    disk.history.points.iter().map(|point| point.id.clone()).collect()
+}
+
+#[test]
+fn fork_is_set_aside_once_and_one_deletion_gives_it_up() {
+    let (view, mut disk) = fork(SINCE);
+    for _ in 0..2 {
+        assert_eq!(pursue(&view, &mut disk, Goal::KeepHistory), ["10", "20", "30", "kept 30"]);
+    }
+
+    pursue(&view, &mut disk, Goal::DeletePoint("kept 30".into()));
+    assert_eq!(pursue(&view, &mut disk, Goal::KeepHistory), ["10", "20", "30"]);
+    assert!(!disk.history.points[0].marks.is_empty(), "an ancestor may still become a fork");
+}
+
+#[test]
+fn points_of_a_removed_volume_are_no_fork_of_its_namesake() {
+    let (view, mut disk) = fork(Hlc(SINCE.0 + 1));
+    assert_eq!(pursue(&view, &mut disk, Goal::KeepHistory), ["10", "20", "30"]);
+}
+
+#[test]
+fn full_disk_takes_no_fork_that_is_not_set_aside() {
+    let (view, mut disk) = fork(SINCE);
+    assert_eq!(pursue(&view, &mut disk, Goal::MakeRoom), ["10", "20", "30"]);
+    pursue(&view, &mut disk, Goal::KeepHistory);
+    assert_eq!(pursue(&view, &mut disk, Goal::MakeRoom), ["10", "30", "kept 30"]);
+}

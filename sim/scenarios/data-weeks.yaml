@@ -1,0 +1,19 @@
+name: data-weeks
+about: three weeks of history, with a restore, idle data and a full disk
+hosts: 4
+start: running
+services:
+  - name: db
+    on: [0]
+    stop: 1s
+    spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}
+timeline:
+  - {at: 5s, name-standby: [1]}
+  - {at: 10s, hasten-history: [0]}
+  - {at: 20s, restore: [0]}
+  - {at: 200s, stop-writes: [0]}
+  - {at: 390s, move-data: [2]}
+  - {at: 450s, fill-to-reserve: [1]}
+  - {at: 470s, name-standby: [3]}
+settle: 50s
+end: 525s

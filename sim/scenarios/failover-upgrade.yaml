@@ -1,0 +1,24 @@
+name: failover-upgrade
+about: hosts with the formats of version 0.3.0 are upgraded one by one, and a home is lost half-way
+hosts: 3
+start: running
+services:
+  - name: db
+    on: [0]
+    stop: 1s
+    spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}
+  - name: app
+    on: [0]
+    spec: {"constraints": [{"attribute": "volume._files", "op": "Equal", "value": "here"}]}
+timeline:
+  - {at: 1s, use-old-formats: [0, 1, 2]}
+  - {at: 5s, fail-over: [0]}
+  - {at: 6s, name-standby: [2]}
+  - {at: 25s, name-standby: [1]}
+  - {at: 60s, use-new-formats: [0]}
+  - {at: 110s, pull-plug: [0]}
+  - {at: 165s, restart: kept-disk}
+  - {at: 200s, use-new-formats: [2]}
+  - {at: 220s, use-new-formats: [1]}
+settle: 100s
+end: 325s
