@@ -182,7 +182,7 @@ fn core_does_not_import_query() {
 
 #[test]
 fn subsystems_do_not_import_the_node() {
-    let folders = ["claims/", "rollout/", "storage/", "notify/", "http/", "forecast/", "view/", "contract/"];
+    let folders = ["claims/", "rollout/", "data/deploy/", "notify/", "http/", "forecast/", "view/", "contract/"];
     let is_subsystem = |file: &str| folders.iter().any(|folder| file.starts_with(folder));
     let mut found = core_lines_with("Node", is_subsystem);
     found.retain(|line| line.contains("use crate::") || line.contains("crate::Node") || line.contains("engine::Node"));
@@ -392,7 +392,7 @@ const LIMITS: [(&str, &str, &str); 40] = [
     ("node/core/src/requests/some_services.rs", "KEPT_RUNS: usize = 100;", "that a stack keeps | 100 |"),
     ("node/core/src/view/cron.rs", "MOST_RUNS: usize = 64;", "| concurrent runs of a cron service | 64 |"),
     (
-        "node/core/src/storage/moves.rs",
+        "node/core/src/data/moves.rs",
         "MAX_MEMBERS: usize = 64;",
         "| volumes and folders that move or are copied together | 64 |",
     ),

@@ -10,7 +10,7 @@
 mod access;
 mod addresses;
 pub mod api;
-mod backup;
+pub mod data;
 pub mod disk;
 pub mod dns;
 mod docker;
@@ -33,7 +33,6 @@ pub mod settings;
 mod shutdown;
 mod start;
 mod status;
-pub mod storage;
 pub mod uninstall;
 pub mod upgrade;
 mod usage;

@@ -40,6 +40,7 @@ use sources::Wake;
 pub(crate) use sources::{Sources, StopSignals};
 use tokio::sync::{oneshot, watch};
 
+use crate::data::copies::Transfers;
 use crate::disk::{Disk, Progress};
 use crate::dns::NameServer;
 use crate::identity::certificates::CertManager;
@@ -52,7 +53,6 @@ use crate::registries::Logins;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
 use crate::status::metrics::{self, Measured};
-use crate::storage::copies::Transfers;
 use crate::upgrade::Upgrader;
 use crate::watchdog::Pulse;
 
@@ -107,7 +107,7 @@ pub(crate) struct Agent {
     pub(crate) samples: Samples,
     pub(crate) usage: crate::usage::UsageHistory,
     pub(crate) listener: crate::access::ListenerState,
-    pub(crate) backup_turns: Arc<crate::backup::Turns>,
+    pub(crate) backup_turns: Arc<crate::data::backup::Turns>,
     pub(crate) transfers: Transfers,
     /// For tasks that report back to the loop.
     pub(crate) own_handle: AgentHandle,

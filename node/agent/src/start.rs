@@ -25,8 +25,8 @@ use dunlin_host::clock;
 use dunlin_transport::{AgentPhase, Net, NetConfig};
 use tokio::sync::mpsc;
 
-use crate::addresses;
 use crate::api::Api;
+use crate::data::copies::Transfers;
 use crate::disk::{self, Disk, Loaded};
 use crate::dns::{self, NameServer};
 use crate::error::AgentError;
@@ -35,17 +35,14 @@ use crate::identity::duplicate_node::{self, OvertakeHistory, PeerAddresses};
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::{self, Membership};
 use crate::identity::{lan, seeds};
-use crate::images;
 use crate::network::{self, Network};
-use crate::run::CallQueue;
 use crate::run::call::LoopHandle;
-use crate::run::read;
-use crate::run::{Agent, End, Parts, Sources, StopSignals, offending_record};
+use crate::run::{Agent, CallQueue, End, Parts, Sources, StopSignals, offending_record, read};
 use crate::settings::Settings;
-use crate::storage::copies::Transfers;
 use crate::upgrade::Upgrader;
 use crate::upgrade::trial::{self, Trial, TrialEnd};
 use crate::watchdog::{self, Pulse};
+use crate::{addresses, images};
 
 /// Capacity of the queue of network events.
 const NET_QUEUE: usize = 4_096;
@@ -205,7 +202,7 @@ async fn agent(
     tracing::info!(node = %agent.me, name = %read::name(&agent.node, agent.me), %cluster, %at, "the node is up");
 
     let prober = tokio::spawn(dns::probe::probe(handle.clone(), resolvers, cluster.to_string()));
-    let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(handle.clone(), Arc::clone(&agent.drivers)));
+    let sweeper = tokio::spawn(crate::data::work_dirs::sweep(handle.clone(), Arc::clone(&agent.drivers)));
     let releases =
         tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.images), Arc::clone(&agent.drivers)));
     let sockets = tokio::spawn(crate::docker::serve(&agent, handle.clone(), settings));
@@ -476,7 +473,7 @@ fn core(
         port_range: settings.ports.clone(),
         rebalance: settings.rebalance,
         crashed: loaded.crashed,
-        horizon: loaded.previous.and_then(|boot| crate::storage::horizon::read(&settings.data_dir, boot)),
+        horizon: loaded.previous.and_then(|boot| crate::data::horizon::read(&settings.data_dir, boot)),
         skip: guard.skip.clone(),
         damaged: loaded.damaged,
         at_hand: guard.at_hand.clone(),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use dunlin_core::contract::{Ack, DeployOptions};
+use dunlin_core::data::deploy::LocalPath;
 pub use dunlin_core::images::PullPolicy;
 use dunlin_core::query::ModelObject;
 pub use dunlin_core::query::ask::{AddressMove, Headroom, Move, Planned, UrlChange};
@@ -10,7 +11,6 @@ pub use dunlin_core::query::{
     ConflictRow, DataRow, FailureRow, FieldRow, LocationRow, OpenRow, PortRow, RevisionRow, RolloutRow, RunRow,
     ServiceRow, StackRow, VersionRow, WaveNodeRow, WaveRow, WriteRow,
 };
-use dunlin_core::storage::LocalPath;
 use dunlin_gossip::model::{RolloutPolicy, Service, ServiceName, Waves};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

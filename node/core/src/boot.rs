@@ -21,11 +21,11 @@ use dunlin_names::NameChange;
 use crate::allocation::{Durability, OwnAllocation};
 use crate::claims::rebalance;
 use crate::contract::{Adopted, ClaimEvent, DriverCommand, NodeConfig, NodeEvent, Output, Outputs};
+use crate::data::homes::VolumeHomes;
 use crate::dns_names::Names;
 use crate::engine::Node;
 use crate::rollout::failure;
 use crate::snapshot::snapshot;
-use crate::storage::homes::VolumeHomes;
 use crate::view::View;
 
 /// For this long after a boot, a node that has not been heard from does not count as down.

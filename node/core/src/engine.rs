@@ -38,6 +38,10 @@ use crate::claims::rebalance::Rebalancer;
 use crate::claims::{Scheduler, holddown};
 use crate::contract::{CopyReport, DriverEvent, Input, NodeConfig, NodeEvent, Output, Outputs};
 use crate::counts::Counts;
+use crate::data::failover::Failover;
+use crate::data::homes::VolumeHomes;
+use crate::data::moves::Mover;
+use crate::data::standby::Protector;
 use crate::dns_names::Names;
 use crate::event_log::Log;
 use crate::jobs::Jobs;
@@ -54,10 +58,6 @@ use crate::requests::merge::Merges;
 use crate::rollout::RolloutEditor;
 use crate::rollout::wave::{Waves, own_waves};
 use crate::snapshot::{Snapshot, snapshot};
-use crate::storage::failover::Failover;
-use crate::storage::groups::Protector;
-use crate::storage::homes::VolumeHomes;
-use crate::storage::moves::Mover;
 use crate::view::View;
 
 /// The largest capacity of the gossip output buffer that is kept between calls.

@@ -23,7 +23,7 @@ use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
 pub use self::eviction::in_use;
-use crate::storage::apply::renew_dependents;
+use crate::data::deploy::apply::renew_dependents;
 use crate::text::listed;
 use crate::view::View;
 

@@ -11,7 +11,7 @@
 //!    then resolve to it.
 //!
 //! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`claims`], `allocation`, `rollout`,
-//! [`requests`], `nodes`, [`jobs`], [`storage`], [`lease`], `network`, [`http`], [`notify`], `boot`,
+//! [`requests`], `nodes`, [`jobs`], [`data`], [`lease`], `network`, [`http`], [`notify`], `boot`,
 //! `forecast`, [`query`].
 //!
 //! This crate must never read a clock or use a file, a socket or a process. Two nodes that hold the same records must
@@ -25,12 +25,12 @@ pub mod access;
 mod allocation;
 pub mod amount;
 pub mod autoscale;
-pub mod backup;
 mod boot;
 pub mod claims;
 mod conflicts;
 pub mod contract;
 mod counts;
+pub mod data;
 mod dns_names;
 pub mod docker;
 mod engine;
@@ -55,7 +55,6 @@ pub mod requests;
 mod rollout;
 pub mod secrets;
 mod snapshot;
-pub mod storage;
 #[cfg(test)]
 mod test_node;
 #[cfg(test)]

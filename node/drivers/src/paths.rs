@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dunlin_core::storage::{Finding, Kind};
+use dunlin_core::data::deploy::{Finding, Kind};
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
 

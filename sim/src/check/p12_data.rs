@@ -1,10 +1,9 @@
 //! P12: data that is copied, moved, promoted or restored is a state that its group had, and no write is destroyed.
 //! The shell calls most checks at the step that they are about.
 
-use dunlin_core::Node;
 use dunlin_core::contract::Promotion;
-use dunlin_core::query;
-use dunlin_core::storage::groups::MAX_LAG;
+use dunlin_core::data::standby::MAX_LAG;
+use dunlin_core::{Node, query};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MovedData, OldData, PointKind, VolumeName};
 use dunlin_gossip::wire::{Kind, RecordId};

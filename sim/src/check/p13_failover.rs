@@ -4,9 +4,9 @@
 //! The first two end with an operator's override, a disk that goes back in time, or a suspended host.
 
 use dunlin_core::Node;
+use dunlin_core::data::failover::MAX_LOSS;
 use dunlin_core::lease::terms::LEASE;
 use dunlin_core::query::ask::{Change, suppose};
-use dunlin_core::storage::failover::MAX_LOSS;
 use dunlin_gossip::model::{Arming, ProtectionLevel, VolumeName, VoterList};
 use dunlin_gossip::wire::{Kind, Record};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_compose::{ParseOptions, Project, Source};
-use dunlin_core::storage::{Cluster, Deploy, LocalPath, Survey};
+use dunlin_core::data::deploy::{Cluster, Deploy, LocalPath, Survey};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::Waves;
 

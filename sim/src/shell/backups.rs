@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::backup::coverage::{Source, Sources};
-use dunlin_core::backup::deletion::plan_deletions;
-use dunlin_core::backup::edits::{BackupEdit, Progress};
-use dunlin_core::backup::schedule::list_due;
-use dunlin_core::backup::summary::{Part, Root, Summary, Upload};
 use dunlin_core::contract::{Request, SealedEdit};
+use dunlin_core::data::backup::coverage::{Source, Sources};
+use dunlin_core::data::backup::deletion::plan_deletions;
+use dunlin_core::data::backup::edits::{BackupEdit, Progress};
+use dunlin_core::data::backup::schedule::list_due;
+use dunlin_core::data::backup::summary::{Part, Root, Summary, Upload};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, StoredPoint, TargetLock, VolumeName};
 use dunlin_gossip::time::Wall;

@@ -9,8 +9,8 @@ use dunlin_core::contract::{
     CopyAtRest, CopyCommand, CopyReport, DriverCommand, DriverEvent, FeedOutcome, Input, MoveCommand, MoveFailure,
     MoveOutcome, MoveReport, MoveStep, OldDataOutcome, OldDataStep, StartFailure, Transfer,
 };
-use dunlin_core::storage::copies::verdict::{OfferedData, Verdict, judge_offer, list_lineages};
-use dunlin_core::storage::copies::{Goal, InTheWay, Operation, Seal};
+use dunlin_core::data::copies::verdict::{OfferedData, Verdict, judge_offer, list_lineages};
+use dunlin_core::data::copies::{Goal, InTheWay, Operation, Seal};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{BranchId, GroupId, Lineage, Lineages, MoveId, MovedData, PointKind, VolumeName};

@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use dunlin_core::Node;
 use dunlin_core::contract::{CopyReport, Input, MoveFailure};
-use dunlin_core::storage::copies::{Goal, Holder, InTheWay, Operation, OperationError, UPKEEP};
+use dunlin_core::data::copies::{Goal, Holder, InTheWay, Operation, OperationError, UPKEEP};
 use dunlin_gossip::model::{GroupId, PointKind, VolumeName};
 
 use crate::check::{p12_data, p14_restore};

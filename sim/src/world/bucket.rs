@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dunlin_core::backup::coverage::Sources;
-use dunlin_core::backup::deletion::{Deletion, Stored};
-use dunlin_core::backup::summary::{Catalog, Summary, Upload};
+use dunlin_core::data::backup::coverage::Sources;
+use dunlin_core::data::backup::deletion::{Deletion, Stored};
+use dunlin_core::data::backup::summary::{Catalog, Summary, Upload};
 use dunlin_gossip::model::{GroupId, Retention, StoredPoint, TargetLock};
 
 use super::net::HostNo;

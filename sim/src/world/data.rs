@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dunlin_core::contract::{CopyCommand, Input, MoveCommand, StartSpec};
-use dunlin_core::storage::copies::{Goal, Holder};
+use dunlin_core::data::copies::{Goal, Holder};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, Lineages, ServiceKey, VolumeName};
 use dunlin_gossip::rng::{Rng, Seed};

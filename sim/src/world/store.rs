@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::contract::{Comparison, GrantHorizon};
-use dunlin_core::storage::copies::{Ages, Goal, HeldCut, HeldHistory, HeldRoot, HeldSeal, Inventory, Seal};
+use dunlin_core::data::copies::{Ages, Goal, HeldCut, HeldHistory, HeldRoot, HeldSeal, Inventory, Seal};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{

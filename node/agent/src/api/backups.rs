@@ -7,10 +7,10 @@ use dunlin_api::{
     BackupTargetBody, CheckBackups, DeleteBackup, ListBackupTargets, ListBackups, MakeBackup, RemoveBackupTarget,
     RestoreBackup, RestoreBackupBody, WrittenBody,
 };
-use dunlin_core::backup::edits::{BackupEdit, check_target, find_target};
-use dunlin_core::backup::schedule::{choose_coordinator, read_status};
-use dunlin_core::backup::summary::Scope;
 use dunlin_core::contract::{AgentRejection, BackupRejection, Rejection, Request};
+use dunlin_core::data::backup::edits::{BackupEdit, check_target, find_target};
+use dunlin_core::data::backup::schedule::{choose_coordinator, read_status};
+use dunlin_core::data::backup::summary::Scope;
 use dunlin_core::jobs::cron;
 use dunlin_core::query;
 use dunlin_data::Depth;
@@ -25,12 +25,12 @@ use super::context::Context;
 use super::lookup;
 use super::router::{ApiCall, Router};
 use super::volumes::volume_name;
-use crate::backup::peers::{Job, Task};
-use crate::backup::restore::Restorer;
-use crate::backup::run::{describe_backup, describe_part, verify_all};
-use crate::backup::{Access, Backups, Failure, to_request};
+use crate::data::backup::peers::{Job, Task};
+use crate::data::backup::restore::Restorer;
+use crate::data::backup::run::{describe_backup, describe_part, verify_all};
+use crate::data::backup::{Access, Backups, Failure, to_request};
+use crate::data::copies::history::PointSource;
 use crate::run::Agent;
-use crate::storage::copies::history::PointSource;
 
 const DEFAULT_SCHEDULE: &str = "0 3 * * *";
 const DEFAULT_RETENTION: Retention = Retention { last: 3, hourly: 0, daily: 7, weekly: 4, monthly: 6 };

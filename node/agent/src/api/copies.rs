@@ -11,8 +11,8 @@ use dunlin_api::{
 use dunlin_core::contract::{
     AccessRejection, MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection,
 };
+use dunlin_core::data::copies::verdict::should_undo_deletion;
 use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
-use dunlin_core::storage::copies::verdict::should_undo_deletion;
 use dunlin_core::{Node, query};
 use dunlin_data::{Point, PointKind};
 use dunlin_gossip::id::NodeId;
@@ -25,10 +25,10 @@ use super::context::Context;
 use super::filter::RowFilter;
 use super::router::{ApiCall, Router};
 use super::volumes::{check_ownership, volume_name};
+use crate::data::copies::Copier;
+use crate::data::copies::history::{HeldCopy, HistoryChange, PointSource, covers};
+use crate::data::copies::peers::{CHANGE_HISTORY, CHECK, COPIES};
 use crate::run::read::name;
-use crate::storage::copies::Copier;
-use crate::storage::copies::history::{HeldCopy, HistoryChange, PointSource, covers};
-use crate::storage::copies::peers::{CHANGE_HISTORY, CHECK, COPIES};
 
 /// How many nodes are asked concurrently.
 const CONCURRENCY: usize = 64;

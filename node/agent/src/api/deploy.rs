@@ -12,12 +12,12 @@ use dunlin_core::access::requests::{check_deploy, check_found, check_kept_upload
 use dunlin_core::contract::{
     AccessRejection, Ack, DeployOptions, Rejection, Request, SecretRejection, ServiceRejection,
 };
+use dunlin_core::data::deploy::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::query::ask;
 use dunlin_core::requests::copies::check_found_homes;
 use dunlin_core::requests::{cluster_ports, one_off};
-use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
 use dunlin_gossip::id::NodeId;
@@ -30,9 +30,9 @@ use super::context::{Context, write_timeout};
 use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
 use super::{definitions, digests, secrets, unnamed};
+use crate::data::survey;
 use crate::engines::{ENGINE, SURVEY_TIMEOUT};
 use crate::secrets::Matched;
-use crate::storage::survey;
 
 /// How long a deploy waits for all nodes to store a volume's home. A slower node may get the services first.
 const SPREAD_MS: u64 = 3_000;

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::router::{ApiCall, Router};
 use super::volumes::volume_name;
-use crate::storage::copies::peers::PROGRESS;
+use crate::data::copies::peers::PROGRESS;
 
 pub(super) fn add_routes(router: &mut Router) {
     router.add(list);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_api::{ListUnnamedVolumes, UnnamedVolumesRow};
 use dunlin_core::contract::Rejection;
-use dunlin_core::storage::{Cluster, Inquiry, Occasion, describe_unnamed};
+use dunlin_core::data::deploy::{Cluster, Inquiry, Occasion, describe_unnamed};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceKey, ServiceName, StackName};
 use tokio::time::Instant;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
-use crate::storage::survey;
+use crate::data::survey;
 
 /// How many nodes are asked besides those that run the services. An image that none of them has is probably new.
 const OTHER_NODES: usize = 8;

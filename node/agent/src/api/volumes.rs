@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use dunlin_api::{ListVolumes, MoveVolume, RemoveVolume, Role, WrittenBody};
 use dunlin_core::access::requests::check_data;
 use dunlin_core::contract::{AccessRejection, Ack, Rejection, Request, VolumeRejection};
+use dunlin_core::data::deploy::{Inquiry, Occasion, check_home, normalize};
 use dunlin_core::query;
-use dunlin_core::storage::{Inquiry, Occasion, check_home, normalize};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::VolumeName;
 
 use super::context::write_timeout;
 use super::router::{ApiCall, Router};
+use crate::data::survey;
 use crate::relay;
-use crate::storage::survey;
 
 /// Timeout for writing a volume's home.
 const WRITE_TIMEOUT_MS: u64 = 10_000;

@@ -9,13 +9,12 @@ use dunlin_gossip::model::Requester;
 use dunlin_host::clock;
 use dunlin_peer::Router;
 
-use super::Agent;
 use super::exec_events::ExecRequest;
-use super::samples;
+use super::{Agent, samples};
+use crate::data::copies::{host_paths, peers as copies};
+use crate::data::{backup, survey};
 use crate::http::requests;
-use crate::storage::copies::{host_paths, peers as copies};
-use crate::storage::survey;
-use crate::{backup, docker, engines, images, relay, upgrade};
+use crate::{docker, engines, images, relay, upgrade};
 
 /// A closure runs within a turn of the loop, and its future on a task of its own.
 pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {

@@ -8,6 +8,7 @@ pub(crate) mod http;
 
 use std::fmt::Write as _;
 
+use Kind::{Counter, Gauge, Histogram};
 use dunlin_api::status::{Counted, FrameCount, PeerSnapshot, ServiceNetworkStatus, StatusSnapshot};
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::{AddressRow, OwnPorts, ProblemRow};
@@ -15,8 +16,8 @@ use dunlin_dns::{AnswerTimes, DnsAnswers};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{Concern, CopyState};
 
+use crate::data::copies::lag::OwnGroup;
 use crate::network::{TunnelPeerStatus, TunnelStatus};
-use crate::storage::copies::lag::OwnGroup;
 
 /// The values behind the metrics, taken in one turn of the loop.
 pub(crate) struct Measured {
@@ -37,7 +38,6 @@ enum Kind {
     /// Bucket counts, a sum and a total count.
     Histogram,
 }
-use Kind::{Counter, Gauge, Histogram};
 
 /// All metrics: name, type, help text.
 const FAMILIES: &[(&str, Kind, &str)] = &[

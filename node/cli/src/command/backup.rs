@@ -12,7 +12,7 @@ use dunlin_api::{
     AddBackupTarget, BackupCheck, BackupLocation, BackupRow, BackupTargetBody, BackupTargetRow, CheckBackups,
     DeleteBackup, GetStatus, ListBackupTargets, ListBackups, MakeBackup, Password, RemoveBackupTarget,
 };
-use dunlin_core::backup::summary::shorten_id;
+use dunlin_core::data::backup::summary::shorten_id;
 use dunlin_core::text::{listed, span};
 
 use super::volume_history::format_time;

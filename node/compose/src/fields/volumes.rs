@@ -8,18 +8,15 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_core::storage::normalize;
+use dunlin_core::data::deploy::normalize;
 use dunlin_gossip::model::{
     Constraint, ContainerOption, HostPath, Mount, MountSource, ProtectionLevel, Volume, Workload,
 };
 
 use super::{amounts, labels, protection};
 use crate::diagnostic::Log;
-use crate::schema::{
-    Fields,
-    KeySupport::{Refused, Used},
-    Table,
-};
+use crate::schema::KeySupport::{Refused, Used};
+use crate::schema::{Fields, Table};
 use crate::tree::Kind;
 use crate::value::{Member, Place, Value, quoted};
 

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
-use dunlin_core::storage::{PathUse, normalize};
+use dunlin_core::data::deploy::{PathUse, normalize};
 
 use super::rebase;
 use crate::tree::{Kind, Node};

@@ -17,10 +17,10 @@ use dunlin_routes::X_PORTS_LABEL;
 
 use super::folders;
 use crate::contract::{ATTACHED_LABEL, AccessRejection, RUN_OF_LABEL};
+use crate::data::deploy::normalize;
 use crate::docker::EXPOSE_LABEL;
 use crate::images::WRITTEN_LABEL;
 use crate::images::stored::{StoredImage, is_files_name};
-use crate::storage::normalize;
 
 /// The capabilities that Docker gives every container. Files add some of them back after `cap_drop: [ALL]`.
 const USUAL_CAPABILITIES: &[&str] = &[

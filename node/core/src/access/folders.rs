@@ -13,8 +13,8 @@ use core::mem::take;
 use dunlin_gossip::model::{Grant, MountSource, Service, ServiceName, ServiceSpec, StackName, VolumeName};
 
 use crate::contract::{AccessRejection, DeployOptions};
-use crate::storage::facts::lineage;
-use crate::storage::{LocalPath, is_within, normalize};
+use crate::data::deploy::facts::lineage;
+use crate::data::deploy::{LocalPath, is_within, normalize};
 use crate::view::View;
 
 /// The folder that has a folder for each stack. Only root may enter it.

@@ -13,10 +13,10 @@ use super::confinement::{list_violations, may_mount};
 use super::folders;
 use super::ownership::{Owners, find_owner};
 use crate::contract::{AccessRejection, DeployOptions, Rejection, Request, SealedEdit};
+use crate::data::deploy::FoundHome;
 use crate::engine::Node;
 use crate::images::stored::StoredImage;
 use crate::secrets::{self, SecretKey};
-use crate::storage::FoundHome;
 use crate::view::View;
 
 const NEEDS_ADMIN: AccessRejection = AccessRejection::NeedsRole { needed: Role::Admin };

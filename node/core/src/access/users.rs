@@ -12,8 +12,8 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::AccessRejection;
+use crate::data::deploy::{is_within, normalize};
 use crate::snapshot::Batch;
-use crate::storage::{is_within, normalize};
 
 /// The most users of a cluster.
 pub const MAX_USERS: usize = 1_000;

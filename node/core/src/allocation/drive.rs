@@ -21,12 +21,12 @@ use crate::contract::{
     AllocationEvent, ClaimEvent, DriverCommand, DriverEvent, Exit, Output, Outputs, ProbeOutcome, StartFailure,
     StartSpec,
 };
+use crate::data::failover::lacks_lease;
+use crate::data::homes::{self, implicit};
 use crate::engine::Node;
 use crate::network::Attachment;
 use crate::nodes::health::MOVE_AFTER;
 use crate::snapshot::snapshot;
-use crate::storage::failover::lacks_lease;
-use crate::storage::{homes, implicit};
 use crate::view::{held, offered};
 
 /// An unanswered command is repeated after this time. For a stop, the grace period is added.
@@ -320,7 +320,7 @@ impl Node {
             && !implicit::has_other_writer(self.snapshot(), id)
             && !own.spec().is_some_and(is_held)
             && self.failover.allows_start(self.situation(now), own);
-        let host_name = crate::storage::host_names::choose(self.snapshot(), id, own);
+        let host_name = crate::data::homes::host_names::choose(self.snapshot(), id, own);
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {
             self.scheduler.mark(own.record.replica.clone());
@@ -376,7 +376,7 @@ impl Node {
             pids_limit: spec.pids_limit,
             devices: device_numbers(&own.record, &self.config.header),
             data: homes::data_here(self.snapshot(), &own.record.replica, spec),
-            mount_points: crate::storage::mounts::list_mount_points(spec),
+            mount_points: crate::data::deploy::mounts::list_mount_points(spec),
             implicit: implicit::mounts_for_start(self.snapshot(), &own.record.replica, &service),
             peers: own.joined.iter().map(|(service, run)| (service.clone(), run.alloc)).collect(),
             has_cluster_socket: spec.docker_view != dunlin_gossip::model::DockerView::Host,

@@ -12,8 +12,8 @@ use dunlin_gossip::time::Instant;
 use super::OwnAllocation;
 use super::uptime::MIN_UPTIME;
 use crate::contract::Outputs;
+use crate::data::homes::keeps_data;
 use crate::engine::Node;
-use crate::storage::homes::keeps_data;
 use crate::text::node_name;
 
 impl OwnAllocation {

@@ -10,8 +10,8 @@ use dunlin_gossip::time::{Instant, Wall};
 
 use super::OwnAllocation;
 use crate::contract::Outputs;
+use crate::data::homes::keeps_data;
 use crate::engine::Node;
-use crate::storage::homes::keeps_data;
 
 /// A workload counts as stuck after this many repetitions of its stop.
 const MAX_STOP_REPEATS: u32 = 2;

@@ -16,10 +16,10 @@ use dunlin_placement::{HeldPorts, Room, device};
 use super::judge::has_ended;
 use super::{ports, rules};
 use crate::allocation::{Durability, OwnAllocation, learn};
+use crate::data::homes::keeps_data;
 use crate::poison;
 use crate::rollout::failure;
 use crate::snapshot::Snapshot;
-use crate::storage::homes::keeps_data;
 use crate::view::{InForce, held, offered};
 
 /// A claim that this node wants to make.

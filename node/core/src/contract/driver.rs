@@ -228,7 +228,7 @@ pub enum DataOrigin {
     /// This mount.
     Owner(DataOwner),
     /// Version 0.2.0 made the copy for a mount of this service. The path ends in that mount's
-    /// [`copy_name`](crate::storage::copy_name).
+    /// [`copy_name`](crate::data::deploy::copy_name).
     EarlierCopy(ServiceKey),
 }
 

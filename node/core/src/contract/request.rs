@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Rejection;
 use crate::access::AccessEdit;
-use crate::backup::edits::BackupEdit;
+use crate::data::backup::edits::BackupEdit;
 use crate::http::edits::HttpEdit;
 use crate::secrets::SecretKey;
 

@@ -14,12 +14,12 @@ use dunlin_gossip::wire::{Kind, RecordId};
 use super::Node;
 use crate::claims::holddown;
 use crate::contract::{AllocationEvent, DesiredEvent, NetworkEvent, NodeEvent, Outputs};
+use crate::data::homes;
 use crate::dns_names;
 use crate::network::floating;
 use crate::network::open_ports::header_of;
 use crate::requests::ack::is_there;
 use crate::snapshot::snapshot;
-use crate::storage::homes;
 use crate::view::{Change, ServiceChange};
 
 impl Node {

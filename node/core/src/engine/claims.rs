@@ -15,9 +15,9 @@ use crate::claims::judge::{CANNOT_REPLACE, Judgement};
 use crate::claims::rebalance::{self, Check, Move, Step};
 use crate::claims::round::Conditions;
 use crate::contract::{ClaimEvent, NodeEvent, Outputs};
+use crate::data::homes::VolumeHomes;
 use crate::nodes::leave::Leaving;
 use crate::snapshot::snapshot;
-use crate::storage::homes::VolumeHomes;
 use crate::text::node_name;
 
 impl Node {

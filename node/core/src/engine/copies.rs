@@ -1,4 +1,4 @@
-//! Carries out the effects of [`Protector`](crate::storage::groups::Protector), and logs the changes of groups.
+//! Carries out the effects of [`Protector`](crate::data::standby::Protector), and logs the changes of groups.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! Carries out the effects of [`Failover`](crate::storage::failover::Failover), and logs the changes of its records.
+//! Carries out the effects of [`Failover`](crate::data::failover::Failover), and logs the changes of its records.
 
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -10,14 +10,14 @@ use dunlin_gossip::time::{Instant, Wall};
 use super::Node;
 use crate::allocation::LAZY_DELAY;
 use crate::contract::{AllocationEvent, DesiredEvent, Output, Outputs};
+use crate::data::failover::{Fence, Situation};
 use crate::snapshot::snapshot;
-use crate::storage::failover::{Fence, Situation};
 use crate::text::node_name;
 
 /// Takes the situation of a node. It borrows single fields, so that a subsystem of that node can be borrowed mutably.
 macro_rules! situation {
     ($node:ident, $now:expr) => {
-        $crate::storage::failover::Situation {
+        $crate::data::failover::Situation {
             cluster: snapshot!($node),
             voters: &$node.majority.list().voters,
             tenures: $node.majority.tenures(),

@@ -1,4 +1,4 @@
-//! Carries out the effects of [`Mover`](crate::storage::moves::Mover).
+//! Carries out the effects of [`Mover`](crate::data::moves::Mover).
 
 use alloc::boxed::Box;
 
@@ -7,8 +7,8 @@ use dunlin_gossip::time::{Instant, Wall};
 use super::Node;
 use super::failover::situation;
 use crate::contract::{MoveOutcome, MoveReport, Output, Outputs};
+use crate::data::moves::Holds;
 use crate::snapshot::snapshot;
-use crate::storage::moves::Holds;
 
 impl Node {
     /// True if this node knows its own allocations, and can write.

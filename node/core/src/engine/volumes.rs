@@ -8,10 +8,9 @@ use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
 use crate::contract::{DesiredEvent, DriverCommand, Output, Outputs, Rejection, WrittenData};
+use crate::data::homes::{self, HomeUpdate, VolumeHomes, host_names, implicit};
 use crate::requests::volumes;
 use crate::snapshot::snapshot;
-use crate::storage::homes::{self, HomeUpdate, VolumeHomes};
-use crate::storage::{host_names, implicit};
 
 impl Node {
     /// The node that has the data of a volume that no service mounts.

@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Home, Mode, ReplicaKey, ServiceKey, Slot};
-use dunlin_placement::{self as placement, Room, WaitingReplica};
+use dunlin_placement as placement;
+use dunlin_placement::{Room, WaitingReplica};
 
 use super::misses::describe_misfit;
 use super::whatif::predict_moves;
-use crate::storage::host_paths::list_written;
-use crate::storage::is_within;
+use crate::data::deploy::host_paths::list_written;
+use crate::data::deploy::is_within;
 use crate::view::View;
 use crate::view::moves::{DataSet, are_nested};
 

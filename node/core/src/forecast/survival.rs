@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::data_loss::DataChange;
 use super::{Move, UrlChange};
+use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
+use crate::data::failover::conditions::{Unarmed, find_heir, is_armed};
 use crate::lease::terms::LEASE;
-use crate::storage::failover::conditions::{Unarmed, find_heir, is_armed};
-use crate::storage::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::view::View;
 
 /// The time until other nodes start the replicas of a silent host that need no lease, in seconds.

@@ -19,12 +19,11 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Coverage, Kind, RecordId, codec};
 
 use crate::contract::{DesiredEvent, NodeRejection, OrderEdit, Outputs, Reply};
+use crate::data::homes;
+use crate::data::standby::old_data::forget_removed;
 use crate::engine::Node;
 use crate::requests::moves::order_drain;
-use crate::snapshot::snapshot;
-use crate::snapshot::{Batch, Snapshot};
-use crate::storage::groups::old_data::forget_removed;
-use crate::storage::homes;
+use crate::snapshot::{Batch, Snapshot, snapshot};
 use crate::view::merged_orders;
 
 /// The most labels, and the most taints, that operators can give one node.

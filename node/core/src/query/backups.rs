@@ -10,11 +10,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ProblemRow;
-use crate::backup::coverage::{self, Coverage};
-use crate::backup::schedule;
 use crate::contract::ProblemReason;
+use crate::data::backup::coverage::{self, Coverage};
+use crate::data::backup::schedule;
+use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::engine::Node;
-use crate::storage::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::text::node_name;
 use crate::view::View;
 

@@ -135,7 +135,9 @@ fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, force: &InF
         failed_on: ended_on(Phase::Failed),
         placing,
         data: data.collect(),
-        uncopied: crate::storage::protection::list_homeless_of(&key.stack, &[&force.service]).into_iter().collect(),
+        uncopied: crate::data::deploy::protection::list_homeless_of(&key.stack, &[&force.service])
+            .into_iter()
+            .collect(),
         ports: open.of(key, spec).map(|port| port_row(view, key, &port)).collect(),
         routes: Vec::new(),
     }

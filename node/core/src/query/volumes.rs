@@ -12,12 +12,12 @@ use dunlin_gossip::model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::data::failover::conditions::{awaits_takeover, find_heir, find_successor, is_armed, is_outvoted};
+use crate::data::moves::is_older;
 use crate::engine::Node;
 use crate::forecast::CopyFigures;
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
-use crate::storage::failover::conditions::{awaits_takeover, find_heir, find_successor, is_armed, is_outvoted};
-use crate::storage::moves::is_older;
 use crate::text::replica_text;
 use crate::view::View;
 

@@ -12,11 +12,11 @@ use dunlin_gossip::model::{CopyState, DataGroup, GroupId, MoveId, MoveKind, Move
 use dunlin_gossip::time::Wall;
 
 use crate::contract::{Rejection, VolumeRejection};
+use crate::data::moves::{check_members, is_older, write_order};
 use crate::forecast::data_move::find_obstacle;
 use crate::forecast::misses::home_name;
 use crate::network::open_ports::header_of;
 use crate::snapshot::{Batch, Snapshot};
-use crate::storage::moves::{check_members, is_older, write_order};
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::implicit::is_superseded;

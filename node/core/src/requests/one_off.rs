@@ -12,9 +12,9 @@ use dunlin_gossip::model::{
 use dunlin_gossip::wire::{Kind, codec};
 
 use crate::contract::{ATTACHED_LABEL, RUN_OF_LABEL, ServiceRejection};
+use crate::data::deploy::mounts::mounts_implicitly;
+use crate::data::deploy::normalize;
 use crate::snapshot::Batch;
-use crate::storage::mounts::mounts_implicitly;
-use crate::storage::normalize;
 use crate::view::{View, service_key};
 
 /// The job that runs a service's container once, and the notes for its author.

@@ -14,9 +14,9 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
 use crate::contract::{AgentRejection, Reply, RequestRejection};
+use crate::data::standby::old_data::record_choice;
 use crate::engine::Node;
 use crate::snapshot::Batch;
-use crate::storage::groups::old_data::record_choice;
 use crate::view;
 
 impl Node {

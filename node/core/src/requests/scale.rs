@@ -15,12 +15,13 @@ use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::conflicts;
 use crate::contract::{DeployOptions, Reply, ServiceRejection, StackRejection};
+use crate::data::deploy::normalize;
+use crate::data::homes::implicit;
 use crate::engine::Node;
 use crate::requests::contradictions::find_contradictions;
 use crate::requests::merge::specification;
 use crate::requests::{sizes, stops, validate};
 use crate::snapshot::Batch;
-use crate::storage::{implicit, normalize};
 use crate::view::View;
 
 /// A volume or folder to which all replicas of a service write.

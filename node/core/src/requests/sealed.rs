@@ -2,11 +2,12 @@
 
 use dunlin_gossip::time::Wall;
 
-use crate::backup::edits::BackupEdit;
 use crate::contract::{Ack, Rejection, SealedEdit};
+use crate::data::backup;
+use crate::data::backup::edits::BackupEdit;
 use crate::notify::targets;
 use crate::snapshot::{Batch, Snapshot};
-use crate::{access, backup, http, registries, secrets};
+use crate::{access, http, registries, secrets};
 
 pub(super) fn plan(cluster: Snapshot<'_>, edit: SealedEdit, wall: Wall) -> Result<Batch, Rejection> {
     let state = cluster.gossip.state();

@@ -11,11 +11,11 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Wall;
 
 use crate::contract::{Rejection, Reply, VolumeRejection};
+use crate::data::failover::conditions::{find_successor, is_in_force, overlaps};
+use crate::data::homes::implicit::set_superseded;
+use crate::data::homes::{batch_of, home_stamp};
+use crate::data::standby::old_data::record_choice;
 use crate::snapshot::{Batch, Snapshot};
-use crate::storage::failover::conditions::{find_successor, is_in_force, overlaps};
-use crate::storage::groups::old_data::record_choice;
-use crate::storage::homes::{batch_of, home_stamp};
-use crate::storage::implicit::set_superseded;
 use crate::text::{listed, node_name};
 use crate::view::View;
 use crate::view::implicit::is_superseded;

@@ -18,9 +18,9 @@ use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 
 use super::turns;
 use crate::contract::{Reply, RolloutOrder, ServiceRejection};
+use crate::data::deploy;
 use crate::requests::sizes;
 use crate::snapshot::{Batch, Snapshot};
-use crate::storage;
 use crate::view::{View, merged_rollout};
 
 /// The rollout records that a deploy writes in addition to its services.
@@ -343,7 +343,7 @@ impl<'a> RolloutEditor<'a> {
         let mut payload = codec::encode(&mode);
         payload.extend_from_slice(specification);
         if let Ok((earlier, _)) = codec::decode_known(&payload) {
-            storage::check_rollback(self.cluster.view, key, earlier)?;
+            deploy::check_rollback(self.cluster.view, key, earlier)?;
         }
         let target = self.target(key, &payload);
         let policy = self.latest_rollout(key).map(|rollout| rollout.policy).unwrap_or_default();

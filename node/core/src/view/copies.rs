@@ -19,9 +19,9 @@ use super::View;
 use super::apply::Change;
 use super::moves::are_nested;
 use super::network::values;
+use crate::data::moves::is_older;
+use crate::data::standby::old_data::RENAMED;
 use crate::network::open_ports::header_of;
-use crate::storage::groups::old_data::RENAMED;
-use crate::storage::moves::is_older;
 
 /// The records about second copies.
 #[derive(Clone, Debug, Default)]

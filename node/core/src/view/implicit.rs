@@ -12,10 +12,11 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DataOwner, Home, Mode, Phase, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName, Workload,
 };
-use dunlin_placement::{self as placement, ConstraintSet};
+use dunlin_placement as placement;
+use dunlin_placement::ConstraintSet;
 
 use super::View;
-use crate::storage::mounts::mounts_implicitly;
+use crate::data::deploy::mounts::mounts_implicitly;
 
 /// The volumes and files of each owner.
 pub(super) type Index = BTreeMap<DataOwner, BTreeSet<VolumeName>>;

@@ -17,8 +17,8 @@ use dunlin_gossip::wire::{Record, RecordId};
 use super::View;
 use super::apply::Change;
 use crate::contract::Transfer;
+use crate::data::deploy::{is_within, normalize};
 use crate::docker::is_engine_socket;
-use crate::storage::{is_within, normalize};
 
 /// Where the data of an order is, according to its homes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

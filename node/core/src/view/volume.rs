@@ -9,11 +9,12 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Home, ReplicaKey, ServiceKey, ServiceSpec, VolumeName};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
-use dunlin_placement::{self as placement, Homes, Misfit};
+use dunlin_placement as placement;
+use dunlin_placement::{Homes, Misfit};
 
 use super::apply::Change;
 use super::{InForce, View};
-use crate::storage::{Decided, FoundHome};
+use crate::data::deploy::{Decided, FoundHome};
 
 impl View {
     /// The volumes that have a home.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bollard::models::VolumeCreateRequest;
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::contract::MoveFailure;
-use dunlin_core::storage::copies::{HeldSeal, InTheWay, Seal};
+use dunlin_core::data::copies::{HeldSeal, InTheWay, Seal};
 use dunlin_data::{CopyError, Member, Mirror, Mirrored, mount_point};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{GroupId, MoveId, VolumeName};

@@ -9,10 +9,10 @@ use std::sync::LazyLock;
 use bollard::Docker;
 use bollard::models::{ContainerSummary, SystemInfo, Volume};
 use bollard::query_parameters::{InspectContainerOptions, ListContainersOptions};
-use dunlin_core::backup::summary::Part;
 use dunlin_core::contract::{FetchOutcome, MoveFailure, StartFailure, Transfer};
-use dunlin_core::storage::copies::verdict::OfferedData;
-use dunlin_core::storage::is_within;
+use dunlin_core::data::backup::summary::Part;
+use dunlin_core::data::copies::verdict::OfferedData;
+use dunlin_core::data::deploy::is_within;
 use dunlin_data::{
     CopyError, Examined, Mirrored, Original, STAGING_PREFIX, choose_staging_parent, mount_point, old_copy,
 };

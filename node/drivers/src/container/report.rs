@@ -8,7 +8,7 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::models::{ContainerSummary, MountPoint, SystemInfo, Volume};
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
-use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Occasion, Report, is_within};
+use dunlin_core::data::deploy::{Container, Finding, Inquiry, Kind, Occasion, Report, is_within};
 use dunlin_gossip::model::VolumeName;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -17,10 +17,9 @@ use super::arrivals::Arrival;
 use super::calls::call;
 use super::offers::on_thread;
 use super::volumes::sees_host;
-use crate::Drivers;
 use crate::blocking::blocking;
 use crate::keeper::record;
-use crate::paths;
+use crate::{Drivers, paths};
 
 /// The label by which Docker Compose knows the containers of a project.
 const PROJECT: &str = "com.docker.compose.project";

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, stdin};
 use std::process::ExitCode;
 
 use dunlin_api::{BackupRestore, ListBackupTargets, RestoreBackup, RestoreBackupBody};
-use dunlin_core::backup::summary::shorten_id;
+use dunlin_core::data::backup::summary::shorten_id;
 
 use super::{LONG_TIMEOUT, SHORT_TIMEOUT, locate, remark};
 use crate::client::Client;

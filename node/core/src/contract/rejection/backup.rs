@@ -5,7 +5,7 @@ use alloc::string::String;
 use dunlin_gossip::limits::MAX_NAME;
 
 use super::table::rejections;
-use crate::backup::{MAX_TARGETS, MIN_KEY};
+use crate::data::backup::{MAX_TARGETS, MIN_KEY};
 
 rejections! {
     /// A backup cannot be set up, made, read or restored.

@@ -11,12 +11,12 @@ use dunlin_gossip::time::Wall;
 
 use super::ProblemRow;
 use crate::contract::ProblemReason;
+use crate::data::deploy::protection::has_other_host;
+use crate::data::deploy::quoted;
+use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_heir, find_successor, is_outvoted};
+use crate::data::standby::old_data::RENAMED;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
-use crate::storage::failover::conditions::{Unarmed, awaits_takeover, find_heir, find_successor, is_outvoted};
-use crate::storage::groups::old_data::RENAMED;
-use crate::storage::protection::has_other_host;
-use crate::storage::quoted;
 use crate::text::{listed, node_name};
 use crate::view::View;
 

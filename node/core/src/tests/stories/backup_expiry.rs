@@ -5,7 +5,7 @@ use dunlin_gossip::time::Wall;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::backup::summary::{Catalog, Summary};
+use crate::data::backup::summary::{Catalog, Summary};
 
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;

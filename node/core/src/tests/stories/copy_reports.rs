@@ -10,13 +10,13 @@ use dunlin_gossip::time::Wall;
 use super::failures::{container, with_engines};
 use super::*;
 use crate::contract::{CopyCommand, VolumeRejection};
+use crate::data::copies::verdict::{has_forked, is_copy_needed};
+use crate::data::copies::{HeldCut, HeldRoot};
+use crate::data::deploy::{Decided, Note};
+use crate::data::failover::conditions::{Unarmed, find_heir, is_outvoted};
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
 use crate::requests::copies::{SurveyedCopy, choose_copy, protect};
-use crate::storage::copies::verdict::{has_forked, is_copy_needed};
-use crate::storage::copies::{HeldCut, HeldRoot};
-use crate::storage::failover::conditions::{Unarmed, find_heir, is_outvoted};
-use crate::storage::{Decided, Note};
 use crate::view::View;
 
 pub(super) const GROUP: GroupId = GroupId(1);

@@ -6,7 +6,7 @@ use dunlin_gossip::time::Wall;
 
 use super::copy_reports::{GROUP, volume, with_standby};
 use super::id;
-use crate::storage::copies::{Goal, Holder, Inventory, Operation};
+use crate::data::copies::{Goal, Holder, Inventory, Operation};
 use crate::view::View;
 
 const SINCE: Hlc = Hlc(5);

@@ -6,10 +6,9 @@ use dunlin_gossip::model::{
 };
 
 use super::*;
-use crate::Node;
 use crate::contract::{DataOrigin, DriverEvent, RolloutOrder, StartSpec, WrittenData};
-use crate::query;
-use crate::storage::copy_name;
+use crate::data::deploy::copy_name;
+use crate::{Node, query};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const SOURCE: &str = "/edge/acme.json";

@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use dunlin_core::contract::{DataOrigin, StartSpec};
-use dunlin_core::storage::copy_name;
+use dunlin_core::data::deploy::copy_name;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{DataOwner, Mount, ServiceKey, ServiceName, Shipment, StackName, VolumeName};
 use dunlin_gossip::time::Wall;

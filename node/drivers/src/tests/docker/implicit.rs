@@ -3,7 +3,7 @@
 use std::fs;
 
 use dunlin_core::contract::{DataOrigin, DriverCommand, StartFailure, StartSpec};
-use dunlin_core::storage::{Inquiry, Occasion, copy_name};
+use dunlin_core::data::deploy::{Inquiry, Occasion, copy_name};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{AllocId, DataOwner, Purpose, ServiceName, StackName, VolumeName};
 use dunlin_test_host::engine::{containers, docker};

@@ -3,7 +3,7 @@
 use std::fs;
 
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
-use dunlin_core::storage::{Inquiry, Occasion};
+use dunlin_core::data::deploy::{Inquiry, Occasion};
 use dunlin_gossip::model::{
     ContainerOption, EntryKind, FileBytes, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, TreeEntry,
     Volume, VolumeName, Workload,

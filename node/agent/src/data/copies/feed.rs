@@ -1,0 +1,357 @@
+//! Feeds the standby of a group with cuts, on a thread of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use dunlin_core::contract::{CopyCommand, CopyReport, FeedOutcome, Input, MoveFailure, OldDataOutcome, Transfer};
+use dunlin_core::data::copies::verdict::list_lineages;
+use dunlin_data::{CopyError, CutOutcome, Progress, Sender};
+use dunlin_drivers::{OfferError, release_free_heap};
+use dunlin_gossip::model::{Concern, GroupId};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+
+use super::lag::LastCut;
+use super::peers::FETCH_IMAGES;
+use super::receive::Refusal;
+use super::{Copier, Peer, Sending};
+use crate::run::Agent;
+
+/// The time between two cuts of data that changes, and of data that does not.
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between two looks whether idle data has changed.
+const IDLE_POLL: Duration = Duration::from_millis(500);
+/// The containers are frozen for one part in this many of the time, at most. Unused time adds up for `SAVED_UP`.
+const FREEZE_SHARE: u32 = 100;
+const SAVED_UP: Duration = Duration::from_secs(100);
+/// Cuts that find nothing take one part in this many of the time, at most. They hash the files that are mapped.
+const IDLE_SHARE: u32 = 50;
+/// The core hears of a cut this often, unless something has changed.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+/// The cuts that may fail in a row before the core hears of it.
+const MAX_FAILED: u32 = 3;
+/// The pause after those. It doubles with each further failure, because each freezes the containers in vain.
+const BACK_OFF: Duration = Duration::from_secs(10);
+const MAX_BACK_OFF: Duration = Duration::from_secs(600);
+
+/// Gets the result of a check: the first difference, if there is one.
+type CheckReply = oneshot::Sender<Result<Option<String>, MoveFailure>>;
+
+#[derive(Debug)]
+enum FeedRequest {
+    Check(CheckReply),
+    /// Make the next cut as soon as the limits on freezes allow, and report it.
+    Cut,
+}
+
+/// The feed of one group.
+#[derive(Debug)]
+pub(super) struct Feeding {
+    _sending: Sending,
+    requests: mpsc::Sender<FeedRequest>,
+    pub(super) last_cut: LastCut,
+}
+
+impl Agent {
+    /// Spares a caller that needs a new cut the wait for the next one of idle data.
+    pub(crate) fn hasten_cut(&self, group: GroupId) {
+        let _has_ended = self.transfers.feeds.get(&group).map(|feeding| feeding.requests.send(FeedRequest::Cut));
+    }
+
+    pub(crate) fn carry_out_copy(&mut self, command: CopyCommand) {
+        let copier = self.copier();
+        match command {
+            CopyCommand::Feed { attempt, to, transfer } => {
+                let group = transfer.group;
+                let feed = Feed { copier, standby: self.peer(to), group, attempt };
+                let progress = Arc::<Progress>::default();
+                let (requests, asked) = mpsc::channel();
+                let earlier = self.transfers.feeds.get(&group).map(|feeding| &feeding.last_cut);
+                let last_cut = LastCut::resume(earlier, to, &transfer.roots);
+                let task =
+                    tokio::spawn(feed.run(transfer, Arc::clone(&progress), asked, last_cut.clone())).abort_handle();
+                self.transfers
+                    .feeds
+                    .insert(group, Feeding { _sending: Sending { task, progress }, requests, last_cut });
+            }
+            CopyCommand::SaveHorizon(horizon) => {
+                self.transfers.horizons.send_replace(Some(horizon));
+            }
+            CopyCommand::SaveAges(groups) => {
+                tokio::spawn(copier.save_ages(groups));
+            }
+            CopyCommand::Cut(group) => self.hasten_cut(group),
+            CopyCommand::Stop(group) => {
+                self.transfers.feeds.remove(&group);
+            }
+            CopyCommand::Inspect(group) => {
+                tokio::spawn(async move {
+                    let report = CopyReport::Inspected(group, copier.inspect(group).await);
+                    copier.report(Input::Copy(Box::new(report))).await;
+                });
+            }
+            CopyCommand::Prepare { group, attempt, to, images, paths } => {
+                tokio::spawn(Feed { copier, standby: self.peer(to), group, attempt }.prepare_standby(images, paths));
+            }
+            CopyCommand::WriteNotes { folders, to } => {
+                tokio::spawn(async move {
+                    if let Err(error) = copier.drivers.write_notes(&folders, &copier.host, &to).await {
+                        tracing::warn!(%error, "cannot leave a note in a folder whose data has moved");
+                    }
+                });
+            }
+            CopyCommand::OldData { id, group, step } => {
+                tokio::spawn(async move {
+                    let result = copier.work_on_old_data(group, step).await;
+                    let outcome = result.unwrap_or_else(|failure| OldDataOutcome::Failed(failure.to_string()));
+                    copier.report(Input::Copy(Box::new(CopyReport::OldData(id, outcome)))).await;
+                });
+            }
+        }
+    }
+}
+
+impl Copier {
+    /// Compares a group of this node with its copy, and returns the first difference.
+    pub(crate) async fn check(&self, group: GroupId) -> Result<Option<String>, MoveFailure> {
+        let (reply, result) = oneshot::channel();
+        let ask = move |agent: &mut Agent| {
+            agent.transfers.feeds.get(&group).map(|it| it.requests.send(FeedRequest::Check(reply)).is_ok())
+        };
+        self.ask(ask).await?;
+        result.await.unwrap_or_else(|_| Err(MoveFailure::Passing("its home is not feeding a standby".to_owned())))
+    }
+}
+
+/// One attempt of the core, as a task sees it.
+struct Feed {
+    copier: Copier,
+    standby: Peer,
+    group: GroupId,
+    attempt: u64,
+}
+
+impl Feed {
+    async fn report(&self, outcome: FeedOutcome) {
+        let report = CopyReport::Feed { group: self.group, attempt: self.attempt, outcome };
+        self.copier.report(Input::Copy(Box::new(report))).await;
+    }
+
+    async fn prepare_standby(self, images: BTreeMap<String, bool>, paths: BTreeSet<String>) {
+        let lack = self.copier.find_lack(&self.standby, paths).await;
+        // A missing path must not wait for the images, whose pull can outlast the request.
+        if let Ok(Some(why)) = &lack {
+            self.report(FeedOutcome::Concern(Concern::NoImage, Some(why.clone()))).await;
+        }
+        let Ok(fetched) = FETCH_IMAGES.ask(&self.copier.net, self.standby.id, &images).await else { return };
+        if lack == Ok(None) {
+            self.report(FeedOutcome::Concern(Concern::NoImage, fetched.err().map(|why| why.to_string()))).await;
+        }
+    }
+
+    async fn run(
+        self,
+        transfer: Transfer,
+        progress: Arc<Progress>,
+        requests: mpsc::Receiver<FeedRequest>,
+        last_cut: LastCut,
+    ) {
+        let Err(end) = self.send(&transfer, progress, requests, last_cut).await;
+        tracing::debug!(group = %self.group, ?end, "the feed of a standby has ended");
+        self.report(end).await;
+    }
+
+    async fn send(
+        &self,
+        transfer: &Transfer,
+        progress: Arc<Progress>,
+        requests: mpsc::Receiver<FeedRequest>,
+        last_cut: LastCut,
+    ) -> Result<Infallible, FeedOutcome> {
+        let drivers = &self.copier.drivers;
+        let mut offer = drivers.offer_data(transfer, self.standby.id, None).await.map_err(|error| match error {
+            OfferError::Unfit(name, why) => FeedOutcome::Excluded(name, why),
+            OfferError::Failed(failure) => FeedOutcome::Failed(failure),
+        })?;
+        offer.may_exclude = true;
+        let (link, copy_age) =
+            self.copier.offer(&self.standby, &offer, transfer).await.map_err(|refusal| match refusal {
+                Refusal::Unfit(name, why) => FeedOutcome::Excluded(name, why),
+                Refusal::Diverged(name) => FeedOutcome::Diverged(name),
+                Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
+                Refusal::Failed(failure) => FeedOutcome::Failed(failure),
+            })?;
+        self.report(FeedOutcome::Accepted { copy_age, lineages: list_lineages(&offer.data()) }).await;
+        let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
+        let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
+        let trusts_write_events = transfer.trusts_write_events;
+        let manifest = self.copier.plan_manifest(transfer, self.standby.id);
+        let (news, mut arriving) = unbounded_channel();
+        let cutting = link.run(move |channel| {
+            let mut sender = Sender::start(&originals, channel, writers, progress)?;
+            sender.keep_manifest(manifest);
+            if !trusts_write_events {
+                sender.distrust_write_events();
+            }
+            Cutter::new(sender, news, requests, last_cut).run()
+        });
+        let forward = async {
+            let mut is_marked = false;
+            while let Some(outcome) = arriving.recv().await {
+                if matches!(outcome, FeedOutcome::Cut(_)) && !std::mem::replace(&mut is_marked, true) {
+                    drivers.record_marks(&offer).await;
+                }
+                self.report(outcome).await;
+            }
+        };
+        let (ended, ()) = tokio::join!(cutting, forward);
+        let Err(error) = ended.map_err(FeedOutcome::Failed)?;
+        let concern = match error {
+            CopyError::PeerFull(_) => Some(Concern::NoRoom),
+            CopyError::Damaged(_) => Some(Concern::Damaged),
+            CopyError::MissedWrite(_) => Some(Concern::MissedWrite),
+            _ => None,
+        };
+        let is_refusal = matches!(error, CopyError::Peer(_) | CopyError::PeerFull(_));
+        let failure = self.standby.judge_stream(error);
+        if let Some(concern) = concern {
+            self.report(FeedOutcome::Concern(concern, Some(failure.to_string()))).await;
+        }
+        Err(if is_refusal { FeedOutcome::Refused(failure.to_string()) } else { FeedOutcome::Failed(failure) })
+    }
+}
+
+/// Decides when to cut and when to check, and tells the core.
+struct Cutter {
+    sender: Sender,
+    news: UnboundedSender<FeedOutcome>,
+    requests: mpsc::Receiver<FeedRequest>,
+    last_cut: LastCut,
+    /// The checks that wait for their result.
+    waiting: Vec<CheckReply>,
+    /// The time by which the freezes so far are within their share.
+    paid_until: Instant,
+    failed: u32,
+    /// When the core last heard of a cut, and what it heard of the history then.
+    reported: Option<(Instant, Option<String>)>,
+}
+
+impl Cutter {
+    fn new(
+        sender: Sender,
+        news: UnboundedSender<FeedOutcome>,
+        requests: mpsc::Receiver<FeedRequest>,
+        last_cut: LastCut,
+    ) -> Self {
+        Self {
+            sender,
+            news,
+            requests,
+            last_cut,
+            waiting: Vec::new(),
+            paid_until: Instant::now(),
+            failed: 0,
+            reported: None,
+        }
+    }
+
+    /// Blocks until the stream fails.
+    fn run(mut self) -> Result<Infallible, CopyError> {
+        let error = loop {
+            if let Err(error) = self.cut_and_wait() {
+                break error;
+            }
+        };
+        for reply in self.waiting {
+            let is_finding = matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_));
+            let text = error.to_string();
+            let _has_left = reply.send(if is_finding { Ok(Some(text)) } else { Err(MoveFailure::Passing(text)) });
+        }
+        Err(error)
+    }
+
+    fn tell(&self, outcome: FeedOutcome) {
+        let _feed_ends = self.news.send(outcome);
+    }
+
+    fn cut_and_wait(&mut self) -> Result<(), CopyError> {
+        let began = Instant::now();
+        let cut = self.sender.cut()?;
+        tracing::trace!(?cut, took = ?began.elapsed(), "a cut of data");
+        self.paid_until = self.paid_until.max(began) + cut.frozen_for * FREEZE_SHARE;
+        let mut earliest = (began + BUSY_INTERVAL).max(self.paid_until.checked_sub(SAVED_UP).unwrap_or(began));
+        if cut.is_empty {
+            earliest = earliest.max(began + (began.elapsed() * IDLE_SHARE).min(2 * IDLE_INTERVAL));
+        }
+        let latest = if cut.is_empty { earliest.max(began + IDLE_INTERVAL) } else { earliest };
+        self.report(cut);
+        if let Some(beyond) = self.failed.checked_sub(MAX_FAILED) {
+            earliest = earliest.max(began + (BACK_OFF * (1 << beyond.min(8))).min(MAX_BACK_OFF));
+        }
+        let latest = latest.max(earliest);
+        self.sender.check_some()?;
+        loop {
+            let now = Instant::now();
+            if now >= latest
+                || (now >= earliest
+                    && (self.sender.is_awaited || self.sender.has_changes() || self.sender.is_checking()))
+            {
+                return Ok(());
+            }
+            if self.sender.is_checking() && self.sender.check_some()? {
+                continue;
+            }
+            match self.requests.recv_timeout(if now < earliest { earliest - now } else { IDLE_POLL.min(latest - now) })
+            {
+                Ok(FeedRequest::Cut) => {
+                    self.sender.is_awaited = true;
+                    self.reported = None;
+                }
+                Ok(FeedRequest::Check(reply)) => {
+                    self.waiting.push(reply);
+                    self.sender.begin_check();
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Err(CopyError::Cancelled),
+            }
+        }
+    }
+
+    fn report(&mut self, cut: CutOutcome) {
+        let Some(moment) = cut.moment else {
+            self.failed += 1;
+            if self.failed == MAX_FAILED {
+                self.reported = None;
+                let why = "its files change too much, or its host is too slow, for a copy in a pause of 0.5 s";
+                self.tell(FeedOutcome::Stalled(why.to_owned()));
+            }
+            return;
+        };
+        self.failed = 0;
+        self.last_cut.record(moment);
+        if !self
+            .reported
+            .as_ref()
+            .is_some_and(|(at, error)| at.elapsed() < REPORT_INTERVAL && *error == cut.history_error)
+        {
+            if self.reported.is_none() {
+                // The first cut has sent and indexed all data.
+                release_free_heap();
+            }
+            self.tell(FeedOutcome::Cut(moment.elapsed()));
+            self.tell(FeedOutcome::Concern(Concern::NoHistory, cut.history_error.clone()));
+            self.reported = Some((moment, cut.history_error));
+        }
+        if !self.waiting.is_empty() && !self.sender.is_checking() {
+            for reply in self.waiting.drain(..) {
+                let _has_left = reply.send(Ok(None));
+            }
+            self.tell(FeedOutcome::Concern(Concern::Damaged, None));
+            self.tell(FeedOutcome::Concern(Concern::MissedWrite, None));
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Describes this node's copies, changes their history on request, and brings points of history to where they are
+//! wanted.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dunlin_core::contract::{CopyAtRest, MoveFailure};
+use dunlin_core::data::copies::Goal;
+use dunlin_core::data::deploy::is_within;
+use dunlin_data::{CopyError, Cut, Mirror, Mirrored, Point, PointKind};
+use dunlin_drivers::judge_copy_error;
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{GroupId, MovedData, PointId, VolumeName};
+use dunlin_gossip::time::Wall;
+use dunlin_host::clock;
+use dunlin_peer::Incoming;
+use serde::{Deserialize, Serialize};
+
+use super::Copier;
+use super::link::Link;
+use super::mirrors::Turn;
+use super::peers::{HASTEN_CUT, MAX_MESSAGE, SEND_POINT};
+use crate::data::backup::Opened;
+use crate::run::Agent;
+
+/// How long a point that is asked for waits for a cut of that moment, and the pause between two looks.
+const CUT_TIMEOUT: Duration = Duration::from_secs(60);
+const CUT_POLL: Duration = Duration::from_millis(100);
+
+/// The copy and the history that a node has of one group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct HeldCopy {
+    pub(crate) group: GroupId,
+    /// The roots of its last cut. Empty if it has none.
+    pub(crate) roots: MovedData,
+    /// The number of that cut.
+    pub(crate) number: u64,
+    /// The times of that cut and of the last complete check, and the time now, all by that node's clock.
+    pub(crate) at: Wall,
+    pub(crate) checked_at: Wall,
+    pub(crate) now: Wall,
+    pub(crate) bytes: u64,
+    /// True if that cut is from the middle of a mass deletion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_half_deleted: bool,
+    pub(crate) points: Vec<Point>,
+    /// The folder with the repository and its password.
+    pub(crate) history: PathBuf,
+}
+
+/// A change of a group's history.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum HistoryChange {
+    /// Saves the present as a point.
+    Save,
+    /// Deletes the point with this id.
+    Delete(String),
+    /// Deletes the copy if no node needs it, and the points with this volume whose data has no home any more.
+    Purge(VolumeName),
+}
+
+/// True if one of these roots is a volume, or has it inside.
+pub(crate) fn covers<'a>(mut roots: impl Iterator<Item = &'a VolumeName>, volume: &VolumeName) -> bool {
+    roots.any(|root| is_within(&volume.0, &root.0))
+}
+
+fn describe(group: GroupId, mirror: &Mirror) -> HeldCopy {
+    let cut = mirror.cut().filter(|cut| cut.check_present().is_ok());
+    let members = cut.iter().flat_map(|cut| &cut.members);
+    HeldCopy {
+        group,
+        roots: members.map(|member| (member.root.name.clone(), member.root.since)).collect(),
+        number: cut.as_ref().map_or(0, |cut| cut.number),
+        at: cut.as_ref().map_or(Wall(0), |cut| cut.at),
+        checked_at: cut.as_ref().map_or(Wall(0), |cut| cut.checked_at),
+        now: clock::wall(),
+        bytes: cut.as_ref().map_or(0, |cut| cut.bytes),
+        is_half_deleted: mirror.is_half_deleted(),
+        // The home learns of a history that cannot be read.
+        points: mirror.points().unwrap_or_default(),
+        history: mirror.history_folder(),
+    }
+}
+
+/// The place of a point.
+#[derive(Clone, Debug)]
+pub(crate) enum PointSource {
+    History(PointId),
+    /// A group's snapshot at a backup's target.
+    Backup(Opened, GroupId, String),
+}
+
+impl Copier {
+    /// Waits for a cut with all writes from before this call. Returns false if none comes in time.
+    pub(super) async fn await_cut(&self, group: GroupId, mirror: &Mirror) -> bool {
+        let asked = clock::wall();
+        while mirror.cut().is_none_or(|cut| cut.at < asked) {
+            if asked.distance(clock::wall()) > CUT_TIMEOUT {
+                return false;
+            }
+            let hasten_own = move |agent: &mut Agent| {
+                agent.hasten_cut(group);
+                agent.node.view().data_groups().get(&group).map(|it| it.home).filter(|home| *home != agent.me)
+            };
+            if let Ok(Some(home)) = self.ask(hasten_own).await {
+                let _comes_later = HASTEN_CUT.ask(&self.net, home, &group).await;
+            }
+            tokio::time::sleep(CUT_POLL).await;
+        }
+        true
+    }
+
+    /// The copies and points that this node has of a volume, or of all.
+    pub(crate) async fn describe_copies(&self, volume: Option<VolumeName>) -> Vec<HeldCopy> {
+        let mut copies = Vec::new();
+        for group in self.list_groups().await {
+            let described = async { self.slot(group).await?.run(move |mirror| Ok(describe(group, mirror))).await };
+            let Ok(mut copy) = described.await else { continue };
+            copy.points.retain(|point| volume.as_ref().is_none_or(|volume| covers(point.volumes.iter(), volume)));
+            if !copy.points.is_empty() || volume.as_ref().is_none_or(|volume| covers(copy.roots.keys(), volume)) {
+                copies.push(copy);
+            }
+        }
+        copies
+    }
+
+    /// The last cut of this node's copy of a group. A node whose clock has gone back does not know its age.
+    pub(super) async fn inspect(&self, group: GroupId) -> Option<CopyAtRest> {
+        let slot = self.slot(group).await.ok()?;
+        let cut = slot.run(|mirror| Ok(mirror.cut().filter(|cut| cut.check_present().is_ok()))).await.ok()??;
+        let age = Duration::from_millis(clock::wall().0.checked_sub(cut.at.0)?);
+        let roots = cut.members.into_iter().map(|member| (member.root.name, member.root.since)).collect();
+        Some(CopyAtRest { roots, age, was_fed: slot.was_fed.load(Ordering::Relaxed) })
+    }
+
+    /// Returns the points that were saved or deleted.
+    pub(crate) async fn change_history(
+        &self,
+        group: GroupId,
+        change: HistoryChange,
+    ) -> Result<Vec<Point>, MoveFailure> {
+        let slot = self.slot(group).await?;
+        let mut points = slot.run(Mirror::points).await?;
+        let goal = match change {
+            HistoryChange::Save => {
+                if !self.await_cut(group, &slot.mirror).await {
+                    return Err(MoveFailure::Passing("the standby gets no cuts".to_owned()));
+                }
+                return Ok(vec![slot.run(|mirror| mirror.save_point(PointKind::Last)).await?]);
+            }
+            HistoryChange::Delete(id) => Goal::DeletePoint(id),
+            HistoryChange::Purge(removed) => {
+                self.pursue(group, Goal::Retire { keeps_last: false }).await?;
+                Goal::Purge(removed)
+            }
+        };
+        self.pursue(group, goal).await?;
+
+        let left = slot.run(Mirror::points).await?;
+        points.retain(|point| left.iter().all(|other| other.id != point.id));
+        Ok(points)
+    }
+
+    /// Sends a point to the node that asks for it.
+    pub(crate) async fn serve_point(self, incoming: Incoming) -> io::Result<()> {
+        let mut stream = incoming.accept().await?;
+        let (point, volumes) = stream.read_line(MAX_MESSAGE).await?;
+        self.send_point(PointSource::History(point), volumes, Link::Remote(stream)).await;
+        Ok(())
+    }
+
+    /// The receiver learns of an error in the point.
+    async fn send_point(self, source: PointSource, volumes: Vec<VolumeName>, link: Link) {
+        let result = match source {
+            PointSource::History(point) => {
+                let Ok(slot) = self.slot(point.group).await else { return };
+                link.run(move |channel| slot.mirror.send_point(&point.id, &volumes, channel)).await
+            }
+            PointSource::Backup(opened, group, id) => {
+                let name = opened.name.clone();
+                let result = link.run(move |channel| opened.target().send(group, &id, &volumes, channel)).await;
+                if let (Some(name), Ok(Err(error))) = (name, &result) {
+                    self.report_damage(name, error).await;
+                }
+                result
+            }
+        };
+        tracing::debug!(?result, "a point of history was sent");
+    }
+
+    /// Makes roots of a point the copy of a mirror that serves only one order, and returns that cut.
+    pub(super) async fn fetch_point(
+        &self,
+        source: PointSource,
+        group: GroupId,
+        roots: Vec<Mirrored>,
+    ) -> Result<(Cut, Turn), MoveFailure> {
+        let slot = self.slot(group).await?;
+        let turn = slot.take_turn().await;
+        let holder = if let PointSource::History(point) = &source { point.node } else { self.me };
+        let peer = self.ask(move |agent| agent.peer(holder)).await?;
+        let volumes: Vec<VolumeName> = roots.iter().map(|root| root.name.clone()).collect();
+        let link = match source {
+            PointSource::History(point) if holder != self.me => {
+                let mut stream = SEND_POINT.open(&self.net, holder, &()).await.map_err(|error| peer.judge(error))?;
+                stream.write_line(&(point, volumes)).await.map_err(|error| peer.judge(error))?;
+                Link::Remote(stream)
+            }
+            source => {
+                let (near, far) = Link::pair().map_err(|error| peer.judge(error))?;
+                tokio::spawn(self.clone().send_point(source, volumes, far));
+                near
+            }
+        };
+        let received = link.run(move |channel| {
+            slot.mirror.clear()?;
+            slot.mirror.receive(&roots, None, channel, |_| Ok(()))?;
+            Ok((slot.mirror.cut().ok_or(CopyError::Incomplete)?, turn))
+        });
+        received.await?.map_err(|error| peer.judge_stream(error))
+    }
+
+    /// Writes a volume of a point to a path of this host, where nothing but an empty folder may be.
+    pub(crate) async fn export_point(
+        &self,
+        source: PointSource,
+        volume: VolumeName,
+        path: &Path,
+    ) -> Result<(), MoveFailure> {
+        if !path.is_absolute() || path.file_name().is_none() {
+            return Err(MoveFailure::Lasting(format!("{} is no absolute path of a new folder", path.display())));
+        }
+        let group = GroupId(hash64(path.as_os_str().as_encoded_bytes()));
+        let slot = self.slot(group).await?;
+        let destination = path.to_owned();
+        let staging = path.with_file_name(format!(".dunlin-copy-{group}"));
+        let checked = (staging.clone(), destination.clone());
+        let check = move |_: &Mirror| match dunlin_data::is_occupied(&checked.1)? {
+            true => Err(CopyError::Occupied(checked.1)),
+            false => dunlin_data::check_destination(&checked.0, &checked.1),
+        };
+        slot.run(check).await?;
+        let root = Mirrored::passing(volume, Hlc(0), staging);
+        let (cut, turn) = self.fetch_point(source, group, vec![root]).await?;
+        let install = move || {
+            let _turn = turn;
+            for member in &cut.members {
+                dunlin_data::install(&member.root.staging, member.id, &destination, None)?;
+            }
+            slot.mirror.clear()
+        };
+        dunlin_drivers::on_thread(install).await?.map_err(judge_copy_error)
+    }
+}

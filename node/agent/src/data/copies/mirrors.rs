@@ -1,0 +1,155 @@
+//! This node's mirrors: one for each group of which it holds a copy or points of history, in `DATA/copies/GROUP`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use dunlin_core::contract::{CopyReport, Input, MoveFailure};
+use dunlin_core::data::copies::UPKEEP;
+use dunlin_data::{CopyError, Mirror, PointKind};
+use dunlin_drivers::{judge_copy_error, on_thread};
+use dunlin_gossip::model::GroupId;
+use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::Copier;
+use crate::run::Agent;
+
+/// The pause between two rounds in which points are saved and expire, and copies are given up.
+const UPKEEP_PAUSE: Duration = Duration::from_secs(60);
+/// The pause between two attempts to thaw the containers that an earlier agent has left frozen.
+const THAW_PAUSE: Duration = Duration::from_secs(2);
+/// The pause between two requests that a stream end.
+const INTERRUPT_PAUSE: Duration = Duration::from_millis(200);
+
+/// The mirrors by their folders. An agent that starts again within its process finds the threads of the last one.
+static OPEN: Mutex<BTreeMap<PathBuf, Slot>> = Mutex::new(BTreeMap::new());
+
+/// A mirror, and the right to change its copy.
+#[derive(Clone, Debug)]
+pub(super) struct Slot {
+    pub(super) mirror: Arc<Mirror>,
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Tells the stream that has the turn to end.
+    pub(super) interrupt: Arc<Notify>,
+    /// Set once the mirror has accepted a stream in this process.
+    pub(super) was_fed: Arc<AtomicBool>,
+}
+
+/// The right to change a mirror's copy. It goes to the thread that does so, which may outlive its task.
+pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
+
+impl Slot {
+    /// The turn, if no stream and no other task has it.
+    pub(super) fn try_turn(&self) -> Option<Turn> {
+        Arc::clone(&self.turn).try_lock_owned().ok().map(Arc::new)
+    }
+
+    /// Ends the stream that the mirror is receiving, and waits for the turn.
+    pub(super) async fn take_turn(&self) -> Turn {
+        loop {
+            self.interrupt.notify_waiters();
+            if let Ok(turn) = timeout(INTERRUPT_PAUSE, Arc::clone(&self.turn).lock_owned()).await {
+                return Arc::new(turn);
+            }
+        }
+    }
+
+    /// Works with the mirror on a thread of its own.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Mirror) -> Result<T, CopyError> + Send + 'static,
+    ) -> Result<T, MoveFailure> {
+        let mirror = Arc::clone(&self.mirror);
+        on_thread(move || work(&mirror)).await?.map_err(judge_copy_error)
+    }
+}
+
+/// The groups that have an entry in a folder.
+pub(super) async fn list_groups_in(folder: &Path) -> Vec<GroupId> {
+    let mut groups = Vec::new();
+    let Ok(mut entries) = tokio::fs::read_dir(folder).await else { return groups };
+    while let Ok(Some(entry)) = entries.next_entry().await {
+        groups.extend(entry.file_name().to_str().and_then(|name| u64::from_str_radix(name, 16).ok()).map(GroupId));
+    }
+    groups
+}
+
+impl Copier {
+    pub(super) async fn slot(&self, group: GroupId) -> Result<Slot, MoveFailure> {
+        let folder = self.folder.join(group.to_string());
+        let host = self.host.clone();
+        let open = move || {
+            let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(slot) = open.get(&folder) {
+                return Ok(slot.clone());
+            }
+            let mirror = Arc::new(Mirror::open(&folder, &host)?);
+            let slot = Slot { mirror, turn: Arc::default(), interrupt: Arc::default(), was_fed: Arc::default() };
+            open.insert(folder, slot.clone());
+            Ok(slot)
+        };
+        on_thread(open).await?.map_err(judge_copy_error)
+    }
+
+    /// The groups that have a mirror here.
+    pub(super) async fn list_groups(&self) -> Vec<GroupId> {
+        list_groups_in(&self.folder).await
+    }
+
+    pub(super) async fn save_ages(self, groups: Vec<GroupId>) {
+        // A disk that hangs must not collect threads.
+        static SAVING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let Ok(_alone) = SAVING.try_lock() else { return };
+        for group in groups {
+            if let Err(error) = async { self.slot(group).await?.run(Mirror::save_age).await }.await {
+                tracing::warn!(%group, %error, "cannot record the age of a copy");
+            }
+        }
+    }
+
+    /// Does the upkeep of one group, and tells the core of the points that wait for an operator.
+    async fn look_after(&self, group: GroupId) -> Result<(), MoveFailure> {
+        let slot = self.slot(group).await?;
+        let mut result = Ok(());
+        for goal in UPKEEP {
+            result = result.and(self.pursue(group, goal).await.map(drop));
+        }
+        slot.mirror.set_history_error(result.as_ref().err().map(ToString::to_string));
+
+        let points = slot.run(Mirror::points).await?;
+        for point in points.into_iter().filter(|point| point.kind == PointKind::SetAside) {
+            let report = CopyReport::SetAside { group, point: point.id, volumes: point.volumes };
+            self.report(Input::Copy(Box::new(report))).await;
+        }
+        result
+    }
+
+    /// Looks after the mirrors, for as long as the agent runs.
+    pub(crate) async fn maintain(self) {
+        let mut thawing = JoinSet::new();
+        let is_home = |agent: &mut Agent| agent.node.view().data_groups().values().any(|it| it.home == agent.me);
+        if self.ask(is_home).await.unwrap_or(false) {
+            // A home may be a standby too, so a dead engine must not stop the upkeep.
+            let drivers = Arc::clone(&self.drivers);
+            thawing.spawn(async move {
+                while drivers.thaw_containers().await.is_err() {
+                    sleep(THAW_PAUSE).await;
+                }
+            });
+        }
+        loop {
+            sleep(UPKEEP_PAUSE).await;
+            self.delete_unused_manifests().await;
+            for group in self.list_groups().await {
+                if let Err(error) = self.look_after(group).await {
+                    tracing::warn!(%group, %error, "cannot look after a copy of data");
+                }
+            }
+            self.report_marked().await;
+        }
+    }
+}

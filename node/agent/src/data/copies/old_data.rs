@@ -1,0 +1,113 @@
+//! Carries out the core's steps with the data whose home this node has ceased to be.
+
+use std::path::PathBuf;
+
+use dunlin_core::contract::{Comparison, CopyReport, Input, MoveFailure, OldDataOutcome, OldDataStep, Transfer};
+use dunlin_core::data::copies::Goal;
+use dunlin_data::{CopyError, LoggedCut, Manifest, Mirror, PointKind, find_mark};
+use dunlin_drivers::{judge_copy_error, on_thread};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{GroupId, VolumeName};
+
+use super::Copier;
+use super::mirrors::list_groups_in;
+use crate::run::Agent;
+
+/// The folder in `DATA` with a manifest for each group that this node has sent.
+const MANIFESTS: &str = "manifests";
+
+impl Copier {
+    fn locate_manifest(&self, group: GroupId) -> PathBuf {
+        self.folder.with_file_name(MANIFESTS).join(group.to_string())
+    }
+
+    pub(super) fn plan_manifest(&self, transfer: &Transfer, receiver: NodeId) -> Manifest {
+        Manifest { path: self.locate_manifest(transfer.group), receiver, roots: transfer.roots.clone() }
+    }
+
+    pub(super) async fn delete_unused_manifests(&self) {
+        for group in list_groups_in(&self.folder.with_file_name(MANIFESTS)).await {
+            if self.ask(move |agent| agent.node.view().knows_group(group)).await == Ok(false) {
+                let _is_tried_again = tokio::fs::remove_file(self.locate_manifest(group)).await;
+            }
+        }
+    }
+
+    /// Tells the core of data that may have returned with a snapshot of the disk.
+    pub(super) async fn report_marked(&self) {
+        let list_own = |agent: &mut Agent| {
+            let own = agent.node.view().volumes().iter().filter(|(_, home)| home.node == agent.me);
+            own.map(|(name, _)| name.clone()).collect()
+        };
+        let Ok(own) = self.ask(list_own).await else { return };
+        let marked = self.drivers.list_marked(&own).await;
+        if !marked.is_empty() {
+            self.report(Input::Copy(Box::new(CopyReport::Marked(marked)))).await;
+        }
+    }
+
+    async fn compare(&self, group: GroupId, names: Vec<VolumeName>) -> Result<Option<Comparison>, MoveFailure> {
+        let places = self.drivers.find_data(&names.iter().cloned().collect(), true).await?;
+        let manifest = self.locate_manifest(group);
+        let compare = move || {
+            let Some(cut) = LoggedCut::read(&manifest) else { return Ok(None) };
+            Ok(Some(Comparison { cut: cut.id, roots: cut.roots.clone(), changes: cut.compare(&names, &places)? }))
+        };
+        let comparison = on_thread(compare).await?.map_err(judge_copy_error)?;
+        tracing::info!(%group, ?comparison, "has compared old data with its last cut");
+        Ok(comparison)
+    }
+
+    async fn release(
+        &self,
+        group: GroupId,
+        roots: Vec<VolumeName>,
+        needs_point: bool,
+    ) -> Result<OldDataOutcome, MoveFailure> {
+        // The first attempt to write the notes may have failed.
+        self.drivers.write_notes(&roots, &self.host, "another host").await?;
+        self.pursue(group, Goal::Release { roots, needs_point }).await.map(|_| OldDataOutcome::Released)
+    }
+
+    pub(super) async fn work_on_old_data(
+        &self,
+        group: GroupId,
+        step: OldDataStep,
+    ) -> Result<OldDataOutcome, MoveFailure> {
+        let slot = self.slot(group).await?;
+        match step {
+            OldDataStep::Compare(names) => self.compare(group, names).await.map(OldDataOutcome::Compared),
+            OldDataStep::Discard(names) => self.release(group, names, false).await,
+            OldDataStep::Release(names) => self.release(group, names, true).await,
+            OldDataStep::Save { roots, kind, last_cut } => {
+                let places = self.drivers.find_data(&roots.keys().cloned().collect(), true).await?;
+                if places.is_empty() {
+                    return Ok(OldDataOutcome::Saved(None));
+                }
+                let save = move |mirror: &Mirror| {
+                    let marks = places.iter().filter_map(|(name, path)| {
+                        Some((name.clone(), (*roots.get(name)?, find_mark(path)?.limit_to(last_cut))))
+                    });
+                    let point = match mirror.save_data(&places, kind, marks.collect()) {
+                        Err(error @ CopyError::NoRoom(_)) => return Ok(OldDataOutcome::NoRoom(error.to_string())),
+                        // The data counted as an ancestor when it was first saved.
+                        Ok(earlier) if kind == PointKind::SetAside && earlier.kind != kind => {
+                            mirror.set_aside(&earlier.id)?
+                        }
+                        saved => saved?,
+                    };
+                    Ok(OldDataOutcome::Saved(Some(point.id)))
+                };
+                slot.run(save).await
+            }
+            OldDataStep::Find(names) => {
+                let found = self.drivers.find_data(&names.into_iter().collect(), false).await?;
+                Ok(OldDataOutcome::Remaining(found.into_iter().map(|(name, _)| name).collect()))
+            }
+            OldDataStep::FindPoint(id) => {
+                let exists = slot.run(Mirror::points).await?.iter().any(|point| point.id == id);
+                Ok(OldDataOutcome::Saved(exists.then_some(id)))
+            }
+        }
+    }
+}

@@ -1,7 +1,0 @@
-//! The agent's part in placing data. It asks all nodes about their disks, and passes the answers to
-//! [`dunlin_core::storage`], which decides. It also copies data between nodes.
-
-pub(crate) mod copies;
-pub(crate) mod horizon;
-pub(crate) mod survey;
-pub(crate) mod work_dirs;

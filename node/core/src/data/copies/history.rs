@@ -1,0 +1,144 @@
+//! Plans the changes of a group's history. No point goes by itself while it may have writes that no other data has.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::model::{CopyState, Mark, MoveId, Point, PointKind, UnfinishedDeletion, VolumeName};
+use dunlin_gossip::time::{Duration, Wall};
+
+use super::disk::State;
+use super::verdict::{find_lineage, is_fork};
+use super::{Cause, HeldHistory, Inventory, Operation};
+use crate::data::deploy::is_within;
+use crate::view::View;
+
+/// The time between two points of a group that changes.
+const INTERVAL: Duration = Duration::from_hours(1);
+
+pub(super) fn plan_upkeep(view: Option<&View>, disk: &Inventory, wall: Wall, needs_room: bool) -> Vec<Operation> {
+    let HeldHistory { points, ages, has_unsaved_deletion, .. } = &disk.history;
+    let mut plan = Vec::new();
+    plan.extend(has_unsaved_deletion.then_some(Operation::SaveBeforeDeletion));
+    plan.extend(is_point_due(disk, wall).then_some(Operation::SaveCut(PointKind::Hourly)));
+    let Some(view) = view else { return plan };
+
+    // The last point of a fork stands for its earlier ones.
+    let forks = points.iter().filter(|point| is_unkept_fork(view, disk, point));
+    let last = forks.max_by_key(|point| point.marks.values().map(|(_, mark)| mark.number).max());
+    plan.extend(last.map(|point| Operation::SetAside(point.id.clone())));
+
+    let advanced = ages.advance(points, disk.has_files, wall);
+    let mut expired = advanced.list_expired(points);
+    expired.retain(|id| points.iter().any(|point| point.id == *id && !must_stay(view, disk, point)));
+    if advanced != *ages && !points.is_empty() {
+        plan.push(Operation::SaveAges(advanced));
+    }
+    plan.extend(delete(expired, Cause::Expired));
+    if needs_room {
+        plan.extend(make_room(view, disk));
+    }
+    plan.extend(remove_folder(disk));
+    plan
+}
+
+pub(super) fn make_room(view: &View, disk: &Inventory) -> Option<Operation> {
+    let point = disk.history.ages.choose_for_room(&disk.history.points).filter(|it| !must_stay(view, disk, it))?;
+    delete([point.id.clone()].into(), Cause::NoRoom)
+}
+
+/// An operator who deletes a set-aside point gives up its whole fork. Its earlier points then expire as usual.
+pub(super) fn plan_deletion(view: Option<&View>, disk: &Inventory, id: &str) -> Vec<Operation> {
+    let points = &disk.history.points;
+    let Some(deleted) = points.iter().find(|point| point.id == id) else { return Vec::from_iter(remove_folder(disk)) };
+    let is_given_up = |point: &&Point| {
+        let mut doubtful = point.marks.iter().filter(|(name, (since, mark))| {
+            view.and_then(|view| find_lineage(view, name, *since)).is_none_or(|live| live.has_left(mark))
+        });
+        let is_included = |(name, (_, mark)): (&VolumeName, &(_, Mark))| includes(deleted, name, mark);
+        point.kind != PointKind::SetAside && doubtful.next().is_some_and(is_included) && doubtful.all(is_included)
+    };
+
+    let mut plan = Vec::new();
+    let given_up: Vec<String> = points.iter().filter(is_given_up).map(|point| point.id.clone()).collect();
+    if deleted.kind == PointKind::SetAside && !given_up.is_empty() {
+        plan.push(Operation::Dismiss(given_up));
+    }
+    plan.extend(delete([deleted.id.clone()].into(), Cause::Asked));
+    plan
+}
+
+pub(super) fn plan_purge(view: &View, disk: &Inventory, removed: &VolumeName) -> Vec<Operation> {
+    let has = |point: &Point, name: &VolumeName| point.volumes.iter().any(|root| is_within(&name.0, &root.0));
+    let is_unused = |point: &&Point| has(point, removed) && !view.volumes().keys().any(|name| has(point, name));
+    let ids = disk.history.points.iter().filter(is_unused).map(|point| point.id.clone()).collect();
+    delete(ids, Cause::Asked).into_iter().chain(remove_folder(disk)).collect()
+}
+
+pub(super) fn plan_undo(disk: &Inventory, order: MoveId) -> Vec<Operation> {
+    let mut plan = Vec::new();
+    if disk.cut.is_none() {
+        return plan;
+    }
+
+    plan.extend(disk.history.has_unsaved_deletion.then_some(Operation::SaveBeforeDeletion));
+    if let Some(deletion) = find_deletion(&disk.history) {
+        plan.extend(deletion.has_later_writes.then_some(Operation::SaveCut(PointKind::SetAside)));
+        plan.push(Operation::Rebuild(order, deletion.point.clone()));
+    }
+    plan
+}
+
+fn delete(ids: Vec<String>, cause: Cause) -> Option<Operation> {
+    (!ids.is_empty()).then_some(Operation::DeletePoints(ids, cause))
+}
+
+fn remove_folder(disk: &Inventory) -> Option<Operation> {
+    (disk.state() == State::Empty && disk.history.points.is_empty()).then_some(Operation::RemoveFolder)
+}
+
+/// The mass deletion that the last cut is from, unless an operator has deleted its point.
+fn find_deletion(history: &HeldHistory) -> Option<&UnfinishedDeletion> {
+    history.deletion.as_ref().filter(|deletion| history.points.iter().any(|point| point.id == deletion.point))
+}
+
+fn is_point_due(disk: &Inventory, wall: Wall) -> bool {
+    let Some(cut) = disk.cut.as_ref().filter(|cut| cut.roots.values().any(|root| root.is_protected)) else {
+        return false;
+    };
+    // A point of what a deletion has left would hide the one from before.
+    if disk.history.has_unsaved_deletion || find_deletion(&disk.history).is_some_and(|it| !it.has_later_writes) {
+        return false;
+    }
+
+    let last = disk.history.points.iter().rfind(|point| point.kind == PointKind::Hourly && point.at <= wall);
+    last.is_none_or(|last| last.at < cut.changed_at && last.at.plus(INTERVAL) <= wall)
+}
+
+fn includes(point: &Point, name: &VolumeName, mark: &Mark) -> bool {
+    point.marks.get(name).is_some_and(|(_, own)| own.surely_includes(mark))
+}
+
+/// True if a point has writes that the live data lacks, and that neither a set-aside point nor the copy has.
+fn is_unkept_fork(view: &View, disk: &Inventory, point: &Point) -> bool {
+    let is_kept = |name: &VolumeName, mark: &Mark| {
+        disk.history.points.iter().any(|other| other.kind == PointKind::SetAside && includes(other, name, mark))
+            || disk.find_root(name).and_then(|root| root.mark.as_ref()).is_some_and(|own| own.surely_includes(mark))
+    };
+    point.kind != PointKind::SetAside
+        && point.marks.iter().any(|(name, (since, mark))| is_fork(view, name, *since, mark) && !is_kept(name, mark))
+        && !(planted(Bug::ForkedPointExpires) || planted(Bug::ReplacedWritesExpire))
+}
+
+/// True for a fork, and for this node's last state of data that should have a standby and has no current one.
+fn must_stay(view: &View, disk: &Inventory, point: &Point) -> bool {
+    let is_last_resort = |name: &VolumeName| {
+        let is_safe = view.group_of(name).is_some_and(|(_, it)| it.state == CopyState::Current && view.is_up(it.home));
+        let is_protected = view.volumes().contains_key(name) && view.protection_of(name).is_some();
+        is_protected
+            && !is_safe
+            && disk.find_root(name).is_none()
+            && disk.history.points.iter().rfind(|other| other.volumes.contains(name)) == Some(point)
+    };
+    is_unkept_fork(view, disk, point) || (point.volumes.iter().any(is_last_resort) && !planted(Bug::LastResortExpires))
+}

@@ -1,0 +1,211 @@
+//! Locates the data and files of a deploy: which folders get a home, which files are shipped, which volumes exist.
+//!
+//! The agent that handles a deploy queries the nodes for their paths and volumes ([`Deploy::inquiry`]).
+//! [`Deploy::decide`] turns the replies into specifications and homes, which the agent writes. Only this step looks at
+//! disks. Placement uses records alone.
+//!
+//! A folder with a home is a volume whose name is its path, so [`dunlin_placement`] treats both alike.
+//!
+//! Reading order: `facts`, `mounts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
+//! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
+//! changed specifications), `notes`, `protection`, `unnamed` and `obstacles` (the messages).
+
+pub(crate) mod apply;
+mod continuity;
+pub(crate) mod facts;
+mod holders;
+pub(crate) mod host_paths;
+mod last_deploy;
+mod layout;
+pub(crate) mod mounts;
+mod notes;
+mod obstacles;
+mod paths;
+pub(crate) mod protection;
+#[cfg(test)]
+mod tests;
+mod unnamed;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+pub(crate) use continuity::check_rollback;
+use continuity::{Continuity, Verdict};
+use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::limits::MAX_SPEC;
+use dunlin_gossip::model::{Service, ServiceName, StackName, VolumeName, Workload};
+use dunlin_gossip::wire::codec;
+pub use facts::{
+    Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
+    is_within, normalize,
+};
+pub use mounts::{is_cache, is_provided, unnamed_targets};
+pub use notes::{Note, check_home, quoted};
+pub use obstacles::Obstacle;
+use paths::{Rules, Treatment};
+pub use unnamed::{UnnamedVolumes, describe_unnamed};
+
+use crate::contract::DeployOptions;
+
+/// A deploy whose storage is not decided yet.
+#[derive(Clone, Debug)]
+pub struct Deploy {
+    /// The stack's name.
+    stack: StackName,
+    /// Its services, as the Compose file has them.
+    services: BTreeMap<ServiceName, Service>,
+    /// The deploying host's content at each mounted path, by [`normalize`]d path. A path that is not listed is mounted
+    /// unchanged, unless it has a home.
+    paths: BTreeMap<String, LocalPath>,
+    /// The project's folder, if the command line named it.
+    folder: Option<String>,
+    /// The volumes and paths whose services may get other data.
+    switch_data: BTreeSet<VolumeName>,
+    /// Notes on the paths that were redirected to existing data.
+    notes: Vec<Note>,
+}
+
+/// A deploy that is ready to be written.
+#[derive(Clone, Debug)]
+pub struct Decided {
+    /// The services, with their files and with a constraint for each folder that has a home.
+    pub services: BTreeMap<ServiceName, Service>,
+    /// The homes of data that already exists. They must be recorded before the services.
+    pub homes: Vec<FoundHome>,
+    /// The implicit data that the services stop using. They must be detached before the services are written.
+    pub detached: Vec<VolumeName>,
+    /// Notes for the user who deploys.
+    pub notes: Vec<Note>,
+}
+
+impl Decided {
+    /// The texts of the notes on which the user may have to act.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.notes.iter().filter(|note| note.is_warning()).map(ToString::to_string)
+    }
+
+    /// The texts of the notes that only report what dunlin does.
+    pub fn remarks(&self) -> impl Iterator<Item = String> {
+        self.notes.iter().filter(|note| !note.is_warning()).map(ToString::to_string)
+    }
+}
+
+impl Deploy {
+    /// Takes a deploy as the command line sends it, and redirects the paths of another checkout to the existing data.
+    #[must_use]
+    pub fn new(
+        stack: StackName,
+        services: BTreeMap<ServiceName, Service>,
+        paths: BTreeMap<String, LocalPath>,
+        options: &DeployOptions,
+        cluster: &Cluster,
+    ) -> Self {
+        // Over SSH, the folder is written as `HOST:/PATH`.
+        let folder = options.folder.as_ref().and_then(|folder| folder.get(folder.find('/')?..)).map(normalize);
+        let switch_data = options.switch_data.clone();
+        let mut deploy = Self { stack, services, paths, folder, switch_data, notes: Vec::new() };
+        deploy.keep_paths(cluster);
+        deploy
+    }
+
+    /// The query to send to the nodes before [`Self::decide`]. None if the records are enough, as for most updates.
+    #[must_use]
+    pub fn inquiry(&self, cluster: &Cluster) -> Option<Inquiry> {
+        let survey = Survey::new();
+        let paths = Rules::new(self, cluster, &survey).open_paths().into_iter().map(VolumeName);
+        let continuity = Continuity { deploy: self, cluster, survey: &survey };
+        let names: BTreeSet<VolumeName> =
+            paths.chain(continuity.open_paths()).chain(self.homeless_volumes(cluster)).collect_set();
+        let has_containers = self.services.values().any(|service| matches!(service.spec.workload, Workload::Docker(_)));
+        let is_new = cluster.in_force.is_empty() && has_containers;
+        (is_new || !names.is_empty()).then(|| Inquiry {
+            occasion: Occasion::Deploy(self.stack.clone()),
+            names,
+            images: BTreeSet::new(),
+        })
+    }
+
+    /// Decides how to treat each mounted path and named volume.
+    ///
+    /// # Errors
+    /// All obstacles that the user has to resolve first.
+    pub fn decide(mut self, cluster: &Cluster, survey: &Survey) -> Result<Decided, Vec<Obstacle>> {
+        let (treatments, services) = self.treat_paths(cluster, survey)?;
+        let Verdict { mut notes, mut obstacles, detached } =
+            Continuity { deploy: &self, cluster, survey }.check(&services);
+        notes.append(&mut self.notes);
+        let mut found: BTreeMap<VolumeName, Option<NodeId>> = BTreeMap::new();
+        for (path, treatment) in &treatments {
+            if let Treatment::NewData { home, .. } = treatment {
+                found.insert(VolumeName(path.clone()), *home);
+            }
+        }
+        for volume in self.homeless_volumes(cluster) {
+            match holders::sole_holder(&volume, cluster, survey) {
+                Ok(holder) => {
+                    found.insert(volume, holder);
+                }
+                Err(obstacle) => obstacles.push(obstacle),
+            }
+        }
+        notes.extend(notes::about_paths(&Rules::new(&self, cluster, survey), &treatments, &services));
+        notes.extend(notes::about_found(&found, cluster, survey));
+        let homes = self.found_homes(&services, found, survey);
+        let (running, in_the_way) = notes::about_compose(&self.stack, &homes, cluster, survey);
+        notes.extend(running);
+        obstacles.extend(in_the_way);
+        if obstacles.is_empty() { Ok(Decided { services, homes, detached, notes }) } else { Err(obstacles) }
+    }
+
+    /// Applies the path rules. While a specification is too large for a record, marks its largest shipment as too large
+    /// to ship and applies the rules again.
+    fn treat_paths(&mut self, cluster: &Cluster, survey: &Survey) -> Result<Treated, Vec<Obstacle>> {
+        loop {
+            let treatments = Rules::new(self, cluster, survey).treat_all()?;
+            let facts = Rules::new(self, cluster, survey).list_facts(&treatments);
+            let services = apply::apply(&self.services, &treatments, &facts);
+            let oversized = services.values().filter(|service| codec::encode(&service.spec).len() > MAX_SPEC);
+            let largest = oversized.filter_map(|service| {
+                service.spec.workload.shipments().iter().max_by_key(|shipment| codec::encode(shipment).len())
+            });
+            let largest: BTreeSet<&str> = largest.map(|shipment| shipment.source.as_str()).collect_set();
+            if largest.is_empty() {
+                return Ok((treatments, services));
+            }
+            for path in largest {
+                if self.paths.get_mut(path).and_then(|local| local.tree.take()).is_none() {
+                    return Err(Vec::from([Obstacle::cannot_ship(path, false, cluster, survey)]));
+                }
+            }
+        }
+    }
+
+    /// The named volumes that tie a service to a node and have no home yet.
+    fn homeless_volumes(&self, cluster: &Cluster) -> BTreeSet<VolumeName> {
+        let tied = self.services.values().filter(|service| !service.mode.is_global());
+        let volumes = tied.flat_map(|service| service.spec.data(&self.stack));
+        volumes.filter(|volume| !volume.is_folder() && !cluster.homes.contains_key(volume)).collect_set()
+    }
+
+    fn found_homes(
+        &self,
+        services: &BTreeMap<ServiceName, Service>,
+        found: BTreeMap<VolumeName, Option<NodeId>>,
+        survey: &Survey,
+    ) -> Vec<FoundHome> {
+        let specs = services.values().map(|service| &service.spec);
+        let external: BTreeSet<VolumeName> = specs.flat_map(|spec| spec.external_volumes(&self.stack)).collect_set();
+        let home = |(volume, node): (VolumeName, Option<NodeId>)| {
+            let node = node?;
+            let finding = survey.get(&node).and_then(|report| report.findings.get(&volume)?.as_ref());
+            let is_own = !external.contains(&volume) && finding.is_none_or(|finding| !finding.is_foreign);
+            Some(FoundHome { volume, node, stack: is_own.then(|| self.stack.clone()) })
+        };
+        found.into_iter().filter_map(home).collect()
+    }
+}
+
+/// The treatment of each path, and the services with those treatments applied.
+type Treated = (BTreeMap<String, Treatment>, BTreeMap<ServiceName, Service>);

@@ -1,0 +1,380 @@
+//! Lets the standby of a group take over by itself, and keeps two nodes from ever using the group at once.
+//!
+//! A home *arms* a group once all containers that use it run under the group's lease. The *heir* takes over once that
+//! lease has expired. `docs/src/design/failover.md` has the protocol and its invariants.
+
+pub(crate) mod conditions;
+mod departure;
+mod guards;
+mod heir;
+mod home;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use conditions::{Unarmed, binds, find_heir, find_successor, overlaps};
+use departure::Departure;
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::contract::PersistSeq;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AllocId, Arming, Epoch, GroupId, MoveKind, MoveOrder, Succession, VolumeName};
+use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::wire::{RecordId, codec};
+use guards::Guards;
+pub use heir::MAX_LOSS;
+use heir::Watch;
+use home::Duty;
+
+use crate::allocation::{OwnAllocation, earliest};
+use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, DriverCommand};
+use crate::data::standby::Protector;
+use crate::lease::tenure::{Tenure, Tenures, Wish};
+use crate::lease::terms::MIN_TO_START;
+use crate::snapshot::{Batch, Snapshot};
+use crate::view::View;
+
+/// The pause between updates while this node is the home or the heir of a group.
+const TICK: Duration = Duration::from_secs(2);
+/// The heirs are chosen again this often, because they also depend on the time and on the voters.
+const PLAN_PAUSE: Duration = Duration::from_secs(10);
+/// An armed standby saves the age of its copy this often. After a blackout, up to this much counts as lost writes.
+const AGE_PAUSE: Duration = Duration::from_secs(10);
+
+/// The cluster and the leases, as an update sees them.
+#[derive(Clone, Copy)]
+pub(crate) struct Situation<'a> {
+    pub(crate) cluster: Snapshot<'a>,
+    pub(crate) voters: &'a [NodeId],
+    pub(crate) tenures: &'a Tenures,
+    pub(crate) now: Instant,
+}
+
+/// A container that has to stop, and that starts again once it may.
+#[derive(Debug)]
+pub(crate) struct Fence {
+    pub(crate) alloc: AllocId,
+    /// True if its further writes would be lost, as when another node uses the data already. It is killed at once.
+    pub(crate) is_overtaken: bool,
+}
+
+/// The work that an update leaves to the engine.
+#[derive(Debug, Default)]
+pub(crate) struct FailoverEffects {
+    /// The groups about which this node sends requests to the voters.
+    pub(crate) wishes: BTreeMap<GroupId, Wish>,
+    /// The engine passes the result of this write to [`Failover::record_write`].
+    pub(crate) batch: Batch,
+    pub(crate) copy_commands: Vec<CopyCommand>,
+    pub(crate) guard_commands: Vec<DriverCommand>,
+    /// The allocations whose guards get a later deadline.
+    pub(crate) extensions: Vec<AllocId>,
+    pub(crate) fences: Vec<Fence>,
+    /// The allocations to stop because the host shuts down.
+    pub(crate) stops: Vec<AllocId>,
+    /// The groups with a container that cannot get a guard, each with the reason.
+    pub(crate) unguarded: Vec<(GroupId, String)>,
+    /// True if containers that have waited for a group may start now.
+    pub(crate) allows_starts: bool,
+    pub(crate) events: Vec<DesiredEvent>,
+}
+
+/// True if a guard may have killed an allocation, because its data needs a lease that this node lacks.
+pub(crate) fn lacks_lease(situation: Situation<'_>, own: &OwnAllocation) -> bool {
+    let Situation { cluster: Snapshot { view, .. }, voters, tenures, now } = situation;
+    let mut bound = view.successions().iter().filter(|(_, record)| binds(view, voters, record));
+    bound.any(|(id, record)| {
+        overlaps(&record.members, &own.reach(view)) && !tenures.get(id).is_some_and(|tenure| tenure.is_held(now))
+    })
+}
+
+/// Keeps a standby from being armed anew before it gets cuts. One that has been away lacks all writes of that time.
+fn require_cut(
+    protector: &Protector,
+    id: GroupId,
+    record: Option<&Succession>,
+    standby: NodeId,
+) -> Result<NodeId, Unarmed> {
+    let is_armed = record.and_then(Succession::heir) == Some(standby);
+    if is_armed || protector.is_feeding(id, standby) { Ok(standby) } else { Err(Unarmed::NoCurrentCopy) }
+}
+
+/// One update of one group.
+struct Tick<'a> {
+    situation: Situation<'a>,
+    id: GroupId,
+    /// The record as the disk has it.
+    record: Option<&'a Succession>,
+    tenure: Option<&'a Tenure>,
+    /// True while an earlier write is on its way to the disk, or the node has not synced.
+    must_wait: bool,
+    effects: &'a mut FailoverEffects,
+    due: &'a mut Option<Instant>,
+    wall: Wall,
+}
+
+impl Tick<'_> {
+    /// The epoch under which this node may write the record now.
+    fn epoch_to_write(&self) -> Option<Epoch> {
+        let known = self.record.map(|record| record.term).unwrap_or_default();
+        self.tenure.filter(|_| !self.must_wait)?.epoch_to_write(known, self.situation.now)
+    }
+
+    fn is_chosen(&self) -> bool {
+        self.record.zip(self.tenure).is_some_and(|(record, tenure)| tenure.is_chosen(record.term, self.situation.now))
+    }
+
+    fn write(&mut self, record: &Succession) {
+        self.effects.batch.push((RecordId::succession(self.id), Some(codec::encode(record))));
+    }
+
+    fn wake_at(&mut self, at: Instant) {
+        *self.due = earliest(*self.due, Some(at).filter(|at| *at > self.situation.now));
+    }
+}
+
+/// The failover of the groups of which this node is the home or the heir.
+#[derive(Clone, Debug)]
+pub(crate) struct Failover {
+    booted: Instant,
+    /// The heir of each own group that asks for failover, or why it has none. None before the first update.
+    heirs: Option<BTreeMap<GroupId, Result<NodeId, Unarmed>>>,
+    plan_at: Instant,
+    save_ages_at: Instant,
+    duties: BTreeMap<GroupId, Duty>,
+    guards: Guards,
+    watches: BTreeMap<GroupId, Watch>,
+    /// Set once the agent is about to stop.
+    departure: Option<Departure>,
+    /// The last write. The view shows it only once it is on the disk.
+    writing: Option<PersistSeq>,
+    due: Option<Instant>,
+}
+
+impl Failover {
+    pub(crate) fn new(view: &View, now: Instant) -> Self {
+        Self {
+            booted: now,
+            heirs: None,
+            plan_at: now,
+            save_ages_at: now,
+            duties: BTreeMap::new(),
+            guards: Guards::default(),
+            watches: BTreeMap::new(),
+            departure: None,
+            writing: None,
+            due: view.has_failover().then_some(now),
+        }
+    }
+
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Makes an update due, because a lease or a voter's answer has changed.
+    pub(crate) const fn wake(&mut self, now: Instant) {
+        self.due = Some(now);
+    }
+
+    /// Records that a container has started or ended.
+    pub(crate) fn on_run_changed(&mut self, now: Instant) {
+        if self.has_duties() {
+            self.wake(now);
+        }
+    }
+
+    /// Records that a member, a home, an order or a record about copies has changed.
+    pub(crate) fn mark_changed(&mut self, view: &View, now: Instant) {
+        if self.due.is_some() || view.has_failover() {
+            self.plan_at = now;
+            self.wake(now);
+        }
+    }
+
+    pub(crate) const fn record_write(&mut self, seq: PersistSeq) {
+        self.writing = Some(seq);
+    }
+
+    pub(crate) fn on_copy(&mut self, group: GroupId, copy: Option<CopyAtRest>, now: Instant) {
+        if let Some(watch) = self.watches.get_mut(&group) {
+            watch.on_copy(copy, now);
+            self.wake(now);
+        }
+    }
+
+    pub(crate) fn on_guarded(&mut self, alloc: AllocId, attempt: u32, outcome: Result<bool, String>, now: Instant) {
+        self.guards.on_report(alloc, attempt, outcome);
+        self.wake(now);
+    }
+
+    /// Records that a run begins. It gets a guard if its data needs one.
+    pub(crate) fn on_start(&mut self, view: &View, id: AllocId, own: &OwnAllocation, now: Instant) {
+        if !self.duties.is_empty() && self.is_guarded(&own.reach(view)) {
+            self.guards.on_start(id, own.attempt);
+            self.wake(now);
+        }
+    }
+
+    /// Disarms all groups, so that their containers outlive the agent. At a shutdown, they leave this node instead.
+    pub(crate) fn depart(&mut self, view: &View, is_shutdown: bool, now: Instant) {
+        if self.departure.is_none() && !self.duties.is_empty() {
+            self.departure = Some(Departure::new(view, is_shutdown, now));
+            self.wake(now);
+        }
+    }
+
+    /// True if this node is the home of a group that is armed, or about to be.
+    pub(crate) fn has_duties(&self) -> bool {
+        !self.duties.is_empty()
+    }
+
+    /// True if the agent may stop without harm, or has tried for long enough.
+    pub(crate) fn has_departed(&self) -> bool {
+        self.departure.as_ref().is_none_or(Departure::is_over)
+    }
+
+    /// True if a move has to wait for the last cut of a shutdown.
+    pub(crate) fn delays_move(&self, order: &MoveOrder) -> bool {
+        self.departure.as_ref().is_some_and(|departure| departure.delays_move(order.group))
+    }
+
+    fn is_guarded(&self, names: &[VolumeName]) -> bool {
+        self.duties.values().any(|duty| duty.is_guarding() && overlaps(&duty.members, names))
+    }
+
+    /// True if another node may take some data of an order over, or has done so. The order has to wait meanwhile. Under
+    /// the lease, a move to the standby need not: it leads where a takeover would.
+    pub(crate) fn is_contested(&self, situation: Situation<'_>, order: &MoveOrder) -> bool {
+        let Situation { cluster: Snapshot { view, .. }, voters, tenures, now } = situation;
+        let names: Vec<VolumeName> = order.members.keys().cloned().collect();
+        let is_safe = |id: &GroupId| {
+            view.successions().get(id).zip(tenures.get(id)).is_some_and(|(record, tenure)| {
+                order.kind == MoveKind::Move
+                    && record.state == Arming::Armed(order.to)
+                    && tenure.is_chosen(record.term, now)
+            })
+        };
+
+        let guarded = self.duties.iter().filter(|(_, duty)| duty.is_guarding() && overlaps(&duty.members, &names));
+        let bound =
+            view.successions().iter().filter(|(_, it)| binds(view, voters, it) && overlaps(&it.members, &names));
+        find_successor(view, view.me(), &names).is_some()
+            || !guarded.map(|(id, _)| id).chain(bound.map(|(id, _)| id)).all(is_safe)
+    }
+
+    /// True if the failover of its data lets an allocation start now.
+    pub(crate) fn allows_start(&self, situation: Situation<'_>, own: &OwnAllocation) -> bool {
+        let Situation { cluster: Snapshot { view, .. }, voters, tenures, now } = situation;
+        if self.duties.is_empty() && view.successions().is_empty() {
+            return true;
+        }
+        let names = own.reach(view);
+        if self.departure.as_ref().is_some_and(|departure| departure.bars(&names)) {
+            return false;
+        }
+        let is_confirmed = |id: &GroupId, record: &Succession| {
+            self.duties.get(id).is_some_and(Duty::is_guarding)
+                && tenures.get(id).is_some_and(|tenure| tenure.is_chosen(record.term, now))
+        };
+        let records = view.successions().iter().filter(|(_, record)| overlaps(&record.members, &names));
+        let mut bound = records.filter(|(_, record)| binds(view, voters, record));
+        // The new homes may arrive before the scheduler has given the claim up.
+        let has_left = |name: &VolumeName| view.volumes().get(name).is_some_and(|home| home.node != view.me());
+        (own.service.as_ref().is_some_and(|service| service.mode.is_global()) || !names.iter().any(has_left))
+            && find_successor(view, view.me(), &names).is_none()
+            && bound.all(|(id, record)| is_confirmed(id, record))
+            && (!self.is_guarded(&names)
+                || guards::find_deadline(&self.duties, tenures, &names) >= Some(now + MIN_TO_START))
+    }
+
+    /// When the guard of an allocation has to kill it for the sake of its data. None if it has no such guard.
+    pub(crate) fn deadline_of(&self, situation: Situation<'_>, id: AllocId, own: &OwnAllocation) -> Option<Instant> {
+        if !self.guards.has(id, own.attempt) {
+            return None;
+        }
+        guards::find_deadline(&self.duties, situation.tenures, &own.reach(situation.cluster.view))
+    }
+
+    /// Takes each group as far as it can go now. Returns none if no update is due. `durable` is the newest write that
+    /// is on the disk.
+    pub(crate) fn update(
+        &mut self,
+        situation: Situation<'_>,
+        protector: &Protector,
+        durable: Option<PersistSeq>,
+        wall: Wall,
+    ) -> Option<FailoverEffects> {
+        let Situation { cluster, tenures, now, .. } = situation;
+        self.due.take_if(|at| *at <= now)?;
+        let view = cluster.view;
+        let mut effects = FailoverEffects::default();
+        let must_wait = self.writing > durable || !cluster.gossip.is_synced();
+        if self.heirs.is_none() {
+            self.guards.adopt(cluster);
+        }
+        if self.plan_at <= now {
+            self.plan(situation, must_wait, wall, &mut effects);
+        }
+        let heirs = self.heirs.get_or_insert_default();
+        let own = view.successions().iter().filter(|(_, it)| it.home == cluster.me || it.heir() == Some(cluster.me));
+        let known = heirs.keys().chain(self.duties.keys()).chain(self.watches.keys());
+        let ids: BTreeSet<GroupId> = own.map(|(id, _)| id).chain(known).copied().collect();
+        let mut due = (!ids.is_empty() || must_wait).then(|| now + TICK);
+        for id in ids {
+            let record = view.successions().get(&id);
+            let tenure = tenures.get(&id);
+            let mut tick =
+                Tick { situation, id, record, tenure, must_wait, effects: &mut effects, due: &mut due, wall };
+            let heir = match &self.departure {
+                Some(departure) => departure.find_standby(view, id).map(Ok),
+                None => heirs.get(&id).cloned().map(|heir| require_cut(protector, id, record, heir?)),
+            };
+            let mut duty = self.duties.remove(&id).unwrap_or_default();
+            let mut watch = self.watches.remove(&id).unwrap_or_else(|| Watch::new(self.booted, now));
+            if let Some(wish) = duty.update(&mut tick, heir.as_ref(), &self.guards) {
+                effects.wishes.insert(id, wish);
+                self.duties.insert(id, duty);
+            } else if let Some(wish) = watch.update(&mut tick) {
+                effects.wishes.insert(id, wish);
+                self.watches.insert(id, watch);
+            }
+        }
+        effects.copy_commands.extend(self.plan_age_save(view, now));
+        self.guards.update(situation, &self.duties, &mut effects);
+        if let Some(departure) = &mut self.departure {
+            if !must_wait {
+                departure.advance(situation, protector, wall, &mut effects);
+            }
+            let is_writing = must_wait || !effects.batch.is_empty();
+            due = earliest(due, departure.check_end(self.duties.keys(), is_writing, now));
+        }
+        self.due = due;
+        Some(effects)
+    }
+
+    fn plan_age_save(&mut self, view: &View, now: Instant) -> Option<CopyCommand> {
+        if now < self.save_ages_at || planted(Bug::IdleCopyAges) {
+            return None;
+        }
+        self.save_ages_at = now + AGE_PAUSE;
+        let armed = view.successions().iter().filter(|(_, record)| record.heir() == Some(view.me()));
+        let groups: Vec<GroupId> = armed.map(|(id, _)| *id).collect();
+        (!groups.is_empty()).then_some(CopyCommand::SaveAges(groups))
+    }
+
+    /// Chooses the heirs, and removes the records of groups that are gone and of handovers that came too late.
+    fn plan(&mut self, situation: Situation<'_>, must_wait: bool, wall: Wall, effects: &mut FailoverEffects) {
+        let Situation { cluster: Snapshot { me, view, gossip, .. }, voters, now, .. } = situation;
+        self.plan_at = now + PLAN_PAUSE;
+        let own = view.data_groups().iter().filter(|(_, group)| group.home == me && view.wants_failover(group));
+        self.heirs = Some(own.map(|(id, group)| (*id, find_heir(view, voters, *id, group, Some(wall)))).collect());
+        for (id, record) in view.successions().iter().filter(|_| !must_wait) {
+            effects.batch.extend(heir::overrule_late_handover(situation.cluster, record));
+            let is_mine = record.home == me || (gossip.roster().is_removed(record.home) && voters.contains(&me));
+            let is_used = view.data_groups().contains_key(id) || self.duties.contains_key(id);
+            if is_mine && !is_used && !conditions::is_in_force(view, record) {
+                effects.batch.push((RecordId::succession(*id), None));
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Reads from the records whether a group can fail over, and what its record demands of its home.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::fmt;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    Arming, Concern, CopyState, DataGroup, GroupId, MoveKind, MoveOrder, MoveState, MovedData, Succession, VolumeName,
+    VoterList,
+};
+use dunlin_gossip::time::{Duration, Wall};
+
+use crate::data::deploy::is_within;
+use crate::data::moves::{check_members, is_older};
+use crate::network::open_ports::header_of;
+use crate::text::node_name;
+use crate::view::View;
+use crate::view::moves::Stage;
+
+/// With fewer voters, the loss of one can be the loss of the majority.
+pub(crate) const MIN_VOTERS: usize = 3;
+/// After this many takeovers within `FLAP_WINDOW`, the next one needs an operator.
+pub(super) const MAX_TAKEOVERS: usize = 3;
+const FLAP_WINDOW: Duration = Duration::from_secs(3_600);
+
+/// Why the standby of a group could not take over by itself.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Unarmed {
+    TooFewVoters,
+    /// The cluster has enough live nodes, but has not made them voters yet.
+    NewNodes,
+    /// This voter runs an older version.
+    OlderVoter(String),
+    NoCurrentCopy,
+    /// The services also need this data, which has no copy.
+    NotCopied(VolumeName),
+    /// The home has reported this about the copy or the standby.
+    Concern(String),
+    /// The homes of the data may not change, for this reason.
+    Immovable(String),
+    Moving,
+    Flapping,
+    /// The standby, which has this name, is drained or cordoned.
+    StandbyClosed(String),
+    /// The standby, which has this name, is down.
+    StandbyDown(String),
+    /// Without the home, the voters that are up are no majority.
+    VotersDown,
+}
+
+impl Unarmed {
+    /// True if a home that is cut off would see the same. It must not disarm just before it loses its lease.
+    pub(super) const fn may_be_isolation(&self) -> bool {
+        matches!(self, Self::StandbyDown(_) | Self::VotersDown)
+    }
+
+    /// The command that removes the cause for a volume, or else shows it.
+    pub(crate) fn remedy(&self, volume: &str) -> String {
+        match self {
+            Self::TooFewVoters => "dunlin token create".to_string(),
+            Self::OlderVoter(_) => "dunlin upgrade FILE --all".to_string(),
+            Self::NoCurrentCopy | Self::Immovable(_) | Self::Moving => "dunlin volume ls".to_string(),
+            Self::NotCopied(name) => format!("dunlin volume protect failover {name}"),
+            Self::Concern(_) => format!("dunlin volume protect failover {volume} --on NODE # or remove that cause"),
+            Self::StandbyClosed(_) => format!("dunlin volume protect failover {volume} --on NODE"),
+            Self::Flapping => "dunlin events".to_string(),
+            Self::NewNodes | Self::StandbyDown(_) | Self::VotersDown => "dunlin nodes".to_string(),
+        }
+    }
+}
+
+impl fmt::Display for Unarmed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooFewVoters => f.write_str("that needs three nodes; any small third one will do"),
+            Self::NewNodes => f.write_str("nodes have just joined, and need half a minute to become voters"),
+            Self::OlderVoter(node) => write!(f, "{node} runs an older dunlin"),
+            Self::NoCurrentCopy => f.write_str("it has no current copy on another node"),
+            Self::NotCopied(name) => write!(f, "its services also need {name}, which has no copy"),
+            Self::Concern(text) | Self::Immovable(text) => f.write_str(text),
+            Self::Moving => f.write_str("it is being moved or restored"),
+            Self::Flapping => write!(f, "{MAX_TAKEOVERS} takeovers pause failover until an hour after the first"),
+            Self::StandbyClosed(node) => write!(f, "its standby {node} is drained or cordoned"),
+            Self::StandbyDown(node) => write!(f, "its standby {node} is down"),
+            Self::VotersDown => f.write_str("with one more node down, the rest would be no majority"),
+        }
+    }
+}
+
+/// True if one of these names is a member, or lies in one.
+pub(crate) fn overlaps(members: &MovedData, names: &[VolumeName]) -> bool {
+    names.iter().any(|name| members.keys().any(|member| is_within(&name.0, &member.0)))
+}
+
+/// True if a majority of the voters would be up without the nodes that `is_gone` selects.
+pub(crate) fn has_majority_without(view: &View, voters: &[NodeId], is_gone: impl Fn(NodeId) -> bool) -> bool {
+    let is_left = |node: &&NodeId| (**node == view.me() || view.is_up(**node)) && !is_gone(**node);
+    voters.iter().filter(is_left).count() >= VoterList::majority(voters.len())
+}
+
+/// True if a group may be armed and this node reaches no majority. Others may then be using the group's data, whatever
+/// this node's records say. Only the home knows that it has not armed the group.
+pub(crate) fn is_outvoted(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup) -> bool {
+    let may_be_armed = view.successions().get(&id).is_some_and(|record| is_in_force(view, record))
+        || (view.wants_failover(group) && group.home != view.me());
+    may_be_armed && voters.len() >= MIN_VOTERS && !has_majority_without(view, voters, |_| false)
+}
+
+/// True if the home of an armed group is down, and its standby is up.
+pub(crate) fn awaits_takeover(view: &View, id: GroupId, group: &DataGroup) -> bool {
+    !view.is_up(group.home) && is_armed(view, id, group) && group.standby.is_some_and(|node| view.is_up(node))
+}
+
+/// The standby of a group, if the records let it become the home of all that the group's services need. Arming, each
+/// report about it and the takeover itself depend on this.
+pub(crate) fn check_takeover(view: &View, group: &DataGroup) -> Result<NodeId, Unarmed> {
+    let standby = group.standby.filter(|node| *node != group.home).ok_or(Unarmed::NoCurrentCopy)?;
+    let is_same_data = group.members.iter().all(|(name, since)| view.is_home_of(group.home, name, *since));
+    if !is_same_data || view.is_home_downgraded(group) {
+        return Err(Unarmed::NoCurrentCopy);
+    }
+    if let Some(name) = view.find_uncopied(group).into_iter().next() {
+        return Err(Unarmed::NotCopied(name));
+    }
+    check_members(view, &group.members).map_err(Unarmed::Immovable)?;
+    Ok(standby)
+}
+
+/// The node with which a home should arm a group. Without the time, earlier takeovers do not count.
+pub(crate) fn find_heir(
+    view: &View,
+    voters: &[NodeId],
+    id: GroupId,
+    group: &DataGroup,
+    wall: Option<Wall>,
+) -> Result<NodeId, Unarmed> {
+    if voters.len() < MIN_VOTERS {
+        let has_enough = view.count_candidates() >= MIN_VOTERS;
+        return Err(if has_enough { Unarmed::NewNodes } else { Unarmed::TooFewVoters });
+    }
+    if let Some(older) = voters.iter().find(|node| header_of(view, **node).is_some_and(is_older)) {
+        return Err(Unarmed::OlderVoter(node_name(view, *older)));
+    }
+    let is_moved = |members: &MovedData| members.keys().any(|name| group.members.contains_key(name));
+    // The standby goes on getting cuts while the data moves there.
+    let feeds_standby = |order: &MoveOrder| {
+        order.kind == MoveKind::Move && group.standby == Some(order.to) && view.stage_of(order) == Stage::AtSource
+    };
+    let mut orders = view.moves().values().filter(|order| is_moved(&order.members) && !feeds_standby(order));
+    if orders.any(|order| order.state == MoveState::Wanted && view.stage_of(order) != Stage::Void) {
+        return Err(Unarmed::Moving);
+    }
+    if group.state != CopyState::Current {
+        return Err(Unarmed::NoCurrentCopy);
+    }
+    let standby = check_takeover(view, group)?;
+    let takeovers = view.successions().get(&id).map_or(&[][..], |record| &record.takeovers);
+    if takeovers.iter().filter(|at| wall.is_some_and(|now| now < at.plus(FLAP_WINDOW))).count() >= MAX_TAKEOVERS {
+        return Err(Unarmed::Flapping);
+    }
+    if view.is_drained(standby) || view.orders_of(standby).cordoned {
+        return Err(Unarmed::StandbyClosed(node_name(view, standby)));
+    }
+    // A home that is cut off also finds that its standby cannot run the services.
+    if !view.is_up(standby) {
+        return Err(Unarmed::StandbyDown(node_name(view, standby)));
+    }
+    if !has_majority_without(view, voters, |node| node == group.home) {
+        return Err(Unarmed::VotersDown);
+    }
+    let mut concerns = group.concerns.iter().filter_map(|(concern, text)| match concern {
+        Concern::CannotRun | Concern::NoImage => Some(format!("its standby could not run it: {text}")),
+        Concern::Damaged | Concern::MissedWrite => Some("a check of its copy has failed".to_string()),
+        Concern::Unguarded => Some(text.clone()),
+        Concern::Waiting | Concern::NoRoom | Concern::NoHistory => None,
+    });
+    concerns.next().map_or(Ok(standby), |text| Err(Unarmed::Concern(text)))
+}
+
+/// True if a group's record lets its present standby take over all its data.
+pub(crate) fn is_armed(view: &View, id: GroupId, group: &DataGroup) -> bool {
+    view.successions().get(&id).is_some_and(|record| {
+        (record.home, &record.members) == (group.home, &group.members)
+            && check_takeover(view, group).is_ok_and(|standby| record.state == Arming::Armed(standby))
+    })
+}
+
+/// True if an operator has declared some of a record's data right since, with `dunlin volume home`.
+fn is_overruled(view: &View, record: &Succession) -> bool {
+    let is_renewed =
+        |(name, since)| view.volumes().get(name).is_some_and(|it| it.node == record.home && it.since > since);
+    record.members.iter().map(|(name, since)| (name, *since)).any(is_renewed)
+}
+
+/// True if a record lets a node take over, or may still do so, and its home has some of the data.
+pub(crate) fn is_in_force(view: &View, record: &Succession) -> bool {
+    let is_at_home = |name| view.volumes().get(name).is_some_and(|home| home.node == record.home);
+    record.state != Arming::Off && record.members.keys().any(is_at_home)
+}
+
+/// True if this node may use a record's data only under the lease. Without a majority, an operator can overrule that.
+pub(super) fn binds(view: &View, voters: &[NodeId], record: &Succession) -> bool {
+    record.home == view.me()
+        && is_in_force(view, record)
+        && (!is_overruled(view, record) || has_majority_without(view, voters, |_| false))
+}
+
+/// The node that has taken some of this data over from `home`, or is about to.
+pub(crate) fn find_successor(view: &View, home: NodeId, names: &[VolumeName]) -> Option<NodeId> {
+    view.successions().values().find_map(|record| {
+        if let Arming::Taken(heir) = record.state
+            && record.home == home
+            && overlaps(&record.members, names)
+            && is_in_force(view, record)
+            && !is_overruled(view, record)
+        {
+            return Some(heir);
+        }
+        let mut replaced = record.replaced.iter().filter(|(old, _)| names.iter().any(|it| is_within(&it.0, &old.0)));
+        let is_still_here = replaced
+            .any(|(old, since)| view.volumes().get(old).is_some_and(|it| it.node == home && it.since <= *since));
+        is_still_here.then_some(record.home)
+    })
+}

@@ -1,0 +1,391 @@
+//! Carries out the orders to move data, at their source and at their target.
+//!
+//! The source copies the data while its services run, stops them, sends the last changes, and then writes the new
+//! homes. Only the source can run those services before that write, so it alone has to bar their starts, and need not
+//! remember that: after a crash the services start there again, and the move starts over. The target bars them until
+//! the copy is in its place. A promotion and a restore take the same steps with another copy, on one node.
+//! `docs/src/design/moves.md` has the invariants.
+
+mod handover;
+mod step;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dunlin_gossip::contract::PersistSeq;
+use dunlin_gossip::model::{
+    AllocId, Dependency, MoveId, MoveOrder, MoveState, MovedData, NodeHeader, ReplicaKey, ServiceKey, ServiceSpec,
+    StartCondition, VolumeName,
+};
+use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::wire::{RecordId, codec};
+use step::Step;
+
+use crate::allocation::OwnAllocation;
+use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep};
+use crate::data::failover::{Failover, Situation};
+use crate::data::standby::Protector;
+use crate::network::open_ports::live_headers;
+use crate::snapshot::{Batch, Snapshot};
+use crate::view::View;
+use crate::view::moves::DataSet;
+
+/// The most volumes and folders of one move. Their names must fit into one record.
+pub(crate) const MAX_MEMBERS: usize = 64;
+/// The pause after the first failure. It doubles with each further one.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// A move fails for good once it has stopped its services this often in vain.
+const MAX_STOPS: u32 = 3;
+/// For this long after their data has arrived, services wait for the dependencies that came with them.
+const START_ORDER_TIME: Duration = Duration::from_secs(60);
+/// The pause before a write or a claim that was refused is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The write that sets or removes an order.
+pub(crate) fn write_order(id: MoveId, order: Option<&MoveOrder>) -> (RecordId, Option<Vec<u8>>) {
+    (RecordId::data_move(id), order.map(codec::encode))
+}
+
+/// True for a node of version 0.2.0 in the service network. Outside the network it looks like any other.
+pub(crate) const fn is_older(header: &NodeHeader) -> bool {
+    header.network.is_some() && header.ingress.is_none()
+}
+
+/// Checks that no two nodes claim to be the home of a volume.
+fn check_undisputed(view: &View, volume: &VolumeName) -> Result<(), String> {
+    if view.disputed_volumes().contains(volume) {
+        Err(format!("several nodes have {}; see `dunlin conflicts`", volume.describe()))
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that a move, a restore or a takeover may rewrite the homes of this data.
+pub(crate) fn check_members(view: &View, members: &MovedData) -> Result<(), String> {
+    if members.len() > MAX_MEMBERS {
+        return Err(format!("it is tied to more than {MAX_MEMBERS} volumes and folders"));
+    }
+    for volume in members.keys() {
+        check_undisputed(view, volume)?;
+        let Some(home) = view.volumes().get(volume) else { continue };
+        if home.vacant {
+            return Err(format!("no container has started with {} yet", volume.describe()));
+        }
+        // Such a node does not know that the stopped service has data, and would start it.
+        if home.implicit.is_some()
+            && let Some((_, older)) = live_headers(view).find(|(_, header)| is_older(header))
+        {
+            return Err(format!("the older dunlin on {} ignores {volume}; run `dunlin upgrade`", older.name));
+        }
+    }
+    Ok(())
+}
+
+/// Those of these allocations that should stop now: services stop before the services on which they depend.
+pub(crate) fn list_due_stops(view: &View, users: &[(AllocId, &OwnAllocation)]) -> Vec<AllocId> {
+    let services: BTreeSet<&ServiceKey> = users.iter().map(|(_, own)| &own.record.replica.service).collect();
+    let is_needed = |service: &ServiceKey| services.iter().any(|other| view.depends_on(other, service));
+    // A rollback of one service can make a cycle of dependencies.
+    let has_cycle = services.iter().all(|service| is_needed(service));
+
+    let due = users.iter().filter(|(_, own)| has_cycle || !is_needed(&own.record.replica.service));
+    due.filter(|(_, own)| own.record.phase.is_live()).map(|(id, _)| *id).collect()
+}
+
+/// The progress of one move on this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Phase {
+    /// The next attempt starts at this time, if other moves leave room for it.
+    Waiting(Instant),
+    Copying,
+    /// The copy is close behind. A job that runs with the data may finish first.
+    CaughtUp,
+    /// The services stop, until this deadline.
+    Stopping(Instant),
+    /// The last changes are on their way, until this deadline.
+    Sealing(Instant),
+    /// The target has the data, and the new homes are to be written.
+    Sealed,
+    /// The target installs or discards its copy.
+    Working,
+    /// The target has done that, and the order is to be removed.
+    Done,
+    /// The failure is to be written to the order.
+    Failed(String),
+    /// The last write is on its way to the disk. The view shows it only afterwards.
+    Writing {
+        /// None while the write is refused.
+        seq: Option<PersistSeq>,
+        batch: Batch,
+        /// True if the write gives the data away.
+        is_handover: bool,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Run {
+    pub(crate) phase: Phase,
+    /// The number of the current attempt.
+    attempt: u64,
+    /// The data and the services of the current attempt.
+    set: DataSet,
+    /// The data that its transfer covers.
+    sent: MovedData,
+    /// The number of the cut that the target has sealed.
+    sealed_cut: Option<u64>,
+    /// The attempts that have failed in a row, and those among them that had stopped the services.
+    failures: u32,
+    stops: u32,
+    /// Why the last attempt failed, until the next has caught up.
+    pub(crate) error: Option<String>,
+}
+
+impl Run {
+    fn new(now: Instant) -> Self {
+        Self {
+            phase: Phase::Waiting(now),
+            attempt: 0,
+            set: DataSet::default(),
+            sent: MovedData::new(),
+            sealed_cut: None,
+            failures: 0,
+            stops: 0,
+            error: None,
+        }
+    }
+
+    const fn bars_starts(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::Stopping(_) | Phase::Sealing(_) | Phase::Sealed | Phase::Writing { is_handover: true, .. }
+        )
+    }
+
+    const fn is_sending(&self) -> bool {
+        matches!(self.phase, Phase::Copying | Phase::CaughtUp) || self.bars_starts()
+    }
+
+    fn write(&mut self, batch: Batch) {
+        self.phase = Phase::Writing { seq: None, batch, is_handover: self.phase == Phase::Sealed };
+    }
+
+    /// Ends the attempt. The services may start again.
+    fn fail(&mut self, failure: MoveFailure, now: Instant) {
+        self.stops += u32::from(self.bars_starts());
+        self.phase = match failure {
+            MoveFailure::Lasting(why) => Phase::Failed(why),
+            MoveFailure::Passing(why) if self.stops >= MAX_STOPS => {
+                Phase::Failed(format!("its services were stopped {MAX_STOPS} times in vain: {why}"))
+            }
+            MoveFailure::Passing(why) => {
+                self.error = Some(why);
+                Phase::Waiting(now + FIRST_PAUSE.saturating_mul(1 << self.failures.min(16)).min(LONGEST_PAUSE))
+            }
+        };
+        self.failures += 1;
+    }
+}
+
+/// The work that an update leaves to the engine.
+#[derive(Debug, Default)]
+pub(crate) struct MoveEffects {
+    pub(crate) commands: Vec<MoveCommand>,
+    /// The allocations to stop at once, each with the reason.
+    pub(crate) stops: Vec<(AllocId, String)>,
+    /// The replicas to claim again, although this node takes no new ones.
+    pub(crate) restarts: Vec<ReplicaKey>,
+    /// The engine passes the result of each write to [`Mover::record_write`].
+    pub(crate) writes: Vec<(MoveId, Batch)>,
+    pub(crate) events: Vec<DesiredEvent>,
+}
+
+/// The subsystems for which a move may have to wait.
+#[derive(Clone, Copy)]
+pub(crate) struct Holds<'a> {
+    pub(crate) protector: &'a Protector,
+    pub(crate) failover: &'a Failover,
+}
+
+/// The moves from and to this node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Mover {
+    runs: BTreeMap<MoveId, Run>,
+    /// The services whose data has just arrived, each with the end of its wait for dependencies.
+    arrivals: BTreeMap<ServiceKey, Instant>,
+    /// The number of attempts since the boot.
+    attempts: u64,
+    next_deadline: Option<Instant>,
+}
+
+impl Mover {
+    pub(crate) fn run(&self, id: MoveId) -> Option<&Run> {
+        self.runs.get(&id)
+    }
+
+    /// True while this node copies data for an order.
+    pub(crate) fn is_sending(&self, id: MoveId) -> bool {
+        self.runs.get(&id).is_some_and(Run::is_sending)
+    }
+
+    /// True once the target of an order has a copy that is close behind.
+    pub(crate) fn has_caught_up(&self, id: MoveId) -> bool {
+        self.runs.get(&id).is_some_and(|run| run.is_sending() && run.phase != Phase::Copying)
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.runs.is_empty() && self.next_deadline.is_none()
+    }
+
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
+        self.next_deadline
+    }
+
+    /// True if a move keeps a service from starting on this node now.
+    pub(crate) fn bars(&self, cluster: Snapshot<'_>, service: &ServiceKey, spec: &ServiceSpec) -> bool {
+        let Snapshot { me, view, .. } = cluster;
+        if self.runs.is_empty() && view.moves().is_empty() && view.copies.old_data.is_empty() {
+            return false;
+        }
+        let ties = view.ties(service, spec);
+        // A volume that has lost its home must not begin again with the data that it had here before a move.
+        if ties.iter().any(|name| view.old_data_at(me, name).is_some()) {
+            return true;
+        }
+        let is_leaving = |run: &Run| {
+            run.bars_starts()
+                && (run.set.services.contains(service) || ties.iter().any(|name| run.set.members.contains_key(name)))
+        };
+        let is_arriving = |(id, order): (&MoveId, &MoveOrder)| {
+            let is_due = |name| view.arrived(order).contains_key(name);
+            let is_in_place = self.runs.get(id).is_some_and(|run| run.phase == Phase::Done || removes(run));
+            order.to == me && order.state != MoveState::Withdrawn && !is_in_place && ties.iter().any(is_due)
+        };
+        self.runs.values().any(is_leaving) || view.moves().iter().any(is_arriving)
+    }
+
+    /// True if a service has just arrived with its data, and a dependency that came with it is not far enough yet.
+    pub(crate) fn awaits_dependency(
+        &self,
+        view: &View,
+        service: &ServiceKey,
+        spec: &ServiceSpec,
+        now: Instant,
+    ) -> bool {
+        let has_arrived = |service: &ServiceKey| self.arrivals.get(service).is_some_and(|until| now < *until);
+        let is_awaited = |dependency: &Dependency| {
+            let first = ServiceKey { stack: service.stack.clone(), service: dependency.service.clone() };
+            // A job that has finished does not run again.
+            dependency.until != StartCondition::Finished
+                && has_arrived(&first)
+                && !view.is_dependency_met(&service.stack, dependency)
+        };
+        has_arrived(service) && spec.depends_on.iter().any(is_awaited)
+    }
+
+    /// Records a report of the shell. [`Self::update`] acts on it.
+    pub(crate) fn on_report(&mut self, report: MoveReport, now: Instant) -> Vec<DesiredEvent> {
+        let Some(run) = self.runs.get_mut(&report.id).filter(|run| run.attempt == report.attempt) else {
+            return Vec::new();
+        };
+        match (report.outcome, &run.phase) {
+            (MoveOutcome::CaughtUp, Phase::Copying) => {
+                run.phase = Phase::CaughtUp;
+                run.error = None;
+            }
+            (MoveOutcome::Sealed(cut), Phase::Sealing(_)) => {
+                run.phase = Phase::Sealed;
+                run.sealed_cut = cut;
+            }
+            (MoveOutcome::Done(paths), Phase::Working) => {
+                run.phase = Phase::Done;
+                return paths.into_iter().map(|path| DesiredEvent::DataReplaced { path }).collect();
+            }
+            (
+                MoveOutcome::Failed(failure),
+                Phase::Copying | Phase::CaughtUp | Phase::Stopping(_) | Phase::Sealing(_) | Phase::Working,
+            ) => run.fail(failure, now),
+            _ => {}
+        }
+        Vec::new()
+    }
+
+    /// Records that a write was accepted.
+    pub(crate) fn record_write(&mut self, id: MoveId, accepted: PersistSeq) {
+        if let Some(Run { phase: Phase::Writing { seq, .. }, .. }) = self.runs.get_mut(&id) {
+            *seq = Some(accepted);
+        }
+    }
+
+    /// Takes each move as far as it can go now. `durable` is the newest write that is on disk, and `is_overdue` says
+    /// that the deadline of this node's drain has passed.
+    pub(crate) fn update(
+        &mut self,
+        situation: Situation<'_>,
+        holds: Holds<'_>,
+        durable: Option<PersistSeq>,
+        is_overdue: bool,
+        wall: Wall,
+    ) -> MoveEffects {
+        let Situation { cluster, now, .. } = situation;
+        let mut effects = MoveEffects::default();
+        let orders = cluster.view.moves();
+        self.arrivals.retain(|_, until| now < *until);
+        self.runs.retain(|id, run| match run.phase {
+            Phase::Writing { seq, .. } => seq.is_none() || seq > durable,
+            _ if orders.contains_key(id) => true,
+            _ => {
+                effects.commands.push(MoveCommand { id: *id, attempt: run.attempt, step: MoveStep::Abort });
+                false
+            }
+        });
+        for (id, order) in orders.iter().filter(|(_, order)| takes_part(cluster, order)) {
+            let mut run = self.runs.remove(id).unwrap_or_else(|| Run::new(now));
+            let mut step = Step {
+                cluster,
+                id: *id,
+                order,
+                run: &mut run,
+                mover: self,
+                protector: holds.protector,
+                is_contested: holds.failover.is_contested(situation, order),
+                is_delayed: holds.failover.delays_move(order),
+                effects: &mut effects,
+                is_overdue,
+                now,
+                wall,
+            };
+            if step.take() {
+                self.runs.insert(*id, run);
+            }
+        }
+        for (id, run) in &self.runs {
+            if let Phase::Writing { seq: None, batch, .. } = &run.phase {
+                effects.writes.push((*id, batch.clone()));
+            }
+        }
+        let deadlines = self.runs.values().filter_map(|run| match run.phase {
+            Phase::Waiting(at) | Phase::Stopping(at) | Phase::Sealing(at) => Some(at).filter(|at| *at > now),
+            Phase::Writing { seq: None, .. } => Some(now + RETRY),
+            _ => None,
+        });
+        self.next_deadline = deadlines.chain(effects.restarts.first().map(|_| now + RETRY)).min();
+        effects.restarts.retain(|replica| cluster.view.refusals(replica).all(|(_, refusal)| refusal.until <= now));
+        effects
+    }
+}
+
+/// True if this node is the source or the target of an order, or else has its data since both were removed.
+fn takes_part(cluster: Snapshot<'_>, order: &MoveOrder) -> bool {
+    let ends = [order.from, order.to];
+    let is_here = |name| cluster.view.volumes().get(name).is_some_and(|home| home.node == cluster.me);
+    ends.contains(&cluster.me)
+        || (ends.iter().all(|node| cluster.gossip.roster().is_removed(*node)) && order.members.keys().any(is_here))
+}
+
+/// True if a run's last write removes its order.
+fn removes(run: &Run) -> bool {
+    matches!(&run.phase, Phase::Writing { batch, .. } if batch.iter().all(|(_, value)| value.is_none()))
+}

@@ -1,0 +1,514 @@
+//! Chooses the standby of one group, keeps a stream of cuts going to it, and judges the state of its copy.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::hash::{hash64, mix};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    Ancestry, Concern, CopyState, DataGroup, DriverKind, Lineage, Lineages, MoveKind, MoveState, NodeHeader, VolumeName,
+};
+use dunlin_gossip::time::{Duration, Instant, Wall, millis};
+
+use super::plan::Plan;
+use super::shorten;
+use crate::contract::{CopyCommand, FeedOutcome, Transfer};
+use crate::data::failover::conditions::is_in_force;
+use crate::data::moves::{Mover, is_older};
+use crate::forecast::data_move::find_obstacle;
+use crate::network::open_ports::{header_of, live_headers};
+use crate::snapshot::Snapshot;
+use crate::text::node_name;
+use crate::view::View;
+use crate::view::moves::Stage;
+
+/// A copy that is older than this counts as behind.
+pub const MAX_LAG: Duration = Duration::from_secs(60);
+/// How long a standby may be down or unable to run the services, before another node takes its place.
+pub const STANDBY_PATIENCE: Duration = Duration::from_secs(600);
+/// How long a home that has booted waits for its standby or a majority, before it starts the services.
+pub const BOOT_WAIT: Duration = Duration::from_secs(300);
+/// That wait if nobody has asked for a standby. It covers two hosts that boot together.
+const UNASKED_BOOT_WAIT: Duration = Duration::from_secs(45);
+/// How long an agent that has started waits for the standby's answer, before it takes the standby to be silent.
+const STANDBY_WAIT: Duration = Duration::from_secs(10);
+/// The pause after the first failure. It doubles with each further one, unless services wait for the standby.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// The pause between two searches for a standby, and between two checks that it could run the services.
+const SEARCH_PAUSE: Duration = Duration::from_secs(5);
+const SURVEY_PAUSE: Duration = Duration::from_secs(60);
+/// The most nodes that one search asks whether they could run the services.
+const MAX_TRIED: usize = 8;
+
+/// The input and the commands of one update of a feed.
+pub(super) struct Tick<'a> {
+    pub(super) cluster: Snapshot<'a>,
+    pub(super) mover: &'a Mover,
+    pub(super) plan: &'a Plan,
+    /// The group as the disk has it.
+    pub(super) record: Option<&'a DataGroup>,
+    pub(super) attempts: &'a mut u64,
+    pub(super) commands: &'a mut Vec<CopyCommand>,
+    pub(super) now: Instant,
+    pub(super) wall: Wall,
+}
+
+impl Tick<'_> {
+    fn name(&self, node: NodeId) -> String {
+        node_name(self.cluster.view, node)
+    }
+
+    /// True if a move, a promotion or a restore works on the data. Only one stream at a time may cut it.
+    fn is_moving(&self) -> bool {
+        let view = self.cluster.view;
+        view.moves().iter().any(|(id, order)| {
+            // A download from a backup may take hours, and does not touch the data.
+            let is_from_backup = matches!(&order.kind, MoveKind::Restore { point, .. } if point.target.is_some());
+            order.state == MoveState::Wanted
+                && (!is_from_backup || self.mover.has_caught_up(*id))
+                && (order.worker() != view.me() || self.mover.is_sending(*id))
+                && view.is_up(order.to)
+                && view.stage_of(order) == Stage::AtSource
+                && order.members.keys().any(|name| self.plan.members.contains_key(name))
+        })
+    }
+
+    fn has_heard_majority(&self) -> bool {
+        let Snapshot { view, gossip, .. } = self.cluster;
+        let members = || view.nodes().keys().filter(|node| gossip.roster().admits(**node));
+        members().filter(|node| gossip.is_heard(**node) && view.is_up(**node)).count() * 2 > members().count()
+    }
+}
+
+/// True if a node is reached by a private address. A copy is plain files, so it leaves the LAN only on request.
+fn is_in_lan(header: &NodeHeader) -> bool {
+    header.addresses.first().is_some_and(|address| match address.ip() {
+        IpAddr::V4(ip) => ip.is_private(),
+        IpAddr::V6(ip) => ip.is_unique_local(),
+    })
+}
+
+/// The stream that the shell runs.
+#[derive(Clone, Debug)]
+struct Stream {
+    attempt: u64,
+    to: NodeId,
+    transfer: Transfer,
+    /// The host paths that the standby was last asked for.
+    paths: BTreeSet<String>,
+    /// The lineages of its cuts, until the first has arrived.
+    offered: Lineages,
+    has_cut: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Feed {
+    stream: Option<Stream>,
+    retry_at: Instant,
+    /// The streams that have failed in a row, and why the last one did.
+    failures: u32,
+    error: Option<String>,
+    /// The moment of the standby's last cut that has all members.
+    pub(super) last_cut: Option<Instant>,
+    /// Until then the record may go on calling the copy current without a cut, if the stream has no trouble. An agent
+    /// that has started does not know the lag.
+    trusted_until: Instant,
+    /// The lineage of each root's last cut, with the stamp of its home.
+    lineages: BTreeMap<VolumeName, (Hlc, Lineage)>,
+    /// Since when this node has tried to give this standby these members.
+    began: Instant,
+    /// Since when the services wait for the standby's answer.
+    waits_since: Option<Instant>,
+    /// The data of which the standby has a later state.
+    diverged: Option<(VolumeName, Hlc)>,
+    /// The nodes that have refused the copy, each with the time and the reason.
+    refused: BTreeMap<NodeId, (Instant, String)>,
+    /// Since when the standby has been down or unable to run the services.
+    unfit_since: Option<Instant>,
+    search_at: Instant,
+    survey_at: Instant,
+    /// When to check again that the standby could run the services. An obstacle keeps the group from being armed.
+    obstacle_at: Instant,
+    concerns: BTreeMap<Concern, String>,
+}
+
+impl Feed {
+    /// A feed that continues a record from an earlier agent has the services wait, unless some have kept running.
+    pub(super) fn new(cluster: Snapshot<'_>, plan: &Plan, booted: Instant, now: Instant) -> Self {
+        let own = cluster.view.data_groups().get(&plan.id).filter(|record| record.home == cluster.me);
+        let mut replicas = cluster.owned.map.values().map(|own| &own.record);
+        let has_kept_running = replicas.any(|it| it.ready && plan.set.services.contains(&it.replica.service));
+        let diverged = own.and_then(|record| match &record.state {
+            CopyState::Diverged(name) => Some((name.clone(), *record.members.get(name)?)),
+            _ => None,
+        });
+        Self {
+            stream: None,
+            retry_at: now,
+            failures: 0,
+            error: None,
+            last_cut: None,
+            trusted_until: booted + STANDBY_WAIT,
+            lineages: BTreeMap::new(),
+            began: now,
+            waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
+            diverged,
+            refused: BTreeMap::new(),
+            unfit_since: None,
+            search_at: now,
+            survey_at: now,
+            obstacle_at: now,
+            concerns: own.map(|record| record.concerns.clone()).unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn is_running(&self, attempt: u64) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.attempt == attempt)
+    }
+
+    /// True if the running stream has brought this node a cut.
+    pub(super) fn is_feeding(&self, standby: NodeId) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.to == standby && stream.has_cut)
+    }
+
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.waits_since.is_some()
+    }
+
+    pub(super) const fn holds_services(&self) -> bool {
+        self.is_waiting() || self.diverged.is_some()
+    }
+
+    pub(super) fn on_unguarded(&mut self, why: &str, now: Instant) {
+        self.set_concern(Concern::Unguarded, Some(format!("a container cannot be guarded: {why}")));
+        self.survey_at = now + SURVEY_PAUSE;
+    }
+
+    pub(super) fn forget_refusals(&mut self) {
+        self.refused.clear();
+        self.retry_at = Instant::ZERO;
+    }
+
+    /// Records news of the running stream. Returns false if the group's record cannot change with it.
+    pub(super) fn on_outcome(&mut self, outcome: FeedOutcome, now: Instant) -> bool {
+        let Some(Stream { to, transfer, offered, has_cut, .. }) = &mut self.stream else { return false };
+        match outcome {
+            FeedOutcome::Accepted { copy_age, lineages } => {
+                self.trusted_until = now + MAX_LAG.saturating_sub(copy_age.unwrap_or(MAX_LAG));
+                self.waits_since = None;
+                self.diverged = None;
+                *offered = lineages;
+            }
+            FeedOutcome::Cut(age) => {
+                let was_current = self.last_cut.is_some_and(|at| now.since(at) < MAX_LAG);
+                self.last_cut = Some(Instant::from_nanos(now.as_nanos().saturating_sub(age.as_nanos() as u64)));
+                if !core::mem::replace(has_cut, true) {
+                    let roots = transfer.roots.clone().into_iter();
+                    let lineages = roots.map(|(name, since)| {
+                        let lineage = offered.remove(&name).unwrap_or_default();
+                        (name, (since, lineage))
+                    });
+                    self.lineages = lineages.collect();
+                }
+                self.refused.remove(to);
+                self.failures = 0;
+                self.error = None;
+                return self.concerns.remove(&Concern::NoRoom).is_some() || !was_current;
+            }
+            FeedOutcome::Stalled(why) => self.error = Some(shorten(&why)),
+            FeedOutcome::Concern(concern, text) => self.set_concern(concern, text),
+            FeedOutcome::Excluded(..) => self.stream = None,
+            FeedOutcome::Diverged(name) => {
+                self.diverged = transfer.roots.get(&name).map(|since| (name, *since));
+                self.waits_since = None;
+                self.fail(None, now);
+            }
+            FeedOutcome::Refused(why) => {
+                self.refused.insert(*to, (now, shorten(&why)));
+                self.waits_since = None;
+                self.fail(Some(&why), now);
+            }
+            FeedOutcome::Failed(failure) => self.fail(Some(&failure.to_string()), now),
+        }
+        true
+    }
+
+    fn set_concern(&mut self, concern: Concern, text: Option<String>) {
+        match text {
+            Some(text) => self.concerns.insert(concern, shorten(&text)),
+            None => self.concerns.remove(&concern),
+        };
+    }
+
+    fn fail(&mut self, why: Option<&str>, now: Instant) {
+        self.stream = None;
+        self.error = why.map(shorten);
+        self.failures = if self.holds_services() { self.failures.min(2) } else { self.failures };
+        self.retry_at = now + FIRST_PAUSE.saturating_mul(1 << self.failures.min(16)).min(LONGEST_PAUSE);
+        self.failures += 1;
+    }
+
+    /// Starts or stops the stream, and returns the record that the group should have.
+    pub(super) fn update(&mut self, tick: &mut Tick<'_>) -> DataGroup {
+        let me = tick.cluster.me;
+        let Plan { members, excluded, .. } = tick.plan;
+        // An operator has declared one member right. The standby may still know better about another.
+        if self.diverged.take_if(|(name, since)| members.get(name) != Some(since)).is_some() {
+            self.waits_since = Some(tick.now);
+            self.retry_at = tick.now;
+        }
+        let standby = self.choose_standby(tick);
+        let own = tick.record.filter(|record| record.home == me && record.standby == standby);
+        let continued = own.filter(|record| members.iter().all(|(name, it)| record.members.get(name) == Some(it)));
+        if continued.is_none() {
+            self.last_cut = None;
+            self.began = tick.now;
+            self.retry_at = tick.now;
+            self.survey_at = tick.now;
+            self.error = None;
+        }
+        if own.is_none() {
+            self.unfit_since = None;
+            self.concerns.retain(|concern, _| matches!(concern, Concern::MissedWrite | Concern::Damaged));
+        }
+        self.update_wait(tick, standby);
+        let is_recorded = own.is_some_and(|record| record.members == *members);
+        self.update_stream(tick, standby.filter(|node| is_recorded && tick.cluster.view.is_up(*node)));
+        if let Some(standby) = standby {
+            self.survey(tick, standby);
+        }
+        let generation = tick.record.map_or(0, |record| record.generation + u64::from(record.home != me));
+        let state = self.judge(tick, standby, continued.map_or(&CopyState::Copying, |record| &record.state));
+        let concerns = self.concerns.clone();
+        let mut former_standbys = tick.record.map(|record| record.former_standbys.clone()).unwrap_or_default();
+        // A node that takes cuts again has judged its old copy.
+        former_standbys.retain(|node, _| *node != me && (Some(*node) != standby || self.last_cut.is_none()));
+        DataGroup {
+            generation,
+            home: me,
+            members: members.clone(),
+            excluded: excluded.clone(),
+            standby,
+            state,
+            concerns,
+            former_standbys,
+            ancestry: self.list_ancestry(tick),
+        }
+    }
+
+    /// The descent of the members, and of former ones that still exist and have no group yet.
+    fn list_ancestry(&self, tick: &Tick<'_>) -> BTreeMap<VolumeName, Ancestry> {
+        let view = tick.cluster.view;
+        let members = &tick.plan.members;
+        let mut all = tick.record.map(|record| record.ancestry.clone()).unwrap_or_default();
+        all.retain(|name, _| {
+            !members.contains_key(name) && view.volumes().contains_key(name) && view.group_of(name).is_none()
+        });
+        all.extend(members.iter().map(|(name, since)| (name.clone(), self.trace(tick, name, *since))));
+        all
+    }
+
+    /// The descent of a member. It continues that in the last record, which may be of another group or home.
+    fn trace(&self, tick: &Tick<'_>, name: &VolumeName, since: Hlc) -> Ancestry {
+        let mut records = tick.record.into_iter().chain(tick.cluster.view.data_groups().values());
+        let record = records.find(|record| record.members.contains_key(name) || record.ancestry.contains_key(name));
+        let earlier = record.and_then(|record| record.ancestry.get(name));
+        let earlier_since = record.and_then(|record| record.members.get(name)).copied();
+
+        let lineage = match (self.lineages.get(name), earlier) {
+            (Some((stamp, lineage)), _) if *stamp == since => lineage.clone(),
+            (_, Some(earlier)) if earlier_since == Some(since) => earlier.lineage.clone(),
+            _ => Lineage::default(),
+        };
+        let first_since = earlier.map(|it| it.first_since).or(earlier_since).unwrap_or(since);
+        Ancestry { first_since: first_since.min(since), lineage }
+    }
+
+    fn choose_standby(&mut self, tick: &Tick<'_>) -> Option<NodeId> {
+        let Snapshot { me, view, gossip, .. } = tick.cluster;
+        let now = tick.now;
+        let members = &tick.plan.members;
+        members.first_key_value()?;
+        let is_other_member = |node: &NodeId| *node != me && gossip.roster().admits(*node);
+        let recorded = tick.record.and_then(|record| record.standby);
+        let current = recorded.filter(is_other_member);
+        // Only this standby can say whether the data here is the right one.
+        if self.holds_services() && (current.is_some() || recorded == Some(me)) {
+            return recorded;
+        }
+        let named = members.keys().find_map(|name| view.protection_of(name)?.standby);
+        if let Some(named) = named.filter(is_other_member) {
+            return Some(named);
+        }
+        self.refused.retain(|_, (at, _)| now.since(*at) < STANDBY_PATIENCE);
+        let is_overdue = self.unfit_since.is_some_and(|since| now.since(since) >= STANDBY_PATIENCE);
+        let is_useless = current.is_none_or(|node| {
+            self.refused.contains_key(&node) || view.is_drained(node) || (is_overdue && !view.is_up(node))
+        });
+        // A backup is made from a copy, so the home keeps one itself unless a former home is about to take it.
+        let backs_up_alone = || {
+            !view.backup_targets().is_empty()
+                && !live_headers(view).any(|(node, _)| view.awaits_release(node, members.keys()))
+        };
+        // A standby that seems down may have taken over, and a backup of the data here would then be out of date.
+        let may_be_replaced = view.successions().get(&tick.plan.id).is_some_and(|record| is_in_force(view, record));
+        let kept = current.filter(|node| !is_overdue || view.is_up(*node) || may_be_replaced || !backs_up_alone());
+        let fallback = kept.or_else(|| (named == Some(me) || backs_up_alone()).then_some(me));
+        if !(is_useless || is_overdue) || now < self.search_at {
+            return fallback;
+        }
+        self.search_at = now + SEARCH_PAUSE;
+        let is_eligible = |(node, header): &(NodeId, &NodeHeader)| {
+            can_keep_copies(view, *node, header)
+                && !self.refused.contains_key(node)
+                && is_other_member(node)
+                && Some(*node) != current
+                && !view.awaits_release(*node, members.keys())
+        };
+        let zone = header_of(view, me).and_then(|header| header.labels.get("zone"));
+        let mut ranked: Vec<_> = live_headers(view).filter(is_eligible).collect();
+        ranked.sort_by_key(|(node, it)| (it.labels.get("zone") == zone, mix(tick.plan.id.0, hash64(&node.0))));
+        let mut tried = ranked.iter().map(|(node, _)| *node).take(MAX_TRIED);
+        let able = tried.find(|node| find_obstacle(view, &tick.plan.set, *node).is_none());
+        let found = able.or_else(|| ranked.first().map(|(node, _)| *node).filter(|_| is_useless));
+        if found.is_some() {
+            self.search_at = now;
+        }
+        found.or(fallback)
+    }
+
+    fn update_wait(&mut self, tick: &Tick<'_>, standby: Option<NodeId>) {
+        let mut protections = tick.plan.members.keys().filter_map(|name| tick.cluster.view.protection_of(name));
+        let is_asked = protections.any(|it| it.size_limit.is_none()) || planted(Bug::LoneHostWaits);
+        let longest = if is_asked { BOOT_WAIT } else { UNASKED_BOOT_WAIT };
+
+        let is_over = |since: &mut Instant| {
+            let waited = tick.now.since(*since);
+            // A promotion would be known to the majority.
+            let is_futile =
+                |node| waited >= STANDBY_WAIT && !tick.cluster.view.is_up(node) && tick.has_heard_majority();
+            // A former home has no copy yet, and takes none before the services have been ready.
+            let has_no_copy = |node| tick.cluster.view.awaits_release(node, tick.plan.members.keys());
+            waited >= longest || standby.is_none_or(|node| is_futile(node) || has_no_copy(node))
+        };
+        self.waits_since.take_if(is_over);
+        let is_notable = self.waits_since.is_some_and(|since| tick.now.since(since) >= STANDBY_WAIT);
+        let text = standby.filter(|_| is_notable).map(|node| {
+            format!("waits up to {} s for {}, which may have later data", longest.as_secs(), tick.name(node))
+        });
+        self.set_concern(Concern::Waiting, text);
+    }
+
+    fn update_stream(&mut self, tick: &mut Tick<'_>, to: Option<NodeId>) {
+        let Plan { id, members, set, .. } = tick.plan;
+        let view = tick.cluster.view;
+        // A move waits for the standby's answer too.
+        let wanted = to.filter(|_| self.holds_services() || !tick.is_moving()).map(|to| {
+            let mut transfer = view.transfer_of(*id, members, set);
+            transfer.images.clear();
+            transfer.host_paths.clear();
+            transfer.trusts_write_events = !self.concerns.contains_key(&Concern::MissedWrite);
+            (to, transfer)
+        });
+        let is_wanted =
+            |it: &Stream| wanted.as_ref().is_some_and(|(to, transfer)| it.to == *to && it.transfer == *transfer);
+        if self.stream.take_if(|stream| !is_wanted(stream)).is_some() {
+            tick.commands.push(CopyCommand::Stop(*id));
+        }
+        if let Some((to, transfer)) = wanted.filter(|_| self.stream.is_none() && self.retry_at <= tick.now) {
+            *tick.attempts += 1;
+            let attempt = *tick.attempts;
+            tick.commands.push(CopyCommand::Feed { attempt, to, transfer: transfer.clone() });
+            self.stream = Some(Stream {
+                attempt,
+                to,
+                transfer,
+                paths: BTreeSet::new(),
+                offered: Lineages::new(),
+                has_cut: false,
+            });
+        }
+    }
+
+    /// Checks that the standby could run the services, and has it fetch their images.
+    fn survey(&mut self, tick: &mut Tick<'_>, standby: NodeId) {
+        let view = tick.cluster.view;
+        let paths = view.host_paths_of(&tick.plan.set);
+        if let Some(stream) = self.stream.as_mut().filter(|_| standby != view.me())
+            && (self.survey_at <= tick.now || stream.paths != paths)
+        {
+            stream.paths.clone_from(&paths);
+            self.survey_at = tick.now + SURVEY_PAUSE;
+            self.obstacle_at = tick.now;
+            tick.commands.push(CopyCommand::Prepare {
+                group: tick.plan.id,
+                attempt: stream.attempt,
+                to: standby,
+                images: view.images_of(&tick.plan.set),
+                paths,
+            });
+            self.set_concern(Concern::Unguarded, None);
+        }
+        if self.stream.is_some() && self.obstacle_at <= tick.now && standby != view.me() {
+            let obstacle = find_obstacle(view, &tick.plan.set, standby);
+            self.obstacle_at = tick.now + if obstacle.is_some() { SEARCH_PAUSE } else { SURVEY_PAUSE };
+            self.set_concern(Concern::CannotRun, obstacle);
+        }
+        let is_unfit = !view.is_up(standby) || self.concerns.contains_key(&Concern::CannotRun);
+        self.unfit_since = is_unfit.then(|| self.unfit_since.unwrap_or(tick.now));
+    }
+
+    /// `before` is the state in the record, if that is about this standby and these members.
+    fn judge(&self, tick: &Tick<'_>, standby: Option<NodeId>, before: &CopyState) -> CopyState {
+        if let Some((name, _)) = &self.diverged {
+            return CopyState::Diverged(name.clone());
+        }
+        let Some(standby) = standby else { return CopyState::Missing(self.explain_missing(tick)) };
+        let lag = tick.now.since(self.last_cut.unwrap_or(self.began));
+        let is_recent = lag < MAX_LAG || planted(Bug::LagUnnoticed);
+        let trouble = match tick.cluster.view.is_up(standby) {
+            false => Some(format!("{} is down", tick.name(standby))),
+            true if tick.is_moving() => Some("a move of the data goes first".to_string()),
+            true => self.error.clone(),
+        };
+        let since = match before {
+            _ if is_recent && self.last_cut.is_some() => return CopyState::Current,
+            CopyState::Behind { since, .. } => *since,
+            CopyState::Current if is_recent && planted(Bug::LagRestarts) => return CopyState::Current,
+            CopyState::Current if tick.now < self.trusted_until && trouble.is_none() => return CopyState::Current,
+            CopyState::Current => Wall(tick.wall.0.saturating_sub(millis(lag))),
+            _ if is_recent || trouble.is_none() => return CopyState::Copying,
+            _ => Wall(tick.wall.0.saturating_sub(millis(lag))),
+        };
+        CopyState::Behind { since, why: trouble.unwrap_or_else(|| "the copy is catching up".to_string()) }
+    }
+
+    fn explain_missing(&self, tick: &Tick<'_>) -> String {
+        let view = tick.cluster.view;
+        let others = || live_headers(view).filter(|(node, _)| *node != view.me());
+        if let Some((node, _)) = others().find(|(node, _)| view.awaits_release(*node, tick.plan.members.keys())) {
+            format!("{} takes the copy once it has saved its old data", tick.name(node))
+        } else if let Some((_, why)) = self.refused.values().next() {
+            why.clone()
+        } else if others().next().is_none() {
+            "no other node is up".to_string()
+        } else if others().any(|(node, header)| can_keep_copies(view, node, header)) {
+            "one is being chosen".to_string()
+        } else if others().all(|(_, header)| !is_in_lan(header)) {
+            "no other node has a private address; name one with `dunlin volume protect standby --on NODE`".to_string()
+        } else {
+            "the other nodes are drained, have no container engine, or run an older dunlin".to_string()
+        }
+    }
+}
+
+/// True if a home may choose this node as a standby by itself.
+fn can_keep_copies(view: &View, node: NodeId, header: &NodeHeader) -> bool {
+    is_in_lan(header) && header.drivers.contains(&DriverKind::Docker) && !is_older(header) && !view.is_drained(node)
+}
