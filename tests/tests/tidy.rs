@@ -1,6 +1,8 @@
 //! Project rules as tests: the size of files and functions, no I/O in pure packages, the licences of dependencies, and
 //! docs that match the code.
 
+mod layers;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -67,7 +69,7 @@ fn allowed(file: &str, what: &str, default: usize) -> usize {
 fn without_tests(text: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().collect();
     // A plain `mod tests;` declaration does not start the test module.
-    let begins = |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].starts_with("mod ") && pair[1].ends_with('{');
+    let begins = |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].contains("mod ") && pair[1].ends_with('{');
     if let Some(end) = lines.windows(2).position(begins) {
         lines.truncate(end);
     }
@@ -147,46 +149,6 @@ fn every_end_to_end_file_is_compiled() {
         let line = format!("mod {};\n", path.file_stem().expect("a name").display());
         assert!(modules.contains(&line), "tests/tests/main.rs lacks {line}");
     }
-}
-
-/// The lines of code in `node/core` that have a word, in the files selected by their path below `src/`. Tests, comments
-/// and strings do not count.
-fn core_lines_with(word: &str, is_selected: impl Fn(&str) -> bool) -> Vec<String> {
-    let mut found = Vec::new();
-    for path in sources() {
-        let file = relative(&path);
-        if is_test_file(&file) || !file.strip_prefix("node/core/src/").is_some_and(&is_selected) {
-            continue;
-        }
-        let text = fs::read_to_string(&path).expect("text");
-        let lines = without_tests(&text).into_iter().filter(|line| has_word(line, word));
-        found.extend(lines.map(|line| format!("{file}: {}", line.trim())));
-    }
-    found
-}
-
-/// True if a line imports a word, or has it in a path.
-fn has_word(line: &str, word: &str) -> bool {
-    let code: String = line.split("//").next().unwrap_or_default().split('"').step_by(2).collect();
-    let mut paths = code.split(|c: char| !(c.is_alphanumeric() || matches!(c, '_' | ':')));
-    let is_import = line.trim_start().starts_with("use ") || line.contains(" use ");
-    paths.any(|path| path.split("::").any(|part| part == word) && (is_import || path.contains("::")))
-}
-
-#[test]
-fn core_does_not_import_query() {
-    let found = core_lines_with("query", |file| !file.starts_with("query/"));
-    assert!(found.is_empty(), "move what both need out of query:\n{}", found.join("\n"));
-    assert!(!core_lines_with("text", |file| file.starts_with("query/")).is_empty(), "the search finds no imports");
-}
-
-#[test]
-fn subsystems_do_not_import_the_node() {
-    let folders = ["claims/", "rollout/", "data/deploy/", "notify/", "http/", "forecast/", "view/", "contract/"];
-    let is_subsystem = |file: &str| folders.iter().any(|folder| file.starts_with(folder));
-    let mut found = core_lines_with("Node", is_subsystem);
-    found.retain(|line| line.contains("use crate::") || line.contains("crate::Node") || line.contains("engine::Node"));
-    assert!(found.is_empty(), "take a Snapshot and return what has to be done:\n{}", found.join("\n"));
 }
 
 #[test]
@@ -388,7 +350,7 @@ const LIMITS: [(&str, &str, &str); 40] = [
     ("node/compose/src/fields/ports.rs", "MAX_SPAN: u16 = 256;", "| ports in one entry of `ports` | 256 |"),
     ("node/core/src/requests/ack.rs", "MAX_PENDING: usize = 1_024;", "| pending requests on one node | 1,024 |"),
     ("node/core/src/lease/voter.rs", "MAX_GRANTS: usize = 16_384;", "| leases that one voter grants | 16,384 |"),
-    ("node/core/src/requests/contradictions.rs", "MAX_CONSTRAINTS: usize = 64;", "| constraints of a service | 64 |"),
+    ("node/core/src/validate/contradictions.rs", "MAX_CONSTRAINTS: usize = 64;", "| constraints of a service | 64 |"),
     ("node/core/src/requests/some_services.rs", "KEPT_RUNS: usize = 100;", "that a stack keeps | 100 |"),
     ("node/core/src/view/cron.rs", "MOST_RUNS: usize = 64;", "| concurrent runs of a cron service | 64 |"),
     (

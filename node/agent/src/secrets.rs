@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{SecretBody, SecretRow};
+use dunlin_core::contract::limits::MAX_SECRET_VALUE;
+use dunlin_core::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
 use dunlin_core::contract::{AccessRejection, Rejection, Request, SealedEdit, SecretRejection};
-use dunlin_core::secrets::{self, ExternalKind, ExternalUse, MAX_VALUE, SecretKey};
+use dunlin_core::secrets;
 use dunlin_gossip::model::{ContainerOption, Grant, Service, ServiceName, StackName, StoredSecret};
 use dunlin_gossip::wire::codec;
 use dunlin_host::clock;
@@ -34,7 +36,7 @@ impl Agent {
         value: &str,
         stacks: BTreeSet<StackName>,
     ) -> Result<StoredSecret, SecretRejection> {
-        let sealed = Some(value).filter(|value| value.len() <= MAX_VALUE);
+        let sealed = Some(value).filter(|value| value.len() <= MAX_SECRET_VALUE);
         let sealed = sealed.and_then(|value| self.keyring.seal(&context(key), value));
         Ok(StoredSecret {
             since: clock::wall(),

@@ -1,6 +1,6 @@
 //! The cluster's store of external secrets and configs. No route returns a value.
 
-pub use dunlin_core::secrets::{ExternalKind, ExternalUse, SecretKey};
+pub use dunlin_core::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

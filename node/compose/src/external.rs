@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_core::secrets::{ExternalKind, ExternalUse, SecretKey};
+use dunlin_core::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
 use dunlin_gossip::model::{ContainerOption, Service, ServiceName};
 
 use crate::tree::{Kind, Node};

@@ -6,12 +6,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
+use dunlin_core::contract::secrets::ExternalUse;
 use dunlin_core::data::deploy::PathUse;
 use dunlin_core::images::PullPolicy;
-use dunlin_core::requests::contradictions::{
+use dunlin_core::validate::contradictions::{
     Part, are_exclusive, find_contradictions, service_name_error, stack_name_error,
 };
-use dunlin_core::secrets::ExternalUse;
 use dunlin_gossip::limits::MAX_SERVICES;
 use dunlin_gossip::model::{
     Constraint, Mode, NameError, ProtectionLevel, Protocol, RolloutPolicy, Service, ServiceName, StackName, Waves,

@@ -4,13 +4,23 @@
 //! slice of the resulting work (see `due`). Remaining work gets an immediate deadline. A packet that changes nothing
 //! costs only the gossip processing. A health check costs only a pass over this node's allocations.
 
+pub(crate) mod allocation;
 mod autoscale;
+mod backup;
 mod changes;
 mod claims;
 mod copies;
+mod cron;
+mod docker;
 mod due;
 mod failover;
+mod floating;
+mod jobs;
+mod journal;
+mod lease;
 mod moves;
+mod network;
+pub(crate) mod nodes;
 mod notices;
 mod notify;
 mod rollouts;
@@ -29,6 +39,7 @@ use dunlin_gossip::model::Flaps;
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::RecordId;
+use nodes::leave::Leaving;
 
 use crate::allocation::past::Past;
 use crate::allocation::{OwnAllocations, earliest};
@@ -50,7 +61,6 @@ use crate::journal::Journal;
 use crate::lease::LeaseState;
 use crate::network::Network;
 use crate::nodes::health::HostHealth;
-use crate::nodes::leave::Leaving;
 use crate::nodes::tokens::Tokens;
 use crate::notify::Notifier;
 use crate::requests::ack::Acks;

@@ -1,9 +1,9 @@
-//! Records who deployed each revision of a service, and reads a service's revisions back with that record.
+//! Records who deployed each revision of a service.
 //!
 //! No decision depends on a [`Provenance`]. A revision has none if an earlier release deployed it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -12,15 +12,13 @@ use dunlin_gossip::limits::{MAX_BATCH, MAX_SPEC};
 use dunlin_gossip::model::{
     ProtectionLevel, Provenance, RevisionId, RolloutPolicy, Service, ServiceKey, StackName, VolumeName,
 };
-use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
+use dunlin_gossip::wire::{Kind, RecordId, codec};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::Node;
+use crate::contract::secrets::ExternalUse;
 use crate::rollout::RolloutEditor;
-use crate::secrets::ExternalUse;
 use crate::snapshot::{Batch, Snapshot};
-use crate::text::node_name;
 use crate::view::{View, service_key};
 
 /// The deploy, restart or rollback that gave a service a revision.
@@ -67,39 +65,6 @@ impl Revision {
     #[must_use]
     pub fn is_revision_of(&self, service: &Service) -> bool {
         RevisionId(hash64(&codec::encode(&service.spec))) == self.id
-    }
-}
-
-/// The revision that a service runs.
-#[must_use]
-pub fn current(node: &Node, key: &ServiceKey) -> Option<Revision> {
-    let force = node.view().services().get(key)?;
-    Some(read_revision(node, key, force.revision, &node.view().without_stop(key, &force.service)))
-}
-
-/// All revisions of a service: the one that was deployed last, then the kept ones from newest to oldest.
-#[must_use]
-pub fn revisions(node: &Node, key: &ServiceKey) -> Vec<Revision> {
-    let last = node.view().last_written(key);
-    let mut kept: Vec<_> = node.view().kept(key).filter(|(id, _)| last.is_none_or(|(last, _)| last != *id)).collect();
-    kept.sort_by_key(|(_, kept)| core::cmp::Reverse(kept.hlc));
-    let all = last.into_iter().chain(kept.into_iter().map(|(id, kept)| (id, &kept.service)));
-    all.map(|(id, service)| read_revision(node, key, id, service)).collect()
-}
-
-fn read_revision(node: &Node, key: &ServiceKey, id: RevisionId, service: &Arc<Service>) -> Revision {
-    let record = node.gossip().state().value(&RecordId::provenance(key, id));
-    let deployment = |record: &Record| Deployment {
-        at_ms: record.hlc().wall().0,
-        author: record.requester().to_string(),
-        node: record.author().map(|actor| node_name(node.view(), actor.node)).unwrap_or_default(),
-    };
-    Revision {
-        id,
-        service: Arc::clone(service),
-        policy: node.view().rollout(key).map(|(_, rollout)| rollout.policy).unwrap_or_default(),
-        provenance: record.and_then(Record::read_as),
-        deployed: record.map(deployment),
     }
 }
 

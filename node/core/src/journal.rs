@@ -14,7 +14,6 @@ use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{ActualKind, Class, DesiredKind, RecordId};
 
 use crate::allocation::ending::is_lease_stop;
-use crate::engine::Node;
 use crate::view::{Change, service_key};
 
 /// A crash that follows the previous one within this time continues its series. The number is a guess, well
@@ -36,6 +35,8 @@ pub(crate) struct Crashes {
 }
 
 /// The parts of the cluster that changed since the last [`Node::take_touched`].
+///
+/// [`Node::take_touched`]: crate::Node::take_touched
 #[derive(Clone, Debug, Default)]
 pub struct Touched {
     pub(crate) everything: bool,
@@ -51,7 +52,7 @@ pub struct Touched {
 }
 
 impl Touched {
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !(self.everything || self.registers)
             && self.allocations.is_empty()
             && self.nodes.is_empty()
@@ -109,11 +110,11 @@ fn refused_service(id: &RecordId) -> Option<ServiceKey> {
 /// The journal of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    is_kept: bool,
+    pub(crate) is_kept: bool,
     crashes: BTreeMap<AllocId, Crashes>,
     absent_since: BTreeMap<NodeId, Wall>,
     /// None while no viewer follows the changes.
-    touched: Option<Box<Touched>>,
+    pub(crate) touched: Option<Box<Touched>>,
 }
 
 impl Journal {
@@ -227,30 +228,5 @@ impl Journal {
         if touched.allocations.len() + touched.services.len() + touched.redefined.len() > MAX_TOUCHED {
             *touched = Touched { everything: true, ..Touched::default() };
         }
-    }
-}
-
-impl Node {
-    /// Starts to record crashes and absences. Problem reports take their start times from them.
-    pub const fn keep_journal(&mut self) {
-        self.journal.is_kept = true;
-    }
-
-    /// True if something changed since the last [`Node::take_touched`].
-    #[must_use]
-    pub fn is_touched(&self) -> bool {
-        self.journal.touched.as_ref().is_some_and(|touched| !touched.is_empty())
-    }
-
-    /// Returns the parts that changed since the last call. The first call returns everything, and starts the tracking.
-    pub fn take_touched(&mut self) -> Touched {
-        self.keep_journal();
-        let before = self.journal.touched.replace(Box::default());
-        before.map_or_else(|| Touched { everything: true, ..Touched::default() }, |touched| *touched)
-    }
-
-    /// Stops tracking changes until the next [`Node::take_touched`].
-    pub fn stop_tracking(&mut self) {
-        self.journal.touched = None;
     }
 }

@@ -10,6 +10,13 @@
 //! 4. When the workload runs, or passes its health check, the node publishes that in the allocation's record. DNS names
 //!    then resolve to it.
 //!
+//! The modules form four layers, and none imports from a higher one. Lowest first:
+//!
+//! 1. [`contract`], [`view`] and small helpers such as [`text`].
+//! 2. The subsystems, such as [`claims`], [`data`] and [`lease`]. They hold state and rules, and never name [`Node`].
+//! 3. `engine`, [`requests`] and `boot`, which connect the subsystems in a [`Node`].
+//! 4. [`query`], which builds the rows that users see.
+//!
 //! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`claims`], `allocation`, `rollout`,
 //! [`requests`], `nodes`, [`jobs`], [`data`], [`lease`], `network`, [`http`], [`notify`], `boot`,
 //! `forecast`, [`query`].
@@ -31,6 +38,7 @@ mod conflicts;
 pub mod contract;
 mod counts;
 pub mod data;
+pub mod dates;
 mod dns_names;
 pub mod docker;
 mod engine;
@@ -44,8 +52,9 @@ pub mod jobs;
 mod journal;
 pub mod lease;
 pub mod lenient;
+pub mod load;
 pub mod log_frames;
-mod network;
+pub mod network;
 mod nodes;
 pub mod notify;
 mod poison;
@@ -60,6 +69,7 @@ mod test_node;
 #[cfg(test)]
 mod tests;
 pub mod text;
+pub mod validate;
 pub mod view;
 
 pub use boot::Base;

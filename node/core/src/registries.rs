@@ -10,6 +10,7 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::RegistryRejection;
+use crate::contract::limits::MAX_LOGIN_NAME;
 use crate::images::Reference;
 use crate::snapshot::Batch;
 
@@ -17,10 +18,6 @@ use crate::snapshot::Batch;
 pub const DOCKER_HUB: &str = "docker.io";
 /// The user's name that marks a password as an identity token, as in Docker's credential helpers.
 pub const TOKEN_USER: &str = "<token>";
-/// The longest password, in bytes. The keys of cloud service accounts have up to 4 KiB.
-pub const MAX_PASSWORD: usize = 16 << 10;
-/// The longest user name or host, in bytes.
-pub const MAX_NAME: usize = 255;
 
 /// Extracts a registry's host, which is the key of its login, from a host or a URL.
 ///
@@ -31,7 +28,7 @@ pub fn parse_host(text: &str) -> Result<String, RegistryRejection> {
     let host = rest.split('/').next().unwrap_or_default().to_ascii_lowercase();
     let is_plain = host.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_:[]".contains(&b));
     match host.as_str() {
-        _ if !is_plain || host.len() > MAX_NAME => Err(RegistryRejection::InvalidHost),
+        _ if !is_plain || host.len() > MAX_LOGIN_NAME => Err(RegistryRejection::InvalidHost),
         "index.docker.io" | "registry-1.docker.io" => Ok(DOCKER_HUB.to_string()),
         _ if host.contains(['.', ':']) || host == "localhost" => Ok(host),
         _ => Err(RegistryRejection::InvalidHost),

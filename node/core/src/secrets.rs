@@ -3,106 +3,23 @@
 //! Values are sealed before they get here. The agent holds the keys.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
 
 use dunlin_gossip::model::{ContainerOption, Content, Service, ServiceName, StoredSecret, Workload};
 use dunlin_gossip::state::State;
-use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use dunlin_gossip::wire::{Kind, Record, codec};
 
 use crate::contract::SecretRejection;
+use crate::contract::limits::{MAX_SECRET_NAME, MAX_SECRETS};
+use crate::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
 use crate::snapshot::Batch;
-
-/// The most secrets and configs of a cluster. One batch seals them all again after a rotation of the CA.
-pub const MAX_SECRETS: usize = 1_000;
-/// The largest value, in bytes. With its name and its seal, it fits into a record.
-pub const MAX_VALUE: usize = 95 << 10;
-/// The longest name. A name is also that of a file.
-pub const MAX_NAME: usize = 200;
-
-/// The two kinds of external values. Each has its own namespace, as in Docker Swarm.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum ExternalKind {
-    /// Declared under `configs`.
-    Config,
-    /// Declared under `secrets`.
-    #[default]
-    Secret,
-}
-
-impl ExternalKind {
-    /// Both kinds.
-    pub const ALL: [Self; 2] = [Self::Config, Self::Secret];
-
-    /// `secret` or `config`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Secret => "secret",
-            Self::Config => "config",
-        }
-    }
-
-    /// The command that stores a value under this name.
-    #[must_use]
-    pub fn create_command(self, name: &str) -> String {
-        let flag = if self == Self::Config { " --config" } else { "" };
-        format!("dunlin secret create{flag} {name} FILE")
-    }
-}
 
 /// True for a valid name of an external value. A valid name is a file name that cannot escape its folder.
 #[must_use]
 pub fn is_external_name(name: &str) -> bool {
-    (1..=MAX_NAME).contains(&name.len())
+    (1..=MAX_SECRET_NAME).contains(&name.len())
         && !name.starts_with(['.', '-'])
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
-}
-
-/// Identifies an external value. It displays as `secret NAME`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct SecretKey {
-    /// The name.
-    pub name: String,
-    /// The namespace.
-    #[serde(default)]
-    pub kind: ExternalKind,
-}
-
-impl SecretKey {
-    fn register(&self) -> RecordId {
-        RecordId::secret(self.kind.as_str(), &self.name)
-    }
-
-    fn of_register(id: &RecordId) -> Option<Self> {
-        let (kind, name) = core::str::from_utf8(&id.key).ok()?.split_once('/')?;
-        let kind = ExternalKind::ALL.into_iter().find(|known| known.as_str() == kind)?;
-        Some(Self { name: name.to_string(), kind })
-    }
-}
-
-impl fmt::Display for SecretKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind.as_str(), self.name)
-    }
-}
-
-/// An external value that the services of a deploy mount.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct ExternalUse {
-    /// The value's name and kind.
-    #[serde(flatten)]
-    pub key: SecretKey,
-    /// True if the services contain the value of the deploying machine. Otherwise the agent inserts the cluster's.
-    pub is_local: bool,
-    /// Each service that mounts it, with the path in its containers.
-    #[schemars(with = "Vec<(String, String)>")]
-    pub mounts: Vec<(ServiceName, String)>,
 }
 
 impl ExternalUse {

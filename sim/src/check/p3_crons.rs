@@ -113,7 +113,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
 
 /// The latest run that was due after the last fault, and long enough ago that it must have started.
 fn latest_due(world: &World, cron: &Cron) -> Option<u64> {
-    let dates = dunlin_core::jobs::cron::Dates::of(cron)?;
+    let dates = dunlin_core::dates::Dates::of(cron)?;
     let since = cron.job.since.wall().0 / 1_000;
     let calm = wall_s(world.scenario.quiet_from()) + BOUND_S;
     // Uses the clock that is furthest behind, because restoring a host's disk may also set its clock back.

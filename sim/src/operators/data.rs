@@ -1,8 +1,8 @@
 //! Operators who protect, move, promote and restore data. Each decides by the records of the node that it asks.
 
+use dunlin_core::contract::edits::BackupEdit;
+use dunlin_core::contract::settings::{Encoded, Setting};
 use dunlin_core::contract::{Ack, Input, Promotion, Request, SealedEdit};
-use dunlin_core::data::backup::edits::BackupEdit;
-use dunlin_core::data::backup::state::{Encoded, Setting};
 use dunlin_core::jobs::cron;
 use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
 use dunlin_core::{Node, query};

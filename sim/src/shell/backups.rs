@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_core::contract::edits::{BackupEdit, Progress};
 use dunlin_core::contract::{Request, SealedEdit};
 use dunlin_core::data::backup::coverage::{Source, Sources};
 use dunlin_core::data::backup::deletion::plan_deletions;
-use dunlin_core::data::backup::edits::{BackupEdit, Progress};
 use dunlin_core::data::backup::schedule::list_due;
 use dunlin_core::data::backup::summary::{Part, Root, Summary, Upload};
 use dunlin_gossip::hlc::Hlc;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_core::autoscale::{PERIOD, count_needed, is_overloaded};
+use dunlin_core::autoscale::{PERIOD, is_overloaded};
 use dunlin_core::contract::{Input, LoadSample};
+use dunlin_core::load::count_needed;
 use dunlin_gossip::model::{ServiceKey, ServiceSpec};
 use dunlin_gossip::time::Wall;
 

@@ -10,7 +10,9 @@ use dunlin_api::{
     Permissions, RemoveUser, SetAccess, UserBody, UserRow, WrittenBody,
 };
 use dunlin_certs::pinning::Pin;
-use dunlin_core::access::{AccessEdit, audit, users, warn_of_page_name};
+use dunlin_core::access::{audit, users, warn_of_page_name};
+use dunlin_core::contract::edits::AccessEdit;
+use dunlin_core::contract::limits::MAX_USER_DAYS;
 use dunlin_core::contract::{AccessRejection, Rejection};
 use dunlin_core::{Node, query};
 use dunlin_gossip::id::NodeId;
@@ -153,7 +155,7 @@ async fn configure(mut call: ApiCall<SetAccess>) -> Result<WrittenBody, Rejectio
 
 async fn add_user(mut call: ApiCall<AddUser>) -> Result<NewUser, Rejection> {
     let UserBody { user: Permissions { name, role, stacks, paths }, days, replace } = call.read_body().await?;
-    if !(1..=users::MAX_DAYS).contains(&days) {
+    if !(1..=MAX_USER_DAYS).contains(&days) {
         return Err(AccessRejection::InvalidLifetime.into());
     }
     let stacks = stacks.iter().map(|stack| lookup::stack_name(stack)).collect::<Result<_, _>>()?;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use dunlin_api::{Params, Route};
-use dunlin_core::access::AccessEdit;
+use dunlin_core::contract::edits::AccessEdit;
 use dunlin_core::contract::{Rejection, RejectionKind};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AuditEntry, Requester, Role};

@@ -7,10 +7,12 @@ use dunlin_api::{
     BackupTargetBody, CheckBackups, DeleteBackup, ListBackupTargets, ListBackups, MakeBackup, RemoveBackupTarget,
     RestoreBackup, RestoreBackupBody, WrittenBody,
 };
+use dunlin_core::contract::edits::BackupEdit;
 use dunlin_core::contract::{AgentRejection, BackupRejection, Rejection, Request};
-use dunlin_core::data::backup::edits::{BackupEdit, check_target, find_target};
+use dunlin_core::data::backup::edits::{check_target, find_target};
 use dunlin_core::data::backup::schedule::{choose_coordinator, read_status};
 use dunlin_core::data::backup::summary::Scope;
+use dunlin_core::dates::zone;
 use dunlin_core::jobs::cron;
 use dunlin_core::query;
 use dunlin_data::Depth;
@@ -69,7 +71,7 @@ fn build_target(agent: &Agent, access: &Access, body: BackupTargetBody) -> Resul
     };
     let zone = match body.timezone {
         None => before.map_or(ZoneName::UTC, |before| before.zone),
-        Some(text) => cron::zone(&text).ok_or_else(|| BackupRejection::InvalidSchedule {
+        Some(text) => zone(&text).ok_or_else(|| BackupRejection::InvalidSchedule {
             what: format!("there is no time zone {text:.60}"),
             remedy: "write it as Europe/Oslo".to_owned(),
         })?,

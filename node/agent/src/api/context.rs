@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::WrittenBody;
-use dunlin_core::access::requests::authorize;
 use dunlin_core::contract::{AgentRejection, Rejection, Reply, Request, Written};
 use dunlin_core::data::deploy::Cluster;
 use dunlin_core::query::trust::AdmittedNode;
+use dunlin_core::requests::access::authorize;
 use dunlin_core::view::View;
 use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
@@ -70,7 +70,7 @@ impl Context {
         }
     }
 
-    /// Runs one of the checks in [`dunlin_core::access::requests`], before a step that is no write of the core.
+    /// Runs one of the checks in [`dunlin_core::requests::access`], before a step that is no write of the core.
     pub(super) async fn check(
         &self,
         by: &Caller,

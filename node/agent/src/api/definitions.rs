@@ -8,13 +8,14 @@ use dunlin_api::{
 };
 use dunlin_compose::export::{Definition, Export, RESTARTED, changed_fields, export, to_yaml};
 use dunlin_core::Node;
-use dunlin_core::access::requests::check_stack;
 use dunlin_core::contract::{
     AccessRejection, ImageRejection, RUN_OF_LABEL, Rejection, ServiceRejection, StackRejection,
 };
 use dunlin_core::history::{self, Revision};
 use dunlin_core::images::stored::{StoredImage, files_of};
 use dunlin_core::images::uploads::PushTimes;
+use dunlin_core::requests::access::check_stack;
+use dunlin_core::requests::revisions;
 use dunlin_core::view::View;
 use dunlin_gossip::model::{Content, Grant, RolloutPolicy, Service, ServiceKey, ServiceName, StackName};
 use dunlin_images::files;
@@ -59,9 +60,9 @@ async fn define(context: &Context, key: ServiceKey, revision: Option<String>) ->
         let found = match revision {
             Some(text) => {
                 let id = lookup::revision(node, &key, &text)?;
-                history::revisions(node, &key).into_iter().find(|revision| revision.id == id)
+                revisions::revisions(node, &key).into_iter().find(|revision| revision.id == id)
             }
-            None => history::current(node, &key),
+            None => revisions::current(node, &key),
         };
         let found = found.ok_or_else(|| ServiceRejection::NoSuchService { name: key.to_string() })?;
         Ok::<_, Rejection>((key, found))
@@ -80,7 +81,7 @@ async fn define(context: &Context, key: ServiceKey, revision: Option<String>) ->
 
 async fn list_history(call: ApiCall<ListRevisionHistory>) -> Result<Vec<HistoryRow>, Rejection> {
     let key = call.context.find_service(&call.by, call.params.service.unwrap_or_default()).await?;
-    let (key, all) = call.context.handle.read(move |node| (key.clone(), history::revisions(node, &key))).await?;
+    let (key, all) = call.context.handle.read(move |node| (key.clone(), revisions::revisions(node, &key))).await?;
     let row = |(index, revision): (usize, &Revision)| {
         // Without a record of the predecessor, or if that is no longer kept, the next older revision stands for it.
         let previous = revision.provenance.as_ref().and_then(|provenance| provenance.previous);
@@ -191,7 +192,7 @@ async fn read_stack(context: &Context, stack: &StackName) -> Result<BTreeMap<Ser
     let stack = stack.clone();
     let read = move |node: &Node| {
         let keys = node.view().services_of(&stack).map(|(key, _)| key);
-        keys.filter_map(|key| Some((key.service.clone(), history::current(node, key)?))).collect()
+        keys.filter_map(|key| Some((key.service.clone(), revisions::current(node, key)?))).collect()
     };
     context.handle.read(read).await
 }

@@ -8,16 +8,17 @@ use dunlin_api::{
     UnnamedVolumesRow, WrittenBody,
 };
 use dunlin_core::access::folders;
-use dunlin_core::access::requests::{check_deploy, check_found, check_kept_uploads};
 use dunlin_core::contract::{
     AccessRejection, Ack, DeployOptions, Rejection, Request, SecretRejection, ServiceRejection,
 };
 use dunlin_core::data::deploy::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
 use dunlin_core::images::stored::StoredImage;
+use dunlin_core::jobs::one_off;
+use dunlin_core::network::cluster_ports;
 use dunlin_core::query::ask;
+use dunlin_core::requests::access::{check_deploy, check_found, check_kept_uploads};
 use dunlin_core::requests::copies::check_found_homes;
-use dunlin_core::requests::{cluster_ports, one_off};
 use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
 use dunlin_gossip::id::NodeId;

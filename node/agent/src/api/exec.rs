@@ -3,11 +3,10 @@
 use bytes::Buf as _;
 use dunlin_api::ExecCommand;
 use dunlin_api::session::ExecBody;
-use dunlin_core::access::requests::check_entry;
 use dunlin_core::contract::{Rejection, RequestRejection};
+use dunlin_core::requests::access::check_entry;
 use dunlin_core::text::replica_text;
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 
 use super::answer::{Answer, stream_answer};

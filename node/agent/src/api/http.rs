@@ -10,8 +10,8 @@ use dunlin_api::{
 use dunlin_certs::acme::Server;
 use dunlin_certs::dns::{Provider, Zone};
 use dunlin_certs::x509::{MAX_PEM, Pair};
+use dunlin_core::contract::edits::HttpEdit;
 use dunlin_core::contract::{Rejection, Request, RouteRejection};
-use dunlin_core::http::edits::HttpEdit;
 use dunlin_core::http::needs::own_key;
 use dunlin_core::{Node, query};
 use dunlin_gossip::model::{CredentialPurpose, Issuer};

@@ -1,10 +1,9 @@
 //! `GET /v1/logs` and `/v1/timed-logs`: the output of an allocation, relayed from its node.
 
 use dunlin_api::{ReadLogs, ReadTimedLogs};
-use dunlin_core::Node;
-use dunlin_core::access::requests::check_visible;
 use dunlin_core::contract::{Rejection, RequestRejection, ServiceRejection};
-use dunlin_core::query;
+use dunlin_core::requests::access::check_visible;
+use dunlin_core::{Node, query};
 use dunlin_drivers::LogQuery;
 use dunlin_gossip::model::{AllocId, Grant};
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_core::Node;
 use dunlin_core::contract::{
     AccessRejection, NodeRejection, Rejection, RejectionKind, RequestRejection, ServiceRejection,
 };
-use dunlin_core::query::{self, trust::AdmittedNode};
-use dunlin_core::requests::contradictions::stack_name_error;
+use dunlin_core::query::trust::AdmittedNode;
+use dunlin_core::validate::contradictions::stack_name_error;
+use dunlin_core::{Node, query};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Grant, RevisionId, ServiceKey, StackName};

@@ -1,9 +1,10 @@
 //! The routes under `/v1/registries`: logins and digest lookups.
 
 use dunlin_api::{AddLogin, ListRegistries, LookUpDigest, RegistryDigest, RegistryRow, RemoveLogin, WrittenBody};
+use dunlin_core::contract::limits::{MAX_LOGIN_NAME, MAX_LOGIN_PASSWORD};
 use dunlin_core::contract::{RegistryRejection, Rejection, Request, SealedEdit};
 use dunlin_core::images::Resolved;
-use dunlin_core::registries::{MAX_NAME, MAX_PASSWORD, parse_host};
+use dunlin_core::registries::parse_host;
 use dunlin_drivers::Login;
 use dunlin_host::clock;
 
@@ -26,10 +27,10 @@ async fn list(call: ApiCall<ListRegistries>) -> Result<Vec<RegistryRow>, Rejecti
 async fn login(mut call: ApiCall<AddLogin>) -> Result<WrittenBody, Rejection> {
     let body = call.read_body().await?;
     let body = Login { registry: parse_host(&body.registry)?, username: body.username, password: body.password.0 };
-    if !(1..=MAX_NAME).contains(&body.username.len()) || body.username.contains(char::is_control) {
+    if !(1..=MAX_LOGIN_NAME).contains(&body.username.len()) || body.username.contains(char::is_control) {
         return Err(RegistryRejection::InvalidUser.into());
     }
-    if !(1..=MAX_PASSWORD).contains(&body.password.len()) {
+    if !(1..=MAX_LOGIN_PASSWORD).contains(&body.password.len()) {
         return Err(RegistryRejection::InvalidPassword.into());
     }
     call.context.drivers.check_login(&body).await?;

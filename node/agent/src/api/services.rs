@@ -11,11 +11,11 @@ use dunlin_api::{
     WrittenBody, default_timeout_ms,
 };
 use dunlin_core::Node;
-use dunlin_core::access::requests::check_stack;
 use dunlin_core::contract::{AccessRejection, Power, Rejection, Request, RequestRejection, RolloutOrder};
 use dunlin_core::images::uploads::check_reference;
+use dunlin_core::jobs::one_off;
 use dunlin_core::query::{self, ask};
-use dunlin_core::requests::one_off;
+use dunlin_core::requests::access::check_stack;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{Purpose, ServiceKey, ServiceName};
 

@@ -27,7 +27,7 @@ pub(super) fn add_routes(router: &mut Router) {
 async fn list(call: ApiCall<ListUnnamedVolumes>) -> Result<Vec<UnnamedVolumesRow>, Rejection> {
     let context = &call.context;
     let stack = deployable_stack(&call.params.stack)?;
-    dunlin_core::access::requests::check_visible(&call.by.grant, &stack)?;
+    dunlin_core::requests::access::check_visible(&call.by.grant, &stack)?;
     let cluster = context.read_storage(Some(stack.clone())).await?;
     let services = cluster.in_force.iter().map(|(name, service)| (name.clone(), Service::clone(service))).collect();
     Ok(describe(context, &cluster, &stack, services).await)

@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{ListVolumes, MoveVolume, RemoveVolume, Role, WrittenBody};
-use dunlin_core::access::requests::check_data;
 use dunlin_core::contract::{AccessRejection, Ack, Rejection, Request, VolumeRejection};
-use dunlin_core::data::deploy::{Inquiry, Occasion, check_home, normalize};
+use dunlin_core::data::deploy::{Inquiry, Occasion, check_home};
 use dunlin_core::query;
+use dunlin_core::requests::access::check_data;
+use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::VolumeName;
 

@@ -14,8 +14,8 @@ pub(crate) mod sealing;
 
 use std::sync::Arc;
 
+use dunlin_core::contract::edits::HttpEdit;
 use dunlin_core::contract::{Request, SealedEdit};
-use dunlin_core::http::edits::HttpEdit;
 
 use crate::run::Agent;
 use crate::run::call::LoopHandle;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dunlin_certs::x509::Checked;
-use dunlin_core::http::edits::HttpEdit;
+use dunlin_core::contract::edits::HttpEdit;
 use dunlin_core::http::needs::{credential_key, list_presented};
 use dunlin_core::view::View;
 use dunlin_gossip::hash::hash64;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use dunlin_core::contract::NotifyRejection;
-use dunlin_core::notify::MAX_URL;
+use dunlin_core::contract::limits::MAX_NOTIFY_URL;
 use dunlin_gossip::model::NotifyFormat;
 use ureq::http::Uri;
 
@@ -16,7 +16,7 @@ pub(crate) struct SecretUrl {
 
 impl SecretUrl {
     pub(crate) fn parse(mut text: String) -> Result<Self, NotifyRejection> {
-        if text.len() > MAX_URL {
+        if text.len() > MAX_NOTIFY_URL {
             return Err(NotifyRejection::LongUrl);
         }
         // A fragment is never sent, and would swallow an added parameter.
@@ -133,7 +133,7 @@ mod tests {
         ] {
             assert_eq!(parse(url).err(), Some(NotifyRejection::InvalidUrl), "{url}");
         }
-        assert_eq!(parse(&format!("https://a/{}", "b".repeat(MAX_URL))).err(), Some(NotifyRejection::LongUrl));
+        assert_eq!(parse(&format!("https://a/{}", "b".repeat(MAX_NOTIFY_URL))).err(), Some(NotifyRejection::LongUrl));
     }
 
     #[test]

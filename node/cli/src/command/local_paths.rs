@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use dunlin_compose::Project;
-use dunlin_core::data::deploy::{Kind, LocalPath, is_within, normalize};
+use dunlin_core::data::deploy::{Kind, LocalPath};
+use dunlin_core::view::mounts::{is_within, normalize};
 use dunlin_drivers::paths;
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::MountSource;

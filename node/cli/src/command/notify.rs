@@ -9,7 +9,7 @@ use dunlin_api::{
     TestNotifyTargets,
 };
 use dunlin_core::amount::{Dialect, parse_duration};
-use dunlin_core::notify::MAX_URL;
+use dunlin_core::contract::limits::MAX_NOTIFY_URL;
 use dunlin_gossip::time::millis;
 
 use super::listing::{fetch, show};
@@ -67,7 +67,7 @@ fn parse_interval(text: &str) -> Result<u64, Failure> {
 fn read_url() -> Result<Password, Failure> {
     let mut text = String::new();
     // A URL that is truncated here is still too long, so the agent rejects it.
-    let read = io::stdin().take(2 * MAX_URL as u64).read_to_string(&mut text);
+    let read = io::stdin().take(2 * MAX_NOTIFY_URL as u64).read_to_string(&mut text);
     read.map_err(|error| Failure::failed(format!("cannot read the URL: {error}")))?;
     Ok(Password(text.trim().to_owned()))
 }

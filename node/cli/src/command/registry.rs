@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use dunlin_api::{AddLogin, ListRegistries, LoginBody, Password, RegistryRow, RemoveLogin};
 use dunlin_core::contract::Rejection;
-use dunlin_core::registries::{MAX_PASSWORD, parse_host};
+use dunlin_core::contract::limits::MAX_LOGIN_PASSWORD;
+use dunlin_core::registries::parse_host;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use super::listing::{fetch, show};
@@ -53,7 +54,7 @@ fn read_password(is_from_stdin: bool) -> Result<Password, Failure> {
     let mut text = String::new();
     let read = if is_from_stdin {
         // A password that is truncated here is still too long, so the agent rejects it.
-        io::stdin().take(2 * MAX_PASSWORD as u64).read_to_string(&mut text).map(drop)
+        io::stdin().take(2 * MAX_LOGIN_PASSWORD as u64).read_to_string(&mut text).map(drop)
     } else if io::stdin().is_terminal() {
         prompt().map(|typed| text = typed)
     } else {

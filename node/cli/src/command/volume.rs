@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use dunlin_api::{
     AllocationRow, ListAllocations, ListCopies, ListVolumes, MoveVolume, RemoveVolume, VolumeRow, WrittenBody,
 };
-use dunlin_core::data::deploy::normalize;
 use dunlin_core::text::listed;
+use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::model::{ProtectionLevel, VolumeName};
 
 use super::listing::{fetch, show};

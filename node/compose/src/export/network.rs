@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 
-use dunlin_core::requests::cluster_ports::can_have_cluster_ports;
+use dunlin_core::network::cluster_ports::can_have_cluster_ports;
 use dunlin_gossip::model::{EndpointMode, NetworkRef, Protocol, PublishScope, Service, ServiceSpec};
 use serde_json::Value;
 

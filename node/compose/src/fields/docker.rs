@@ -6,7 +6,8 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_core::docker::{EXPOSE_LABEL, Program, cluster_socket_constraint, has_routes, is_engine_socket};
+use dunlin_core::docker::{EXPOSE_LABEL, Program, cluster_socket_constraint, has_routes};
+use dunlin_core::view::mounts::is_engine_socket;
 use dunlin_gossip::model::{ContainerOption, DockerView, MountSource, NetworkRef, ServiceName, ServiceSpec};
 
 use crate::diagnostic::Log;

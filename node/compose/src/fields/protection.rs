@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
-use dunlin_core::data::deploy::normalize;
+use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::model::ProtectionLevel;
 
 use super::volumes::Declarations;

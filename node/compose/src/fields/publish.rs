@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use dunlin_core::requests::cluster_ports::can_have_cluster_ports;
+use dunlin_core::network::cluster_ports::can_have_cluster_ports;
 use dunlin_gossip::model::{ClusterPort, PublishScope, Service};
 
 use super::ports::Port;

@@ -2,6 +2,7 @@
 
 use alloc::format;
 
+use dunlin_core::dates;
 use dunlin_core::jobs::cron;
 use dunlin_gossip::model::{Calendar, Cron, Job, MissedPolicy, Overlap, ZoneName};
 
@@ -63,7 +64,7 @@ fn calendar(value: &Value<'_>, log: &mut Log<'_>) -> Calendar {
 fn zone(value: &Value<'_>, log: &mut Log<'_>) -> ZoneName {
     let remedy = "write an IANA time zone, as in Europe/Berlin, or leave it out for UTC";
     let Some(text) = value.text(log, remedy) else { return ZoneName::UTC };
-    cron::zone(text).unwrap_or_else(|| {
+    dates::zone(text).unwrap_or_else(|| {
         value.error(log, format!("there is no time zone {}", quoted(text)), remedy);
         ZoneName::UTC
     })

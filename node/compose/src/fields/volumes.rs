@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_core::data::deploy::normalize;
+use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::model::{
     Constraint, ContainerOption, HostPath, Mount, MountSource, ProtectionLevel, Volume, Workload,
 };

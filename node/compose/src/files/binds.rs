@@ -4,7 +4,8 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
-use dunlin_core::data::deploy::{PathUse, normalize};
+use dunlin_core::data::deploy::PathUse;
+use dunlin_core::view::mounts::normalize;
 
 use super::rebase;
 use crate::tree::{Kind, Node};

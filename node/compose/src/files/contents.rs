@@ -8,17 +8,15 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::mem;
 
-use dunlin_core::secrets::{ExternalKind, is_external_name};
+use dunlin_core::contract::secrets::ExternalKind;
+use dunlin_core::secrets::is_external_name;
 
 use super::{Files, Format, Unreadable, merge};
 use crate::diagnostic::Log;
 use crate::external::external_folder;
 use crate::interpolate::Variables;
-use crate::schema::{
-    Fields,
-    KeySupport::{Refused, Used},
-    Table,
-};
+use crate::schema::KeySupport::{Refused, Used};
+use crate::schema::{Fields, Table};
 use crate::tree::{Cost, Entry, Kind, Node, Scalar, TOO_MUCH};
 use crate::value::{Value, quoted};
 

@@ -177,7 +177,7 @@ fn project_lists_where_external_values_are_mounted_and_which_are_missing() {
                 secrets: {own: {file: empty}, a: {external: true, name: empty}, b: {external: true}}";
     let reader = |path: &str| Ok(path.ends_with("empty").then(String::new));
     let project = parse(Source { file: "f", text }, &|_| None, &reader).expect("a missing value is a warning");
-    let describe = |(key, used): (&String, &dunlin_core::secrets::ExternalUse)| {
+    let describe = |(key, used): (&String, &dunlin_core::contract::secrets::ExternalUse)| {
         let mounts: Vec<String> = used.mounts.iter().map(|(service, target)| format!("{service}:{target}")).collect();
         format!("{key}, {}, {}, {}", used.key, used.is_local, mounts.join(" "))
     };

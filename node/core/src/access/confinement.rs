@@ -17,10 +17,10 @@ use dunlin_routes::X_PORTS_LABEL;
 
 use super::folders;
 use crate::contract::{ATTACHED_LABEL, AccessRejection, RUN_OF_LABEL};
-use crate::data::deploy::normalize;
 use crate::docker::EXPOSE_LABEL;
 use crate::images::WRITTEN_LABEL;
 use crate::images::stored::{StoredImage, is_files_name};
+use crate::view::mounts::normalize;
 
 /// The capabilities that Docker gives every container. Files add some of them back after `cap_drop: [ALL]`.
 const USUAL_CAPABILITIES: &[&str] = &[
@@ -71,7 +71,7 @@ pub fn list_violations(key: &ServiceKey, spec: &ServiceSpec, grant: &Grant) -> V
     all
 }
 
-pub(super) fn may_mount(path: &str, stack: &StackName, grant: &Grant) -> bool {
+pub(crate) fn may_mount(path: &str, stack: &StackName, grant: &Grant) -> bool {
     folders::is_of_stack(path, stack) || grant.paths.contains(path.strip_suffix('/').unwrap_or(path))
 }
 

@@ -13,9 +13,10 @@ use core::mem::take;
 use dunlin_gossip::model::{Grant, MountSource, Service, ServiceName, ServiceSpec, StackName, VolumeName};
 
 use crate::contract::{AccessRejection, DeployOptions};
+use crate::data::deploy::LocalPath;
 use crate::data::deploy::facts::lineage;
-use crate::data::deploy::{LocalPath, is_within, normalize};
 use crate::view::View;
+use crate::view::mounts::{is_within, normalize};
 
 /// The folder that has a folder for each stack. Only root may enter it.
 pub const ROOT: &str = "/var/lib/dunlin-stacks";
@@ -102,7 +103,7 @@ pub fn find_written_path(path: &str) -> Option<String> {
 }
 
 /// Refuses a new folder that would, on the user's machine, lie inside or around data that the stack has.
-pub(super) fn check_against_homes(view: &View, stack: &StackName, spec: &ServiceSpec) -> Result<(), AccessRejection> {
+pub(crate) fn check_against_homes(view: &View, stack: &StackName, spec: &ServiceSpec) -> Result<(), AccessRejection> {
     let homes = view.volumes().iter().filter(|(name, home)| !home.vacant && is_of_stack(&name.0, stack));
     let known: Vec<_> = homes.filter_map(|(name, _)| Some((name, find_written_path(&name.0)?))).collect();
     let added = spec.data(stack).filter(|name| !view.volumes().contains_key(name));

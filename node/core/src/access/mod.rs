@@ -3,7 +3,7 @@
 //! | module | decides |
 //! |---|---|
 //! | [`users`] | whose a token is |
-//! | [`requests`] | which writes a user may submit |
+//! | [`crate::requests::access`] | which writes a user may submit |
 //! | [`confinement`] | which settings keep a container from its host |
 //! | [`folders`] | where the relative paths of such containers lie |
 //! | [`ownership`] | which volumes, networks, ports and names a stack may use |
@@ -13,17 +13,17 @@ pub mod audit;
 pub mod confinement;
 pub mod folders;
 pub mod ownership;
-pub mod requests;
 pub mod users;
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{AccessSettings, AuditEntry, Protocol, User};
+use dunlin_gossip::model::Protocol;
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_network::http::{HTTP, HTTPS};
 
+use crate::contract::edits::AccessEdit;
 use crate::contract::{AccessRejection, Ack};
 use crate::http::routes;
 use crate::snapshot::{Batch, Snapshot};
@@ -31,26 +31,6 @@ use crate::view::View;
 
 /// The port of the API over TLS, unless an operator chooses another.
 pub const DEFAULT_PORT: u16 = 7443;
-
-/// A change of the records about access.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum AccessEdit {
-    /// Replaces the settings.
-    Configure(AccessSettings),
-    /// Adds a user.
-    AddUser {
-        /// The user.
-        user: User,
-        /// True if it may replace a user of the same name.
-        may_replace: bool,
-        /// True if the user replaces their own login, and so needs the answer before the connection closes.
-        is_own: bool,
-    },
-    /// Removes the users with this name. Both sides of a partition may have added one.
-    RemoveUser(String),
-    /// Appends to the audit log.
-    Audit(Vec<AuditEntry>),
-}
 
 impl AccessEdit {
     /// An operator has to know which nodes still admit a removed user, and a new user may log in at any node.

@@ -179,7 +179,7 @@ fn add_routes(spec: &ServiceSpec, mut add: impl FnMut(Resource, bool)) {
 }
 
 /// The resources of the cluster, as one stack sees them.
-pub(super) struct Owners<'a> {
+pub(crate) struct Owners<'a> {
     view: &'a View,
     stack: &'a StackName,
     own: BTreeSet<Resource>,
@@ -187,7 +187,7 @@ pub(super) struct Owners<'a> {
 }
 
 impl<'a> Owners<'a> {
-    pub(super) fn new(view: &'a View, stack: &'a StackName) -> Self {
+    pub(crate) fn new(view: &'a View, stack: &'a StackName) -> Self {
         let mut owners = Self { view, stack, own: BTreeSet::new(), foreign: BTreeSet::new() };
         for (key, service) in view.deployed_specs() {
             let set = if key.stack == *stack { &mut owners.own } else { &mut owners.foreign };
@@ -201,7 +201,7 @@ impl<'a> Owners<'a> {
     }
 
     /// Fails at the first resource of a service that the stack neither has nor may take.
-    pub(super) fn check(&self, key: &ServiceKey, service: &Service) -> Result<(), AccessRejection> {
+    pub(crate) fn check(&self, key: &ServiceKey, service: &Service) -> Result<(), AccessRejection> {
         for Use { resource, is_open } in list_uses(self.stack, service) {
             if self.has(&resource) || self.is_unnamed_volume(&resource) {
                 continue;
@@ -268,7 +268,7 @@ impl<'a> Owners<'a> {
     }
 
     /// True if another stack mounts a volume or folder, or its home is not this stack's.
-    pub(super) fn is_foreign_data(&self, name: &VolumeName) -> bool {
+    pub(crate) fn is_foreign_data(&self, name: &VolumeName) -> bool {
         let mut others = self.view.deployed_specs().filter(|(key, _)| key.stack != *self.stack);
         self.foreign.contains(&Resource::Volume(name.clone()))
             || (self.view.volumes().contains_key(name) && find_owner(self.view, name).as_ref() != Some(self.stack))
@@ -276,7 +276,7 @@ impl<'a> Owners<'a> {
     }
 
     /// True if a user of this stack may delete or restore a volume or folder.
-    pub(super) fn may_replace(&self, name: &VolumeName, grant: &Grant) -> bool {
+    pub(crate) fn may_replace(&self, name: &VolumeName, grant: &Grant) -> bool {
         let Some(home) = self.view.volumes().get(name) else { return false };
         let is_path_of_host = name.is_folder() && home.implicit.is_none();
         !self.is_foreign_data(name) && (!is_path_of_host || confinement::may_mount(&name.0, self.stack, grant))

@@ -12,15 +12,10 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::AccessRejection;
-use crate::data::deploy::{is_within, normalize};
+use crate::contract::limits::{MAX_GRANT_NAMES, MAX_USERS};
 use crate::snapshot::Batch;
+use crate::view::mounts::{is_within, normalize};
 
-/// The most users of a cluster.
-pub const MAX_USERS: usize = 1_000;
-/// The most stacks and paths of one user.
-pub const MAX_NAMES: usize = 100;
-/// The longest life of a token.
-pub const MAX_DAYS: u32 = 3_650;
 const MAX_NAME: usize = 40;
 
 /// All users by name, also the expired ones.
@@ -78,7 +73,7 @@ fn check_grant(grant: &Grant, paths_of_others: &[String]) -> Result<(), AccessRe
     if grant.is_admin() && *grant != Grant::ADMIN {
         return Err(AccessRejection::LimitedAdmin);
     }
-    if grant.stacks.len() + grant.paths.len() > MAX_NAMES {
+    if grant.stacks.len() + grant.paths.len() > MAX_GRANT_NAMES {
         return Err(AccessRejection::TooMany);
     }
     for path in &grant.paths {

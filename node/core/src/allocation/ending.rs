@@ -19,11 +19,11 @@ const EXITED: &str = "exited with code ";
 /// The detail of a replica while it waits for its engine.
 const WAITS_FOR_ENGINE: &str = "waits up to 30 s for the container engine to come back";
 /// The detail of a replica that has started again after waiting for its engine.
-pub(super) const ENGINE_WAS_AWAY: &str = "the container engine was away";
+pub(crate) const ENGINE_WAS_AWAY: &str = "the container engine was away";
 
 impl OwnAllocation {
     /// Why the current run ended. If this node stopped the run as unhealthy, the text says so instead of the signal.
-    pub(super) fn describe_end(&self, exit: Exit) -> String {
+    pub(crate) fn describe_end(&self, exit: Exit) -> String {
         if self.killing && !self.overdue && self.record.phase == Phase::Unhealthy {
             return format!("stopped by dunlin: {}", self.record.detail);
         }
@@ -38,7 +38,7 @@ impl OwnAllocation {
     }
 
     /// Keeps the end of the current run in the record, where every node finds it.
-    pub(super) fn record_exit(&mut self, exit: Exit, detail: String, at: Wall) {
+    pub(crate) fn record_exit(&mut self, exit: Exit, detail: String, at: Wall) {
         let kind = if exit == Exit::Lost || self.has_ended_unobserved {
             ExitKind::Unobserved
         } else if exit.is_success() {
@@ -69,7 +69,7 @@ pub(crate) fn describe_past_wait(detail: &str) -> &str {
 }
 
 /// Why a replica is unhealthy, from the number of failed checks and the result of the last one.
-pub(super) fn describe_failed_checks(count: u32, last: &str) -> String {
+pub(crate) fn describe_failed_checks(count: u32, last: &str) -> String {
     match count {
         0 | 1 => format!("health check failed: {last}"),
         _ => format!("health check failed {count} times: {last}"),

@@ -76,14 +76,14 @@ fn main_port(spec: &ServiceSpec) -> usize {
 }
 
 /// The port variables that the specification does not set. An image's own value overrides these, as in Docker Compose.
-pub(super) fn default_variables(record: &Allocation, spec: &ServiceSpec) -> BTreeSet<String> {
+pub(crate) fn default_variables(record: &Allocation, spec: &ServiceSpec) -> BTreeSet<String> {
     let first = record.ports.first().map(|_| "PORT".to_string());
     let all = first.into_iter().chain(record.ports.iter().map(|port| PortSpec::variable(&port.name)));
     all.filter(|name| !spec.environment.contains_key(name)).collect_set()
 }
 
 /// The devices that a claim holds, each as its kind and its zero-based index among the node's devices of that kind.
-pub(super) fn device_numbers(record: &Allocation, header: &NodeHeader) -> Vec<(String, u32)> {
+pub(crate) fn device_numbers(record: &Allocation, header: &NodeHeader) -> Vec<(String, u32)> {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     let holds = record.held.as_ref().map(|held| held.devices.as_slice()).unwrap_or_default();
     let mut numbers = Vec::new();

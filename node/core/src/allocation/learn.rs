@@ -4,8 +4,6 @@
 //! fits replicas by the default request. A learnt reservation grows only into free capacity, and is released for a
 //! replica that fits nowhere else. So it never delays, moves or restarts a replica, and never overcommits the node.
 
-mod handlers;
-
 use alloc::collections::VecDeque;
 
 use dunlin_gossip::model::{Resources, ServiceKey, ServiceSpec};
@@ -48,7 +46,7 @@ pub(crate) struct Learning {
 
 impl Learning {
     /// Records a usage sample. Returns true at the end of a span.
-    fn record_usage(&mut self, used: Resources, now: Instant) -> bool {
+    pub(crate) fn record_usage(&mut self, used: Resources, now: Instant) -> bool {
         let begun = *self.begun.get_or_insert(now);
         self.peak = self.peak.max_each(&used);
         if now < begun + SPAN {
@@ -64,7 +62,7 @@ impl Learning {
 
     /// The reservation to aim for: the peak plus a quarter. It drops below the current reservation (`now`) only if the
     /// history is complete and three quarters of the current reservation are enough.
-    fn target(&self, now: Resources) -> Resources {
+    pub(crate) fn target(&self, now: Resources) -> Resources {
         let peak = self.spans.iter().fold(Resources::default(), |most, span| most.max_each(span));
         let is_long = self.spans.len() >= SPANS;
         let amount = |peak: u64, now: u64, step: u64| {
@@ -80,7 +78,7 @@ impl Learning {
 }
 
 /// Limits a wanted reservation to the amounts that can be learnt and to the capacity that is `left`.
-fn limit_to_free(spec: &ServiceSpec, now: Resources, wish: Resources, left: Resources) -> Resources {
+pub(crate) fn limit_to_free(spec: &ServiceSpec, now: Resources, wish: Resources, left: Resources) -> Resources {
     let (cpu, memory) = learnable(spec);
     let amount = |may: bool, now: u64, wish: u64, left: u64| match (may, wish.checked_sub(now)) {
         (false, _) => now,

@@ -1,28 +1,24 @@
 //! This node's allocations: its claims and the workloads that run under them.
 //!
 //! An [`OwnAllocation`] is the source of truth for an allocation of this node. The view and the replicated record are
-//! copies. `drive` turns driver events and timers into transitions of the table in `state`.
+//! copies. `engine::allocation` turns driver events and timers into transitions of the table in `state`.
 
-mod address;
+pub(crate) mod address;
 mod checks;
 pub(crate) mod drive;
 pub(crate) mod ending;
-mod env;
-mod fetch;
+pub(crate) mod env;
+pub(crate) mod fetch;
 pub(crate) mod learn;
-mod linger;
 mod loser;
-mod names;
-pub(crate) mod outage;
+pub(crate) mod names;
 pub(crate) mod past;
 mod peers;
-mod port;
-mod port_scan;
-mod probe;
-mod publish;
-mod restart;
+pub(crate) mod port_scan;
+pub(crate) mod probe;
+pub(crate) mod publish;
+pub(crate) mod restart;
 mod routing;
-mod shed;
 pub(crate) mod state;
 mod stray;
 mod stuck;
@@ -93,7 +89,7 @@ pub(crate) struct OwnAllocation {
     pub(crate) attempt: u32,
     pub(crate) start_at: Instant,
     pub(crate) started: Instant,
-    uptime: Uptime,
+    pub(crate) uptime: Uptime,
     /// True if this run has passed its health check, or has none.
     pub(crate) well: bool,
     /// When this agent first saw it ready.
@@ -105,7 +101,7 @@ pub(crate) struct OwnAllocation {
     /// The scan that finds at which of the node's addresses the workload listens, if one is needed.
     pub(crate) port_scan: Option<Box<PortScan>>,
     /// Whether other nodes reach this run at its node's address.
-    address: AddressState,
+    pub(crate) address: AddressState,
     /// True if an earlier agent started this run, so that its record may not match its bindings.
     is_adopted: bool,
     /// True if this run ended while no agent ran.
@@ -114,7 +110,7 @@ pub(crate) struct OwnAllocation {
     /// True while it is being stopped for a restart: it stayed unhealthy, or listens at the wrong addresses.
     pub(crate) killing: bool,
     /// When a start first failed because the container engine was unavailable. Reset when a run begins.
-    engine_lost_at: Option<Instant>,
+    pub(crate) engine_lost_at: Option<Instant>,
     /// When to repeat an unanswered command.
     pub(crate) resend: Option<Instant>,
     pub(crate) resends: u32,
@@ -127,7 +123,7 @@ pub(crate) struct OwnAllocation {
     /// True if another node holds its lease. It is then killed without a grace period.
     pub(crate) overtaken: bool,
     /// True if it lost its claim right after its start. Its grace period is then at most [`SHORT_GRACE`].
-    has_short_grace: bool,
+    pub(crate) has_short_grace: bool,
     pub(crate) publish: Option<Instant>,
     /// When the timeout of its job expires.
     pub(crate) expires: Option<Instant>,
@@ -344,7 +340,7 @@ const SHORT_GRACE: Duration = Duration::from_secs(1);
 
 /// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum AddressState {
+pub(crate) enum AddressState {
     /// No problem is known.
     Usable,
     /// The run started while the node had another address. The next address report decides whether it must restart.
@@ -359,20 +355,20 @@ enum AddressState {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stray {
     /// When to repeat the stop.
-    again: Instant,
+    pub(crate) again: Instant,
     /// True if it has survived an earlier stop. It may never exit.
-    stays: bool,
+    pub(crate) stays: bool,
 }
 
 /// The fetch of an image that must finish before an own allocation is replaced.
 #[derive(Clone, Debug)]
 pub(crate) struct Fetch {
     /// The revision and the rollout attempt. A new attempt does not inherit the backoff of an earlier one.
-    of: (RevisionId, Option<Hlc>),
-    image: String,
-    is_here: bool,
+    pub(crate) of: (RevisionId, Option<Hlc>),
+    pub(crate) image: String,
+    pub(crate) is_here: bool,
     /// The number of requests since the driver last replied.
-    requests: u32,
+    pub(crate) requests: u32,
     /// When this state expires. The image is then requested again if it is still needed.
-    until: Option<Instant>,
+    pub(crate) until: Option<Instant>,
 }

@@ -13,7 +13,7 @@ use crate::snapshot::Snapshot;
 use crate::view::InForce;
 
 /// The names for the start of an allocation.
-pub(super) fn names_for_start(cluster: Snapshot<'_>, own: &OwnAllocation) -> ContainerNames {
+pub(crate) fn names_for_start(cluster: Snapshot<'_>, own: &OwnAllocation) -> ContainerNames {
     let stack = &own.record.replica.service.stack;
     let mut names = ContainerNames {
         custom: custom_name(own).map(String::from),

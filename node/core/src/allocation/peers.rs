@@ -61,7 +61,7 @@ impl OwnAllocations {
     }
 
     /// The own replicas that use a service as their peer.
-    pub(super) fn users_of<'a>(&'a self, peer: &'a ServiceKey) -> impl Iterator<Item = &'a ReplicaKey> {
+    pub(crate) fn users_of<'a>(&'a self, peer: &'a ServiceKey) -> impl Iterator<Item = &'a ReplicaKey> {
         let is_user = |own: &&OwnAllocation| {
             own.peers().any(|(name, _)| *name == peer.service) && own.record.replica.service.stack == peer.stack
         };

@@ -10,8 +10,6 @@
 //! - UDP ports cannot be probed, and the engine publishes a container's ports at both addresses. These workloads have
 //!   both addresses from the start. A container on the host's network counts as a process.
 
-mod handlers;
-
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -28,7 +26,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// The longest pause after a scan whose result changed or that found no open port. Some processes start slowly.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout of a probe. A process on the same host accepts at once, unless it hangs.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A result may arrive this long after the timeout.
 const SLACK: Duration = Duration::from_millis(500);
 /// The most ports to probe. Further ports are assumed to behave the same.
@@ -36,7 +34,7 @@ const MAX_PORTS: usize = 16;
 
 /// The addresses at which a process accepts connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum ListensAt {
+pub(crate) enum ListensAt {
     /// Both addresses have the same open ports, or each has one that the other lacks.
     Both,
     /// This address has all the open ports, and the other has fewer.
@@ -45,9 +43,9 @@ enum ListensAt {
 
 /// A port at an address.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct PortProbe {
-    port: PublishedPort,
-    address: IpAddr,
+pub(crate) struct PortProbe {
+    pub(crate) port: PublishedPort,
+    pub(crate) address: IpAddr,
 }
 
 /// The state of the scans of one run.
@@ -86,7 +84,7 @@ impl PortScan {
     }
 
     /// Returns the probe that is due, and records it as pending under `token`.
-    fn begin_probe(&mut self, token: u64, now: Instant) -> Option<PortProbe> {
+    pub(crate) fn begin_probe(&mut self, token: u64, now: Instant) -> Option<PortProbe> {
         if self.pending.is_some() || now < self.next {
             return None;
         }
@@ -99,12 +97,12 @@ impl PortScan {
     }
 
     /// The token of the pending probe, if it has timed out.
-    fn overdue(&self, now: Instant) -> Option<u64> {
+    pub(crate) fn overdue(&self, now: Instant) -> Option<u64> {
         self.pending.filter(|(_, deadline)| now >= *deadline).map(|(token, _)| token)
     }
 
     /// Records a probe result. At the end of a scan, returns where the process listens if that is certain.
-    fn record_result(&mut self, token: u64, accepts: bool, now: Instant) -> Option<ListensAt> {
+    pub(crate) fn record_result(&mut self, token: u64, accepts: bool, now: Instant) -> Option<ListensAt> {
         self.pending.take_if(|(pending, _)| *pending == token)?;
         self.accepted.extend(self.open.pop().filter(|_| accepts));
         if !self.open.is_empty() {

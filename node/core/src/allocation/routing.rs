@@ -1,19 +1,16 @@
 //! Decides before each start which ports of an allocation the firewall routes, and which the engine binds.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{AllocId, Port, PublishedPort, Reach, RoutePorts};
-use dunlin_gossip::time::Instant;
-use dunlin_placement::ports::{host_ports, routed_ports};
+use dunlin_gossip::model::{AllocId, Port, PublishedPort, Reach};
+use dunlin_placement::ports::host_ports;
 
 use super::{OwnAllocation, OwnAllocations};
-use crate::contract::{Outputs, RoutedPort};
-use crate::engine::Node;
+use crate::contract::RoutedPort;
 
 impl OwnAllocation {
     /// The host ports that both allocations hold.
-    fn common_ports<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Port> + 'a {
+    pub(crate) fn common_ports<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Port> + 'a {
         let common = host_ports(&self.record).filter(|port| host_ports(&other.record).any(|held| held == *port));
         common.map(|(protocol, number)| Port { protocol, number })
     }
@@ -23,20 +20,24 @@ impl OwnAllocation {
     }
 
     /// True if this allocation cannot start while the other one runs.
-    pub(super) fn needs_port_of(&self, other: &Self) -> bool {
+    pub(crate) fn needs_port_of(&self, other: &Self) -> bool {
         self.common_ports(other).any(|port| !self.is_sibling_of(other) || !self.record.routed.contains(&port))
     }
 }
 
 impl OwnAllocations {
     /// The other allocations of the same service that may be running.
-    fn running_siblings<'a>(&'a self, id: AllocId, own: &'a OwnAllocation) -> impl Iterator<Item = &'a OwnAllocation> {
+    pub(crate) fn running_siblings<'a>(
+        &'a self,
+        id: AllocId,
+        own: &'a OwnAllocation,
+    ) -> impl Iterator<Item = &'a OwnAllocation> {
         let others = self.map.iter().filter(move |(other, _)| **other != id).map(|(_, other)| other);
         others.filter(|other| other.may_run() && own.is_sibling_of(other))
     }
 
     /// The routed ports of an allocation, for its driver.
-    pub(super) fn routed_for_start(&self, id: AllocId, own: &OwnAllocation) -> Vec<RoutedPort> {
+    pub(crate) fn routed_for_start(&self, id: AllocId, own: &OwnAllocation) -> Vec<RoutedPort> {
         let is_bound_by_sibling = |port: &PublishedPort| {
             self.running_siblings(id, own).any(|other| {
                 other.record.ports.iter().any(|held| held.port() == port.port()) && !other.record.is_routed(port)
@@ -49,53 +50,5 @@ impl OwnAllocations {
                 must_be_free: port.reach == Reach::Cluster && !is_bound_by_sibling(port),
             })
             .collect()
-    }
-}
-
-impl Node {
-    /// Marks the ports that this node routes for a pending allocation. Returns false if the allocation was given up,
-    /// because the node has stopped routing a port that another replica of the service has too.
-    pub(super) fn route_ports(&mut self, id: AllocId, now: Instant, out: &mut Outputs) -> bool {
-        let Some(own) = self.owned.map.get(&id) else { return false };
-        let Some(spec) = own.spec().filter(|spec| !spec.cluster_ports.is_empty()) else { return true };
-        let routed = routed_ports(spec, &self.config.header);
-        self.set_routed(id, routed, now);
-        let Some(own) = self.owned.map.get(&id).filter(|_| self.config.header.ingress.is_none()) else { return true };
-        let stays = |other: &&OwnAllocation| other.record.phase.is_live() && !other.is_of(&own.record.replica);
-        if !self.owned.running_siblings(id, own).filter(stays).any(|other| own.needs_port_of(other)) {
-            return true;
-        }
-        self.stop(id, "another replica has its port, and this node no longer opens cluster ports", now, out);
-        false
-    }
-
-    /// Leaves the ports to the engine if the container has got no address. Returns false if the allocation must wait
-    /// for an address: the engine cannot bind a floating address, or a port that another replica has.
-    pub(super) fn bind_ports_if_outside(&mut self, id: AllocId, now: Instant) -> bool {
-        let Some(own) = self.owned.map.get(&id) else { return false };
-        if own.record.address.is_some() || own.record.routed.is_empty() {
-            return true;
-        }
-        let can_bind = host_ports(&own.record).count() == own.record.ports.len()
-            && self.owned.running_siblings(id, own).all(|other| own.common_ports(other).next().is_none());
-        if can_bind {
-            self.set_routed(id, Vec::new(), now);
-        }
-        can_bind
-    }
-
-    /// Publishes the agent's findings about the ports of an allocation's HTTP routes.
-    pub(crate) fn set_route_ports(&mut self, id: AllocId, ports: Box<RoutePorts>, now: Instant) {
-        if let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.record.route_ports.as_ref() != Some(&ports)) {
-            own.record.route_ports = Some(ports);
-            self.on_own_changed(id, now, true);
-        }
-    }
-
-    fn set_routed(&mut self, id: AllocId, routed: Vec<Port>, now: Instant) {
-        if let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.record.routed != routed) {
-            own.record.routed = routed;
-            self.on_own_changed(id, now, true);
-        }
     }
 }

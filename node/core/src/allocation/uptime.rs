@@ -13,7 +13,7 @@ pub(super) const MIN_UPTIME: Duration = Duration::from_secs(1);
 
 /// Whether the runs of an allocation last for [`MIN_UPTIME`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Uptime {
+pub(crate) struct Uptime {
     /// When the current run will have lasted long enough; none if it was adopted as ready.
     reached_at: Option<Instant>,
     /// True while readiness waits for `reached_at`.
@@ -24,26 +24,26 @@ pub(super) struct Uptime {
 
 impl Uptime {
     /// When the current run becomes ready, if it is waiting to reach the minimum uptime.
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub(crate) fn due(&self) -> Option<Instant> {
         self.reached_at.filter(|_| self.is_awaited)
     }
 
     /// Returns true, only once, when the run has reached the minimum uptime that it waits for.
-    pub(super) fn take_due(&mut self, now: Instant) -> bool {
+    pub(crate) fn take_due(&mut self, now: Instant) -> bool {
         let is_due = self.due().is_some_and(|at| at <= now);
         self.is_awaited &= !is_due;
         is_due
     }
 
     /// Records the end of the current run.
-    pub(super) fn end(&mut self, now: Instant) {
+    pub(crate) fn end(&mut self, now: Instant) {
         *self = Self { was_short: self.reached_at.is_some_and(|at| now < at), ..Self::default() };
     }
 }
 
 impl OwnAllocation {
     /// Makes a run without a health check ready, now or after [`MIN_UPTIME`].
-    pub(super) fn begin_unchecked(&mut self, now: Instant) {
+    pub(crate) fn begin_unchecked(&mut self, now: Instant) {
         let is_proven = (self.was_ready || self.record.ready_once) && !self.uptime.was_short;
         self.uptime.reached_at = Some(now + MIN_UPTIME);
         self.uptime.is_awaited = !is_proven && self.job().is_none();

@@ -4,6 +4,7 @@
 //! the service's size record. Reports are not replicated, so a new decider begins without history and cannot shrink.
 
 mod service;
+pub(crate) mod sizes;
 pub mod text;
 mod trend;
 
@@ -18,12 +19,12 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 use serde::{Deserialize, Serialize};
 pub use service::{Scaled, find_decider};
+use sizes::find_latest;
+pub use trend::is_overloaded;
 use trend::{Total, Trend, Verdict};
-pub use trend::{count_needed, is_overloaded};
 
 use crate::access::users::is_cut_off;
 use crate::contract::LoadSample;
-use crate::requests::sizes::find_latest;
 use crate::snapshot::{Batch, Snapshot};
 
 /// The time that one [`LoadSample`] covers.

@@ -1,18 +1,18 @@
 //! The size of a service in events, problems and `dunlin explain`.
 
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
-use core::cmp::Ordering;
 use core::fmt;
 
-use dunlin_gossip::model::{Autoscale, Metric, SizeDecision};
+use dunlin_gossip::model::{Autoscale, SizeDecision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::service::Hold;
-use super::{Scaled, count_needed, find_decider};
-use crate::text::{cpus, node_name};
+use super::{Scaled, find_decider};
+use crate::load::{describe_decision, describe_load};
+use crate::text::node_name;
 
 /// How a service has got its size.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -67,28 +67,6 @@ impl ExplainedSize {
             decider,
             decisions: view.sizings().get(key).into_iter().flat_map(|sizing| &sizing.decisions).map(row).collect(),
         }
-    }
-}
-
-fn describe_load(metric: Metric, milli: u64) -> String {
-    match metric {
-        Metric::Cpu => format!("{} CPUs", cpus(milli)),
-        Metric::Requests => format!("{} requests in flight", milli.div_ceil(1_000)),
-    }
-}
-
-pub(crate) fn describe_decision(decision: &SizeDecision) -> String {
-    let SizeDecision { from, to, metric, load_milli, target_milli, .. } = *decision;
-    let load = describe_load(metric, load_milli);
-    let target = match metric {
-        Metric::Cpu => cpus(target_milli),
-        Metric::Requests => (target_milli / 1_000).to_string(),
-    };
-    let need = format!("{load} need {} at {target} each", count_needed(load_milli, target_milli));
-    match to.cmp(&from) {
-        Ordering::Greater => format!("grows from {from} to {to} replicas: {need}"),
-        Ordering::Equal => format!("is at its maximum of {to} replicas: {need}"),
-        Ordering::Less => format!("shrinks from {from} to {to} replicas: the peak was {load}, and each takes {target}"),
     }
 }
 

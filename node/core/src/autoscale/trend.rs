@@ -3,6 +3,8 @@
 use dunlin_gossip::model::Autoscale;
 use dunlin_gossip::time::{Duration, Instant};
 
+use crate::load::count_needed;
+
 /// A service grows above this percentage of its target.
 const GROW_ABOVE: u64 = 110;
 /// A service shrinks to a size at which its peak is at most this percentage of its target.
@@ -14,12 +16,6 @@ const CALM: Duration = Duration::from_secs(60);
 #[must_use]
 pub fn is_overloaded(load: u64, replicas: u32, target: u64) -> bool {
     load.saturating_mul(100) > target.saturating_mul(u64::from(replicas) * GROW_ABOVE)
-}
-
-/// The fewest replicas that carry a load at their target.
-#[must_use]
-pub fn count_needed(load: u64, target: u64) -> u32 {
-    u32::try_from(load.div_ceil(target.max(1))).unwrap_or(u32::MAX)
 }
 
 /// The load of a whole service in one period.

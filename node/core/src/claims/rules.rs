@@ -22,10 +22,6 @@ use crate::view::InForce;
 pub const MIN_STEP: Duration = Duration::from_millis(300);
 /// The longest step, whatever the estimated spread time. It keeps every wait bounded.
 pub const MAX_STEP: Duration = Duration::from_secs(10);
-/// First wait after a refusal.
-pub const REFUSAL_FIRST: Duration = Duration::from_secs(10);
-/// Longest wait after refusals.
-pub const REFUSAL_LAST: Duration = Duration::from_secs(600);
 
 /// The fields that decide between two live claims of one replica and revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,16 +117,12 @@ pub fn new_claim(
     (AllocId::of(replica, epoch, node), record)
 }
 
-/// How long a node stays off a replica's ladder after its `count`th consecutive refusal.
-#[must_use]
-pub fn refusal_backoff(count: u32) -> Duration {
-    let doublings = count.saturating_sub(1).min(10);
-    REFUSAL_FIRST.saturating_mul(1 << doublings).min(REFUSAL_LAST)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::view::refusal::REFUSAL_FIRST;
+    use crate::view::refusal::REFUSAL_LAST;
+    use crate::view::refusal::refusal_backoff;
 
     #[test]
     fn wait_grows_one_step_per_position_then_doubles() {

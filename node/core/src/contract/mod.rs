@@ -5,8 +5,10 @@
 mod codes;
 mod copies;
 mod driver;
+pub mod edits;
 mod event;
 mod input;
+pub mod limits;
 mod moves;
 mod notify;
 mod operation;
@@ -14,6 +16,8 @@ mod output;
 mod problem_reason;
 mod rejection;
 mod request;
+pub mod secrets;
+pub mod settings;
 mod wait;
 
 pub use copies::{

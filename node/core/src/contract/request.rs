@@ -18,10 +18,8 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::Rejection;
-use crate::access::AccessEdit;
-use crate::data::backup::edits::BackupEdit;
-use crate::http::edits::HttpEdit;
-use crate::secrets::SecretKey;
+use crate::contract::edits::{AccessEdit, BackupEdit, HttpEdit};
+use crate::contract::secrets::SecretKey;
 
 /// The prefix of the names that `dunlin run` generates, followed by eight hexadecimal digits. A stack keeps the last
 /// 100 ended jobs with such names.
@@ -81,7 +79,7 @@ pub struct DeployOptions {
     pub protect: BTreeMap<VolumeName, ProtectionLevel>,
     /// The external values that the services mount. The agent sets it. Without it, a deploy begins no history.
     #[serde(skip)]
-    pub externals: Option<Vec<crate::secrets::ExternalUse>>,
+    pub externals: Option<Vec<crate::contract::secrets::ExternalUse>>,
     /// Leave the stack's other services alone, instead of removing them. The agent sets it.
     #[serde(skip)]
     pub keep_others: bool,

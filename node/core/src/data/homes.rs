@@ -26,7 +26,7 @@ use dunlin_gossip::wire::{Record, RecordId, codec};
 use dunlin_placement as placement;
 
 use crate::allocation::OwnAllocation;
-use crate::contract::Adopted;
+use crate::contract::{Adopted, Rejection, VolumeRejection};
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
 
@@ -337,4 +337,8 @@ pub(super) fn all_homes(cluster: Snapshot<'_>, volume: &VolumeName) -> Vec<Home>
 /// True if a volume ties an allocation to its node.
 fn mounts(own: &OwnAllocation, volume: &VolumeName) -> bool {
     own.spec().is_some_and(|spec| placement::required_volumes(&own.record.replica, spec).any(|other| other == *volume))
+}
+
+pub(crate) fn home_of<'a>(view: &'a View, volume: &VolumeName) -> Result<&'a Home, Rejection> {
+    view.volumes().get(volume).ok_or_else(|| VolumeRejection::NoSuchVolume { volume: volume.clone() }.into())
 }

@@ -7,6 +7,7 @@
 //! `docs/src/design/moves.md` has the invariants.
 
 mod handover;
+pub(crate) mod orders;
 mod step;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -16,8 +17,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{
-    AllocId, Dependency, MoveId, MoveOrder, MoveState, MovedData, NodeHeader, ReplicaKey, ServiceKey, ServiceSpec,
-    StartCondition, VolumeName,
+    AllocId, Dependency, MoveId, MoveOrder, MoveState, MovedData, ReplicaKey, ServiceKey, ServiceSpec, StartCondition,
+    VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -27,9 +28,9 @@ use crate::allocation::OwnAllocation;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep};
 use crate::data::failover::{Failover, Situation};
 use crate::data::standby::Protector;
-use crate::network::open_ports::live_headers;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
+use crate::view::headers::{is_older, live_headers};
 use crate::view::moves::DataSet;
 
 /// The most volumes and folders of one move. Their names must fit into one record.
@@ -47,11 +48,6 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The write that sets or removes an order.
 pub(crate) fn write_order(id: MoveId, order: Option<&MoveOrder>) -> (RecordId, Option<Vec<u8>>) {
     (RecordId::data_move(id), order.map(codec::encode))
-}
-
-/// True for a node of version 0.2.0 in the service network. Outside the network it looks like any other.
-pub(crate) const fn is_older(header: &NodeHeader) -> bool {
-    header.network.is_some() && header.ingress.is_none()
 }
 
 /// Checks that no two nodes claim to be the home of a volume.

@@ -17,9 +17,8 @@ use crate::contract::{AllocationEvent, DesiredEvent, NetworkEvent, NodeEvent, Ou
 use crate::data::homes;
 use crate::dns_names;
 use crate::network::floating;
-use crate::network::open_ports::header_of;
-use crate::requests::ack::is_there;
 use crate::snapshot::snapshot;
+use crate::view::headers::{header_of, is_there};
 use crate::view::{Change, ServiceChange};
 
 impl Node {

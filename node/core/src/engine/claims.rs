@@ -16,7 +16,7 @@ use crate::claims::rebalance::{self, Check, Move, Step};
 use crate::claims::round::Conditions;
 use crate::contract::{ClaimEvent, NodeEvent, Outputs};
 use crate::data::homes::VolumeHomes;
-use crate::nodes::leave::Leaving;
+use crate::engine::nodes::leave::Leaving;
 use crate::snapshot::snapshot;
 use crate::text::node_name;
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::data_move::find_obstacle;
 use crate::data::failover::conditions::{has_majority_without, is_armed};
-use crate::requests::moves::{choose_target, moves_with_drain};
+use crate::data::moves::orders::{choose_target, moves_with_drain};
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::implicit::is_superseded;

@@ -12,8 +12,8 @@ use dunlin_placement::{Room, WaitingReplica};
 use super::misses::describe_misfit;
 use super::whatif::predict_moves;
 use crate::data::deploy::host_paths::list_written;
-use crate::data::deploy::is_within;
 use crate::view::View;
+use crate::view::mounts::is_within;
 use crate::view::moves::{DataSet, are_nested};
 
 /// A service on a node that writes to a path without a home, within a folder of a set.

@@ -25,11 +25,11 @@ use super::{
 };
 use crate::contract::Rejection;
 use crate::history::ChangedService;
-use crate::network;
+use crate::network::{self, cluster_ports};
 use crate::nodes::drain::max_parallel_moves;
-use crate::requests::{cluster_ports, validate};
 use crate::rollout::pause_warning;
 use crate::text::{node_name, replica_text};
+use crate::validate;
 use crate::view::{InForce, View};
 
 /// The predicted effect of a deploy.
@@ -79,7 +79,7 @@ pub fn plan(
     warnings.extend(network::warnings::missing_on(stack, services, &nodes));
     warnings.extend(validate::rollouts(stack, services, policies, &nodes)?);
     let mut after = view.clone();
-    let runs = crate::requests::one_off::list_extra_runs(view, stack, services);
+    let runs = crate::jobs::one_off::list_extra_runs(view, stack, services);
     let old = view.services_of(stack).filter(|(key, _)| !runs.contains_key(&key.service));
     let old: Vec<ServiceKey> = old.map(|(key, _)| key.clone()).collect();
     let new = services.iter().map(|(name, service)| {

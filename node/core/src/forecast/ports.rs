@@ -14,9 +14,9 @@ use dunlin_gossip::model::{
 use dunlin_placement::ports::{HostPort, fixed_ports};
 
 use super::Move;
-use crate::requests::cluster_ports::{Ranks, claims};
-use crate::requests::contradictions::are_exclusive;
+use crate::network::cluster_ports::{Ranks, claims};
 use crate::text::{listed, node_name};
+use crate::validate::contradictions::are_exclusive;
 use crate::view::View;
 
 /// Returns a container's first fixed published port whose addresses the node chooses: it has neither a `host_ip` nor

@@ -6,15 +6,16 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, ServiceName, Slot, StackName, VolumeName};
-use dunlin_placement::{self as placement, Group, WaitingReplica};
+use dunlin_placement as placement;
+use dunlin_placement::{Group, WaitingReplica};
 
 use super::Move;
 use super::misses::{describe_data_home, describe_misfit};
 use crate::autoscale::Scaled;
-use crate::network::open_ports::live_headers;
 use crate::text::{listed, node_name, replica_text};
 use crate::view::View;
 use crate::view::groups::Apart;
+use crate::view::headers::live_headers;
 
 /// True if the plan of a deploy of these services can have notes.
 #[must_use]

@@ -17,9 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Move;
 use crate::http::routes;
-use crate::network::open_ports::{OpenPorts, ServicePort, header_of, live_headers};
+use crate::network::open_ports::{OpenPorts, ServicePort};
 use crate::text::{listed, node_name, replica_text};
 use crate::view::View;
+use crate::view::headers::{header_of, live_headers};
 
 /// A URL that would stop answering.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

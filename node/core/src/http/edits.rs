@@ -9,39 +9,12 @@ use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_routes::AddressRange;
 
 use super::needs::{self, Method, credential_key, own_key, zone_key};
-use super::orders::{self, Limits, Step};
+use super::orders::{self, Limits};
 use crate::contract::RouteRejection;
+use crate::contract::edits::HttpEdit;
+use crate::contract::limits::MAX_HTTP_ITEMS;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::span;
-
-/// The most trusted ranges, the most zones, and the most certificates that operators add.
-pub const MAX_ITEMS: usize = 256;
-
-/// A change of the records about routes and certificates.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum HttpEdit {
-    /// Changes the settings that are given.
-    SetRouteSettings {
-        /// True if the labels of other tools make routes.
-        reads_labels: Option<bool>,
-        /// The address ranges of the proxies in front of the cluster.
-        trusted: Option<Vec<String>>,
-    },
-    /// Stores a credential. The private CA is never replaced, because devices trust it.
-    SetCredential(Credential),
-    /// Removes the access to this zone.
-    RemoveZone(String),
-    /// Stores an operator's certificate.
-    AddCertificate(SiteCertificate),
-    /// Removes the operator's certificate with this first name, or a certificate that no route needs.
-    RemoveCertificate(String),
-    /// Renews the certificate of this name now.
-    Renew(String),
-    /// Records a step of the work on the certificate of this name.
-    Progress(String, Step),
-    /// Replaces credentials and certificates with the same ones under a new key.
-    Reseal(Vec<Credential>, Vec<(String, SiteCertificate)>),
-}
 
 pub(crate) fn plan(cluster: Snapshot<'_>, edit: HttpEdit, wall: Wall) -> Result<Batch, RouteRejection> {
     let records = cluster.view.http();
@@ -86,7 +59,7 @@ pub(crate) fn plan(cluster: Snapshot<'_>, edit: HttpEdit, wall: Wall) -> Result<
 }
 
 const fn check_count(count: usize, what: &'static str) -> Result<(), RouteRejection> {
-    if count > MAX_ITEMS { Err(RouteRejection::TooMany { what }) } else { Ok(()) }
+    if count > MAX_HTTP_ITEMS { Err(RouteRejection::TooMany { what }) } else { Ok(()) }
 }
 
 fn write_certificate(key: &str, certificate: &SiteCertificate) -> (RecordId, Option<Vec<u8>>) {

@@ -10,15 +10,15 @@ use alloc::vec::Vec;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CertificateOrder, Issuer, OpenOrder, OrderFailure, OrderFault, SiteCertificate};
+use dunlin_gossip::model::{CertificateOrder, Issuer, OrderFailure, OrderFault, SiteCertificate};
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
 use super::needs::{self, LETS_ENCRYPT, Method};
 use crate::contract::RouteRejection;
-use crate::network::open_ports::header_of;
-use crate::requests::ack::is_there;
+use crate::contract::edits::Step;
 use crate::snapshot::{Batch, Snapshot};
+use crate::view::headers::{header_of, is_there};
 use crate::view::{HttpRecords, View, merge_orders};
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -56,39 +56,6 @@ pub enum Task {
     /// Check whether the name leads to the cluster by now.
     CheckName,
     /// Delete its records.
-    Forget,
-}
-
-/// The progress of a [`Task`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
-    /// An order is about to be placed. This is refused if a limit is reached.
-    Begin,
-    /// The CA has taken the order.
-    Opened(OpenOrder),
-    /// The certificate is there.
-    Issued(SiteCertificate),
-    /// The attempt has failed.
-    Failed {
-        /// The cause.
-        cause: OrderFault,
-        /// The details, for people.
-        detail: String,
-        /// The pause that the CA asks for.
-        retry_after: Duration,
-        /// True if the name does not lead this node to the cluster.
-        awaits_name: bool,
-    },
-    /// The CA was asked for the time of the renewal.
-    Asked {
-        /// Its answer, if it gave one.
-        renew_at: Option<Wall>,
-        /// The pause until the next question.
-        pause: Duration,
-    },
-    /// The name leads to the cluster now.
-    NameWorks,
-    /// The records may go.
     Forget,
 }
 

@@ -10,9 +10,9 @@ use dunlin_network::http::{HTTP, HTTPS};
 use dunlin_routes::{DeclaredRoute, Definition, HostName, Origin, Refusal, Route, Source};
 
 use crate::contract::RouteRejection;
-use crate::network::open_ports::live_headers;
 use crate::text::listed;
 use crate::view::View;
+use crate::view::headers::live_headers;
 
 /// The most middlewares that one router names, with those of its chains.
 const MAX_REFERENCES: usize = 64;

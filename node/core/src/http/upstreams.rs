@@ -14,8 +14,9 @@ use dunlin_routes::{AddressRange, Declared, HostName, PathMatch, Route};
 
 use super::routes::{ClusterRoute, is_enabled, redirect_to_page, resolve};
 use crate::docker::EXPOSE_LABEL;
-use crate::network::open_ports::{header_of, runs};
+use crate::network::open_ports::runs;
 use crate::view::View;
+use crate::view::headers::header_of;
 
 pub(crate) fn build_map(view: &View) -> HttpMap {
     let mut finder = PortFinder::new(view);

@@ -14,7 +14,7 @@ const AHEAD: Duration = Duration::from_secs(25);
 const MARGIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
-pub(super) struct Horizon {
+pub(crate) struct Horizon {
     at_boot: Option<GrantHorizon>,
     current: Option<GrantHorizon>,
     is_unsaved: bool,
@@ -27,7 +27,7 @@ impl Horizon {
     }
 
     /// Records that a lease may be granted now, under this version of the list of voters.
-    pub(super) fn on_grant(&mut self, list: u64, wall: Wall) {
+    pub(crate) fn on_grant(&mut self, list: u64, wall: Wall) {
         let is_covered = self.current.is_some_and(|horizon| {
             horizon.list == list && (wall.plus(MARGIN) <= horizon.until || planted(Bug::GrantsUnrecorded))
         });
@@ -37,12 +37,12 @@ impl Horizon {
         }
     }
 
-    pub(super) fn take_unsaved(&mut self) -> Option<GrantHorizon> {
+    pub(crate) fn take_unsaved(&mut self) -> Option<GrantHorizon> {
         if core::mem::take(&mut self.is_unsaved) { self.current } else { None }
     }
 
     /// The least time since an earlier boot has granted a lease. Other voters may have done so under another list.
-    pub(super) fn idle_for(&self, list: u64, wall: Wall) -> Duration {
+    pub(crate) fn idle_for(&self, list: u64, wall: Wall) -> Duration {
         match self.at_boot {
             Some(horizon) if horizon.list == list && !planted(Bug::BlackoutCountsAsLoss) => {
                 Duration::from_millis(wall.0.saturating_sub(horizon.until.0))

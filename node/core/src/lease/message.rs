@@ -17,7 +17,7 @@ const VERSION: u8 = 1;
 /// know, so these have packets of their own.
 const GROUP_VERSION: u8 = 2;
 /// The most keys of one `Renew`, so that it fits into a packet.
-pub(super) const MAX_RENEWED: usize = 100;
+pub(crate) const MAX_RENEWED: usize = 100;
 
 /// Identifies a lease: the hash of a replica's name. Two replicas with the same hash exclude each other, which is safe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -42,20 +42,20 @@ pub(crate) enum Wish {
 
 /// A voter's answer to an inquiry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Answer {
+pub(crate) struct Answer {
     /// The number of the inquiry's ballot.
-    pub(super) ballot: u64,
-    pub(super) received: Instant,
+    pub(crate) ballot: u64,
+    pub(crate) received: Instant,
     /// The term of the record on the voter's disk.
-    pub(super) term: Term,
+    pub(crate) term: Term,
     /// The voter has granted the lease to no other node for this long.
-    pub(super) idle: Duration,
+    pub(crate) idle: Duration,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Tenure {
     wish: Wish,
-    pub(super) lease: Lease,
+    pub(crate) lease: Lease,
     /// None before the lease is first held.
     epoch: Option<Epoch>,
     /// The number of voters that form a majority.
@@ -68,12 +68,12 @@ pub(crate) struct Tenure {
 }
 
 /// The key of a group's lease. No replica has such a name.
-pub(super) fn key_of(group: GroupId) -> Key {
+pub(crate) fn key_of(group: GroupId) -> Key {
     Key(hash64(format!("group {group}").as_bytes()))
 }
 
 impl Tenure {
-    pub(super) fn new(group: GroupId, list: &VoterList, next_ballot: u64, now: Instant) -> Self {
+    pub(crate) fn new(group: GroupId, list: &VoterList, next_ballot: u64, now: Instant) -> Self {
         Self {
             wish: Wish::Watch,
             lease: Lease::new(key_of(group), now),
@@ -141,7 +141,7 @@ impl Tenure {
     }
 
     /// Returns true if this node has given the lease up, which the voters should hear.
-    pub(super) fn set_wish(&mut self, wish: Wish, now: Instant) -> bool {
+    pub(crate) fn set_wish(&mut self, wish: Wish, now: Instant) -> bool {
         let before = core::mem::replace(&mut self.wish, wish);
         if before == wish {
             return false;
@@ -162,7 +162,7 @@ impl Tenure {
     }
 
     /// Forgets the answers so far.
-    pub(super) fn restart_inquiry(&mut self, list: &VoterList, next_ballot: u64, now: Instant) {
+    pub(crate) fn restart_inquiry(&mut self, list: &VoterList, next_ballot: u64, now: Instant) {
         self.majority = VoterList::majority(list.voters.len());
         self.first_ballot = next_ballot;
         self.answers.clear();
@@ -170,20 +170,20 @@ impl Tenure {
     }
 
     /// The highest epoch that an earlier tenure may have had, as far as the lease shows.
-    pub(super) fn earlier_epoch(&self) -> Epoch {
+    pub(crate) fn earlier_epoch(&self) -> Epoch {
         Epoch(self.lease.known().max(self.lease.requested())).max(self.epoch.unwrap_or_default())
     }
 
-    pub(super) const fn set_epoch(&mut self, epoch: Epoch, now: Instant) {
+    pub(crate) const fn set_epoch(&mut self, epoch: Epoch, now: Instant) {
         self.epoch = Some(epoch);
         self.lease.postpone(now);
     }
 
-    pub(super) fn is_older_than(&self, epoch: Epoch) -> bool {
+    pub(crate) fn is_older_than(&self, epoch: Epoch) -> bool {
         self.epoch.is_some_and(|own| own < epoch)
     }
 
-    pub(super) fn on_answer(&mut self, from: NodeId, answer: Answer) {
+    pub(crate) fn on_answer(&mut self, from: NodeId, answer: Answer) {
         let least = self.answers.get(&from).map_or(self.first_ballot, |before| before.ballot);
         if answer.ballot >= least {
             self.answers.insert(from, answer);
@@ -191,17 +191,17 @@ impl Tenure {
     }
 
     /// Schedules the next renewal, after the voters have extended the lease or granted the epoch.
-    pub(super) fn on_granted(&mut self) {
+    pub(crate) fn on_granted(&mut self) {
         if self.epoch.is_some_and(|epoch| epoch.0 <= self.lease.bound()) {
             self.lease.postpone(self.until() - HELD + RENEW);
         }
     }
 
-    pub(super) fn request_at(&self) -> Option<Instant> {
+    pub(crate) fn request_at(&self) -> Option<Instant> {
         matches!(self.wish, Wish::Decide | Wish::Hold).then(|| self.lease.next())
     }
 
-    pub(super) fn inquiry_at(&self) -> Option<Instant> {
+    pub(crate) fn inquiry_at(&self) -> Option<Instant> {
         matches!(self.wish, Wish::Watch | Wish::Decide).then_some(self.inquire_at)
     }
 
@@ -209,25 +209,25 @@ impl Tenure {
         earliest(self.request_at(), self.inquiry_at())
     }
 
-    pub(super) fn record_inquiry(&mut self, now: Instant) {
+    pub(crate) fn record_inquiry(&mut self, now: Instant) {
         self.inquire_at = now + self.pause;
         self.pause = self.pause.saturating_mul(2).min(LONGEST_PAUSE);
     }
 
     /// True if this node holds the lease, and the present voters have granted its epoch.
-    pub(super) fn needs_only_renewal(&self, list: &VoterList, now: Instant) -> bool {
+    pub(crate) fn needs_only_renewal(&self, list: &VoterList, now: Instant) -> bool {
         self.wish == Wish::Hold && self.is_held(now) && self.epoch.is_some_and(|it| self.lease.is_granted(list, it.0))
     }
 
     /// Records a renewal that is sent together with others, and returns its key.
-    pub(super) fn renew(&mut self, ballot: Ballot, now: Instant) -> Key {
+    pub(crate) fn renew(&mut self, ballot: Ballot, now: Instant) -> Key {
         self.lease.record_renewal(ballot, now);
         self.lease.postpone(now + RETRY);
         self.lease.key
     }
 
     /// The next request for the lease. A new epoch needs the voters' disks, so a renewal that is due goes without it.
-    pub(super) fn next_request(&mut self, list: &VoterList, ballot: Ballot, now: Instant) -> VoteRequest {
+    pub(crate) fn next_request(&mut self, list: &VoterList, ballot: Ballot, now: Instant) -> VoteRequest {
         let is_fresh = now + HELD < self.until() + RENEW;
         let epoch = self.epoch.filter(|_| is_fresh).unwrap_or_default();
         let request = self.lease.next_request(list, ballot, epoch.0, now);

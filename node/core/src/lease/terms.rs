@@ -46,7 +46,7 @@ pub const BACKOFF: Duration = Duration::from_secs(12);
 pub const EPOCH_RESERVE: Duration = Duration::from_secs(10);
 
 /// A duration in milliseconds.
-pub(super) const fn ms(time: Duration) -> u64 {
+pub(crate) const fn ms(time: Duration) -> u64 {
     time.as_secs() * 1_000 + time.subsec_millis() as u64
 }
 

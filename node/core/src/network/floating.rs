@@ -11,15 +11,14 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus, NodeHeader, ServiceKey, is_public};
 use dunlin_gossip::wire::{RecordId, codec};
-use dunlin_network::floating::{Candidate, Change, MAX_ADDRESSES, Ownership, candidates, interface_for};
+use dunlin_network::floating::{Candidate, MAX_ADDRESSES, Ownership, candidates, interface_for};
 use dunlin_network::{NetworkMap, is_behind_nat};
 use dunlin_placement::{ConstraintSet, value_error};
 use ipnet::IpNet;
 
-use crate::contract::{AddressRejection, FloatingReport, NetworkEvent};
-use crate::engine::Node;
+use crate::contract::AddressRejection;
 use crate::snapshot::Batch;
-use crate::text::{listed, mac_text, node_name};
+use crate::text::{listed, node_name};
 use crate::view::View;
 
 /// The longest path of a hook, which is Linux's limit.
@@ -231,37 +230,4 @@ pub(crate) fn remove(view: &View, address: IpAddr, force: bool) -> Result<Batch,
         return Err(AddressRejection::StillNamed { address, services: listed(services) });
     }
     Ok(Vec::from([(RecordId::floating_address(address), None)]))
-}
-
-impl Node {
-    /// Logs the addresses that another node holds, and did not hold `before`.
-    pub(crate) fn log_new_owner(&mut self, node: NodeId, before: &[IpAddr]) {
-        for address in held_by(&self.view, node).into_iter().filter(|address| !before.contains(address)) {
-            self.log.node(node, NetworkEvent::AddressMoved { address });
-        }
-    }
-
-    /// Logs what the elections have decided, and publishes their state.
-    pub(crate) fn on_floating(&mut self, report: FloatingReport) {
-        for (address, change) in report.changes {
-            let event = match change {
-                Change::Taken(why) => NetworkEvent::AddressTaken { address, why },
-                Change::Released(why) => NetworkEvent::AddressReleased { address, why },
-            };
-            self.log.node(self.me, event);
-        }
-        let before = core::mem::replace(&mut self.config.header.floating, report.statuses);
-        for (&address, status) in self.config.header.floating.iter().filter(|(at, it)| before.get(at) != Some(it)) {
-            let event = match status {
-                FloatingStatus::Owner | FloatingStatus::HookRunning => continue,
-                FloatingStatus::HookFailed(error) => NetworkEvent::HookFailed { address, error: error.clone() },
-                FloatingStatus::InUse(mac) => NetworkEvent::AddressInUse { address, mac: mac_text(*mac) },
-                FloatingStatus::Failed(error) => NetworkEvent::AddressNotTaken { address, error: error.clone() },
-            };
-            self.log.node(self.me, event);
-        }
-        if before != self.config.header.floating {
-            self.republish_header();
-        }
-    }
 }

@@ -4,13 +4,14 @@
 //! on the node. A node takes part if its agent has put a tunnel into the node's header. A node that does not take part
 //! writes network records only on request.
 
+pub mod cluster_ports;
 pub(crate) mod floating;
 mod ingress;
 pub(crate) mod map;
 mod moves;
 mod namespace;
 pub(crate) mod open_ports;
-mod registers;
+pub(crate) mod registers;
 mod subnets;
 pub(crate) mod warnings;
 mod wiring;
@@ -114,9 +115,9 @@ pub(crate) struct Network {
     /// The view's `claims_version` at the last update.
     seen_claims: u64,
     /// The version of the map that was last announced to the agent.
-    announced: Option<(u64, bool)>,
+    pub(crate) announced: Option<(u64, bool)>,
     /// The down nodes whose hosts still answer this host's probes.
-    without_agent: BTreeSet<NodeId>,
+    pub(crate) without_agent: BTreeSet<NodeId>,
     /// The ongoing problems that were already reported. A problem is reported again only if it clears and then recurs.
     problems: Problems,
 }
@@ -387,7 +388,7 @@ fn find_absent(view: &View) -> BTreeSet<NodeId> {
 
 /// Returns this host's routes plus every member's address. A pool must avoid member addresses, or gossip would be
 /// routed into the tunnel.
-fn with_member_addresses(routes: &[Ipv4Net], view: &View) -> Vec<Ipv4Net> {
+pub(crate) fn with_member_addresses(routes: &[Ipv4Net], view: &View) -> Vec<Ipv4Net> {
     let headers = view.nodes().values().filter_map(|known| known.stated());
     let addresses =
         headers.flat_map(|header| header.addresses.iter().map(|at| at.ip()).chain([header.service_address]));

@@ -11,13 +11,13 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, NodeHeader, Phase, Port, PortSpec, Protocol, PublishedPort, Reach, ServiceKey, ServiceSpec, TakenPort,
-    is_public,
+    Allocation, Phase, Port, PortSpec, Protocol, PublishedPort, Reach, ServiceKey, ServiceSpec, TakenPort, is_public,
 };
 use dunlin_network::{Listener, NetworkMap, PortSurvey};
 
 use super::{floating, map};
 use crate::view::View;
+use crate::view::headers::header_of;
 
 /// The parts of a view that all ports need.
 pub(crate) struct OpenPorts<'a> {
@@ -58,12 +58,6 @@ impl<'a> OpenPorts<'a> {
     ) -> impl Iterator<Item = ServicePort<'s>> {
         spec.ports.iter().map(move |port| ServicePort::new(self, key, spec, port))
     }
-}
-
-/// The headers of the nodes that are up.
-pub(crate) fn live_headers(view: &View) -> impl Iterator<Item = (NodeId, &NodeHeader)> {
-    let live = view.nodes().iter().filter(|(_, known)| view.is_up_state(known.state));
-    live.filter_map(|(node, known)| Some((*node, known.stated()?)))
 }
 
 /// The listener that a node has reported.
@@ -190,9 +184,4 @@ impl<'a> ServicePort<'a> {
             IpAddr::V4(_) | IpAddr::V6(_) => format!("{scheme}://{at}"),
         }
     }
-}
-
-/// The header that a node has published.
-pub(crate) fn header_of(view: &View, node: NodeId) -> Option<&NodeHeader> {
-    view.nodes().get(&node)?.stated()
 }

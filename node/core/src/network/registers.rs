@@ -36,7 +36,7 @@ pub(super) fn does_chores(view: &View) -> bool {
 }
 
 /// Prepends the virtual addresses of a deploy's services to the deploy's batch, so that the addresses arrive first.
-pub(super) fn with_virtual_addresses(view: &View, state: &State, batch: Batch, wall: Wall) -> Batch {
+pub(crate) fn with_virtual_addresses(view: &View, state: &State, batch: Batch, wall: Wall) -> Batch {
     let Some(pools) = view.addressing().pools else { return batch };
     let mut writer = Writer::new(view, state, pools, wall);
     for (id, payload) in batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED)) {

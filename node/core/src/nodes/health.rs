@@ -5,23 +5,18 @@
 //! only once it has a successor. A replica that writes data is never marked, so it never gets a second writer.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::DiskStall;
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    AllocId, DriverKind, HostFault, HostFaults, NodeHeader, Phase, RestartCondition, VolumeName,
-};
+use dunlin_gossip::model::{AllocId, DriverKind, HostFault, HostFaults, NodeHeader, RestartCondition, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::allocation::{Durability, OwnAllocation, OwnAllocations};
-use crate::contract::{HostReport, NodeEvent, Outputs};
-use crate::engine::Node;
-use crate::snapshot::snapshot;
+use crate::allocation::{OwnAllocation, OwnAllocations};
+use crate::contract::HostReport;
 use crate::view::View;
 
 /// How long replicas wait for their host to recover. A guess: an engine needs 10 s to stop containers that ignore the
@@ -61,7 +56,13 @@ impl HostHealth {
     }
 
     /// Returns the faults that the header should have now.
-    fn update(&mut self, header: &NodeHeader, stall: Option<DiskStall>, now: Instant, wall: Wall) -> HostFaults {
+    pub(crate) fn update(
+        &mut self,
+        header: &NodeHeader,
+        stall: Option<DiskStall>,
+        now: Instant,
+        wall: Wall,
+    ) -> HostFaults {
         let has_engine = header.drivers.contains(&DriverKind::Docker);
         self.had_engine = has_engine || (self.had_engine && !self.report.is_engine_disabled);
         let is_disk_full = self.report.is_disk_full || stall == Some(DiskStall::Full);
@@ -82,7 +83,7 @@ impl HostHealth {
     }
 
     /// Selects the allocations that have to leave.
-    fn select_leaving(&self, view: &View, owned: &OwnAllocations) -> BTreeSet<AllocId> {
+    pub(crate) fn select_leaving(&self, view: &View, owned: &OwnAllocations) -> BTreeSet<AllocId> {
         if self.moves_at.is_empty() || planted(Bug::FaultedHostKeeps) {
             return BTreeSet::new();
         }
@@ -108,81 +109,8 @@ fn may_leave(view: &View, own: &OwnAllocation) -> bool {
 }
 
 /// The unnamed volumes and shipped files on this node that an allocation mounts, and that containers have written to.
-fn written_volumes<'a>(view: &'a View, own: &'a OwnAllocation) -> Vec<&'a VolumeName> {
+pub(crate) fn written_volumes<'a>(view: &'a View, own: &'a OwnAllocation) -> Vec<&'a VolumeName> {
     let owners = own.spec().map(|spec| view.owners_of(&own.record.replica, spec)).unwrap_or_default();
     let data = owners.into_iter().filter_map(|owner| view.current_data(owner));
     data.filter(|(_, home)| home.node == view.me()).map(|(volume, _)| volume).collect()
-}
-
-impl Node {
-    /// Publishes changes of the host's faults, and marks or releases the affected claims.
-    pub(crate) fn update_health(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
-        if !self.startup.is_adopted() {
-            return;
-        }
-        let faults = self.health.update(&self.config.header, self.gossip.disk_stall(), now, wall);
-        if faults != self.config.header.faults {
-            let before = core::mem::replace(&mut self.config.header.faults, faults);
-            self.republish_header();
-            self.on_faults_changed(self.me, &before, now, out);
-        }
-        let leaving = self.health.select_leaving(&self.view, &self.owned);
-        for id in self.select_own(|id, own| own.record.phase.is_live() && own.record.must_move != leaving.contains(&id))
-        {
-            if let Some(own) = self.owned.map.get_mut(&id) {
-                own.record.must_move = !own.record.must_move;
-            }
-            self.on_own_changed(id, now, true);
-        }
-        if self.gossip.disk_stall().is_some() {
-            self.release_unwritten_claims(now, out);
-        }
-    }
-
-    /// Handles a node's new header, whose faults may differ from `before`.
-    pub(crate) fn on_faults_changed(&mut self, node: NodeId, before: &HostFaults, now: Instant, out: &mut Outputs) {
-        let after = self.view.stated_faults(node);
-        if after.keys().eq(before.keys()) {
-            return;
-        }
-        for fault in before.keys().filter(|fault| !after.contains_key(fault)) {
-            self.log.node(node, NodeEvent::HostRecovered { fault: *fault });
-        }
-        for fault in after.keys().filter(|fault| !before.contains_key(fault)) {
-            self.log.node(node, NodeEvent::HostFailed { fault: *fault });
-        }
-        if node == self.me {
-            self.lift_refusals_for_host();
-            self.scheduler.mark_own_slots(snapshot!(self));
-        }
-        self.stop_awaiting_copies_if_alone();
-        self.mark_node(node, now, out);
-        self.scheduler.sweep(now);
-    }
-
-    /// Releases the claims that cannot start, because they wait for the stalled disk.
-    fn release_unwritten_claims(&mut self, now: Instant, out: &mut Outputs) {
-        let mut faults = self.config.header.faults.keys();
-        let Some(why) = faults.find(|fault| fault.affects_state()).map(ToString::to_string) else { return };
-        let waits = |own: &OwnAllocation| own.record.phase == Phase::Pending && own.durability != Durability::Durable;
-        for id in self.select_own(|_, own| waits(own) && !own.is_bound() && !self.has_unpublished_home(own)) {
-            self.stop(id, &why, now, out);
-        }
-    }
-
-    /// True if an allocation has data whose home still waits for the stalled disk. Only its claim keeps other nodes
-    /// from starting the replica without that data.
-    pub(crate) fn has_unpublished_home(&self, own: &OwnAllocation) -> bool {
-        let is_unpublished = |volume: &VolumeName| self.gossip.state().value(&RecordId::volume(volume)).is_none();
-        self.gossip.disk_stall().is_some() && written_volumes(&self.view, own).into_iter().any(is_unpublished)
-    }
-
-    fn select_own(&self, is_selected: impl Fn(AllocId, &OwnAllocation) -> bool) -> Vec<AllocId> {
-        self.owned.map.iter().filter(|(id, own)| is_selected(**id, own)).map(|(id, _)| *id).collect()
-    }
-
-    /// The fault of this host that affects an own allocation.
-    pub(crate) fn fault_of_own(&self, id: AllocId) -> Option<HostFault> {
-        self.config.header.fault_for(&self.owned.map.get(&id)?.spec()?.workload)
-    }
 }

@@ -26,14 +26,10 @@ use dunlin_gossip::wire::{Kind, RecordId, codec};
 use watch::Watch;
 
 use crate::contract::{Delivery, DeliveryError, NotifyRejection, Reach, Sighting};
-use crate::requests::ack::is_there;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
+use crate::view::headers::is_there;
 
-/// The most targets of a cluster.
-pub const MAX_TARGETS: usize = 16;
-/// The longest URL, in bytes. Signed URLs of workflow services have about 400.
-pub const MAX_URL: usize = 2_048;
 /// The most incidents of one target. Further problems wait for room, worst first.
 const MAX_INCIDENTS: usize = 500;
 /// The intervals that a target may have.

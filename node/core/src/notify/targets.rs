@@ -12,8 +12,9 @@ use dunlin_gossip::model::{Incident, NotifyFormat, NotifyStatus, NotifyTarget};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 
-use super::{INTERVALS, MAX_TARGETS};
+use super::INTERVALS;
 use crate::contract::NotifyRejection;
+use crate::contract::limits::MAX_NOTIFY_TARGETS;
 use crate::snapshot::Batch;
 
 /// All targets, by name.
@@ -77,7 +78,7 @@ pub(crate) fn add(state: &State, name: &str, target: NotifyTarget) -> Result<Bat
         }
         return Ok(replace(&[(name.to_string(), existing)]));
     }
-    if all(state).len() >= MAX_TARGETS {
+    if all(state).len() >= MAX_NOTIFY_TARGETS {
         return Err(NotifyRejection::TooMany);
     }
     // A sender may have written records while an earlier target of this name was removed.

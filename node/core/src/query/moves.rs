@@ -10,12 +10,12 @@ use dunlin_gossip::model::{DataOwner, ImplicitData, MoveId, MoveKind, MoveOrder,
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::data::deploy::is_within;
 use crate::data::deploy::protection::NO_DATA;
 use crate::data::moves::Phase;
 use crate::engine::Node;
 use crate::text::node_name;
 use crate::view::View;
+use crate::view::mounts::is_within;
 use crate::view::moves::Stage;
 
 /// A move of data to another node.

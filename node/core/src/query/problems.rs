@@ -27,10 +27,10 @@ use super::allocations::{Waiting, waiting_replicas};
 use super::waves::wave_row;
 use super::{ConflictRow, MoveProgress, MoveRow, RolloutRow, conflicts, moves, rollouts};
 use crate::allocation::ending::exit_code_in;
-use crate::autoscale::text::describe_decision;
-use crate::autoscale::{Scaled, count_needed};
+use crate::autoscale::Scaled;
 use crate::contract::ProblemReason;
 use crate::engine::Node;
+use crate::load::{count_needed, describe_decision};
 use crate::text::{listed, node_name, replica_text};
 use crate::view::{InForce, View};
 

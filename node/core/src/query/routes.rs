@@ -19,9 +19,9 @@ use crate::engine::Node;
 use crate::http::needs;
 use crate::http::routes::{ClusterRoute, Linker, declared, has_proxy, is_enabled, list_refusals, list_rivals, resolve};
 use crate::http::upstreams::PortFinder;
-use crate::network::open_ports::live_headers;
 use crate::text::node_name;
 use crate::view::View;
+use crate::view::headers::live_headers;
 
 /// A host name and path that lead to a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -13,13 +13,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::data::failover::conditions::{awaits_takeover, find_heir, find_successor, is_armed, is_outvoted};
-use crate::data::moves::is_older;
 use crate::engine::Node;
 use crate::forecast::CopyFigures;
 use crate::forecast::misses::home_name;
-use crate::network::open_ports::header_of;
 use crate::text::replica_text;
 use crate::view::View;
+use crate::view::headers::{header_of, is_older};
 
 /// Why a home that has gone back to version 0.2.0 sends no cuts.
 pub(super) const OLDER: &str = "its node runs an older dunlin";

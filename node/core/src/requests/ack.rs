@@ -9,7 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::{DiskStall, MemberState, PersistSeq};
+use dunlin_gossip::contract::{DiskStall, PersistSeq};
 use dunlin_gossip::engine::WriteError;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -36,7 +36,7 @@ enum Wait {
 
 /// A pending write, and the nodes that have stored it.
 #[derive(Clone, Debug)]
-struct Write {
+pub(crate) struct Write {
     asked: WriteWait,
     ack: Ack,
     durable: bool,
@@ -245,11 +245,6 @@ impl Acks {
 pub(crate) struct AckPolicy {
     pub(crate) ack: Ack,
     pub(crate) timeout: Duration,
-}
-
-/// True if a member is alive or suspect, so a write can wait for it.
-pub(crate) const fn is_there(state: MemberState) -> bool {
-    matches!(state, MemberState::Alive | MemberState::Suspect)
 }
 
 #[cfg(test)]

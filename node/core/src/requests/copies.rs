@@ -15,20 +15,19 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use super::moves::{find_order, new_id};
-use super::volumes::home_of;
 use crate::contract::{Promotion, Rejection, VolumeRejection};
 use crate::data::backup::coverage::list_uncopied;
-use crate::data::deploy::{FoundHome, is_within};
+use crate::data::deploy::FoundHome;
 use crate::data::failover::conditions::{MIN_VOTERS, Unarmed, is_outvoted};
-use crate::data::homes::home_stamp;
-use crate::data::moves::{check_members, is_older, write_order};
-use crate::forecast::data_move::find_obstacle;
+use crate::data::homes::{home_of, home_stamp};
+use crate::data::moves::orders::{find_order, new_id, order_promotion};
+use crate::data::moves::{check_members, write_order};
 use crate::forecast::misses::home_name;
-use crate::network::open_ports::header_of;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::{listed, node_name};
 use crate::view::View;
+use crate::view::headers::{header_of, is_older};
+use crate::view::mounts::is_within;
 use crate::view::moves::Stage;
 
 fn write_protection(volume: Option<&VolumeName>, protection: Option<&Protection>) -> (RecordId, Option<Vec<u8>>) {
@@ -165,51 +164,6 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
         return Err(VolumeRejection::HomeIsUp { volume: volume.clone(), home, standby: node_name(view, *to) }.into());
     }
     order_promotion(cluster, asked, wall)
-}
-
-/// The batch that orders a promotion, whatever the state of the home, and the warnings about it.
-pub(crate) fn order_promotion(
-    cluster: Snapshot<'_>,
-    asked: &Promotion,
-    wall: Wall,
-) -> Result<(Batch, Vec<String>), Rejection> {
-    let Promotion { volume, to, group, held, without } = asked;
-    let view = cluster.view;
-    let from = home_of(view, volume)?.node;
-    let set = view.data_set(from, [volume].into_iter());
-    let is_held = |name: &VolumeName| {
-        held.iter().any(|(root, since)| view.is_home_of(from, root, *since) && is_within(&name.0, &root.0))
-    };
-    if !is_held(volume) {
-        return Err(VolumeRejection::NoCopy { volume: volume.clone() }.into());
-    }
-    let (members, missing): (MovedData, MovedData) =
-        set.members.clone().into_iter().partition(|(name, _)| is_held(name));
-    let is_needed = |name: &&VolumeName| {
-        let has_data = view.volumes().get(*name).is_some_and(|home| !home.vacant);
-        has_data && !without.iter().any(|other| is_within(&name.0, &other.0))
-    };
-    if let Some(missing) = missing.keys().find(is_needed) {
-        let standby = node_name(view, *to);
-        return Err(VolumeRejection::NotCopied { volume: volume.clone(), missing: missing.clone(), standby }.into());
-    }
-    if let Some(other) = without.iter().find(|name| !missing.contains_key(*name)) {
-        return Err(VolumeRejection::NotMissing { volume: other.clone() }.into());
-    }
-    let obstacle = (*to != from).then(|| find_obstacle(view, &set, *to)).flatten();
-    let target = node_name(view, *to);
-    let mut warnings =
-        Vec::from_iter(obstacle.map(|why| format!("{target} may not be able to run the services: {why}")));
-    warnings.extend(without.iter().map(|name| format!("{name} starts empty, unless {target} has data of that name")));
-    let kind = MoveKind::Promotion { since: home_stamp(cluster, wall), without: missing };
-    let order = MoveOrder { from, to: *to, group: *group, members, may_replace: true, kind, state: MoveState::Wanted };
-    // An earlier promotion that has failed gives way. A move becomes void with the new homes.
-    let is_earlier = |other: &&MoveOrder| other.to == *to && other.group == *group && other.kind != MoveKind::Move;
-    let earlier = find_order(view, volume).filter(|(_, other)| is_earlier(other) && other.from == from);
-    let id = earlier.map_or_else(|| new_id(cluster, volume, wall), |(id, _)| id);
-    let is_repeated = earlier.is_some_and(|(_, other)| other.state == MoveState::Wanted);
-    let order = earlier.map(|(_, other)| other).filter(|_| is_repeated).unwrap_or(&order);
-    Ok(([write_order(id, Some(order))].into(), warnings))
 }
 
 /// The batch that orders a home to replace its data by a point, which has these roots.

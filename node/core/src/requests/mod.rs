@@ -1,22 +1,18 @@
 //! Handles requests: validates each, writes it as one batch, and replies once it is durable. A refused request changes
 //! nothing.
 
+pub mod access;
 pub(crate) mod ack;
-pub mod cluster_ports;
-pub mod contradictions;
 pub mod copies;
 pub(crate) mod merge;
-pub(crate) mod moves;
 pub(crate) mod newer_fields;
-pub mod one_off;
 pub(crate) mod origin;
 pub(crate) mod resolve_conflict;
+pub mod revisions;
 pub(crate) mod scale;
 mod sealed;
-pub(crate) mod sizes;
 pub(crate) mod some_services;
 mod stops;
-pub(crate) mod validate;
 pub(crate) mod volumes;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -35,21 +31,23 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
+use crate::autoscale::sizes;
+use crate::contract::secrets::ExternalUse;
 use crate::contract::{
     Ack, AgentRejection, BackupRejection, DeployOptions, NodeRejection, Output, Outputs, Reply, Request, RequestId,
     StackRejection, TokenRejection, Written,
 };
+use crate::data::moves::orders;
 use crate::engine::Node;
-use crate::forecast;
-use crate::history;
-use crate::lease;
-use crate::network::floating;
+use crate::jobs::one_off;
+use crate::network::{cluster_ports, floating};
 use crate::nodes::{roster, tokens};
-use crate::requests::ack::{AckPolicy, Acks, WriteWait, is_there};
-use crate::secrets::ExternalUse;
+use crate::requests::ack::{AckPolicy, Acks, WriteWait};
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
+use crate::view::headers::is_there;
 use crate::view::{View, service_key};
+use crate::{forecast, history, lease, validate};
 
 /// The timeout for token writes, admissions and other requests that have none of their own.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -153,11 +151,11 @@ impl Node {
                 self.write(quiet, batch, policy(ack, timeout), now, wall)
             }
             Request::MoveData { volume, to, may_replace } => {
-                let batch = moves::order(self.snapshot(), &volume, to, may_replace, wall)?;
+                let batch = orders::order(self.snapshot(), &volume, to, may_replace, wall)?;
                 self.write(quiet, batch, DEFAULT_ACK, now, wall)
             }
             Request::CancelMove { volume } => {
-                self.write(quiet, moves::cancel(self.snapshot(), &volume)?, DEFAULT_ACK, now, wall)
+                self.write(quiet, orders::cancel(self.snapshot(), &volume)?, DEFAULT_ACK, now, wall)
             }
             Request::Protect { volume, level, standby } => {
                 let (batch, warnings) = copies::protect(&self.view, volume.as_ref(), level, standby)?;

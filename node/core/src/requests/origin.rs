@@ -13,7 +13,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::contract::{DeployOptions, Rejection, StackRejection};
 use crate::engine::Node;
-use crate::requests::one_off::list_extra_runs;
+use crate::jobs::one_off::list_extra_runs;
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
 

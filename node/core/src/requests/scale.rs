@@ -13,16 +13,17 @@ use dunlin_gossip::model::{Mode, MountSource, Service, ServiceKey, ServiceName, 
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
-use crate::conflicts;
+use crate::autoscale::sizes;
 use crate::contract::{DeployOptions, Reply, ServiceRejection, StackRejection};
-use crate::data::deploy::normalize;
 use crate::data::homes::implicit;
 use crate::engine::Node;
-use crate::requests::contradictions::find_contradictions;
 use crate::requests::merge::specification;
-use crate::requests::{sizes, stops, validate};
+use crate::requests::stops;
 use crate::snapshot::Batch;
+use crate::validate::contradictions::find_contradictions;
 use crate::view::View;
+use crate::view::mounts::normalize;
+use crate::{conflicts, validate};
 
 /// A volume or folder to which all replicas of a service write.
 pub(crate) fn find_written_data(key: &ServiceKey, spec: &ServiceSpec) -> Option<VolumeName> {

@@ -2,9 +2,9 @@
 
 use dunlin_gossip::time::Wall;
 
+use crate::contract::edits::BackupEdit;
 use crate::contract::{Ack, Rejection, SealedEdit};
 use crate::data::backup;
-use crate::data::backup::edits::BackupEdit;
 use crate::notify::targets;
 use crate::snapshot::{Batch, Snapshot};
 use crate::{access, http, registries, secrets};

@@ -13,12 +13,14 @@ use dunlin_gossip::model::{Job, Mode, RolloutPolicy, Service, ServiceKey, Servic
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{DeployOptions, RUN_OF_LABEL, Reply, ServiceRejection, StackRejection, UNNAMED_RUN};
+use crate::autoscale::sizes;
+use crate::contract::{DeployOptions, Reply, ServiceRejection, StackRejection};
 use crate::engine::Node;
-use crate::forecast;
-use crate::lease;
-use crate::requests::{cluster_ports, sizes, stops, validate};
+use crate::jobs::one_off::is_unnamed;
+use crate::network::cluster_ports;
+use crate::requests::stops;
 use crate::snapshot::Batch;
+use crate::{forecast, lease, validate};
 
 /// How many ended, unnamed runs a stack keeps, so that users can see their results. The number is a guess.
 const KEPT_RUNS: usize = 100;
@@ -168,11 +170,4 @@ impl Node {
         ended.truncate(ended.len().saturating_sub(KEPT_RUNS));
         ended.into_iter().map(|(_, key)| key.clone()).collect()
     }
-}
-
-/// True if dunlin has chosen a job's name. `dunlin compose run` puts the name of the service first.
-pub(crate) fn is_unnamed(name: &ServiceName, job: &Service) -> bool {
-    let split = name.as_str().rsplit_once(UNNAMED_RUN);
-    let digits = split.filter(|(prefix, _)| prefix.is_empty() || job.spec.labels.contains_key(RUN_OF_LABEL));
-    digits.is_some_and(|(_, digits)| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

@@ -9,13 +9,13 @@ use dunlin_gossip::model::{Mode, Service, ServiceKey, ServiceName, StackName, St
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
+use crate::autoscale::sizes;
 use crate::contract::{Power, Reply, ServiceRejection};
-use crate::network::open_ports::header_of;
 use crate::requests::merge::specification;
-use crate::requests::sizes;
 use crate::rollout::RolloutEditor;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
+use crate::view::headers::header_of;
 use crate::view::{View, service_key};
 
 /// The batch that stops or starts services.

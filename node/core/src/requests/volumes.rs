@@ -13,7 +13,7 @@ use dunlin_gossip::time::Wall;
 use crate::contract::{Rejection, Reply, VolumeRejection};
 use crate::data::failover::conditions::{find_successor, is_in_force, overlaps};
 use crate::data::homes::implicit::set_superseded;
-use crate::data::homes::{batch_of, home_stamp};
+use crate::data::homes::{batch_of, home_of, home_stamp};
 use crate::data::standby::old_data::record_choice;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::{listed, node_name};
@@ -87,10 +87,6 @@ fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Rejec
         Some(service) => Err(in_use(view, volume, service)),
         None => Ok(()),
     }
-}
-
-pub(super) fn home_of<'a>(view: &'a View, volume: &VolumeName) -> Result<&'a Home, Rejection> {
-    view.volumes().get(volume).ok_or_else(|| VolumeRejection::NoSuchVolume { volume: volume.clone() }.into())
 }
 
 /// The batch that moves a volume's home to a node, or deletes the home. Refused while a replica runs with the volume;

@@ -17,9 +17,9 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 
 use super::turns;
+use crate::autoscale::sizes;
 use crate::contract::{Reply, RolloutOrder, ServiceRejection};
 use crate::data::deploy;
-use crate::requests::sizes;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::{View, merged_rollout};
 

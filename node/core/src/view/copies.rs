@@ -19,9 +19,7 @@ use super::View;
 use super::apply::Change;
 use super::moves::are_nested;
 use super::network::values;
-use crate::data::moves::is_older;
-use crate::data::standby::old_data::RENAMED;
-use crate::network::open_ports::header_of;
+use crate::view::headers::{header_of, is_older};
 
 /// The records about second copies.
 #[derive(Clone, Debug, Default)]
@@ -216,3 +214,6 @@ fn read_of_group<T: DeserializeOwned + Ord>(state: &State, id: &RecordId) -> Opt
     let values: Vec<T> = live.map(Record::read_as).collect::<Option<_>>()?;
     Some((GroupId(u64::from_be_bytes(key)), values.into_iter().max()))
 }
+
+/// The group in the record of a folder that was in the way of data. It belongs to no history.
+pub(crate) const RENAMED: GroupId = GroupId(0);

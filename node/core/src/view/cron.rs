@@ -17,7 +17,7 @@ use dunlin_gossip::model::{Allocation, Cron, MissedPolicy, Overlap, ReplicaKey, 
 use dunlin_gossip::time::Wall;
 
 use super::View;
-use crate::jobs::cron::Dates;
+use crate::dates::Dates;
 
 /// The maximum number of overlapping runs, so that runs that never end do not pile up.
 pub(crate) const MOST_RUNS: usize = 64;

@@ -15,7 +15,7 @@ use dunlin_routes::{Declared, HostName};
 use super::View;
 use super::apply::Change;
 use super::network::values;
-use crate::network::open_ports::live_headers;
+use crate::view::headers::live_headers;
 
 /// Everything that a node knows about routes and certificates. The maps have the keys of the registers.
 #[derive(Clone, Debug, Default)]

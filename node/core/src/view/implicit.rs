@@ -16,7 +16,7 @@ use dunlin_placement as placement;
 use dunlin_placement::ConstraintSet;
 
 use super::View;
-use crate::data::deploy::mounts::mounts_implicitly;
+use crate::view::mounts::mounts_implicitly;
 
 /// The volumes and files of each owner.
 pub(super) type Index = BTreeMap<DataOwner, BTreeSet<VolumeName>>;

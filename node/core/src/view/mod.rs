@@ -5,24 +5,26 @@
 
 mod apply;
 mod claims;
-mod copies;
+pub(crate) mod copies;
 mod cron;
 mod damage;
 mod dependency;
 mod faults;
 pub(crate) mod groups;
+pub(crate) mod headers;
 mod http;
 pub(crate) mod implicit;
 mod in_force;
 mod job;
 mod manifest;
+pub mod mounts;
 pub(crate) mod moves;
 pub(crate) mod network;
 mod node;
 mod orders;
 mod origins;
 mod peers;
-mod refusal;
+pub(crate) mod refusal;
 mod rollout;
 mod settle;
 mod sizes;

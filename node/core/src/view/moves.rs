@@ -17,8 +17,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 use super::View;
 use super::apply::Change;
 use crate::contract::Transfer;
-use crate::data::deploy::{is_within, normalize};
-use crate::docker::is_engine_socket;
+use crate::view::mounts::{is_engine_socket, is_within, normalize};
 
 /// Where the data of an order is, according to its homes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,7 +15,11 @@ use dunlin_gossip::wire::{Record, RecordId};
 
 use super::View;
 use super::apply::{Change, service_key};
-use crate::claims::rules;
+
+/// First wait after a refusal.
+pub(crate) const REFUSAL_FIRST: Duration = Duration::from_secs(10);
+/// Longest wait after refusals.
+pub(crate) const REFUSAL_LAST: Duration = Duration::from_secs(600);
 
 /// A refusal, with its expiry on this node's clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -188,9 +192,16 @@ impl View {
         };
         let Some(refusal) = record.read_as::<Refusal>() else { return Change::Unreadable };
         let rest = Duration::from_millis(refusal.until.0.saturating_sub(wall.0));
-        let until = now + rest.min(rules::refusal_backoff(refusal.count));
+        let until = now + rest.min(refusal_backoff(refusal.count));
         let replica = refusal.replica.clone();
         self.set_refusal(node, &replica, Some(RefusalView::new(refusal, until)));
         Change::Refusal(replica)
     }
+}
+
+/// How long a node stays off a replica's ladder after its `count`th consecutive refusal.
+#[must_use]
+pub(crate) fn refusal_backoff(count: u32) -> Duration {
+    let doublings = count.saturating_sub(1).min(10);
+    REFUSAL_FIRST.saturating_mul(1 << doublings).min(REFUSAL_LAST)
 }

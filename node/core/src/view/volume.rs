@@ -4,7 +4,6 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Home, ReplicaKey, ServiceKey, ServiceSpec, VolumeName};
 use dunlin_gossip::state::State;
@@ -14,7 +13,6 @@ use dunlin_placement::{Homes, Misfit};
 
 use super::apply::Change;
 use super::{InForce, View};
-use crate::data::deploy::{Decided, FoundHome};
 
 impl View {
     /// The volumes that have a home.
@@ -102,19 +100,6 @@ impl View {
     /// The volumes with several concurrent homes.
     pub(crate) const fn disputed_volumes(&self) -> &BTreeSet<VolumeName> {
         &self.disputed
-    }
-
-    /// This view as it would be once a deploy has recorded its homes and detached its files.
-    #[must_use]
-    pub fn with_homes(&self, decided: &Decided) -> Self {
-        let mut view = self.clone();
-        for FoundHome { volume, node, stack } in decided.homes.iter().cloned() {
-            view.set_home(&volume, Some(Home::new(Hlc::default(), node, stack)));
-        }
-        for file in &decided.detached {
-            view.set_home(file, None);
-        }
-        view
     }
 
     pub(super) fn apply_volume(&mut self, state: &State, id: &RecordId) -> Change {

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use bollard::query_parameters::ListContainersOptions;
 use dunlin_core::contract::StartSpec;
-use dunlin_core::data::deploy::is_within;
+use dunlin_core::view::mounts::is_within;
 use dunlin_data::{ControlGroup, FREEZE_LIMIT, Writers};
 use dunlin_gossip::model::{AllocId, VolumeName};
 use tokio::runtime::Handle;

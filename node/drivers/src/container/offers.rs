@@ -12,7 +12,7 @@ use bollard::query_parameters::{InspectContainerOptions, ListContainersOptions};
 use dunlin_core::contract::{FetchOutcome, MoveFailure, StartFailure, Transfer};
 use dunlin_core::data::backup::summary::Part;
 use dunlin_core::data::copies::verdict::OfferedData;
-use dunlin_core::data::deploy::is_within;
+use dunlin_core::view::mounts::is_within;
 use dunlin_data::{
     CopyError, Examined, Mirrored, Original, STAGING_PREFIX, choose_staging_parent, mount_point, old_copy,
 };

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use dunlin_core::access::folders;
 use dunlin_core::contract::{MoveFailure, StartSpec};
-use dunlin_core::data::deploy::{normalize, quoted};
+use dunlin_core::data::deploy::quoted;
+use dunlin_core::view::mounts::normalize;
 use dunlin_data::{Mirror, old_copy};
 use dunlin_gossip::model::{GroupId, MountSource, Slot, VolumeName};
 

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use dunlin_atomic_file::ignore_missing;
 use dunlin_core::access::folders;
 use dunlin_core::contract::{StartFailure, StartSpec};
-use dunlin_core::data::deploy::{is_cache, normalize};
 use dunlin_core::images::stored::{StoredImage, files_of};
+use dunlin_core::view::mounts::{is_cache, normalize};
 use dunlin_gossip::model::{
     DataOwner, EntryKind, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, TreeEntry,
 };

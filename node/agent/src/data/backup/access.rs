@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use dunlin_api::{BackupLocation, Password};
+use dunlin_core::contract::edits::BackupEdit;
+use dunlin_core::contract::limits::MIN_BACKUP_KEY;
 use dunlin_core::contract::{BackupRejection, Rejection};
-use dunlin_core::data::backup::MIN_KEY;
-use dunlin_core::data::backup::edits::{BackupEdit, find_target};
+use dunlin_core::data::backup::edits::find_target;
 use dunlin_core::data::backup::summary::Catalog;
-use dunlin_core::data::deploy::normalize;
+use dunlin_core::view::mounts::normalize;
 use dunlin_data::{CopyError, FolderStorage, HistoryError, Permit, Storage, Target};
 use dunlin_drivers::on_thread;
 use dunlin_gossip::id::NodeId;
@@ -191,7 +192,7 @@ impl Backups {
                 Some(Err(CopyError::History(HistoryError::NoBackups))) if !is_added => {}
                 Some(opened) => return Ok(opened.map(|_| None)?),
             }
-            if key.0.trim().chars().count() < MIN_KEY {
+            if key.0.trim().chars().count() < MIN_BACKUP_KEY {
                 return Err(BackupRejection::ShortKey.into());
             }
             Target::create(storage, &label, &key.0)?;

@@ -22,8 +22,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 pub(crate) use access::{Access, Opened};
+use dunlin_core::contract::edits::BackupEdit;
 use dunlin_core::contract::{AgentRejection, BackupRejection, Rejection, Reply, Request, SealedEdit, Written};
-use dunlin_core::data::backup::edits::BackupEdit;
 use dunlin_core::data::backup::schedule;
 use dunlin_gossip::model::Requester;
 use dunlin_host::clock;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{BackupData, BackupRestore};
+use dunlin_core::contract::edits::BackupEdit;
+use dunlin_core::contract::settings::Setting;
 use dunlin_core::contract::{Ack, BackupRejection, OrderEdit, Rejection, Request, Written};
-use dunlin_core::data::backup::edits::BackupEdit;
 use dunlin_core::data::backup::restore::{DataPlan, Restore, RestorePlan, StackPlan};
-use dunlin_core::data::backup::state::{ClusterState, Setting};
+use dunlin_core::data::backup::state::ClusterState;
 use dunlin_core::data::backup::summary::{Scope, Summary};
 use dunlin_core::text::{listed, node_name};
 use dunlin_core::view::View;

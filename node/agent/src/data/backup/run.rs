@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use dunlin_api::{BackupCheck, BackupData, BackupRow, BackupRun};
+use dunlin_core::contract::edits::{BackupEdit, Progress};
 use dunlin_core::data::backup::coverage::{Source, Sources, list_left_out};
 use dunlin_core::data::backup::deletion::{Deletion, Stored, plan_deletions};
-use dunlin_core::data::backup::edits::{BackupEdit, Progress, find_target};
+use dunlin_core::data::backup::edits::find_target;
 use dunlin_core::data::backup::schedule::read_status;
 use dunlin_core::data::backup::summary::{Catalog, Part, Summary, Upload, shorten_id};
 use dunlin_core::text::listed;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use dunlin_core::contract::Rejection;
-use dunlin_core::data::backup::state::{ClusterState, Encoded, Setting};
+use dunlin_core::contract::settings::{Encoded, Setting};
+use dunlin_core::data::backup::state::ClusterState;
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_core::text::register_text;

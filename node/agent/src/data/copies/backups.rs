@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_core::contract::edits::{BackupEdit, Progress};
 use dunlin_core::contract::{BackupRejection, MoveFailure};
-use dunlin_core::data::backup::edits::{BackupEdit, Progress};
 use dunlin_core::data::backup::summary::{Part, Root, Upload};
 use dunlin_core::data::copies::{Goal, InTheWay, Seal};
 use dunlin_data::{CopyError, HistoryError, Member, PointKind};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::{CopyAtRest, MoveFailure};
 use dunlin_core::data::copies::Goal;
-use dunlin_core::data::deploy::is_within;
+use dunlin_core::view::mounts::is_within;
 use dunlin_data::{CopyError, Cut, Mirror, Mirrored, Point, PointKind};
 use dunlin_drivers::judge_copy_error;
 use dunlin_gossip::hash::hash64;

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use dunlin_api::{ListShippedFiles, ShippedFileRow};
 use dunlin_core::access::folders::find_written_path;
-use dunlin_core::data::deploy::normalize;
 use dunlin_core::text::listed;
+use dunlin_core::view::mounts::normalize;
 use dunlin_drivers::paths;
 use dunlin_gossip::hash::hash64;
 

@@ -9,8 +9,8 @@ use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::engine::WriteError;
 use dunlin_gossip::model::{NodeOrders, Outcome, RevisionId, SizeDecision, StackName, VolumeName};
 
-use crate::autoscale::text::describe_decision;
 use crate::contract::codes::coded_enum;
+use crate::load::describe_decision;
 use crate::text::listed;
 
 coded_enum! {

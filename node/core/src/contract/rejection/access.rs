@@ -5,7 +5,7 @@ use alloc::string::String;
 use dunlin_gossip::model::{Role, ServiceKey, StackName};
 
 use super::table::rejections;
-use crate::access::users::{MAX_DAYS, MAX_NAMES, MAX_USERS};
+use crate::contract::limits::{MAX_GRANT_NAMES, MAX_USER_DAYS, MAX_USERS};
 
 rejections! {
     /// A user cannot be managed, or may not send a request.
@@ -70,11 +70,11 @@ rejections! {
         /// The settings of a user or of access are not valid.
         "invalid-access-request" (BadRequest) {
             InvalidName => error("a user's name has 1 to 40 of a-z, 0-9 and single '-' between those"),
-            InvalidLifetime => error("a login lasts 1 to {MAX_DAYS} days"),
+            InvalidLifetime => error("a login lasts 1 to {MAX_USER_DAYS} days"),
             LimitedAdmin => error("an admin has all stacks and paths") remedy("omit --stacks and --paths"),
             InvalidPaths =>
                 error("--paths is for the role deploy, and takes absolute paths that lie in no other of any user"),
-            TooMany => error("a cluster may have {MAX_USERS} users, and each {MAX_NAMES} stacks and paths"),
+            TooMany => error("a cluster may have {MAX_USERS} users, and each {MAX_GRANT_NAMES} stacks and paths"),
             UserExists { name: String } =>
                 error("the user {name} exists") remedy("--replace gives it a new login and ends the old one"),
             IsOff => error("access is off") remedy("dunlin access on"),

@@ -5,7 +5,7 @@ use alloc::string::String;
 use dunlin_gossip::limits::MAX_NAME;
 
 use super::table::rejections;
-use crate::data::backup::{MAX_TARGETS, MIN_KEY};
+use crate::contract::limits::{MAX_BACKUP_TARGETS, MIN_BACKUP_KEY};
 
 rejections! {
     /// A backup cannot be set up, made, read or restored.
@@ -28,7 +28,7 @@ rejections! {
                 remedy("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for this command; sudo needs -E"),
             NoKey => error("the backups need their key") remedy("give --key-file FILE, or set DUNLIN_BACKUP_KEY"),
             ShortKey =>
-                error("the key of a new target needs {} characters", MIN_KEY)
+                error("the key of a new target needs {} characters", MIN_BACKUP_KEY)
                 remedy("give no key, and dunlin makes one"),
         }
         /// Another backup target has the name or the location.
@@ -40,7 +40,8 @@ rejections! {
         }
         /// The cluster has as many backup targets as it may have.
         "too-many-backup-targets" (TooMany) {
-            TooMany => error("a cluster may have {} backup targets", MAX_TARGETS) remedy("dunlin backup rm NAME"),
+            TooMany => error("a cluster may have {} backup targets", MAX_BACKUP_TARGETS)
+                remedy("dunlin backup rm NAME"),
         }
         /// There is no such backup target, or no such backup at a target.
         "no-such-backup" (NotFound) {

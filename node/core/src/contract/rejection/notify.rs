@@ -5,7 +5,7 @@ use alloc::string::String;
 use dunlin_gossip::limits::MAX_NAME;
 
 use super::table::rejections;
-use crate::notify::{MAX_TARGETS, MAX_URL};
+use crate::contract::limits::{MAX_NOTIFY_TARGETS, MAX_NOTIFY_URL};
 
 rejections! {
     /// A notification target cannot be added, tested or removed.
@@ -13,7 +13,7 @@ rejections! {
         /// The URL, the name or a setting of a notification target is invalid.
         "invalid-notify-target" (BadRequest) {
             InvalidUrl => error("the URL is invalid") remedy("write http:// or https://, a host, and no spaces"),
-            LongUrl => error("a URL may have {} bytes", MAX_URL),
+            LongUrl => error("a URL may have {} bytes", MAX_NOTIFY_URL),
             InvalidName =>
                 error("a target's name must have 1 to {} lower-case letters, digits and dashes", MAX_NAME)
                 remedy("`dunlin notify ls` shows the names"),
@@ -28,7 +28,8 @@ rejections! {
         }
         /// The cluster has as many notification targets as it may have.
         "too-many-notify-targets" (TooMany) {
-            TooMany => error("a cluster may have {} notification targets", MAX_TARGETS) remedy("dunlin notify rm NAME"),
+            TooMany => error("a cluster may have {} notification targets", MAX_NOTIFY_TARGETS)
+                remedy("dunlin notify rm NAME"),
         }
         /// The cluster has no such notification target.
         "no-such-notify-target" (NotFound) {

@@ -3,7 +3,7 @@
 use alloc::string::String;
 
 use super::table::rejections;
-use crate::registries::{MAX_NAME, MAX_PASSWORD};
+use crate::contract::limits::{MAX_LOGIN_NAME, MAX_LOGIN_PASSWORD};
 
 rejections! {
     /// A login cannot be made or removed.
@@ -11,8 +11,8 @@ rejections! {
         /// The registry's host, the user's name or the password is malformed.
         "invalid-login" (BadRequest) {
             InvalidHost => error("the registry host is invalid") remedy("write HOST or HOST:PORT, as in ghcr.io"),
-            InvalidUser => error("a user name must have 1 to {} bytes and no control characters", MAX_NAME),
-            InvalidPassword => error("a password must have 1 to {} bytes", MAX_PASSWORD),
+            InvalidUser => error("a user name must have 1 to {} bytes and no control characters", MAX_LOGIN_NAME),
+            InvalidPassword => error("a password must have 1 to {} bytes", MAX_LOGIN_PASSWORD),
         }
         /// The request for a digest names no image.
         "missing-image" (BadRequest) {

@@ -5,7 +5,7 @@ use alloc::string::String;
 use dunlin_gossip::model::ServiceKey;
 
 use super::table::rejections;
-use crate::http::edits::MAX_ITEMS;
+use crate::contract::limits::MAX_HTTP_ITEMS;
 
 rejections! {
     /// A route, a certificate or one of their settings cannot be changed.
@@ -24,7 +24,7 @@ rejections! {
         }
         /// The cluster has as many trusted ranges, zones or own certificates as it may have.
         "too-many-https-settings" (TooMany) {
-            TooMany { what: &'static str } => error("a cluster may have {} {what}", MAX_ITEMS),
+            TooMany { what: &'static str } => error("a cluster may have {} {what}", MAX_HTTP_ITEMS),
         }
         /// The cluster has no such certificate or zone.
         "no-such-certificate" (NotFound) {

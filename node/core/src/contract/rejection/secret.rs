@@ -1,15 +1,16 @@
 //! Rejections with external secrets and configs. None repeats a value.
 
 use super::table::rejections;
-use crate::secrets::{MAX_NAME, MAX_SECRETS, MAX_VALUE, SecretKey};
+use crate::contract::limits::{MAX_SECRET_NAME, MAX_SECRET_VALUE, MAX_SECRETS};
+use crate::contract::secrets::SecretKey;
 
 rejections! {
     /// A secret or config cannot be stored, used or removed.
     pub enum SecretRejection {
         /// The name or the value of a secret or config is invalid.
         "invalid-secret" (BadRequest) {
-            InvalidName => error("a name must have 1 to {} letters, digits, '_', '.' and '-'", MAX_NAME),
-            LargeValue => error("a value may have {} KiB", MAX_VALUE >> 10) remedy("put it into a volume"),
+            InvalidName => error("a name must have 1 to {} letters, digits, '_', '.' and '-'", MAX_SECRET_NAME),
+            LargeValue => error("a value may have {} KiB", MAX_SECRET_VALUE >> 10) remedy("put it into a volume"),
         }
         /// The cluster has as many secrets and configs as it may have.
         "too-many-secrets" (TooMany) {

@@ -10,10 +10,9 @@ use dunlin_gossip::model::{CopyState, DataGroup, GroupId, Home, MovedData, Volum
 
 use crate::data::deploy::host_paths::list_written;
 use crate::data::deploy::protection::{is_worth_copying, list_homeless};
-use crate::data::moves::is_older;
 use crate::forecast::misses::home_name;
-use crate::network::open_ports::header_of;
 use crate::view::View;
+use crate::view::headers::{header_of, is_older};
 
 /// Whether backups have a volume or folder.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,6 +1,5 @@
 //! Turns changes of targets, the reports of runs and the steps of a restore into writes.
 
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
 use dunlin_gossip::id::NodeId;
@@ -9,10 +8,10 @@ use dunlin_gossip::model::{BackupStatus, BackupTarget, Home, Retention, VolumeNa
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use super::MAX_TARGETS;
 use super::schedule::read_status;
-use super::state::Setting;
 use crate::contract::BackupRejection;
+use crate::contract::edits::{BackupEdit, Progress};
+use crate::contract::limits::MAX_BACKUP_TARGETS;
 use crate::data::homes::home_stamp;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::published_name;
@@ -21,45 +20,6 @@ use crate::view::moves::are_nested;
 
 /// The most characters of an error in a status.
 const MAX_ERROR: usize = 600;
-
-/// A change of the records about backups, or a part of a restore.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum BackupEdit {
-    /// Adds a target, or changes the one with this name and location.
-    SetTarget(String, BackupTarget),
-    /// Replaces a target with the same one under a new key.
-    Reseal(String, BackupTarget),
-    /// Forgets a target.
-    RemoveTarget(String),
-    /// Records the progress of the target with this name.
-    Report(String, Progress),
-    /// Writes a record of a backup, which is sealed again.
-    RestoreSetting(Setting),
-    /// Makes a node the home of data that it has restored.
-    RestoreHomes(NodeId, BTreeMap<VolumeName, Home>),
-}
-
-/// A step of the work on a target.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Progress {
-    /// This node begins a run.
-    Began,
-    /// The run has saved a complete backup of this moment.
-    Saved(Wall),
-    /// The run has ended, with this error if it has failed.
-    Ended(Option<String>),
-    /// A restore has met this damage.
-    Damaged(String),
-    /// A check has ended.
-    Checked {
-        /// The damage that it has found.
-        damage: Option<String>,
-        /// True if it has read all data.
-        is_full: bool,
-        /// The size of all backups.
-        stored_bytes: u64,
-    },
-}
 
 /// The target with a name.
 ///
@@ -88,7 +48,7 @@ pub fn check_target(view: &View, name: &str, target: &BackupTarget) -> Result<()
             _ => {}
         }
     }
-    if view.backup_targets().keys().filter(|other| *other != name).count() >= MAX_TARGETS {
+    if view.backup_targets().keys().filter(|other| *other != name).count() >= MAX_BACKUP_TARGETS {
         return Err(BackupRejection::TooMany);
     }
     let folder = VolumeName(target.location.clone());

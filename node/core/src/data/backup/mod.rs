@@ -17,8 +17,3 @@ pub mod restore;
 pub mod schedule;
 pub mod state;
 pub mod summary;
-
-/// The most targets of a cluster.
-pub const MAX_TARGETS: usize = 8;
-/// The fewest characters of a key that an operator chooses. Its derivation is cheap, so it has to be random.
-pub const MIN_KEY: usize = 32;

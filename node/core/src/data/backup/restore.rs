@@ -17,13 +17,14 @@ use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::codec;
 
 use self::nodes::NodeMap;
-use super::state::{ClusterState, Encoded, SavedService, Setting};
+use super::state::{ClusterState, SavedService};
 use super::summary::{Part, Scope, Summary};
+use crate::contract::secrets::{ExternalUse, SecretKey};
+use crate::contract::settings::{Encoded, Setting};
 use crate::contract::{Ack, BackupRejection, DeployOptions, Rejection, Request};
 use crate::history::stated_levels;
 use crate::images::stored::needed_by;
 use crate::network::floating;
-use crate::secrets::{ExternalUse, SecretKey};
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::moves::are_nested;

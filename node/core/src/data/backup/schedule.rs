@@ -9,9 +9,9 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::RecordId;
 
-use crate::jobs::cron::Dates;
-use crate::network::open_ports::live_headers;
+use crate::dates::Dates;
 use crate::view::View;
+use crate::view::headers::live_headers;
 
 /// The pause after a failed run. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_mins(1);

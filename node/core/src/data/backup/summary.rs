@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::coverage::Sources;
 use crate::contract::BackupRejection;
-use crate::data::deploy::is_within;
 use crate::text::listed;
+use crate::view::mounts::is_within;
 use crate::view::moves::roots_of;
 
 const HOUR_MS: u64 = 3_600_000;

@@ -10,8 +10,8 @@ use dunlin_gossip::time::{Duration, Wall};
 use super::disk::State;
 use super::verdict::{find_lineage, is_fork};
 use super::{Cause, HeldHistory, Inventory, Operation};
-use crate::data::deploy::is_within;
 use crate::view::View;
+use crate::view::mounts::is_within;
 
 /// The time between two points of a group that changes.
 const INTERVAL: Duration = Duration::from_hours(1);

@@ -12,9 +12,8 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::wire::codec;
 
-use super::facts::normalize;
-use super::mounts::binds;
 use super::paths::Treatment;
+use crate::view::mounts::{binds, normalize};
 
 /// Adds home constraints, shipped file contents and the facts about host paths to the services.
 pub(super) fn apply(

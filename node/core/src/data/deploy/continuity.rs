@@ -13,15 +13,15 @@ use dunlin_gossip::model::{
     DataOwner, Home, Mount, MountSource, ReplicaKey, Service, ServiceKey, ServiceName, ServiceSpec, Slot, VolumeName,
 };
 
-use super::facts::{Cluster, Finding, Kind, Survey, is_within, lineage, normalize};
+use super::facts::{Cluster, Finding, Kind, Survey, lineage};
 use super::holders::holders;
 use super::last_deploy::LastDeploy;
 use super::layout::Stack;
-use super::mounts::{binds, is_cache, mount_at, mounts_implicitly, shipped_files};
 use super::{Deploy, Note, Obstacle};
 use crate::access::folders::find_written_path;
 use crate::contract::{DeployOptions, Rejection};
 use crate::view::View;
+use crate::view::mounts::{binds, is_cache, is_within, mount_at, mounts_implicitly, normalize, shipped_files};
 
 impl Deploy {
     /// True if the user lets services switch from this volume or path to other data.

@@ -250,28 +250,6 @@ pub fn copy_name(target: &str) -> String {
     format!("{:016x}-{stem}", hash64(target.as_bytes()))
 }
 
-/// Returns an absolute path without `.`, `..`, doubled slashes or a trailing slash. Symbolic links are not followed.
-#[must_use]
-pub fn normalize(path: &str) -> String {
-    let mut parts = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => {
-                parts.pop();
-            }
-            _ => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
-}
-
-/// True if a [`normalize`]d path is `folder` or lies inside it.
-#[must_use]
-pub fn is_within(path: &str, folder: &str) -> bool {
-    path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || folder == "/")
-}
-
 /// A path and the folders above it, outermost first, without the root. The path may begin with a volume's name.
 pub(crate) fn lineage(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').filter(|(end, _)| *end > 0).filter_map(|(end, _)| path.get(..end)).chain([path])

@@ -6,9 +6,8 @@ use alloc::string::String;
 
 use dunlin_gossip::model::{ConstraintOp, Service, StackName};
 
-use super::facts::is_within;
-use super::mounts::{binds, is_cache};
 use super::protection::{NO_DATA, list_homeless_of};
+use crate::view::mounts::{binds, is_cache, is_within};
 
 /// The remedy for a path that [`list_left_behind`] names.
 pub(crate) const HOME_REMEDY: &str = "dunlin deploy # gives it a home, or says how; or mount it with :ro";

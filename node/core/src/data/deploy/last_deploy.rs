@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 use dunlin_gossip::model::{Constraint, FileTree, HostPathFacts, Purpose, Service};
 
 use super::facts::{Cluster, lineage};
-use super::mounts::binds;
+use crate::view::mounts::binds;
 
 /// The decisions of the last deploy, by path.
 #[derive(Debug, Default)]

@@ -9,8 +9,8 @@ use dunlin_gossip::model::{
     ContainerOption, DataOwner, Mount, MountSource, Peer, ServiceName, ServiceSpec, StackName, VolumeName,
 };
 
-use super::facts::{Cluster, is_within, normalize};
-use super::mounts::mounts_implicitly;
+use super::facts::Cluster;
+use crate::view::mounts::{is_within, mounts_implicitly, normalize};
 
 /// The mounts of a service's container, by [`normalize`]d target.
 #[derive(Debug, Default)]

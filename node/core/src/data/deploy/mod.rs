@@ -6,7 +6,7 @@
 //!
 //! A folder with a home is a volume whose name is its path, so [`dunlin_placement`] treats both alike.
 //!
-//! Reading order: `facts`, `mounts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
+//! Reading order: `facts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
 //! changed specifications), `notes`, `protection`, `unnamed` and `obstacles` (the messages).
 
@@ -17,7 +17,6 @@ mod holders;
 pub(crate) mod host_paths;
 mod last_deploy;
 mod layout;
-pub(crate) mod mounts;
 mod notes;
 mod obstacles;
 mod paths;
@@ -33,21 +32,22 @@ use alloc::vec::Vec;
 pub(crate) use continuity::check_rollback;
 use continuity::{Continuity, Verdict};
 use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_SPEC;
-use dunlin_gossip::model::{Service, ServiceName, StackName, VolumeName, Workload};
+use dunlin_gossip::model::{Home, Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
 pub use facts::{
     Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
-    is_within, normalize,
 };
-pub use mounts::{is_cache, is_provided, unnamed_targets};
 pub use notes::{Note, check_home, quoted};
 pub use obstacles::Obstacle;
 use paths::{Rules, Treatment};
 pub use unnamed::{UnnamedVolumes, describe_unnamed};
 
 use crate::contract::DeployOptions;
+use crate::view::View;
+use crate::view::mounts::normalize;
 
 /// A deploy whose storage is not decided yet.
 #[derive(Clone, Debug)]
@@ -89,6 +89,21 @@ impl Decided {
     /// The texts of the notes that only report what dunlin does.
     pub fn remarks(&self) -> impl Iterator<Item = String> {
         self.notes.iter().filter(|note| !note.is_warning()).map(ToString::to_string)
+    }
+}
+
+impl View {
+    /// This view as it would be once a deploy has recorded its homes and detached its files.
+    #[must_use]
+    pub fn with_homes(&self, decided: &Decided) -> Self {
+        let mut view = self.clone();
+        for FoundHome { volume, node, stack } in decided.homes.iter().cloned() {
+            view.set_home(&volume, Some(Home::new(Hlc::default(), node, stack)));
+        }
+        for file in &decided.detached {
+            view.set_home(file, None);
+        }
+        view
     }
 }
 

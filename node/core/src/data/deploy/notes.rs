@@ -11,11 +11,11 @@ use dunlin_gossip::model::{FileTree, Service, ServiceKey, ServiceName, StackName
 
 use super::facts::{Cluster, Kind, LocalPath, Report, Survey};
 use super::host_paths::{is_pinned, list_left_behind};
-use super::mounts::{binds, is_cache, mount_at, shipped_files};
 use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle};
 use crate::contract::Message;
 use crate::text::listed;
+use crate::view::mounts::{binds, is_cache, mount_at, shipped_files};
 
 /// File extensions that make a missing path look like a file.
 const FILE_ENDINGS: [&str; 16] =

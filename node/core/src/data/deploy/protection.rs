@@ -10,11 +10,11 @@ use dunlin_gossip::model::{
     Home, MountSource, Protection, ProtectionLevel, Purpose, Service, StackName, Volume, VolumeName,
 };
 
-use super::mounts::binds;
-use super::{Decided, Note, is_within};
+use super::{Decided, Note};
 use crate::text::listed;
 use crate::view::View;
 use crate::view::implicit::is_superseded;
+use crate::view::mounts::{binds, is_within};
 
 /// Folders with devices, sockets and the kernel's files.
 pub(crate) const NO_DATA: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];

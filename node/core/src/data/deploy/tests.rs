@@ -11,6 +11,7 @@ use dunlin_gossip::model::{
 };
 
 use super::*;
+use crate::view::mounts::{self, is_within};
 
 mod continuity;
 mod existing;

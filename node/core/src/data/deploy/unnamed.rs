@@ -8,9 +8,8 @@ use core::fmt;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{Mode, Service, ServiceKey};
 
-use super::facts::normalize;
-use super::mounts::{is_cache, is_provided, unnamed_targets};
 use crate::text::listed;
+use crate::view::mounts::{is_cache, is_provided, normalize, unnamed_targets};
 
 /// The unnamed volumes of a service that are all treated alike.
 #[derive(Clone, PartialEq, Eq, Debug)]

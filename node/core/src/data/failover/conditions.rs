@@ -11,11 +11,11 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Duration, Wall};
 
-use crate::data::deploy::is_within;
-use crate::data::moves::{check_members, is_older};
-use crate::network::open_ports::header_of;
+use crate::data::moves::check_members;
 use crate::text::node_name;
 use crate::view::View;
+use crate::view::headers::{header_of, is_older};
+use crate::view::mounts::is_within;
 use crate::view::moves::Stage;
 
 /// With fewer voters, the loss of one can be the loss of the majority.

@@ -15,9 +15,8 @@ use super::conditions::{is_in_force, overlaps};
 use super::guards::list_users;
 use super::{FailoverEffects, Fence, Situation};
 use crate::contract::{CopyCommand, DesiredEvent};
-use crate::data::moves::list_due_stops;
+use crate::data::moves::{list_due_stops, orders};
 use crate::data::standby::Protector;
-use crate::requests::moves;
 use crate::view::View;
 use crate::view::moves::Stage;
 
@@ -157,14 +156,14 @@ impl LeavingGroup {
         let Situation { cluster, now, .. } = situation;
         let view = cluster.view;
         let Some(volume) = self.members.keys().next() else { return Phase::Done };
-        let order = moves::find_order(view, volume).map(|(_, order)| order);
+        let order = orders::find_order(view, volume).map(|(_, order)| order);
 
         match self.phase {
             Phase::Ordering => {
                 if !self.is_here(view) {
                     return Phase::Moving(now + MOVE_TIMEOUT);
                 }
-                match moves::order(cluster, volume, Some(self.standby), true, wall) {
+                match orders::order(cluster, volume, Some(self.standby), true, wall) {
                     Ok(order) => effects.batch.extend(order),
                     Err(why) => {
                         let volumes = self.members.keys().cloned().collect();
@@ -193,7 +192,7 @@ impl LeavingGroup {
                     return self.phase;
                 }
                 if view.stage_of(order) == Stage::AtSource && order.state != MoveState::Cancelled {
-                    effects.batch.extend(moves::cancel(cluster, volume).unwrap_or_default());
+                    effects.batch.extend(orders::cancel(cluster, volume).unwrap_or_default());
                 }
                 Phase::Done
             }

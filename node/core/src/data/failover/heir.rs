@@ -13,9 +13,9 @@ use super::Tick;
 use super::conditions::{MAX_TAKEOVERS, check_takeover, is_in_force};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, Promotion};
 use crate::data::homes::{all_homes, batch_of};
+use crate::data::moves::orders::order_promotion;
 use crate::lease::tenure::Wish;
 use crate::lease::terms::{HELD, LEASE, STOP_AHEAD};
-use crate::requests::copies::order_promotion;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
 

@@ -21,10 +21,10 @@ use dunlin_gossip::wire::RecordId;
 use super::{HomeUpdate, home_stamp};
 use crate::contract::{DataOrigin, ImplicitMounts, WrittenData};
 use crate::data::deploy::facts::copy_name;
-use crate::data::deploy::mounts::{is_provided, shipped_files};
 use crate::snapshot::Snapshot;
 use crate::view::View;
 use crate::view::implicit::{has_several_replicas, is_superseded};
+use crate::view::mounts::{is_provided, shipped_files};
 
 /// Plans the home of data that a container has just written. `None` if the data has a home, or no known owner.
 pub(crate) fn plan_first_write(cluster: Snapshot<'_>, written: &WrittenData, wall: Wall) -> Option<HomeUpdate> {

@@ -6,13 +6,13 @@ use dunlin_gossip::hash::mix;
 use dunlin_gossip::model::{CutId, Fate, Home, MoveId, MoveKind, MoveOrder, MovedData, OldData, OldDataId, VolumeName};
 
 use super::write_order;
-use crate::data::deploy::is_within;
 use crate::data::homes::batch_of;
 use crate::data::homes::implicit::set_superseded;
 use crate::data::standby::old_data::{doubt_ancestors, reinstate, write_old_data};
-use crate::network::open_ports::header_of;
 use crate::snapshot::Batch;
 use crate::view::View;
+use crate::view::headers::header_of;
+use crate::view::mounts::is_within;
 use crate::view::moves::roots_of;
 
 /// The batch with the new homes, the order, and the records of the data that stays on the old home.

@@ -19,12 +19,12 @@ use super::plan::Plan;
 use super::shorten;
 use crate::contract::{CopyCommand, FeedOutcome, Transfer};
 use crate::data::failover::conditions::is_in_force;
-use crate::data::moves::{Mover, is_older};
+use crate::data::moves::Mover;
 use crate::forecast::data_move::find_obstacle;
-use crate::network::open_ports::{header_of, live_headers};
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::View;
+use crate::view::headers::{header_of, is_older, live_headers};
 use crate::view::moves::Stage;
 
 /// A copy that is older than this counts as behind.

@@ -28,6 +28,7 @@ use crate::data::homes::{all_homes, batch_of};
 use crate::forecast::misses::home_name;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
+use crate::view::copies::RENAMED;
 use crate::view::moves::{are_nested, roots_of};
 
 /// How long the services must have been ready at the new home. A home that fails at once is seen as down by then.
@@ -36,9 +37,6 @@ const SETTLING: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(60);
-
-/// The group in the record of a folder that was in the way of data. It belongs to no history.
-pub(crate) const RENAMED: GroupId = GroupId(0);
 
 pub(crate) fn write_old_data(id: OldDataId, old: Option<&OldData>) -> (RecordId, Option<Vec<u8>>) {
     (RecordId::old_data(id), old.filter(|old| !old.members.is_empty()).map(codec::encode))

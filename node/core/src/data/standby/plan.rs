@@ -9,11 +9,11 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::model::{DataGroup, GroupId, MovedData, StackName, VolumeName};
 use dunlin_gossip::time::Wall;
 
-use crate::data::deploy::is_within;
 use crate::data::deploy::protection::{has_other_host, is_worth_copying};
 use crate::data::moves::MAX_MEMBERS;
 use crate::snapshot::Snapshot;
 use crate::view::View;
+use crate::view::mounts::is_within;
 use crate::view::moves::{DataSet, Stage};
 
 /// A group as it should be.

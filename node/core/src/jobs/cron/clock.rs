@@ -11,7 +11,7 @@ const REMEASURE: Duration = Duration::from_secs(5);
 
 /// The host's clock with a correction.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ClusterClock {
+pub(crate) struct ClusterClock {
     /// Milliseconds to add to the host's clock.
     correction: i64,
     /// The host's monotonic and wall clocks at the last call.
@@ -24,13 +24,13 @@ pub(super) struct ClusterClock {
 
 impl ClusterClock {
     /// The corrected time.
-    pub(super) const fn time(&self, wall: Wall) -> Wall {
+    pub(crate) const fn time(&self, wall: Wall) -> Wall {
         Wall(wall.0.saturating_add_signed(self.correction))
     }
 
     /// Updates the correction from the host's clock and the median's `offset` from it. `is_urgent` forces a read of the
     /// offset. Returns true if the corrected time jumps back.
-    pub(super) fn follow(
+    pub(crate) fn follow(
         &mut self,
         now: Instant,
         wall: Wall,

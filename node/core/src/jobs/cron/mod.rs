@@ -6,13 +6,12 @@
 //!
 //! `parse` and [`Dates`] are pure. The time zone rules are compiled in and never read from the host. All nodes must
 //! compute the same times, or they would start runs that the others do not know.
+//!
+//! [`Dates`]: crate::dates::Dates
 
-mod clock;
-mod dates;
+pub(crate) mod clock;
 mod parse;
 mod timers;
 
-pub(crate) use dates::is_ever_due;
-pub use dates::{Dates, zone};
 pub use parse::{ParseError, parse};
 pub(crate) use timers::Crons;

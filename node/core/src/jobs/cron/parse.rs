@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::Calendar;
 
-use super::dates;
+use crate::dates;
 
 /// An error in an expression.
 #[derive(Clone, PartialEq, Eq, Debug)]

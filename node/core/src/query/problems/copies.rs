@@ -14,11 +14,11 @@ use crate::contract::ProblemReason;
 use crate::data::deploy::protection::has_other_host;
 use crate::data::deploy::quoted;
 use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_heir, find_successor, is_outvoted};
-use crate::data::standby::old_data::RENAMED;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
 use crate::text::{listed, node_name};
 use crate::view::View;
+use crate::view::copies::RENAMED;
 
 /// The problems of all groups and all old data.
 pub(super) fn problems(view: &View, voters: &[NodeId], wall: Wall) -> Vec<ProblemRow> {

@@ -9,11 +9,11 @@ use dunlin_gossip::model::{DataOwner, Home, ServiceKey, Slot};
 use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
-use crate::data::deploy::is_provided;
 use crate::data::deploy::protection::has_other_host;
 use crate::forecast::misses::home_name;
 use crate::text::listed;
 use crate::view::implicit::{is_superseded, may_tie};
+use crate::view::mounts::is_provided;
 use crate::view::{InForce, View};
 
 pub(super) fn problems(view: &View, key: &ServiceKey, force: &InForce) -> impl Iterator<Item = ProblemRow> {

@@ -12,8 +12,9 @@ use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::http::routes;
-use crate::network::open_ports::{OpenPorts, is_outside, live_headers};
+use crate::network::open_ports::{OpenPorts, is_outside};
 use crate::text::{listed, node_name};
+use crate::view::headers::live_headers;
 use crate::view::{InForce, View};
 
 /// The ports that other programs keep closed, and the floating addresses that carry no port.

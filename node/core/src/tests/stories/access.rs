@@ -10,9 +10,10 @@ use super::backups::{node, send, with_engines};
 use super::failures::container;
 use super::*;
 use crate::access::confinement::list_violations;
-use crate::access::requests::check_deploy;
-use crate::access::{AccessEdit, audit, folders, users};
+use crate::access::{audit, folders, users};
+use crate::contract::edits::AccessEdit;
 use crate::contract::{AccessRejection, SealedEdit};
+use crate::requests::access::check_deploy;
 
 fn edit(cluster: &mut Cluster, n: usize, edit: AccessEdit) {
     written(&send(cluster, n, Request::Sealed(SealedEdit::Access(Box::new(edit)))));

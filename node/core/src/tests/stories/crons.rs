@@ -335,7 +335,7 @@ fn host_whose_clock_is_weeks_ahead_starts_no_run_early_and_none_is_lost() {
 
 #[test]
 fn run_by_hand_bars_a_second_one_and_outlasts_a_deploy() {
-    use crate::requests::one_off::make_extra_run;
+    use crate::jobs::one_off::make_extra_run;
 
     let mut cluster = Cluster::new(1);
     let calendar = parse("0 0 1 1 *").expect("a calendar");

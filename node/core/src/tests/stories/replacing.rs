@@ -115,7 +115,7 @@ fn provenance_exists_for_the_kept_revisions_only_and_ends_with_the_stack() {
         let id = cluster.request(0, request);
         written(&cluster.reply(id));
     }
-    let revisions = crate::history::revisions(cluster.hosts[0].node.as_ref().expect("a node"), &key("web"));
+    let revisions = crate::requests::revisions::revisions(cluster.hosts[0].node.as_ref().expect("a node"), &key("web"));
     assert_eq!(count(&cluster), revisions.len());
     assert!(revisions.iter().all(|revision| revision.deployed.as_ref().is_some_and(|by| by.author == "ann")));
     let id = cluster.request(0, Request::Remove { stack: stack(), ack: Ack::All, timeout: TIMEOUT });

@@ -5,7 +5,8 @@ use dunlin_gossip::time::Wall;
 
 use super::*;
 use crate::contract::SealedEdit;
-use crate::secrets::{self, SecretKey};
+use crate::contract::secrets::SecretKey;
+use crate::secrets;
 
 fn db() -> SecretKey {
     SecretKey { name: "db".to_owned(), ..SecretKey::default() }

@@ -1,15 +1,14 @@
 //! The engine's part in the cluster's Docker socket: mounts that socket, and reads containers for its clients.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use bollard::query_parameters::RestartContainerOptions;
 use dunlin_core::contract::{StartFailure, StartSpec};
-use dunlin_core::docker::is_engine_socket;
+use dunlin_core::view::mounts::is_engine_socket;
 use dunlin_gossip::model::{AllocId, ContainerOption, HostPath, Mount, MountSource, Workload};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response};

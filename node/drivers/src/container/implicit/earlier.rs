@@ -8,7 +8,7 @@ use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, MountPoint};
 use dunlin_core::contract::DataOrigin;
-use dunlin_core::data::deploy::normalize;
+use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, DataOwner, ReplicaKey, Slot, VolumeName};
 use dunlin_gossip::time::Wall;

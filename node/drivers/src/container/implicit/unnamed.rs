@@ -10,7 +10,7 @@ use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, Mount, MountType};
 use dunlin_core::contract::{DataOrigin, StartFailure, StartSpec};
-use dunlin_core::data::deploy::{is_cache, is_provided, normalize, unnamed_targets};
+use dunlin_core::view::mounts::{is_cache, is_provided, normalize, unnamed_targets};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{AllocId, DataOwner, ReplicaKey, ServiceKey, Slot, Volume, VolumeName};
 

@@ -14,7 +14,7 @@ use crate::data::deploy::Obstacle;
 use crate::data::deploy::facts::Kind;
 use crate::data::deploy::holders::sole_holder;
 use crate::data::deploy::host_paths::{PathOwner, find_pin};
-use crate::data::deploy::mounts::binds;
+use crate::view::mounts::binds;
 
 impl Rules<'_> {
     /// True for a local file or folder that exists, and to which only single replicas write.

@@ -15,8 +15,8 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use super::*;
 use crate::contract::{AddressReport, DriverEvent, StartSpec};
+use crate::network::cluster_ports::resolve;
 use crate::query::ask;
-use crate::requests::cluster_ports::resolve;
 use crate::tests::stories::cluster::stack;
 use crate::tests::stories::half_dead::set_engine;
 use crate::view::View;

@@ -5,9 +5,9 @@ use dunlin_gossip::time::Wall;
 
 use super::routes::{edit, problems, site};
 use super::*;
-use crate::http::edits::HttpEdit;
+use crate::contract::edits::{HttpEdit, Step};
 use crate::http::needs::LETS_ENCRYPT;
-use crate::http::orders::{Step, Task, list_tasks};
+use crate::http::orders::{Task, list_tasks};
 
 const NAME: &str = "a.example.com";
 const DAY: Duration = Duration::from_hours(24);
@@ -158,7 +158,7 @@ fn order_that_the_ca_may_have_signed_stays_open() {
 
 /// Gives the only node a later CA, without resealing anything.
 fn rotate_ca(cluster: &mut Cluster) {
-    let mut header = crate::network::open_ports::header_of(view(cluster), id(0)).expect("it has started").clone();
+    let mut header = crate::view::headers::header_of(view(cluster), id(0)).expect("it has started").clone();
     header.certificate.holds = 2;
     cluster.enqueue(0, Duration::ZERO, Input::Host(Box::new(header)));
     cluster.run(Duration::from_secs(5));

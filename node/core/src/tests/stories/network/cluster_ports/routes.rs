@@ -6,7 +6,7 @@ use dunlin_routes::Entry;
 
 use super::*;
 use crate::contract::SealedEdit;
-use crate::http::edits::HttpEdit;
+use crate::contract::edits::HttpEdit;
 use crate::http::upstreams::list_own_replicas;
 use crate::query;
 use crate::tests::stories::refused;

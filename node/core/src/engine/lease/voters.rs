@@ -14,13 +14,13 @@ use dunlin_gossip::model::{Accepted, Ballot, Promised, Requester, VoterList};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use super::epochs::highest_limit;
-use super::list::{Fitness, ListPromise, next_change};
-use super::message::{Message, RefuseReason};
-use super::terms::{BACKOFF, RENEW, REPLACE_AFTER, RESET_QUIET, TURN, ms};
-use super::{PendingAccept, PendingPromise, newest};
 use crate::contract::NodeEvent;
 use crate::engine::Node;
+use crate::lease::epochs::highest_limit;
+use crate::lease::list::{Fitness, ListPromise, next_change};
+use crate::lease::message::{Message, RefuseReason};
+use crate::lease::terms::{BACKOFF, RENEW, REPLACE_AFTER, RESET_QUIET, TURN, ms};
+use crate::lease::{PendingAccept, PendingPromise, newest};
 
 impl Node {
     /// Records a member's new state.

@@ -3,6 +3,8 @@
 //! An obstacle that may go away (a larger node joins, a node gets a label or an engine) is only a warning. The replicas
 //! then wait and show the reason.
 
+pub mod contradictions;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -16,13 +18,13 @@ use dunlin_gossip::model::{
     StartCondition, UpdateOrder, Workload,
 };
 use dunlin_gossip::time::Duration;
-use dunlin_placement::{self as placement, Candidate, HeldPorts, Misfit, WaitingReplica, device};
+use dunlin_placement as placement;
+use dunlin_placement::{Candidate, HeldPorts, Misfit, WaitingReplica, device};
 
 use crate::contract::{Rejection, StackRejection};
-use crate::jobs::cron::{Dates, is_ever_due};
-use crate::network;
+use crate::dates::{Dates, is_ever_due};
 use crate::text::{bytes, cpus};
-use crate::view;
+use crate::{network, view};
 
 /// Finds all errors of a stack that do not depend on the nodes.
 pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Rejection> {
@@ -30,7 +32,7 @@ pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>
     if services.len() > MAX_SERVICES {
         errors.push(StackRejection::TooManyServices { count: services.len() });
     }
-    for found in crate::requests::contradictions::find_contradictions(Some(stack), services) {
+    for found in contradictions::find_contradictions(Some(stack), services) {
         let key = key_of(stack, &found.service);
         errors.push(StackRejection::Contradiction { key, what: found.what, remedy: found.remedy });
     }

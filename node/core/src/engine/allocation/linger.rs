@@ -5,7 +5,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::OwnAllocation;
+use crate::allocation::OwnAllocation;
 use crate::contract::Outputs;
 use crate::engine::Node;
 

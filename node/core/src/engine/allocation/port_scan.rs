@@ -5,13 +5,13 @@ use alloc::boxed::Box;
 use dunlin_gossip::model::{AllocId, Phase, Probe};
 use dunlin_gossip::time::{Instant, Wall};
 
-use super::{ListensAt, PROBE_TIMEOUT, PortProbe};
+use crate::allocation::port_scan::{ListensAt, PROBE_TIMEOUT, PortProbe};
 use crate::contract::{DriverCommand, Output, Outputs, ProbeOutcome, ProbeRequest};
 use crate::engine::Node;
 
 impl Node {
     /// Handles the result of a probe: a health check, or a port probe of a scan.
-    pub(in crate::allocation) fn on_probe_result(
+    pub(super) fn on_probe_result(
         &mut self,
         id: AllocId,
         token: u64,
@@ -39,7 +39,7 @@ impl Node {
     }
 
     /// Sends the next port probe of an allocation if one is due.
-    pub(in crate::allocation) fn send_port_probe(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
+    pub(super) fn send_port_probe(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let token = self.owned.map.get(&id).and_then(|own| own.port_scan.as_ref()?.overdue(now));
         if let Some(token) = token {
             self.on_port_result(id, token, false, now);

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{AllocId, Phase, Resources};
 use dunlin_gossip::time::Instant;
 
-use super::{is_learnable, limit_to_free};
+use crate::allocation::learn::{is_learnable, limit_to_free};
 use crate::engine::Node;
 
 impl Node {

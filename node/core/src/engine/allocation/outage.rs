@@ -7,7 +7,7 @@ use alloc::string::ToString;
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::state::Trigger;
+use crate::allocation::state::Trigger;
 use crate::contract::AllocationEvent;
 use crate::engine::Node;
 use crate::nodes::health::MOVE_AFTER;

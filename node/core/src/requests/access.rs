@@ -9,14 +9,15 @@ use dunlin_gossip::model::{Allocation, Grant, Role, Service, ServiceKey, Service
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, codec};
 
-use super::confinement::{list_violations, may_mount};
-use super::folders;
-use super::ownership::{Owners, find_owner};
+use crate::access::confinement::{list_violations, may_mount};
+use crate::access::folders;
+use crate::access::ownership::{Owners, find_owner};
+use crate::contract::secrets::SecretKey;
 use crate::contract::{AccessRejection, DeployOptions, Rejection, Request, SealedEdit};
 use crate::data::deploy::FoundHome;
 use crate::engine::Node;
 use crate::images::stored::StoredImage;
-use crate::secrets::{self, SecretKey};
+use crate::secrets;
 use crate::view::View;
 
 const NEEDS_ADMIN: AccessRejection = AccessRejection::NeedsRole { needed: Role::Admin };

@@ -11,10 +11,9 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::wire::{Kind, codec};
 
-use crate::contract::{ATTACHED_LABEL, RUN_OF_LABEL, ServiceRejection};
-use crate::data::deploy::mounts::mounts_implicitly;
-use crate::data::deploy::normalize;
+use crate::contract::{ATTACHED_LABEL, RUN_OF_LABEL, ServiceRejection, UNNAMED_RUN};
 use crate::snapshot::Batch;
+use crate::view::mounts::{mounts_implicitly, normalize};
 use crate::view::{View, service_key};
 
 /// The job that runs a service's container once, and the notes for its author.
@@ -59,7 +58,7 @@ pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Ve
 }
 
 /// Refuses a batch that deploys, scales or starts a service while a job of `run` has its unnamed volumes.
-pub(super) fn refuse_during_repair(view: &View, batch: &Batch) -> Result<(), ServiceRejection> {
+pub(crate) fn refuse_during_repair(view: &View, batch: &Batch) -> Result<(), ServiceRejection> {
     for (id, payload) in batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED)) {
         if let Some(key) = service_key(&id.key)
             && let Some(run) = find_repair(view, &key)
@@ -133,7 +132,7 @@ pub fn make_extra_run(view: &View, key: &ServiceKey, nonce: u32) -> Result<(Serv
     if is_running && cron.overlap != Overlap::Allow {
         return Err(ServiceRejection::RunsAlready { key: key.clone() });
     }
-    let name = format!("{:.50}-{}{nonce:08x}", key.service.as_str(), crate::contract::UNNAMED_RUN);
+    let name = format!("{:.50}-{}{nonce:08x}", key.service.as_str(), UNNAMED_RUN);
     let run = ServiceKey { stack: key.stack.clone(), service: ServiceName::new(&name).map_err(|_| unscheduled())? };
     let mut spec = service.spec.clone();
     spec.labels.insert(RUN_OF_LABEL.to_string(), key.service.to_string());
@@ -157,4 +156,11 @@ pub(crate) fn list_extra_runs<'a>(
         }
     }
     runs
+}
+
+/// True if dunlin has chosen a job's name. `dunlin compose run` puts the name of the service first.
+pub(crate) fn is_unnamed(name: &ServiceName, job: &Service) -> bool {
+    let split = name.as_str().rsplit_once(UNNAMED_RUN);
+    let digits = split.filter(|(prefix, _)| prefix.is_empty() || job.spec.labels.contains_key(RUN_OF_LABEL));
+    digits.is_some_and(|(_, digits)| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

@@ -4,7 +4,7 @@ use dunlin_gossip::model::{AllocId, ServiceSpec};
 use dunlin_gossip::time::Instant;
 use dunlin_placement::HeldPorts;
 
-use super::state::Trigger;
+use crate::allocation::state::Trigger;
 use crate::claims::ports::choose;
 use crate::engine::Node;
 

@@ -1,18 +1,17 @@
 //! Reads from a specification which paths it mounts, and which of them can become implicit data.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
     ContainerOption, DataOwner, DockerView, HostPath, Mount, MountSource, Purpose, ServiceSpec, Volume, Workload,
 };
 
-use super::facts::{is_within, normalize};
-use crate::docker::is_engine_socket;
-
 /// Returns the bind mounts, each with its [`normalize`]d host path. The cluster's Docker socket is none: every node
 /// provides it.
-pub(super) fn binds(spec: &ServiceSpec) -> impl Iterator<Item = (String, &HostPath, &Mount)> {
+pub(crate) fn binds(spec: &ServiceSpec) -> impl Iterator<Item = (String, &HostPath, &Mount)> {
     spec.workload.mounts().iter().filter_map(|mount| match &mount.source {
         MountSource::Host(_) if spec.docker_view != DockerView::Host && is_engine_socket(mount) => None,
         MountSource::Host(host) => Some((normalize(&host.path), host, mount)),
@@ -26,7 +25,7 @@ pub(crate) fn list_mount_points(spec: &ServiceSpec) -> BTreeMap<String, String> 
 }
 
 /// Returns the mount at a path of the container.
-pub(super) fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {
+pub(crate) fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {
     let target = normalize(target);
     spec.workload.mounts().iter().find(|mount| normalize(&mount.target) == target)
 }
@@ -59,7 +58,7 @@ const fn is_unnamed(mount: &Mount) -> bool {
 }
 
 /// Returns the mounts of shipped single files that are no caches, each with its source.
-pub(super) fn shipped_files(spec: &ServiceSpec) -> impl Iterator<Item = (String, &Mount)> {
+pub(crate) fn shipped_files(spec: &ServiceSpec) -> impl Iterator<Item = (String, &Mount)> {
     let is_shipped = |path: &str| {
         let mut copies = spec.workload.shipments().iter().filter(|shipment| shipment.purpose == Purpose::Copy);
         copies.any(|shipment| shipment.source == path && shipment.tree.as_file().is_some())
@@ -81,4 +80,33 @@ pub(crate) fn mounts_implicitly(spec: &ServiceSpec, owner: &DataOwner) -> bool {
         }
         DataOwner::File { source, .. } => shipped_files(spec).any(|(path, _)| path == *source),
     }
+}
+
+/// Returns an absolute path without `.`, `..`, doubled slashes or a trailing slash. Symbolic links are not followed.
+#[must_use]
+pub fn normalize(path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => {
+                parts.pop();
+            }
+            _ => parts.push(part),
+        }
+    }
+    format!("/{}", parts.join("/"))
+}
+
+/// True if a [`normalize`]d path is `folder` or lies inside it.
+#[must_use]
+pub fn is_within(path: &str, folder: &str) -> bool {
+    path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || folder == "/")
+}
+
+/// True if a mount's source is the socket of a container engine.
+#[must_use]
+pub fn is_engine_socket(mount: &Mount) -> bool {
+    let MountSource::Host(host) = &mount.source else { return false };
+    matches!(host.path.rsplit('/').next(), Some("docker.sock" | "podman.sock"))
 }

@@ -32,7 +32,7 @@ fn find_mode(cluster: Snapshot<'_>, key: &ServiceKey) -> Option<Mode> {
 }
 
 /// Keeps a service at an operator's size, and returns the warning for that operator.
-pub(super) fn pin(
+pub(crate) fn pin(
     cluster: Snapshot<'_>,
     key: &ServiceKey,
     replicas: u32,
@@ -47,7 +47,7 @@ pub(super) fn pin(
 }
 
 /// The records with which the services of a deploy follow their load again, from the size that the deploy gives them.
-pub(super) fn resume(cluster: Snapshot<'_>, deploy: &Batch, deployed: Hlc) -> Batch {
+pub(crate) fn resume(cluster: Snapshot<'_>, deploy: &Batch, deployed: Hlc) -> Batch {
     let mut batch = Batch::new();
     for (id, payload) in deploy.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED)) {
         let Some(key) = service_key(&id.key) else { continue };

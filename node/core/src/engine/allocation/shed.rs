@@ -3,7 +3,7 @@
 use dunlin_gossip::time::Instant;
 use dunlin_placement::Room;
 
-use super::OwnAllocation;
+use crate::allocation::OwnAllocation;
 use crate::contract::Outputs;
 use crate::engine::Node;
 use crate::view::{held, offered};

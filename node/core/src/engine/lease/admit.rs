@@ -1,0 +1,50 @@
+//! Warns of what `partition: majority` costs in this cluster.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Prefer, Service, ServiceName, VoterList};
+
+use crate::engine::Node;
+
+impl Node {
+    /// A warning that tells the author of a deploy how many voters its services depend on.
+    pub(crate) fn voters_warning(&self, services: &BTreeMap<ServiceName, Service>) -> Option<String> {
+        let first = services.iter().find(|(_, service)| service.spec.prefer == Prefer::Majority);
+        let (name, _) = first?;
+        let list = self.voters();
+        let of = list.voters.len();
+        if of == 0 {
+            return Some(format!("{name} waits for voters: the first node of the cluster has not named any yet"));
+        }
+        let lost = of - VoterList::majority(of) + 1;
+        let name_of =
+            |node| self.admission_of(node).map_or_else(|| format!("{node:?}"), |entry| format!("{}", entry.name));
+        let names: Vec<String> = list.voters.iter().map(|node| name_of(*node)).collect();
+        let back = if lost == 1 {
+            "is lost it stops everywhere, until that one is back with its disk"
+        } else {
+            "are lost it stops everywhere, until enough of them are back with their disks"
+        };
+        Some(format!(
+            "{name} runs only while more than half of the voters answer ({}): when {lost} of {of} {back}",
+            names.join(", ")
+        ))
+    }
+
+    /// A warning if removing this node leaves too few voters to ever form a majority again.
+    pub(crate) fn majority_loss_warning(&self, node: NodeId) -> Option<String> {
+        let deciders = self.voters().deciders();
+        let left = self.count_left(deciders, Some(node));
+        let of = deciders.len();
+        (deciders.contains(&node) && left < VoterList::majority(of)).then(|| {
+            format!(
+                "no majority of the voters is left ({left} of {of}): services with partition: majority \
+                 cannot run until `dunlin node new-voters` names new voters"
+            )
+        })
+    }
+}

@@ -1,0 +1,28 @@
+//! Reads what nodes state about themselves, and whether they are present.
+
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::NodeHeader;
+
+use super::View;
+
+/// The headers of the nodes that are up.
+pub(crate) fn live_headers(view: &View) -> impl Iterator<Item = (NodeId, &NodeHeader)> {
+    let live = view.nodes().iter().filter(|(_, known)| view.is_up_state(known.state));
+    live.filter_map(|(node, known)| Some((*node, known.stated()?)))
+}
+
+/// The header that a node has published.
+pub(crate) fn header_of(view: &View, node: NodeId) -> Option<&NodeHeader> {
+    view.nodes().get(&node)?.stated()
+}
+
+/// True for a node of version 0.2.0 in the service network. Outside the network it looks like any other.
+pub(crate) const fn is_older(header: &NodeHeader) -> bool {
+    header.network.is_some() && header.ingress.is_none()
+}
+
+/// True if a member is alive or suspect, so a write can wait for it.
+pub(crate) const fn is_there(state: MemberState) -> bool {
+    matches!(state, MemberState::Alive | MemberState::Suspect)
+}
