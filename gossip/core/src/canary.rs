@@ -118,10 +118,10 @@ bugs! {
     MoveSkipsStop = "move-skips-stop",
     /// A home arms a group before its containers have guards, so they outlive the lease (P13).
     ArmedUnguarded = "armed-unguarded",
-    /// An heir that was cut off takes over as soon as it hears the voters, before the home can return too (P13).
-    HeirImpatient = "heir-impatient",
-    /// An heir takes over with a copy that is far behind (P13).
-    HeirIgnoresLag = "heir-ignores-lag",
+    /// A standby that was cut off takes over as soon as it hears the voters, before the home can return too (P13).
+    StandbyImpatient = "standby-impatient",
+    /// A standby takes over with a copy that is far behind (P13).
+    StandbyIgnoresLag = "standby-ignores-lag",
     // Membership.
     /// A suspected node does not refute the suspicion, so packet loss gets healthy nodes declared down.
     RefutationDropped = "refutation-dropped",

@@ -207,7 +207,7 @@ async fn agent(
         tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.images), Arc::clone(&agent.drivers)));
     let sockets = tokio::spawn(crate::docker::serve(&agent, handle.clone(), settings));
     let https = tokio::spawn(crate::http::maintain(&agent, handle.clone()));
-    let mirrors = tokio::spawn(agent.copier().maintain());
+    let copies = tokio::spawn(agent.copier().maintain());
     let backups = tokio::spawn(agent.backups().maintain());
     let usage = tokio::spawn(crate::usage::measure(&agent, settings.data_dir.clone()));
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
@@ -227,7 +227,7 @@ async fn agent(
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }
-    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, https, mirrors, backups, usage] {
+    for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, https, copies, backups, usage] {
         task.abort();
     }
     api.stop();

@@ -187,7 +187,7 @@ impl Node {
             self.names.mark_place(&alloc.replica, self.me);
             self.scheduler.mark(alloc.replica.clone());
         }
-        let global = self.view.services().iter().filter(|(_, force)| force.service.mode.is_global());
+        let global = self.view.services().iter().filter(|(_, current)| current.service.mode.is_global());
         let own = global.map(|(service, _)| ReplicaKey { service: service.clone(), slot: Slot::Node(self.me) });
         own.for_each(|replica| self.scheduler.mark(replica));
     }

@@ -190,9 +190,9 @@ pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -
     }
     let own = fields(subject, in_force);
     let is_whole = merged.as_ref().is_none_or(|merged| *merged == own);
-    let force = merged.unwrap_or(own);
+    let current = merged.unwrap_or(own);
     let versions =
-        newest_first.iter().map(|record| version(cluster, subject, record, is_whole && *record == in_force, &force));
+        newest_first.iter().map(|record| version(cluster, subject, record, is_whole && *record == in_force, &current));
     Some(ConflictRow {
         what: register_name(cluster, winner.id()),
         kind: subject.as_str().into(),
@@ -253,15 +253,16 @@ fn version(
     subject: Subject,
     record: &Record,
     in_force: bool,
-    force: &BTreeMap<String, String>,
+    current: &BTreeMap<String, String>,
 ) -> VersionRow {
     let author = record.author().map(|actor| actor.node);
     let own = fields(subject, record);
-    let names: BTreeSet<&String> = force.keys().chain(own.keys()).filter(|_| record.payload().is_some()).collect_set();
-    let differing = names.into_iter().filter(|name| force.get(*name) != own.get(*name));
+    let names: BTreeSet<&String> =
+        current.keys().chain(own.keys()).filter(|_| record.payload().is_some()).collect_set();
+    let differing = names.into_iter().filter(|name| current.get(*name) != own.get(*name));
     let difference = differing.map(|name| {
         let shown = |text: &String| if is_hidden(name) { alloc::format!("{} bytes", text.len()) } else { text.clone() };
-        FieldRow { field: name.clone(), in_force: force.get(name).map(shown), here: own.get(name).map(shown) }
+        FieldRow { field: name.clone(), in_force: current.get(name).map(shown), here: own.get(name).map(shown) }
     });
     VersionRow {
         version: alloc::format!("{:016x}", record.hash()),

@@ -249,9 +249,9 @@ fn node_change(view: &View, node: NodeId) -> NameChange {
 }
 
 /// Describes a service. Labels are listed per revision, so that queries can tell new from old instances in a rollout.
-fn about(view: &View, service: &ServiceKey, force: &InForce) -> ServiceInfo {
+fn about(view: &View, service: &ServiceKey, current: &InForce) -> ServiceInfo {
     let kept = view.kept(service).map(|(revision, kept)| (revision, &kept.service));
-    let all = kept.chain([(force.revision, &force.service)]);
+    let all = kept.chain([(current.revision, &current.service)]);
     let labels = all.map(|(revision, service)| {
         let mut labels = service.spec.labels.clone();
         // DNS clients must not learn which images run.
@@ -262,14 +262,14 @@ fn about(view: &View, service: &ServiceKey, force: &InForce) -> ServiceInfo {
         (revision, labels)
     });
     let labels = labels.filter(|(_, labels)| !labels.is_empty()).collect();
-    let kind = force.service.mode.kind();
+    let kind = current.service.mode.kind();
     // Each run of a cron service has slots of its own.
-    let replicas = force.service.mode.count().filter(|_| kind != ServiceKind::Cron).unwrap_or(0);
-    ServiceInfo { kind, labels, naming: force.service.spec.naming, replicas }
+    let replicas = current.service.mode.count().filter(|_| kind != ServiceKind::Cron).unwrap_or(0);
+    ServiceInfo { kind, labels, naming: current.service.spec.naming, replicas }
 }
 
 fn service_change(view: &View, service: &ServiceKey) -> NameChange {
-    let Some(force) = view.services().get(service) else { return NameChange::ServiceGone(service.clone()) };
+    let Some(current) = view.services().get(service) else { return NameChange::ServiceGone(service.clone()) };
     let mut instances = Vec::new();
     // While a service starts, most of its claims are not ready. `for_each` skips them in an internal loop, which is
     // much faster than calling `next` for each.
@@ -278,7 +278,7 @@ fn service_change(view: &View, service: &ServiceKey) -> NameChange {
         let known = view.nodes().get(&node).filter(|known| is_resolvable(known));
         instances.extend(known.and_then(|known| instance_on(known, node, alloc)));
     });
-    NameChange::Service { service: service.clone(), about: about(view, service, force), instances }
+    NameChange::Service { service: service.clone(), about: about(view, service, current), instances }
 }
 
 #[cfg(test)]
@@ -320,11 +320,11 @@ mod tests {
             let service = replica(name, 1).service;
             let spec = ServiceSpec::bare(Workload::program(name));
             view.suppose(&service, Some(Service { mode: Mode::Replicated(2), spec }));
-            let force = view.services()[&service].clone();
+            let current = view.services()[&service].clone();
             for (slot, node) in [(1, ONE), (2, OTHER)] {
                 view.set_member(node, state);
                 let replica = replica(name, slot);
-                let (id, claim) = rules::new_claim(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
+                let (id, claim) = rules::new_claim(node, &replica, &current, Vec::new(), Vec::new(), Epoch(1), Wall(0));
                 let name = name.into();
                 let protocol = Protocol::Tcp;
                 let reach = Reach::Cluster;

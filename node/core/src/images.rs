@@ -139,7 +139,7 @@ impl Pinning {
     /// Reads what a stack runs now.
     #[must_use]
     pub fn new(view: &View, stack: &StackName, now: Wall) -> Self {
-        let in_force = view.services_of(stack).map(|(key, force)| (key, &force.service));
+        let in_force = view.services_of(stack).map(|(key, current)| (key, &current.service));
         let running = in_force
             .chain(view.all_staged().filter(|(key, _)| key.stack == *stack))
             .filter_map(|(key, service)| Some((key.service.clone(), service.spec.workload.image()?.image.clone())));

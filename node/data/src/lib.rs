@@ -1,19 +1,19 @@
 //! Copies folders and files to another host, exactly, while an application writes to them.
 //!
-//! A [`Sender`] makes *cuts* of its roots: states that they really had, as after a power cut. A [`Mirror`] on the other
-//! host holds the last whole cut as plain files, and earlier ones as points of history. [`install`] renames such a copy
-//! to its place. A [`Target`] holds backups of points. `docs/src/design/cuts.md` explains how a cut is made.
+//! A [`Sender`] makes *cuts* of its roots: states that they really had, as after a power cut. A [`GroupCopy`] on the
+//! other host holds the last whole cut as plain files, and earlier ones as points of history. [`install`] renames such
+//! a copy to its place. A [`Target`] holds backups of points. `docs/src/design/cuts.md` explains how a cut is made.
 //!
 //! Every call blocks. This package opens no sockets, and does not decide what is copied where.
 
 mod attributes;
 mod blocks;
 mod control_group;
+mod copy;
 mod error;
 mod file_system;
 mod history;
 mod manifest;
-mod mirror;
 pub mod mount_point;
 pub mod old_copy;
 mod packing;
@@ -27,12 +27,12 @@ mod wire;
 mod write_events;
 
 pub use control_group::ControlGroup;
+pub use copy::{CopiedRoot, Cut, GroupCopy, Member, PinnedPoint};
 pub use error::CopyError;
 pub use file_system::is_on_network;
 pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};
 pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password};
 pub use manifest::{LoggedCut, Manifest};
-pub use mirror::{Cut, Member, Mirror, Mirrored, PinnedPoint};
 pub use root::{Examined, examine, find_mark};
 pub use send::{CutOutcome, FREEZE_LIMIT, Original, Progress, Sender, Writers};
 pub use staging::{

@@ -1,4 +1,4 @@
-//! Compresses the blocks of a stream one by one. They stay compressed in the mirror's journal.
+//! Compresses the blocks of a stream one by one. They stay compressed in the copy's journal.
 
 use std::io;
 

@@ -120,7 +120,7 @@ impl Progress {
     }
 }
 
-/// Sends cuts of folders and files to a [`Mirror`](crate::Mirror). It must not be used after an error.
+/// Sends cuts of folders and files to a [`GroupCopy`](crate::GroupCopy). It must not be used after an error.
 pub struct Sender {
     channel: Channel,
     writers: Box<dyn Writers>,

@@ -221,7 +221,7 @@ pub(crate) fn read_payload(command: &Command, input: &mut impl Read, payload: &m
     Ok(input.read_exact(payload)?)
 }
 
-/// Both directions of a stream between a [`Sender`](crate::Sender) and a [`Mirror`](crate::Mirror).
+/// Both directions of a stream between a [`Sender`](crate::Sender) and a [`GroupCopy`](crate::GroupCopy).
 pub struct Channel {
     pub(crate) input: BufReader<Box<dyn Read + Send>>,
     output: Box<dyn Write + Send>,

@@ -233,19 +233,19 @@ mod tests {
     fn replicas_of_a_lost_node_spread_evenly() {
         let mut rng = Seed(4).rng();
         let nodes: Vec<u64> = (0..20).map(|n: u8| node_hash(NodeId([n; 16]))).collect();
-        let mut heirs = [0_u32; 20];
+        let mut successors = [0_u32; 20];
         for n in 0..100_000_u32 {
             let replica = if n % 2 == 0 { rng.next_u64() } else { hash64(&n.to_le_bytes()) };
             let mut order: Vec<usize> = (0..20).collect();
             order.sort_by_key(|node| rank(replica, nodes[*node], 1_000));
             if order[0] == 7 {
-                heirs[order[1]] += 1;
+                successors[order[1]] += 1;
             }
         }
         // The lost node has 5,000 replicas, 263 for each other node. Five standard deviations are 81.
-        let others = heirs.iter().enumerate().filter(|(node, _)| *node != 7);
-        assert!(others.clone().all(|(_, count)| (182..=344).contains(count)), "{heirs:?}");
-        assert_eq!(heirs[7], 0);
+        let others = successors.iter().enumerate().filter(|(node, _)| *node != 7);
+        assert!(others.clone().all(|(_, count)| (182..=344).contains(count)), "{successors:?}");
+        assert_eq!(successors[7], 0);
     }
 
     #[test]

@@ -57,8 +57,8 @@ pub(crate) fn why_stopped(host: &Host, alloc: AllocId) -> &'static str {
 
 /// True if the node currently refuses the replica's service because a start failed there.
 pub(crate) fn refuses(node: &Node, me: NodeId, replica: &ReplicaKey, now: Instant) -> bool {
-    let force = node.view().services().get(&replica.service);
-    force.is_some_and(|force| node.view().refused_by(replica, force.revision, now).contains(&me))
+    let current = node.view().services().get(&replica.service);
+    current.is_some_and(|current| node.view().refused_by(replica, current.revision, now).contains(&me))
 }
 
 /// Why each unplaceable replica waits, by replica name. Replicas that are about to be claimed are left out.
@@ -90,7 +90,7 @@ pub(crate) fn members(node: &Node) -> impl Iterator<Item = (NodeId, MemberState)
 
 /// The service that is in force on the node, with the timestamp of its record.
 pub(crate) fn service(node: &Node, key: &ServiceKey) -> Option<(u64, Arc<Service>)> {
-    node.view().services().get(key).map(|force| (force.hlc.0, Arc::clone(&force.service)))
+    node.view().services().get(key).map(|current| (current.hlc.0, Arc::clone(&current.service)))
 }
 
 /// True if the known node last reported the replica as ready, so that DNS may answer with it.
@@ -146,8 +146,8 @@ pub(crate) fn is_marked(node: &Node, about: NodeId) -> bool {
 
 /// Why labels or taints forbid a replica to stay on node `on`, if they do. Cron runs may always finish.
 pub(crate) fn is_banned(node: &Node, replica: &ReplicaKey, on: NodeId) -> Option<String> {
-    let force = node.view().wanted(replica).filter(|force| force.service.mode.cron().is_none())?;
-    let spec = &force.service.spec;
+    let current = node.view().wanted(replica).filter(|current| current.service.mode.cron().is_none())?;
+    let spec = &current.service.spec;
     let candidate = node.view().candidates().into_iter().find(|candidate| candidate.node == on)?;
     let taint = candidate.orders.find_untolerated_taint(&spec.placing.tolerations, Some(TaintEffect::NoExecute));
     let misfit = || placement::misfit(&WaitingReplica { replica, spec, refused_by: &[] }, &candidate);
@@ -197,7 +197,7 @@ pub(crate) fn value<'a>(node: &'a Node, register: &RecordId) -> Option<&'a Recor
 
 /// True if the node wants the replica to run somewhere.
 pub(crate) fn wants(node: &Node, replica: &ReplicaKey) -> bool {
-    node.view().wanted(replica).is_some_and(|force| node.view().is_open_slot(replica, force))
+    node.view().wanted(replica).is_some_and(|current| node.view().is_open_slot(replica, current))
 }
 
 /// True if the node sees a job slot as finished, for the current version of the job.
@@ -214,11 +214,11 @@ pub(crate) fn has_failed(node: &Node, service: &ServiceKey) -> bool {
 /// turn. A global job has no slot on a node that is gone or excluded by labels or orders.
 pub(crate) fn open_slots(node: &Node, service: &ServiceKey) -> BTreeSet<Slot> {
     let view = node.view();
-    let Some(force) = view.services().get(service) else { return BTreeSet::new() };
+    let Some(current) = view.services().get(service) else { return BTreeSet::new() };
     let done: BTreeSet<Slot> = view.finished(service).map(|end| end.replica.slot).collect_set();
     let is_open = |slot: &Slot| !done.contains(slot);
     let replica = |slot| ReplicaKey { service: service.clone(), slot };
-    match force.service.mode {
+    match current.service.mode {
         Mode::Replicated(_) | Mode::Global => BTreeSet::new(),
         Mode::Job(_) if has_failed(node, service) => BTreeSet::new(),
         Mode::Job(job) => {
@@ -229,7 +229,7 @@ pub(crate) fn open_slots(node: &Node, service: &ServiceKey) -> BTreeSet<Slot> {
             let mut candidates = view.candidates();
             candidates.retain(|candidate| {
                 let replica = replica(Slot::Node(candidate.node));
-                let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
+                let waiting = WaitingReplica { replica: &replica, spec: &current.service.spec, refused_by: &[] };
                 placement::misfit(&waiting, candidate).is_none_or(|misfit| !misfit.is_permanent())
             });
             candidates.iter().map(|candidate| Slot::Node(candidate.node)).filter(is_open).collect_set()
@@ -288,7 +288,7 @@ pub(crate) fn any_service(node: &Node) -> Option<ServiceKey> {
 
 /// The services that are in force on the node, with their modes.
 pub(crate) fn modes(node: &Node) -> impl Iterator<Item = (&ServiceKey, Mode)> {
-    node.view().services().iter().map(|(key, force)| (key, force.service.mode))
+    node.view().services().iter().map(|(key, current)| (key, current.service.mode))
 }
 
 #[cfg(test)]

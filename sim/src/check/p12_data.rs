@@ -87,11 +87,11 @@ pub(crate) fn check_offer(world: &mut World, from: HostNo, to: HostNo, roots: &M
 pub(crate) fn check_promotion(world: &mut World, at: HostNo, promotion: &Promotion) {
     let Promotion { volume, to, group, .. } = promotion;
     let Some(holder) = world.by_id.get(to) else { return };
-    let (since, chosen) = world.store(*holder).mirrors[group].members[volume].clone();
+    let (since, chosen) = world.store(*holder).copies[group].members[volume].clone();
     let is_later = |(other_since, other): &(Hlc, Files)| {
         *other_since == since && other.version != chosen.version && world.data.includes(other.version, chosen.version)
     };
-    let cuts = world.survey(at).flat_map(|(_, no)| world.store(no).mirrors.values());
+    let cuts = world.survey(at).flat_map(|(_, no)| world.store(no).copies.values());
     if cuts.filter_map(|cut| cut.members.get(volume)).any(is_later) {
         report(world, at, "promotion", &format!("promotes a copy of {volume}, although it can reach a later one"));
     }
@@ -101,7 +101,7 @@ pub(crate) fn check_promotion(world: &mut World, at: HostNo, promotion: &Promoti
 /// writes that the home could not ask it for.
 pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId, kind: PointKind) {
     let Some(view) = world.ready_node(no).map(Node::view) else { return };
-    let Some(cut) = world.store(no).mirrors.get(&id) else { return };
+    let Some(cut) = world.store(no).copies.get(&id) else { return };
     for (name, since) in cut.roots() {
         if let Some((next, group)) = view.group_of(&name).filter(|(_, group)| group.members[&name] == since)
             && group.standby.is_none_or(|node| !world.data.copied.contains(&(next, node, name.clone())))
@@ -170,7 +170,7 @@ pub(crate) fn check_not_stale(world: &mut World, no: HostNo, names: Vec<VolumeNa
             continue;
         };
         let Some(standby) = group.standby.and_then(|node| world.reach(no, node)) else { continue };
-        let copy = world.store(standby).mirrors.get(&id).and_then(|cut| cut.members.get(&name));
+        let copy = world.store(standby).copies.get(&id).and_then(|cut| cut.members.get(&name));
         let Some((_, copy)) = copy.filter(|(since, _)| group.members.get(&name) == Some(since)) else { continue };
         let own = world.store(no).places.get(&name).map_or(0, |files| files.version);
         if !world.data.includes(own, copy.version) && !world.data.unheard.contains(&copy.version) {
@@ -196,7 +196,7 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let replica = process.replica.clone();
     let names = world.data.volumes_in(process);
     let is_undisturbed = |node: &Node| {
-        let service = node.view().services().get(&replica.service).map(|force| &force.service);
+        let service = node.view().services().get(&replica.service).map(|current| &current.service);
         let is_wanted = service
             .is_some_and(|it| it.mode.has(replica.slot) && Behaviour::of(&it.spec.workload) == process.behaviour);
         let is_home = |name| node.view().volumes().get(name).is_some_and(|home| home.node == host.id);
@@ -220,7 +220,7 @@ pub(crate) fn record_unheard(world: &mut World, no: HostNo) {
     let mut unheard = Vec::new();
     for (id, group) in view.data_groups().iter().filter(|(_, group)| group.home == view.me()) {
         let standby = group.standby.filter(|node| world.reach(no, *node).is_none());
-        let Some(cut) = standby.and_then(|node| world.store(*world.by_id.get(&node)?).mirrors.get(id)) else {
+        let Some(cut) = standby.and_then(|node| world.store(*world.by_id.get(&node)?).copies.get(id)) else {
             continue;
         };
         let own = world.store(no).content(cut.members.keys());

@@ -69,7 +69,7 @@ pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
     }
 }
 
-/// Checks that a home which loses its data to a takeover has had a fault that its heir had not.
+/// Checks that a home which loses its data to a takeover has had a fault that its standby had not.
 pub(crate) fn check_takeover(world: &mut World, no: HostNo, home: HostNo) {
     if is_promised(world) && !world.data.failover.failed_at.contains_key(&home) {
         report(world, no, "needless", &format!("takes over from host {home}, which has not failed"));
@@ -80,7 +80,7 @@ pub(crate) fn check_takeover(world: &mut World, no: HostNo, home: HostNo) {
 pub(crate) fn check_arming(world: &mut World, no: HostNo) {
     let Some(view) = world.hosts[no as usize].node.as_deref().map(Node::view) else { return };
     let own = view.successions().iter().filter(|(_, record)| record.home == view.me());
-    let armed: Vec<_> = own.filter_map(|(id, record)| Some((*id, *world.by_id.get(&record.heir()?)?))).collect();
+    let armed: Vec<_> = own.filter_map(|(id, record)| Some((*id, *world.by_id.get(&record.standby()?)?))).collect();
     let before = world.data.failover.armed.insert(no, armed.iter().map(|(id, _)| *id).collect()).unwrap_or_default();
     if world.data.stalls.get(&no).is_some_and(|at| at + ARMING_TIME > world.now) {
         return;
@@ -88,7 +88,7 @@ pub(crate) fn check_arming(world: &mut World, no: HostNo) {
 
     for (id, standby) in armed.into_iter().filter(|(id, _)| !before.contains(id)) {
         let boot = world.hosts[standby as usize].boot;
-        if world.store(standby).mirrors.get(&id).is_some_and(|it| it.boot != boot && it.at + ARMING_TIME < world.now) {
+        if world.store(standby).copies.get(&id).is_some_and(|it| it.boot != boot && it.at + ARMING_TIME < world.now) {
             report(world, no, "armed", &format!("arms host {standby}, which has had no cut since its boot"));
         }
     }

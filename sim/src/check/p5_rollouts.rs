@@ -38,7 +38,7 @@ fn row(world: &World, service: &ServiceKey) -> Option<RolloutRow> {
 fn targets_current_revision(world: &World, service: &ServiceKey) -> bool {
     let view = judged_node(world).map(Node::view);
     let rollout = view.and_then(|view| Some((view.services().get(service)?, &view.rollout(service)?.1)));
-    rollout.is_some_and(|(force, rollout)| rollout.of == force.revision && !rollout.undo)
+    rollout.is_some_and(|(current, rollout)| rollout.of == current.revision && !rollout.undo)
 }
 
 /// The services whose rollouts wait for an operator or a dependency, or are stuck on a version that always crashes.

@@ -92,8 +92,8 @@ fn is_due(world: &World, replica: &ReplicaKey, run: &Run) -> bool {
     let host = &world.hosts[run.host as usize];
     let Some(node) = host.node.as_ref().filter(|_| world.faults.is_judged(run.host)) else { return false };
     let is_in_force = || {
-        let force = node_view::service(node, &replica.service);
-        force.is_some_and(|(_, service)| Behaviour::of(&service.spec.workload).version == run.version)
+        let current = node_view::service(node, &replica.service);
+        current.is_some_and(|(_, service)| Behaviour::of(&service.spec.workload).version == run.version)
     };
     let is_probed = run.boot == host.boot || is_in_force();
     let holds_ready = |known| node_view::is_ready_on(known, &replica.service, replica.slot);

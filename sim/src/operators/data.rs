@@ -132,7 +132,7 @@ impl World {
     fn promotion(&self, at: HostNo, volume: &VolumeName, is_forced: bool) -> Option<Request> {
         let mut copies = Vec::new();
         for (node, no) in self.survey(at) {
-            copies.extend(self.store(no).mirrors.iter().map(|(group, cut)| SurveyedCopy {
+            copies.extend(self.store(no).copies.iter().map(|(group, cut)| SurveyedCopy {
                 node,
                 group: *group,
                 roots: cut.roots(),

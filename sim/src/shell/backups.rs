@@ -151,7 +151,7 @@ impl World {
         let roots = match coordinator {
             Coordinator::Agent(no, _) => {
                 let standby = self.reach(no, *source.standby.as_ref().ok()?)?;
-                self.store(standby).mirrors.get(&group)?.roots()
+                self.store(standby).copies.get(&group)?.roots()
             }
             Coordinator::Stranger => source.members.clone(),
         };

@@ -35,12 +35,12 @@ enum Progress<T> {
     Ends(T),
 }
 
-fn passing(why: &str) -> MoveFailure {
-    MoveFailure::Passing(why.to_owned())
+fn transient(why: &str) -> MoveFailure {
+    MoveFailure::Transient(why.to_owned())
 }
 
-fn lasting(why: &str) -> MoveFailure {
-    MoveFailure::Lasting(why.to_owned())
+fn permanent(why: &str) -> MoveFailure {
+    MoveFailure::Permanent(why.to_owned())
 }
 
 impl World {
@@ -93,7 +93,7 @@ impl World {
         })
     }
 
-    /// Runs once a second: processes write, and some agents look after their mirrors.
+    /// Runs once a second: processes write, and some agents look after their copies.
     pub(crate) fn data_round(&mut self) {
         self.queue.push(self.now + SECOND, Event::DataRound);
         self.backup_round();
@@ -153,7 +153,7 @@ impl World {
         if let CopyCommand::SaveAges(groups) = &command {
             let host = &mut self.hosts[no as usize];
             for (_, cut) in
-                host.disk.data.mirrors.iter_mut().filter(|(id, it)| groups.contains(id) && it.boot == host.boot)
+                host.disk.data.copies.iter_mut().filter(|(id, it)| groups.contains(id) && it.boot == host.boot)
             {
                 cut.saved_at = cut.at;
             }
@@ -230,7 +230,7 @@ impl World {
                 }
             }
             Work::Copy(CopyCommand::Inspect(group)) => {
-                let copy = self.store(no).mirrors.get(&group).map(|cut| CopyAtRest {
+                let copy = self.store(no).copies.get(&group).map(|cut| CopyAtRest {
                     roots: cut.roots(),
                     age: Duration::from_nanos(self.now - if cut.boot == boot { cut.at } else { cut.saved_at }),
                     was_fed: cut.boot == self.hosts[no as usize].boot,
@@ -261,12 +261,16 @@ impl World {
     ) -> Result<Progress<FeedOutcome>, MoveFailure> {
         let Some(to) = self.reach(task.host, node) else {
             // A stream may outlive a short fault.
-            return if self.data.rng.below(8) == 0 { Err(passing("timed out")) } else { Ok(Progress::Continues(None)) };
+            return if self.data.rng.below(8) == 0 {
+                Err(transient("timed out"))
+            } else {
+                Ok(Progress::Continues(None))
+            };
         };
         let Some(boot) = task.accepted_by else { return self.offer(task, to, transfer) };
         let group = transfer.group;
         if self.hosts[to as usize].boot != boot || self.data.turns.get(&(to, group)) != Some(&task.id) {
-            return Err(passing("the stream has ended"));
+            return Err(transient("the stream has ended"));
         }
         if self.hosts[to as usize].disk.full || self.store(to).is_nearly_full {
             self.start_task(to, Work::Upkeep(group, [Goal::MakeRoom].into()));
@@ -275,14 +279,14 @@ impl World {
         let source = self.store(task.host);
         let content = source.content(transfer.roots.keys());
         if content.len() < transfer.roots.len() || content.keys().any(|name| source.is_sealed(name)) {
-            return Err(lasting("the data is not in its place"));
+            return Err(permanent("the data is not in its place"));
         }
         if task.lineages.iter().any(|(name, own)| source.places[name].mark.as_ref().is_some_and(|it| !own.contains(it)))
         {
-            return Err(passing("another stream has made a cut since the offer"));
+            return Err(transient("another stream has made a cut since the offer"));
         }
 
-        let last = self.store(to).mirrors.get(&group);
+        let last = self.store(to).copies.get(&group);
         let marks = content.keys().filter_map(|name| Some(source.places[name].mark.as_ref()?.number));
         let before = task.number.or_else(|| marks.chain(last.map(|cut| cut.number)).max()).unwrap_or(0);
         let number = before + u64::from(task.number.is_none() || last.is_none_or(|cut| cut.content() != content));
@@ -311,7 +315,7 @@ impl World {
         }
         // The home has its marks by now.
         if self.data.shaky.contains(&to) && self.data.rng.below(20) == 0 {
-            return Err(passing("the cut was lost"));
+            return Err(transient("the cut was lost"));
         }
 
         self.data.copied.extend(cut.members.keys().map(|name| (group, node, name.clone())));
@@ -319,7 +323,7 @@ impl World {
         if !disk.full && !self.data.old_formats.contains(&task.host) {
             disk.data.manifests.insert(group, (node, cut.clone()));
         }
-        self.change_store(to, |store| store.mirrors.insert(group, cut));
+        self.change_store(to, |store| store.copies.insert(group, cut));
         self.data.cuts.insert((group, node), self.now);
         let is_due = task.reported.is_none_or(|at| at + REPORT_INTERVAL <= self.now);
         if is_due {
@@ -352,12 +356,12 @@ impl World {
             root
         });
         let offered: Vec<OfferedData> = offered.collect();
-        let held = self.store(to).mirrors.get(&group).map(Cut::describe);
-        let view = self.ready_node(to).ok_or_else(|| passing("its agent is starting"))?.view();
+        let held = self.store(to).copies.get(&group).map(Cut::describe);
+        let view = self.ready_node(to).ok_or_else(|| transient("its agent is starting"))?.view();
         let last_point = match judge_offer(view, self.hosts[task.host as usize].id, group, &offered, held.as_ref()) {
             Verdict::Accept { last_point } => last_point,
             Verdict::Diverged(name) => return Ok(Progress::Ends(FeedOutcome::Diverged(name))),
-            Verdict::NotNow(why) => return Err(MoveFailure::Passing(why)),
+            Verdict::NotNow(why) => return Err(MoveFailure::Transient(why)),
         };
         p12_data::check_offer(self, task.host, to, &transfer.roots);
         let now = self.now;
@@ -368,7 +372,7 @@ impl World {
             return Ok(Progress::Ends(FeedOutcome::Refused(error.failure.to_string())));
         }
         self.change_store(to, |store| {
-            if let Some(cut) = store.mirrors.get_mut(&group) {
+            if let Some(cut) = store.copies.get_mut(&group) {
                 cut.members.retain(|name, _| transfer.roots.contains_key(name));
             }
         });
@@ -391,15 +395,15 @@ impl World {
         let (group, goal, outcome) = match step {
             MoveStep::Send { to, transfer } => return self.step_send(task, id, *to, transfer),
             MoveStep::Restore { since, point, transfer } if task.reported.is_none() => {
-                let holder = self.reach(no, point.node).ok_or_else(|| passing("timed out"))?;
-                let saved = self.store(holder).points.get(&point.id).ok_or_else(|| lasting("the point is gone"))?;
+                let holder = self.reach(no, point.node).ok_or_else(|| transient("timed out"))?;
+                let saved = self.store(holder).points.get(&point.id).ok_or_else(|| permanent("the point is gone"))?;
                 let mut cut = Cut::default();
                 for name in transfer.roots.keys() {
-                    let version = *saved.content.get(name).ok_or_else(|| lasting("the point lacks a volume"))?;
+                    let version = *saved.content.get(name).ok_or_else(|| permanent("the point lacks a volume"))?;
                     cut.members.insert(name.clone(), (*since, Files { version, mark: None }));
                 }
                 self.pursue_at_once(no, transfer.group, Goal::Receive)?;
-                self.hosts[no as usize].disk.data.mirrors.insert(transfer.group, cut);
+                self.hosts[no as usize].disk.data.copies.insert(transfer.group, cut);
                 task.reported = Some(self.now);
                 return Ok(Progress::Continues(Some(MoveOutcome::CaughtUp)));
             }
@@ -413,7 +417,7 @@ impl World {
                     p13_failover::check_takeover(self, no, home);
                 }
                 let goal = Goal::Promote { id, since: *since, roots: roots.clone(), is_rebuilt: false };
-                (*group, goal, MoveOutcome::Sealed(self.store(no).mirrors.get(group).map(|cut| cut.number)))
+                (*group, goal, MoveOutcome::Sealed(self.store(no).copies.get(group).map(|cut| cut.number)))
             }
             MoveStep::Restore { since, point, transfer } => {
                 (transfer.group, Goal::Restore { id, since: *since, history: point.group }, MoveOutcome::Sealed(None))
@@ -440,7 +444,7 @@ impl World {
         task.reported = task.reported.or(caught_up);
 
         match (progress, self.reach(no, to)) {
-            (Progress::Ends(why), _) => Err(lasting(&format!("{why:?}"))),
+            (Progress::Ends(why), _) => Err(permanent(&format!("{why:?}"))),
             (Progress::Continues(Some(FeedOutcome::Cut(_))), Some(to)) if caught_up.is_some() && task.may_finish => {
                 let names: Vec<VolumeName> = transfer.roots.keys().cloned().collect();
                 let seal = Seal { id, group: transfer.group, renewed: None, in_the_way: InTheWay::IsRenamed };

@@ -110,7 +110,7 @@ impl World {
         };
         if needs_room {
             return Err(OperationError {
-                failure: MoveFailure::Lasting("its disk has no room".into()),
+                failure: MoveFailure::Permanent("its disk has no room".into()),
                 lacks_room: true,
             });
         }
@@ -120,7 +120,7 @@ impl World {
             self.check_operation(no, group, &operation);
             self.apply_operation(no, group, operation);
         }
-        if fails { Err(MoveFailure::Lasting("input/output error".into()).into()) } else { Ok(()) }
+        if fails { Err(MoveFailure::Permanent("input/output error".into()).into()) } else { Ok(()) }
     }
 
     fn check_operation(&mut self, no: HostNo, group: GroupId, operation: &Operation) {
@@ -167,7 +167,7 @@ impl World {
                 store.ages.insert(group, ages);
             }
             Operation::InheritMarks => {
-                for (name, (_, files)) in store.mirrors.get_mut(&group).into_iter().flat_map(|cut| &mut cut.members) {
+                for (name, (_, files)) in store.copies.get_mut(&group).into_iter().flat_map(|cut| &mut cut.members) {
                     files.mark = store.places.get(name).and_then(|replaced| replaced.mark.clone());
                 }
             }
@@ -178,7 +178,7 @@ impl World {
             Operation::Unseal(order) => store.unseal(group, order),
             Operation::Install(name) => store.install(name),
             Operation::ForgetCut | Operation::Clear => {
-                store.mirrors.remove(&group);
+                store.copies.remove(&group);
             }
             Operation::Release(name) => {
                 store.places.remove(&name);

@@ -148,13 +148,13 @@ impl PastBuilder<'_> {
         let base = base(&self.world.hosts, held);
         let view = base.view();
         let mut replicas = Vec::new();
-        for (service, force) in view.services() {
+        for (service, current) in view.services() {
             // A replica with `partition: majority` cannot run before it has a lease.
-            if force.service.spec.prefer == Prefer::Majority {
+            if current.service.spec.prefer == Prefer::Majority {
                 continue;
             }
-            let replica = |slot| (ReplicaKey { service: service.clone(), slot }, force);
-            match force.service.mode {
+            let replica = |slot| (ReplicaKey { service: service.clone(), slot }, current);
+            match current.service.mode {
                 Mode::Replicated(count) => replicas.extend((1..=count).map(|n| replica(Slot::Number(n)))),
                 Mode::Global => replicas.extend(self.world.hosts.iter().map(|host| replica(Slot::Node(host.id)))),
                 // Jobs start at time 0.
@@ -166,7 +166,7 @@ impl PastBuilder<'_> {
         });
         let mut waiting: Vec<WaitingReplica<'_>> = replicas
             .iter()
-            .map(|(replica, force)| WaitingReplica { replica, spec: &force.service.spec, refused_by: &[] })
+            .map(|(replica, current)| WaitingReplica { replica, spec: &current.service.spec, refused_by: &[] })
             .collect();
         waiting.sort_by_cached_key(placement::order_key);
         let candidates = view.candidates();
@@ -186,12 +186,12 @@ impl PastBuilder<'_> {
             let Some(host) = self.world.by_id.get(&node).and_then(|no| self.world.hosts.get(*no as usize)) else {
                 continue;
             };
-            let Some(force) = view.services().get(&replica.service) else { continue };
+            let Some(current) = view.services().get(&replica.service) else { continue };
             let site = sites.entry(node).or_insert_with(|| ClaimWriter::new(host, self.world.cluster, &self.held));
             let stack = &replica.service.stack;
-            let spec = &force.service.spec;
+            let spec = &current.service.spec;
             let homes = placement::required_volumes(replica, spec).map(|volume| home(host, stack, spec, &volume));
-            homes.chain(site.claim(replica, force, devices)).for_each(|record| self.held.restore(record));
+            homes.chain(site.claim(replica, current, devices)).for_each(|record| self.held.restore(record));
         }
     }
 
@@ -253,17 +253,17 @@ impl ClaimWriter {
     }
 
     /// Makes the record of a claim. Returns `None` if the node has no free port for it.
-    fn claim(&mut self, replica: &ReplicaKey, force: &InForce, devices: Vec<DeviceHold>) -> Option<Record> {
+    fn claim(&mut self, replica: &ReplicaKey, current: &InForce, devices: Vec<DeviceHold>) -> Option<Record> {
         let none = BTreeSet::new();
         let range = &self.config.port_range;
         let header = &self.config.header;
-        let ports = ports::choose(&force.service.spec, replica, self.node, header, range, &self.ports, &none).ok()?;
+        let ports = ports::choose(&current.service.spec, replica, self.node, header, range, &self.ports, &none).ok()?;
         let epoch = rules::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
-        let (id, mut claim) = rules::new_claim(self.node, replica, force, ports, devices, epoch, self.wall);
-        claim.routed = routed_ports(&force.service.spec, header);
+        let (id, mut claim) = rules::new_claim(self.node, replica, current, ports, devices, epoch, self.wall);
+        claim.routed = routed_ports(&current.service.spec, header);
         self.ports.add(&replica.service, host_ports(&claim));
         // The replica has been running since before time 0, so it need not prove that it stays up.
-        claim.ready_once = force.service.spec.health.is_none();
+        claim.ready_once = current.service.spec.health.is_none();
         let id = RecordId::allocation(self.node, id);
         Some(self.state.stage_actual(self.wall, id, Some(&codec::encode(&claim))))
     }

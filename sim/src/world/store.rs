@@ -27,7 +27,7 @@ pub(crate) struct Files {
     pub(crate) mark: Option<Mark>,
 }
 
-/// The last whole cut of a mirror.
+/// The last whole cut of a copy.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cut {
     pub(crate) number: u64,
@@ -96,7 +96,7 @@ pub(crate) struct SavedPoint {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
     pub(crate) places: BTreeMap<VolumeName, Files>,
-    pub(crate) mirrors: BTreeMap<GroupId, Cut>,
+    pub(crate) copies: BTreeMap<GroupId, Cut>,
     pub(crate) seals: BTreeMap<VolumeName, Sealed>,
     /// The points of history, by their ids.
     pub(crate) points: BTreeMap<String, SavedPoint>,
@@ -130,7 +130,7 @@ impl Store {
 
     /// All data, wherever it lies.
     pub(crate) fn versions(&self) -> impl Iterator<Item = Version> {
-        let copies = self.mirrors.values().flat_map(|cut| cut.members.values()).map(|(_, files)| files);
+        let copies = self.copies.values().flat_map(|cut| cut.members.values()).map(|(_, files)| files);
         let copies = copies.chain(self.seals.values().filter(|seal| !seal.is_installed).map(|seal| &seal.files));
         let points = self.points.values().flat_map(|point| point.content.values());
         self.places.values().chain(copies).map(|files| files.version).chain(points.chain(&self.renamed).copied())
@@ -148,7 +148,7 @@ impl Store {
     /// Seals some roots of a group's copy.
     pub(crate) fn seal(&mut self, Seal { id, group, renewed, .. }: Seal, names: &[VolumeName], origin: Origin) {
         for name in names {
-            let (since, files) = self.mirrors[&group].members[name].clone();
+            let (since, files) = self.copies[&group].members[name].clone();
             let since = renewed.unwrap_or(since);
             self.seals.insert(name.clone(), Sealed { id, group, since, files, origin, is_installed: false });
         }
@@ -158,7 +158,7 @@ impl Store {
     pub(crate) fn install(&mut self, name: VolumeName) {
         let Some(seal) = self.seals.get_mut(&name) else { return };
         seal.is_installed = true;
-        if let Some(cut) = self.mirrors.get_mut(&seal.group) {
+        if let Some(cut) = self.copies.get_mut(&seal.group) {
             cut.members.remove(&name);
         }
         if let Some(other) = self.places.insert(name, seal.files.clone())
@@ -170,7 +170,7 @@ impl Store {
 
     /// The groups that have a folder.
     pub(crate) fn list_groups(&self) -> BTreeSet<GroupId> {
-        self.mirrors.keys().copied().chain(self.points.values().map(|saved| saved.group)).collect()
+        self.copies.keys().copied().chain(self.points.values().map(|saved| saved.group)).collect()
     }
 
     /// The points of a group, oldest first.
@@ -181,7 +181,7 @@ impl Store {
     }
 
     pub(crate) fn read_inventory(&self, group: GroupId, goal: &Goal) -> Inventory {
-        let cut = self.mirrors.get(&group).map(Cut::describe);
+        let cut = self.copies.get(&group).map(Cut::describe);
         let mut disk = Inventory { has_files: cut.is_some(), cut, ..Inventory::default() };
         if goal.is_about_history() {
             let ages = self.ages.get(&group).cloned().unwrap_or_default();
@@ -203,9 +203,9 @@ impl Store {
         id
     }
 
-    /// Saves the protected roots of a mirror's last cut as a point, if there are any.
+    /// Saves the protected roots of a copy's last cut as a point, if there are any.
     pub(crate) fn save_cut(&mut self, group: GroupId, kind: PointKind, now: Wall) {
-        let Some(cut) = self.mirrors.get(&group) else { return };
+        let Some(cut) = self.copies.get(&group) else { return };
         let marks = cut
             .members
             .iter()

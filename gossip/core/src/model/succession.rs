@@ -42,18 +42,18 @@ pub enum Arming {
     Off,
     /// No node takes over. The home needs the lease until this value is chosen.
     Disarming,
-    /// The home uses the data only under the lease. This node, the *heir*, may take over once that has expired.
+    /// The home uses the data only under the lease. This node, the *standby*, may take over once that has expired.
     Armed(NodeId),
-    /// The heir takes over once this value is chosen. The home must not use the data.
+    /// The standby takes over once this value is chosen. The home must not use the data.
     Taken(NodeId),
 }
 
 impl Succession {
     /// The node that may take over, or is about to.
     #[must_use]
-    pub const fn heir(&self) -> Option<NodeId> {
+    pub const fn standby(&self) -> Option<NodeId> {
         match self.state {
-            Arming::Armed(heir) | Arming::Taken(heir) => Some(heir),
+            Arming::Armed(standby) | Arming::Taken(standby) => Some(standby),
             Arming::Off | Arming::Disarming => None,
         }
     }

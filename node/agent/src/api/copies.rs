@@ -237,7 +237,7 @@ async fn check(call: ApiCall<CheckCopy>) -> Result<Checked, Rejection> {
         false => CHECK
             .ask(&context.net, home, &group)
             .await
-            .unwrap_or_else(|error| Err(MoveFailure::Passing(error.to_string()))),
+            .unwrap_or_else(|error| Err(MoveFailure::Transient(error.to_string()))),
     };
     let difference = result.map_err(|failure| VolumeRejection::CopyUnavailable { volume, why: failure.to_string() })?;
     let standby = context.handle.read(move |node| name(node, standby)).await?;

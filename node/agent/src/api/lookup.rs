@@ -93,7 +93,7 @@ pub(super) fn services_to_restart(
         let stack = text.strip_suffix('/').unwrap_or(text);
         let services =
             node.view().services().iter().filter(|(key, _)| key.stack.as_str() == stack && grant.covers(stack));
-        let services = services.filter(|(_, force)| force.service.mode.job().is_none());
+        let services = services.filter(|(_, current)| current.service.mode.job().is_none());
         let stacked: BTreeSet<ServiceKey> = services.map(|(key, _)| key.clone()).collect();
         match service(node, grant, text) {
             Ok(one) if stacked.iter().any(|other| *other != one) => {

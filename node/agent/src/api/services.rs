@@ -160,10 +160,10 @@ async fn list_shipped_files(call: ApiCall<ListShippedFiles>) -> Result<Vec<Shipp
 
 fn shipped_files_of(node: &Node, key: &ServiceKey) -> Vec<ShippedFileRow> {
     let view = node.view();
-    let Some(force) = view.services().get(key) else { return Vec::new() };
-    let deployed = view.stacks().get(&key.stack).map_or(force.hlc, |(_, manifest)| manifest.deployed);
+    let Some(current) = view.services().get(key) else { return Vec::new() };
+    let deployed = view.stacks().get(&key.stack).map_or(current.hlc, |(_, manifest)| manifest.deployed);
     let base = ShippedFileRow { service: key.to_string(), deployed_ms: deployed.wall().0, ..ShippedFileRow::default() };
-    let workload = &force.service.spec.workload;
+    let workload = &current.service.spec.workload;
     let mut rows = Vec::new();
     for shipment in workload.shipments() {
         if shipment.purpose == Purpose::Copy {

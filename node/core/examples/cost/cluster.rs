@@ -128,23 +128,23 @@ impl Cluster {
     pub(crate) fn settle(&mut self) {
         let base = self.base();
         let mut replicas = Vec::new();
-        for (service, force) in base.view().services() {
-            let Mode::Replicated(count) = force.service.mode else { continue };
+        for (service, current) in base.view().services() {
+            let Mode::Replicated(count) = current.service.mode else { continue };
             let replica = |n| ReplicaKey { service: service.clone(), slot: Slot::Number(n) };
-            replicas.extend((1..=count).map(|n| (replica(n), force)));
+            replicas.extend((1..=count).map(|n| (replica(n), current)));
         }
-        let waiting = |(replica, force)| -> WaitingReplica<'_> {
-            let force: &&dunlin_core::view::InForce = force;
-            WaitingReplica { replica, spec: &force.service.spec, refused_by: &[] }
+        let waiting = |(replica, current)| -> WaitingReplica<'_> {
+            let current: &&dunlin_core::view::InForce = current;
+            WaitingReplica { replica, spec: &current.service.spec, refused_by: &[] }
         };
         let mut waiting: Vec<WaitingReplica<'_>> = replicas.iter().map(|(r, f)| waiting((r, f))).collect();
         waiting.sort_by_cached_key(placement::order_key);
         let heads = placement::planned_owners(&waiting, PlanInput::of(&base.view().candidates()));
         for (at, (head, waiting)) in heads.into_iter().zip(waiting).enumerate() {
             let node = head.expect("there is room");
-            let force = &base.view().services()[&waiting.replica.service];
+            let current = &base.view().services()[&waiting.replica.service];
             let epoch = Epoch(Hlc::from_wall(WALL).0);
-            let (id, mut claim) = rules::new_claim(node, waiting.replica, force, Vec::new(), Vec::new(), epoch, WALL);
+            let (id, mut claim) = rules::new_claim(node, waiting.replica, current, Vec::new(), Vec::new(), epoch, WALL);
             claim.phase = Phase::Healthy;
             claim.ready = true;
             claim.ready_once = true;

@@ -296,6 +296,6 @@ pub fn find_owner(view: &View, name: &VolumeName) -> Option<StackName> {
 pub fn list_visible_data(view: &View, grant: &Grant) -> BTreeSet<String> {
     let is_owned = |name: &&VolumeName| find_owner(view, name).is_some_and(|stack| grant.covers(stack.as_str()));
     let services = view.services().iter().filter(|(key, _)| grant.covers(key.stack.as_str()));
-    let mounted = services.flat_map(|(key, force)| force.service.spec.data(&key.stack));
+    let mounted = services.flat_map(|(key, current)| current.service.spec.data(&key.stack));
     view.volumes().keys().filter(is_owned).cloned().chain(mounted).map(|name| name.0).collect()
 }

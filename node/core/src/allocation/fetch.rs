@@ -12,15 +12,15 @@ use crate::view::{InForce, View};
 const _: () = assert!(FETCH_PATIENCE.as_millis() < RESEND.as_millis());
 
 /// The revision in force, and the attempt of its rollout.
-pub(crate) fn target(view: &View, service: &ServiceKey, force: &InForce) -> (RevisionId, Option<Hlc>) {
-    (force.revision, view.rollout(service).map(|(_, rollout)| rollout.attempt))
+pub(crate) fn target(view: &View, service: &ServiceKey, current: &InForce) -> (RevisionId, Option<Hlc>) {
+    (current.revision, view.rollout(service).map(|(_, rollout)| rollout.attempt))
 }
 
 impl OwnAllocation {
     /// Whether the image of the next revision is on this node. None if this node must first query the driver.
-    pub(crate) fn has_image(&self, view: &View, force: &InForce) -> Option<bool> {
+    pub(crate) fn has_image(&self, view: &View, current: &InForce) -> Option<bool> {
         let fetch =
-            self.fetch.as_ref().filter(|fetch| fetch.of == target(view, &self.record.replica.service, force))?;
+            self.fetch.as_ref().filter(|fetch| fetch.of == target(view, &self.record.replica.service, current))?;
         fetch.until.map(|_| fetch.is_here)
     }
 

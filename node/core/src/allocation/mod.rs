@@ -203,7 +203,7 @@ impl OwnAllocation {
     /// The data that it can write to. Without its own revision, that in force is the best guess.
     pub(crate) fn reach(&self, view: &View) -> Vec<VolumeName> {
         let service = &self.record.replica.service;
-        let spec = self.spec().or_else(|| view.services().get(service).map(|force| &force.service.spec));
+        let spec = self.spec().or_else(|| view.services().get(service).map(|current| &current.service.spec));
         spec.map(|spec| view.reach_of(service, spec)).unwrap_or_default()
     }
 

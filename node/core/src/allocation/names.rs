@@ -42,8 +42,8 @@ fn custom_name(own: &OwnAllocation) -> Option<&str> {
 }
 
 /// True if a name means a service in its networks, or is the name of one of its links.
-fn uses_name((key, force): (&ServiceKey, &InForce), name: &str) -> bool {
-    let networks = &force.service.spec.networks;
+fn uses_name((key, current): (&ServiceKey, &InForce), name: &str) -> bool {
+    let networks = &current.service.spec.networks;
     let aliases = networks.attachments.iter().flat_map(|attachment| &attachment.aliases);
     let mut names = aliases.chain(&networks.container_name).chain(networks.links.keys());
     key.service.as_str().eq_ignore_ascii_case(name) || names.any(|other| other.eq_ignore_ascii_case(name))

@@ -20,7 +20,7 @@ use crate::view::{InForce, View};
 pub struct Scaled<'a> {
     pub(super) view: &'a View,
     pub(super) key: &'a ServiceKey,
-    force: &'a InForce,
+    current: &'a InForce,
     /// Its setting.
     pub policy: Autoscale,
 }
@@ -51,26 +51,28 @@ impl<'a> Scaled<'a> {
     /// None for a service without `autoscale`.
     #[must_use]
     pub fn find(view: &'a View, key: &'a ServiceKey) -> Option<Self> {
-        let force = view.services().get(key)?;
-        Some(Self { view, key, force, policy: force.service.spec.autoscale? })
+        let current = view.services().get(key)?;
+        Some(Self { view, key, current, policy: current.service.spec.autoscale? })
     }
 
     /// All services with `autoscale`.
     pub fn list(view: &'a View) -> impl Iterator<Item = Self> {
         let services = view.services().iter();
-        services.filter_map(move |(key, force)| Some(Self { view, key, force, policy: force.service.spec.autoscale? }))
+        services.filter_map(move |(key, current)| {
+            Some(Self { view, key, current, policy: current.service.spec.autoscale? })
+        })
     }
 
     /// The number of replicas that it should have.
     #[must_use]
     pub fn size(self) -> u32 {
-        self.force.service.mode.count().unwrap_or(0)
+        self.current.service.mode.count().unwrap_or(0)
     }
 
     /// The load of one replica, in thousandths.
     #[must_use]
     pub fn target_milli(self) -> u64 {
-        self.policy.target_milli(self.force.service.spec.reservation.cpu_milli)
+        self.policy.target_milli(self.current.service.spec.reservation.cpu_milli)
     }
 
     /// The allocations that this node has to measure.
@@ -114,7 +116,7 @@ impl<'a> Scaled<'a> {
     /// True if replicas run, and all of them are ready at the current revision.
     pub(super) fn is_steady(self) -> bool {
         let mut running = self.list_live().filter(|(node, ..)| self.view.is_up(*node)).peekable();
-        running.peek().is_some() && running.all(|(.., it)| it.ready && it.revision == self.force.revision)
+        running.peek().is_some() && running.all(|(.., it)| it.ready && it.revision == self.current.revision)
     }
 
     pub(crate) fn find_hold(self) -> Option<Hold> {
@@ -126,7 +128,7 @@ impl<'a> Scaled<'a> {
             Some(Hold::Pinned)
         } else if view.wave(&key.stack).is_some() {
             Some(Hold::Wave)
-        } else if view.has_implicit_data(key, &self.force.service.spec) {
+        } else if view.has_implicit_data(key, &self.current.service.spec) {
             Some(Hold::Data)
         } else if self.policy.metric == Metric::Requests && !routes.any(|route| is_enabled(view, route.source)) {
             Some(Hold::RoutesOff)

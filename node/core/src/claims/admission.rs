@@ -26,7 +26,7 @@ use crate::view::{InForce, held, offered};
 #[derive(Clone, Copy)]
 pub(crate) struct NewClaim<'a> {
     pub(crate) replica: &'a ReplicaKey,
-    pub(crate) force: &'a InForce,
+    pub(crate) current: &'a InForce,
     /// Own allocations whose room, ports and devices the claim gets. It starts when they have ended.
     pub(crate) replaces: &'a [AllocId],
 }
@@ -53,14 +53,14 @@ pub(crate) enum AdmitError {
 impl NewClaim<'_> {
     /// Admits the claim if it fits.
     pub(crate) fn admit(self, cluster: Snapshot<'_>, wall: Wall) -> Result<Grant, AdmitError> {
-        let Self { replica, force, replaces } = self;
+        let Self { replica, current, replaces } = self;
         let Snapshot { me, config, view, .. } = cluster;
-        config.at_hand.take(force.record);
-        poison::panic_if_poisoned_for_tests(&force.service, "act");
+        config.at_hand.take(current.record);
+        poison::panic_if_poisoned_for_tests(&current.service, "act");
         if self.is_excluded(cluster) {
             return Err(AdmitError::Excluded);
         }
-        let spec = &force.service.spec;
+        let spec = &current.service.spec;
         let mine = view.nodes().get(&me);
         let replaced = || replaces.iter().filter_map(|id| view.allocation(me, *id));
         let freed = replaced().fold(Room::default(), |sum, alloc| sum.plus(&held(alloc)));
@@ -77,7 +77,7 @@ impl NewClaim<'_> {
         let ports = ports::choose(spec, replica, me, &config.header, &config.port_range, &taken, &BTreeSet::new());
         let ports = ports.map_err(|_| AdmitError::NoPort)?;
         // A job's claim counts only if it is stamped after the deploy, and the deploying node's clock may be ahead.
-        let deployed = force.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
+        let deployed = current.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
         let hlc = cluster.gossip.state().clock().max(Hlc::from_wall(wall)).max(deployed);
         let epoch = rules::next_epoch(hlc, view.highest_epoch(replica));
         Ok(Grant { epoch, ports, devices, free: offered(&config.header).minus(&reserved).base })
@@ -91,14 +91,14 @@ impl NewClaim<'_> {
         now: Instant,
         wall: Wall,
     ) -> (AllocId, OwnAllocation) {
-        let Self { replica, force, .. } = self;
+        let Self { replica, current, .. } = self;
         let (id, mut record) =
-            rules::new_claim(cluster.me, replica, force, grant.ports, grant.devices, grant.epoch, wall);
-        record.routed = routed_ports(&force.service.spec, &cluster.config.header);
+            rules::new_claim(cluster.me, replica, current, grant.ports, grant.devices, grant.epoch, wall);
+        record.routed = routed_ports(&current.service.spec, &cluster.config.header);
         let claimed = if planted(Bug::StartedBeforeDisk) { Durability::Durable } else { Durability::Staged };
-        let mut own = OwnAllocation::new(record, Some(Arc::clone(&force.service)), claimed, now);
-        own.was_ready = failure::was_ready_at(cluster, replica, force.revision);
-        own.reserve(learn::initial_reservation(cluster.view, &replica.service, &force.service.spec, grant.free));
+        let mut own = OwnAllocation::new(record, Some(Arc::clone(&current.service)), claimed, now);
+        own.was_ready = failure::was_ready_at(cluster, replica, current.revision);
+        own.reserve(learn::initial_reservation(cluster.view, &replica.service, &current.service.spec, grant.free));
         own.after = self.predecessors(cluster);
         (id, own)
     }
@@ -111,7 +111,7 @@ impl NewClaim<'_> {
             cluster.owned.map.iter().filter(|(id, own)| own.record.phase.is_live() && !self.replaces.contains(id));
         let mut others = live.map(|(_, own)| &own.record.replica).filter(|other| *other != self.replica);
         let siblings = others.clone().filter(|other| other.service == *service).count();
-        let limit = self.force.service.spec.placing.max_per_node;
+        let limit = self.current.service.spec.placing.max_per_node;
         limit.is_some_and(|most| siblings >= usize::try_from(most).unwrap_or(usize::MAX))
             || others.any(|other| cluster.view.must_be_apart(service, &other.service))
     }
@@ -123,7 +123,7 @@ impl NewClaim<'_> {
         let older =
             self.replaces.iter().filter_map(|id| owned.get(id)).filter(|own| own.record.replica == *self.replica);
         let inherited = older.flat_map(|own| own.after.iter().copied());
-        let has_data = keeps_data(self.replica, &self.force.service.spec);
+        let has_data = keeps_data(self.replica, &self.current.service.spec);
         let runs = if has_data { cluster.own_of(self.replica) } else { Vec::new() };
         let stopping =
             runs.into_iter().filter(|id| owned.get(id).is_some_and(|own| own.record.phase == Phase::Stopping));

@@ -76,27 +76,27 @@ impl Scheduler {
         if let Some(reason) = leaving {
             return stop(reason);
         }
-        let Some(force) = cluster.view.wanted(replica) else { return self.judge_unwanted(cluster, record) };
-        cluster.config.at_hand.take(force.record);
-        poison::panic_if_poisoned_for_tests(&force.service, "act");
-        if let Some(judgement) = judge_job(cluster, record, force) {
+        let Some(current) = cluster.view.wanted(replica) else { return self.judge_unwanted(cluster, record) };
+        cluster.config.at_hand.take(current.record);
+        poison::panic_if_poisoned_for_tests(&current.service, "act");
+        if let Some(judgement) = judge_job(cluster, record, current) {
             return judgement;
         }
-        let is_current = record.revision == force.revision;
+        let is_current = record.revision == current.revision;
         if has_ended(record) && (is_current || cluster.view.unmet_dependency(&replica.service).is_some()) {
             return Judgement::Keep;
         }
-        if let Some(misfit) = cannot_stay(cluster, replica, binding_spec(own, force)) {
+        if let Some(misfit) = cannot_stay(cluster, replica, binding_spec(own, current)) {
             return Judgement::Stop(misfit.to_string());
         }
         let is_leaving = cluster.view.is_leaving(cluster.me, record);
-        if is_leaving && let Some(judgement) = self.judge_leaving(cluster, record, force) {
+        if is_leaving && let Some(judgement) = self.judge_leaving(cluster, record, current) {
             return judgement;
         }
-        match find_rivals(cluster, id, own, force, now) {
+        match find_rivals(cluster, id, own, current, now) {
             Rivals::Winner(node) => Judgement::Yield(node),
             Rivals::SuccessorReady => stop("the new revision is ready elsewhere"),
-            Rivals::None if is_current && !is_leaving => judge_group(cluster, replica, &force.service),
+            Rivals::None if is_current && !is_leaving => judge_group(cluster, replica, &current.service),
             Rivals::None | Rivals::SuccessorStarting if is_current || is_leaving => Judgement::Keep,
             // This host could not start the new revision.
             Rivals::None
@@ -104,8 +104,8 @@ impl Scheduler {
             {
                 Judgement::Keep
             }
-            Rivals::None => self.judge_outdated(cluster, id, own, force, false, now),
-            Rivals::SuccessorStarting => self.judge_outdated(cluster, id, own, force, true, now),
+            Rivals::None => self.judge_outdated(cluster, id, own, current, false, now),
+            Rivals::SuccessorStarting => self.judge_outdated(cluster, id, own, current, true, now),
         }
     }
 
@@ -122,9 +122,9 @@ impl Scheduler {
     }
 
     /// Judges an allocation that must leave this node. None if it does not stop yet.
-    fn judge_leaving(&self, cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Option<Judgement> {
+    fn judge_leaving(&self, cluster: Snapshot<'_>, record: &Allocation, current: &InForce) -> Option<Judgement> {
         let is_overdue = self.draining.is_overdue();
-        if force.service.mode.job().is_some() && record.phase != Phase::Pending && !is_overdue {
+        if current.service.mode.job().is_some() && record.phase != Phase::Pending && !is_overdue {
             return None;
         }
         if matches!(record.replica.slot, Slot::Node(_)) {
@@ -138,10 +138,10 @@ impl Scheduler {
             return Some(Judgement::Stop(cause));
         }
         // A replica that must never run twice, or that serves no clients, stops before its successor is ready.
-        let goes_first = matches!(force.service.spec.prefer, Prefer::New | Prefer::Majority) || !record.ready;
+        let goes_first = matches!(current.service.spec.prefer, Prefer::New | Prefer::Majority) || !record.ready;
         let (node, _) = drain::successors(cluster.view, &record.replica).find(|(_, other)| {
             // A claim at an old revision does not count as the successor of one at the current revision.
-            (other.revision == force.revision || record.revision != force.revision) && (other.ready || goes_first)
+            (other.revision == current.revision || record.revision != current.revision) && (other.ready || goes_first)
         })?;
         if !goes_first && drain::group_waits_on(cluster.view, &record.replica.service, cluster.me) {
             return None;
@@ -155,18 +155,18 @@ impl Scheduler {
         cluster: Snapshot<'_>,
         id: AllocId,
         own: &OwnAllocation,
-        force: &InForce,
+        current: &InForce,
         has_successor: bool,
         now: Instant,
     ) -> Judgement {
         let replica = &own.record.replica;
         if !has_ended(&own.record) {
-            if starts_beside(cluster, id, replica, &force.service.spec, has_successor)
-                || !self.turns.has_turn(cluster.view, replica, force, now)
+            if starts_beside(cluster, id, replica, &current.service.spec, has_successor)
+                || !self.turns.has_turn(cluster.view, replica, current, now)
             {
                 return Judgement::Keep;
             }
-            if let Some(judgement) = wait_for_image(cluster, own, force, has_successor) {
+            if let Some(judgement) = wait_for_image(cluster, own, current, has_successor) {
                 return judgement;
             }
         }
@@ -174,8 +174,8 @@ impl Scheduler {
             stop("the new revision is claimed elsewhere")
         } else if cluster.owned.should_outlast_strays(id) {
             Judgement::Keep
-        } else if cluster.owned.strays.is_empty() && affinities_allow(cluster, &own.record, force) {
-            Judgement::Replace(force.clone())
+        } else if cluster.owned.strays.is_empty() && affinities_allow(cluster, &own.record, current) {
+            Judgement::Replace(current.clone())
         } else {
             stop(CANNOT_REPLACE)
         }
@@ -204,14 +204,14 @@ pub(super) const fn has_ended(record: &Allocation) -> bool {
 }
 
 /// Applies the rules for jobs. None if the ordinary rules decide.
-fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Option<Judgement> {
-    force.service.mode.job()?;
+fn judge_job(cluster: Snapshot<'_>, record: &Allocation, current: &InForce) -> Option<Judgement> {
+    current.service.mode.job()?;
     let view = cluster.view;
     let service = &record.replica.service;
     let finished =
         || view.finish(&record.replica).map(|end| Judgement::Stop(format!("{:?} has finished it", end.node)));
     let Slot::Run(due, _) = record.replica.slot else {
-        if record.revision != force.revision || !view.is_current_run(record) {
+        if record.revision != current.revision || !view.is_current_run(record) {
             return Some(stop("its job has begun anew"));
         }
         return if has_ended(record) { Some(Judgement::Keep) } else { finished() };
@@ -221,39 +221,39 @@ fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Opt
         return Some(if is_past { stop("later runs have ended") } else { Judgement::Keep });
     }
     // A scheduled run that an earlier deploy began continues at its revision.
-    let continues = record.revision != force.revision && !view.is_drained(cluster.me);
+    let continues = record.revision != current.revision && !view.is_drained(cluster.me);
     finished()
         .or_else(|| view.is_replaced(service, due).then(|| stop("a later run has come due")))
         .or_else(|| continues.then_some(Judgement::Keep))
 }
 
 /// Compares an own allocation with the other live claims on its replica.
-fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, force: &InForce, now: Instant) -> Rivals {
+fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, current: &InForce, now: Instant) -> Rivals {
     let view = cluster.view;
     let record = &own.record;
     // This node itself can have a second claim, if it booted from a disk that was slightly behind its peers.
     let others = view.of_replica(&record.replica).filter(|(node, other_id, other)| {
-        (*node, *other_id) != (cluster.me, id) && other.phase.is_live() && view.counts(*node, &record.replica, force)
+        (*node, *other_id) != (cluster.me, id) && other.phase.is_live() && view.counts(*node, &record.replica, current)
     });
     let claim = |node, alloc: &Allocation| {
         let ready_once = if planted(Bug::LiveHealthDecides) { alloc.ready } else { alloc.ready_once };
         ClaimView { epoch: alloc.epoch, node, ready_once }
     };
     let mine = claim(cluster.me, record);
-    let prefer = preference(&force.service);
-    let is_old = record.revision != force.revision;
+    let prefer = preference(&current.service);
+    let is_old = record.revision != current.revision;
     let is_leaving = view.is_leaving(cluster.me, record);
     let mut found = Rivals::None;
     for (node, other_id, other) in others {
         // Two old revisions count as equal: one of them runs while the rollout waits.
-        let is_same = other.revision == record.revision || (is_old && other.revision != force.revision);
+        let is_same = other.revision == record.revision || (is_old && other.revision != current.revision);
         // Between a leaving claim and its successor, the rules of the drain decide.
         let is_rival = is_same && (view.is_leaving(node, other) == is_leaving || planted(Bug::DrainedStays));
         let yields = || rules::yields(&mine, record.phase, &claim(node, other), other.phase, prefer);
         if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {
             return Rivals::Winner(node);
         }
-        if is_old && other.revision == force.revision && found != Rivals::SuccessorReady {
+        if is_old && other.revision == current.revision && found != Rivals::SuccessorReady {
             found = if other.ready { Rivals::SuccessorReady } else { Rivals::SuccessorStarting };
         }
     }
@@ -287,45 +287,45 @@ fn starts_beside(
 fn wait_for_image(
     cluster: Snapshot<'_>,
     own: &OwnAllocation,
-    force: &InForce,
+    current: &InForce,
     has_successor: bool,
 ) -> Option<Judgement> {
     let replica = &own.record.replica;
     let is_container = |spec: &ServiceSpec| matches!(spec.workload, Workload::Docker(_));
-    if !own.record.ready_once || !is_container(&force.service.spec) {
+    if !own.record.ready_once || !is_container(&current.service.spec) {
         return None;
     }
     if has_successor {
-        return successor_may_be_pulling(cluster, replica, force).then_some(Judgement::Keep);
+        return successor_may_be_pulling(cluster, replica, current).then_some(Judgement::Keep);
     }
     // While a container runs here, a missing engine is only restarting.
     let has_engine =
         own.spec().is_some_and(is_container) || cluster.config.header.drivers.contains(&DriverKind::Docker);
-    if !has_engine || cannot_stay(cluster, replica, &force.service.spec).is_some() {
+    if !has_engine || cannot_stay(cluster, replica, &current.service.spec).is_some() {
         return None;
     }
-    match own.has_image(cluster.view, force) {
+    match own.has_image(cluster.view, current) {
         Some(true) => None,
         Some(false) => Some(Judgement::Keep),
-        None => Some(Judgement::FetchImage(force.clone())),
+        None => Some(Judgement::FetchImage(current.clone())),
     }
 }
 
 /// True if only other nodes claim the new revision, and none of them has started it.
-fn successor_may_be_pulling(cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InForce) -> bool {
+fn successor_may_be_pulling(cluster: Snapshot<'_>, replica: &ReplicaKey, current: &InForce) -> bool {
     let mut successors = cluster.view.of_replica(replica).filter(|(node, _, alloc)| {
-        alloc.revision == force.revision && alloc.phase.is_live() && cluster.view.counts(*node, replica, force)
+        alloc.revision == current.revision && alloc.phase.is_live() && cluster.view.counts(*node, replica, current)
     });
     // If the replica must never run twice, its successor is waiting for this allocation to end.
-    !cluster.view.is_lone(&replica.service, &force.service.spec)
+    !cluster.view.is_lone(&replica.service, &current.service.spec)
         && successors
             .all(|(node, _, alloc)| node != cluster.me && matches!(alloc.phase, Phase::Pending | Phase::Starting))
 }
 
 /// True if the affinities of a new revision let it start where the old revision runs.
-fn affinities_allow(cluster: Snapshot<'_>, old: &Allocation, force: &InForce) -> bool {
+fn affinities_allow(cluster: Snapshot<'_>, old: &Allocation, current: &InForce) -> bool {
     let replica = &old.replica;
-    let spec = &force.service.spec;
+    let spec = &current.service.spec;
     let avoided = cluster.view.anti_affinities();
     if !old.phase.is_live()
         || (!placement::has_hard_rules(&spec.placing) && avoided.against(&replica.service).is_empty())
@@ -374,7 +374,7 @@ pub(crate) fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &Se
 /// The specification whose constraints apply to an allocation. An old revision keeps its own constraints until its turn
 /// in the rollout, so that a typo in a new constraint cannot stop all replicas at once. A global service's slot never
 /// gets a turn on a node where the new revision cannot run, so the new constraints apply to it at once.
-fn binding_spec<'a>(own: &'a OwnAllocation, force: &'a InForce) -> &'a ServiceSpec {
-    let is_old = own.record.revision != force.revision && !matches!(own.record.replica.slot, Slot::Node(_));
-    own.spec().filter(|_| is_old).unwrap_or(&force.service.spec)
+fn binding_spec<'a>(own: &'a OwnAllocation, current: &'a InForce) -> &'a ServiceSpec {
+    let is_old = own.record.revision != current.revision && !matches!(own.record.replica.slot, Slot::Node(_));
+    own.spec().filter(|_| is_old).unwrap_or(&current.service.spec)
 }

@@ -183,7 +183,7 @@ impl World {
     }
 
     fn is_refused(&self, replica: &ReplicaKey, node: &Node) -> bool {
-        let revision = self.services.get(&replica.service).map(|force| force.revision);
+        let revision = self.services.get(&replica.service).map(|current| current.revision);
         self.refusals.iter().any(|refusal| {
             let is_meant =
                 refusal.replica == *replica || (refusal.of_service && refusal.replica.service == replica.service);
@@ -220,8 +220,8 @@ impl World {
             }
         }
         // The anti-affinities of other services against this one apply too.
-        let keeps_away = |(other, force): (&ServiceKey, &InForce)| {
-            let mut rules = force.service.spec.placing.affinities.iter().filter(|a| a.anti && a.weight.is_none());
+        let keeps_away = |(other, current): (&ServiceKey, &InForce)| {
+            let mut rules = current.service.spec.placing.affinities.iter().filter(|a| a.anti && a.weight.is_none());
             rules.any(|rule| rule.target(&other.stack) == *own && self.near(other, rule.label.as_deref(), node) > 0)
         };
         (!self.services.iter().any(keeps_away)).then_some(unmet)
@@ -320,9 +320,9 @@ impl World {
         let devices = device::choose(&spec.placing.devices, &at.header.supply, &units).expect("it fits");
         let ports = numbers(&replica.service, spec, at, ports).expect("they are free");
         let routed = ports::routed_ports(spec, &at.header);
-        let force = &self.services[&replica.service];
+        let current = &self.services[&replica.service];
         let epoch = Epoch(self.claimed);
-        let (id, mut alloc) = rules::new_claim(node, replica, force, ports, devices, epoch, Wall(0));
+        let (id, mut alloc) = rules::new_claim(node, replica, current, ports, devices, epoch, Wall(0));
         alloc.phase = Phase::Running;
         alloc.routed = routed;
         self.claims.push(Claim { node, id, alloc });

@@ -40,7 +40,7 @@ impl View {
             room: Room { base: alloc.reservation.minus(&alloc.learnt), ..held(alloc) },
             ports: dunlin_placement::ports::host_ports(alloc).collect(),
             devices: alloc.held.as_ref().map(|held| held.devices.clone()).unwrap_or_default(),
-            spec: self.wanted(&alloc.replica).map(|force| &force.service.spec),
+            spec: self.wanted(&alloc.replica).map(|current| &current.service.spec),
             is_stopping: alloc.phase == Phase::Stopping,
         };
         holding.map(|(id, alloc)| tenant((id, alloc))).collect()
@@ -48,8 +48,8 @@ impl View {
 
     /// True if a replica of this priority may preempt any deployed service.
     pub(crate) fn has_preemptible(&self, priority: i32) -> bool {
-        self.services().values().any(|force| {
-            let spec = &force.service.spec;
+        self.services().values().any(|current| {
+            let spec = &current.service.spec;
             let is_equal = planted(Bug::PreemptsItsLike) && spec.priority == priority;
             (spec.priority < priority || is_equal) && spec.placing.preemptible.by(priority)
         })
@@ -106,7 +106,7 @@ pub(super) fn prospects(
     let mut prospects = BTreeMap::new();
     let mut has_victims = BTreeMap::new();
     let mut may_preempt = |w: &WaitingReplica<'_>| {
-        let revision = view.wanted(w.replica).map(|force| force.revision);
+        let revision = view.wanted(w.replica).map(|current| current.revision);
         // A replica that still runs somewhere, as during a drain or an update, preempts nothing.
         view.active_wave(&w.replica.service.stack).is_none()
             && *has_victims.entry(w.spec.priority).or_insert_with(|| view.has_preemptible(w.spec.priority))

@@ -40,13 +40,13 @@ pub(crate) struct Conditions {
 /// A replica that waits for an owner.
 struct Unowned {
     replica: ReplicaKey,
-    force: InForce,
+    current: InForce,
     refused: ActiveRefusals,
 }
 
 impl Unowned {
     fn as_waiting(&self) -> WaitingReplica<'_> {
-        WaitingReplica { replica: &self.replica, spec: &self.force.service.spec, refused_by: &self.refused.by }
+        WaitingReplica { replica: &self.replica, spec: &self.current.service.spec, refused_by: &self.refused.by }
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Round {
 /// A claim that this node should make now.
 pub(crate) struct Attempt {
     pub(crate) replica: ReplicaKey,
-    pub(crate) force: InForce,
+    pub(crate) current: InForce,
     /// Own allocations to preempt once the claim is made.
     pub(crate) victims: Vec<AllocId>,
     /// Own allocations whose room the claim gets: the victims, and those that are stopping already.
@@ -125,7 +125,7 @@ impl Scheduler {
         while let Some((index, (unowned, position))) = round.rest.next() {
             let Round { step, now, .. } = *round;
             let replica = &unowned.replica;
-            let position = wave::ladder_position(cluster, replica, &unowned.force, position);
+            let position = wave::ladder_position(cluster, replica, &unowned.current, position);
             let is_held = round.isolated_until > round.free_since && cluster.view.highest_epoch(replica).is_some();
             let free_since = if is_held { round.isolated_until } else { round.free_since };
             let fits_nowhere = round.nowhere.binary_search(&index).is_ok();
@@ -140,19 +140,19 @@ impl Scheduler {
                 }
                 Some(_) => {
                     round.is_as_planned &= position == Some(0);
-                    let Unowned { force, .. } = &unowned;
-                    if !cluster.owned.is_retrying_start(&replica.service, force.revision)
-                        && (round.is_as_planned || fits_unplanned(cluster, replica, &force.service.spec))
+                    let Unowned { current, .. } = &unowned;
+                    if !cluster.owned.is_retrying_start(&replica.service, current.revision)
+                        && (round.is_as_planned || fits_unplanned(cluster, replica, &current.service.spec))
                     {
-                        let Unowned { replica, force, .. } = unowned;
-                        return Some(Attempt { replica, force, victims: Vec::new(), replaces: Vec::new() });
+                        let Unowned { replica, current, .. } = unowned;
+                        return Some(Attempt { replica, current, victims: Vec::new(), replaces: Vec::new() });
                     }
                     round.is_as_planned = false;
                     Some(now + RETRY)
                 }
                 None if !fits_nowhere => unowned.refused.ends,
                 None => {
-                    let patience = || preempt::patience(cluster.view, replica, unowned.force.revision);
+                    let patience = || preempt::patience(cluster.view, replica, unowned.current.revision);
                     let prospect = round.prospects.get(&index).copied();
                     match preempt::record_prospect(
                         &mut self.schedule,
@@ -168,7 +168,7 @@ impl Scheduler {
                             Some((victims, replaces)) => {
                                 return Some(Attempt {
                                     replica: unowned.replica,
-                                    force: unowned.force,
+                                    current: unowned.current,
                                     victims,
                                     replaces,
                                 });
@@ -208,28 +208,28 @@ impl Scheduler {
         let mut unowned = Vec::with_capacity(due.len());
         let mut revisions = BTreeMap::new();
         for replica in due {
-            let Some(force) = self.revision_to_claim(cluster, &replica, now) else {
+            let Some(current) = self.revision_to_claim(cluster, &replica, now) else {
                 self.schedule.cancel_wait(&replica, now);
                 continue;
             };
             // Without a majority no node could run it, so it must not take room in the plan.
-            let lacks_majority = force.service.spec.prefer == Prefer::Majority && !has_majority;
+            let lacks_majority = current.service.spec.prefer == Prefer::Majority && !has_majority;
             if isolated_until > now && view.highest_epoch(&replica).is_some() {
                 self.schedule.reschedule(&replica, Some(isolated_until));
             } else if lacks_majority || awaits_cluster_clock(cluster, &replica) {
                 self.schedule.reschedule(&replica, Some(now + RETRY));
             } else {
-                let revision = force.revision;
+                let revision = current.revision;
                 // Replicas of one revision share one specification: its memory address is a plan's cache key.
-                let (force, not_starting) = revisions
+                let (current, not_starting) = revisions
                     .entry((replica.service.clone(), revision))
-                    .or_insert_with(|| (force, view.start_refusals(&replica.service, revision, now)));
+                    .or_insert_with(|| (current, view.start_refusals(&replica.service, revision, now)));
                 let refused = view.active_refusals(&replica, revision, not_starting, now);
-                unowned.push(Unowned { replica, force: force.clone(), refused });
+                unowned.push(Unowned { replica, current: current.clone(), refused });
             }
         }
         unowned.sort_by_cached_key(|entry| {
-            let service = &entry.force.service;
+            let service = &entry.current.service;
             let seniority = self.schedule.seniority(&entry.replica, service.mode.job().is_some());
             (Reverse(service.spec.priority), seniority, placement::order_key(&entry.as_waiting()))
         });
@@ -240,46 +240,50 @@ impl Scheduler {
     fn revision_to_claim(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, now: Instant) -> Option<InForce> {
         self.turns
             .due_revision(cluster.view, replica, now)
-            .filter(|force| self.needs_owner(cluster, replica, force, now))
+            .filter(|current| self.needs_owner(cluster, replica, current, now))
     }
 
     /// True if a replica has no owner, has only drained ones, or may start its new revision beside the old one.
-    fn needs_owner(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InForce, now: Instant) -> bool {
+    fn needs_owner(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, current: &InForce, now: Instant) -> bool {
         let view = cluster.view;
-        match view.ownership(replica, force.revision) {
-            Ownership::Unowned => view.stopping_on(replica, &force.service.spec).is_none(),
-            Ownership::Draining | Ownership::Owned if view.may_have_unpublished_home(replica, &force.service.spec) => {
+        match view.ownership(replica, current.revision) {
+            Ownership::Unowned => view.stopping_on(replica, &current.service.spec).is_none(),
+            Ownership::Draining | Ownership::Owned
+                if view.may_have_unpublished_home(replica, &current.service.spec) =>
+            {
                 false
             }
             // A job finishes on the drained node instead of starting again elsewhere.
             Ownership::Draining => {
-                let is_current = || view.of_replica(replica).any(|(_, _, alloc)| alloc.revision == force.revision);
-                force.service.mode.job().is_none()
+                let is_current = || view.of_replica(replica).any(|(_, _, alloc)| alloc.revision == current.revision);
+                current.service.mode.job().is_none()
                     && self.draining.may_move(view, replica, now)
-                    && (is_current() || self.turns.has_turn(view, replica, force, now))
+                    && (is_current() || self.turns.has_turn(view, replica, current, now))
             }
             Ownership::Owned => {
                 let starts_first = view.update_policy(&replica.service).order == UpdateOrder::StartFirst;
-                (starts_first || is_stuck_elsewhere(cluster, replica, force, now))
-                    && view.is_superseded(replica, force.revision)
+                (starts_first || is_stuck_elsewhere(cluster, replica, current, now))
+                    && view.is_superseded(replica, current.revision)
                     // The claim may be of a newer revision that this version cannot read.
                     && view.is_stack_intact(&replica.service.stack)
-                    && self.turns.has_turn(view, replica, force, now)
+                    && self.turns.has_turn(view, replica, current, now)
             }
         }
     }
 }
 
 /// True if another node keeps the old revision because it cannot get the new image, and a second instance may run.
-fn is_stuck_elsewhere(cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InForce, now: Instant) -> bool {
+fn is_stuck_elsewhere(cluster: Snapshot<'_>, replica: &ReplicaKey, current: &InForce, now: Instant) -> bool {
     let is_stuck = cluster.view.refusals(replica).any(|(node, refusal)| {
         node != cluster.me
-            && refusal.revision == force.revision
+            && refusal.revision == current.revision
             && refusal.until > now
             && matches!(refusal.reason, RefusalReason::StartFailed(_))
             && cluster.view.of_replica(replica).any(|(on, _, alloc)| on == node && alloc.phase.is_live())
     });
-    is_stuck && matches!(replica.slot, Slot::Number(_)) && !cluster.view.is_lone(&replica.service, &force.service.spec)
+    is_stuck
+        && matches!(replica.slot, Slot::Number(_))
+        && !cluster.view.is_lone(&replica.service, &current.service.spec)
 }
 
 /// True for a scheduled run while this node has live peers and has not compared its clock with theirs.

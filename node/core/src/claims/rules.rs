@@ -101,18 +101,18 @@ pub fn yields(mine: &ClaimView, phase: Phase, other: &ClaimView, other_phase: Ph
 pub fn new_claim(
     node: NodeId,
     replica: &ReplicaKey,
-    force: &InForce,
+    current: &InForce,
     ports: Vec<PublishedPort>,
     devices: Vec<DeviceHold>,
     epoch: Epoch,
     wall: Wall,
 ) -> (AllocId, Allocation) {
     let record = Allocation {
-        reservation: force.service.spec.reservation,
+        reservation: current.service.spec.reservation,
         ports,
         since: wall,
-        held: ExtraReservation { further: force.service.spec.placing.further, devices }.boxed(),
-        ..Allocation::pending(replica.clone(), force.revision, epoch)
+        held: ExtraReservation { further: current.service.spec.placing.further, devices }.boxed(),
+        ..Allocation::pending(replica.clone(), current.revision, epoch)
     };
     (AllocId::of(replica, epoch, node), record)
 }
@@ -120,9 +120,7 @@ pub fn new_claim(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::refusal::REFUSAL_FIRST;
-    use crate::view::refusal::REFUSAL_LAST;
-    use crate::view::refusal::refusal_backoff;
+    use crate::view::refusal::{REFUSAL_FIRST, REFUSAL_LAST, refusal_backoff};
 
     #[test]
     fn wait_grows_one_step_per_position_then_doubles() {

@@ -78,7 +78,7 @@ impl Scheduler {
 
     /// Marks every wanted slot of a service.
     pub(crate) fn mark_service(&mut self, cluster: Snapshot<'_>, service: &ServiceKey) {
-        let count = cluster.view.services().get(service).and_then(|force| force.service.mode.count());
+        let count = cluster.view.services().get(service).and_then(|current| current.service.mode.count());
         self.mark_slots(cluster, service, count.unwrap_or(0));
     }
 
@@ -104,7 +104,7 @@ impl Scheduler {
 
     /// Marks every replica that this node has claimed, and its slots of global services.
     pub(crate) fn mark_own_slots(&mut self, cluster: Snapshot<'_>) {
-        for (service, _) in cluster.view.services().iter().filter(|(_, force)| force.service.mode.is_global()) {
+        for (service, _) in cluster.view.services().iter().filter(|(_, current)| current.service.mode.is_global()) {
             self.mark(ReplicaKey { service: service.clone(), slot: Slot::Node(cluster.me) });
         }
         self.mark_all_own(cluster.owned);
@@ -112,9 +112,9 @@ impl Scheduler {
 
     /// Marks the own allocations of a service that run an old revision: their turn may have come.
     pub(crate) fn mark_outdated(&mut self, cluster: Snapshot<'_>, service: &ServiceKey) {
-        let Some(force) = cluster.view.services().get(service) else { return };
+        let Some(current) = cluster.view.services().get(service) else { return };
         // Revisions are compared first: nearly all are current, and names cost more to compare.
-        let others = cluster.owned.map.values().filter(|own| own.record.revision != force.revision);
+        let others = cluster.owned.map.values().filter(|own| own.record.revision != current.revision);
         let old = others.map(|own| &own.record.replica).filter(|replica| replica.service == *service);
         old.for_each(|replica| self.mark(replica.clone()));
     }
@@ -124,7 +124,7 @@ impl Scheduler {
         let is_old = |own: &&OwnAllocation| {
             let service = &own.record.replica.service;
             is_selected(service)
-                && cluster.view.services().get(service).is_some_and(|force| force.revision != own.record.revision)
+                && cluster.view.services().get(service).is_some_and(|current| current.revision != own.record.revision)
         };
         cluster.owned.map.values().filter(is_old).for_each(|own| self.mark(own.record.replica.clone()));
     }

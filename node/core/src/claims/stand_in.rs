@@ -63,11 +63,11 @@ pub(super) fn must_stand_in(
     record: &Allocation,
     may_stay: impl Fn(&ServiceSpec) -> bool,
 ) -> bool {
-    let Some(force) = cluster.view.services().get(&record.replica.service) else { return false };
+    let Some(current) = cluster.view.services().get(&record.replica.service) else { return false };
     record.ready
-        && record.revision == force.revision
-        && !cluster.view.is_lone(&record.replica.service, &force.service.spec)
+        && record.revision == current.revision
+        && !cluster.view.is_lone(&record.replica.service, &current.service.spec)
         && !cluster.view.is_drained(cluster.me)
-        && is_needed(cluster.view, record, force.service.mode)
-        && may_stay(&force.service.spec)
+        && is_needed(cluster.view, record, current.service.mode)
+        && may_stay(&current.service.spec)
 }

@@ -106,18 +106,33 @@ pub enum MoveOutcome {
     Failed(MoveFailure),
 }
 
-/// Why a step of a move has failed.
+/// Why a step of a move has failed. Peers read it as JSON, under the names of version 0.3.0.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MoveFailure {
     /// A node, an engine or the network has failed, so a later attempt may succeed.
-    Passing(String),
+    #[serde(rename = "Passing")]
+    Transient(String),
     /// An operator has to act.
-    Lasting(String),
+    #[serde(rename = "Lasting")]
+    Permanent(String),
 }
 
 impl fmt::Display for MoveFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Passing(why) | Self::Lasting(why)) = self;
+        let (Self::Transient(why) | Self::Permanent(why)) = self;
         f.write_str(why)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_keeps_its_released_names_in_json() {
+        let failures = [MoveFailure::Transient("timeout".into()), MoveFailure::Permanent("no room".into())];
+        let json = r#"[{"Passing":"timeout"},{"Lasting":"no room"}]"#;
+        assert_eq!(serde_json::to_string(&failures).unwrap(), json);
+        assert_eq!(serde_json::from_str::<[MoveFailure; 2]>(json).unwrap(), failures);
     }
 }

@@ -210,7 +210,7 @@ impl Holder {
             (Goal::Purge(volume), Some(view)) => history::plan_purge(view, disk, volume),
             (Goal::Retire { .. } | Goal::MakeRoom, _) => Vec::new(),
             (Goal::Release { .. } | Goal::Purge(_), None) => {
-                return Err(MoveFailure::Passing("its agent is starting".to_string()));
+                return Err(MoveFailure::Transient("its agent is starting".to_string()));
             }
         })
     }
@@ -223,7 +223,7 @@ impl Holder {
 }
 
 fn lacks_cut() -> MoveFailure {
-    MoveFailure::Lasting("the first copy is not complete".to_string())
+    MoveFailure::Permanent("the first copy is not complete".to_string())
 }
 
 fn unseal(disk: &Inventory) -> impl Iterator<Item = Operation> {
@@ -251,14 +251,14 @@ fn plan_installation(disk: &Inventory, data: &MovedData) -> Plan {
 
     for (name, since) in data {
         let seal = disk.seals.get(name).filter(|seal| seal.since == *since);
-        let seal = seal.ok_or_else(|| MoveFailure::Lasting(format!("the copy of {} is gone", name.describe())))?;
+        let seal = seal.ok_or_else(|| MoveFailure::Permanent(format!("the copy of {} is gone", name.describe())))?;
         if seal.is_installed {
             continue;
         }
         // The records of one handover may arrive apart.
         let mut waiting = disk.seals.iter().filter(|(_, other)| other.id == seal.id && !other.is_installed);
         if let Some((other, _)) = waiting.find(|(other, _)| !data.contains_key(*other)) {
-            return Err(MoveFailure::Passing(format!("this node is not the home of {other} yet")));
+            return Err(MoveFailure::Transient(format!("this node is not the home of {other} yet")));
         }
         plan.push(Operation::Install(name.clone()));
     }
@@ -270,7 +270,7 @@ fn plan_installation(disk: &Inventory, data: &MovedData) -> Plan {
 
 fn plan_release(view: &View, group: GroupId, disk: &Inventory, roots: &[VolumeName], needs_point: bool) -> Plan {
     if disk.seals.values().any(|seal| !seal.is_installed && view.moves().contains_key(&seal.id)) {
-        return Err(MoveFailure::Passing("other data of its group is arriving".to_string()));
+        return Err(MoveFailure::Transient("other data of its group is arriving".to_string()));
     }
 
     let mut plan: Vec<Operation> = unseal(disk).collect();

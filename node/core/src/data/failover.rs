@@ -1,19 +1,19 @@
 //! Lets the standby of a group take over by itself, and keeps two nodes from ever using the group at once.
 //!
-//! A home *arms* a group once all containers that use it run under the group's lease. The *heir* takes over once that
-//! lease has expired. `docs/src/design/failover.md` has the protocol and its invariants.
+//! A home *arms* a group once all containers that use it run under the group's lease. The *standby* takes over once
+//! that lease has expired. `docs/src/design/failover.md` has the protocol and its invariants.
 
 pub(crate) mod conditions;
 mod departure;
 mod guards;
-mod heir;
 mod home;
+mod takeover;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use conditions::{Unarmed, binds, find_heir, find_successor, overlaps};
+use conditions::{Unarmed, binds, find_standby, find_successor, overlaps};
 use departure::Departure;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
@@ -22,9 +22,9 @@ use dunlin_gossip::model::{AllocId, Arming, Epoch, GroupId, MoveKind, MoveOrder,
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 use guards::Guards;
-pub use heir::MAX_LOSS;
-use heir::Watch;
 use home::Duty;
+pub use takeover::MAX_LOSS;
+use takeover::Watch;
 
 use crate::allocation::{OwnAllocation, earliest};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, DriverCommand};
@@ -34,9 +34,9 @@ use crate::lease::terms::MIN_TO_START;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
 
-/// The pause between updates while this node is the home or the heir of a group.
+/// The pause between updates while this node is the home or the standby of a group.
 const TICK: Duration = Duration::from_secs(2);
-/// The heirs are chosen again this often, because they also depend on the time and on the voters.
+/// The standbys are chosen again this often, because they also depend on the time and on the voters.
 const PLAN_PAUSE: Duration = Duration::from_secs(10);
 /// An armed standby saves the age of its copy this often. After a blackout, up to this much counts as lost writes.
 const AGE_PAUSE: Duration = Duration::from_secs(10);
@@ -95,7 +95,7 @@ fn require_cut(
     record: Option<&Succession>,
     standby: NodeId,
 ) -> Result<NodeId, Unarmed> {
-    let is_armed = record.and_then(Succession::heir) == Some(standby);
+    let is_armed = record.and_then(Succession::standby) == Some(standby);
     if is_armed || protector.is_feeding(id, standby) { Ok(standby) } else { Err(Unarmed::NoCurrentCopy) }
 }
 
@@ -133,12 +133,12 @@ impl Tick<'_> {
     }
 }
 
-/// The failover of the groups of which this node is the home or the heir.
+/// The failover of the groups of which this node is the home or the standby.
 #[derive(Clone, Debug)]
 pub(crate) struct Failover {
     booted: Instant,
-    /// The heir of each own group that asks for failover, or why it has none. None before the first update.
-    heirs: Option<BTreeMap<GroupId, Result<NodeId, Unarmed>>>,
+    /// The standby of each own group that asks for failover, or why it has none. None before the first update.
+    standbys: Option<BTreeMap<GroupId, Result<NodeId, Unarmed>>>,
     plan_at: Instant,
     save_ages_at: Instant,
     duties: BTreeMap<GroupId, Duty>,
@@ -155,7 +155,7 @@ impl Failover {
     pub(crate) fn new(view: &View, now: Instant) -> Self {
         Self {
             booted: now,
-            heirs: None,
+            standbys: None,
             plan_at: now,
             save_ages_at: now,
             duties: BTreeMap::new(),
@@ -309,15 +309,15 @@ impl Failover {
         let view = cluster.view;
         let mut effects = FailoverEffects::default();
         let must_wait = self.writing > durable || !cluster.gossip.is_synced();
-        if self.heirs.is_none() {
+        if self.standbys.is_none() {
             self.guards.adopt(cluster);
         }
         if self.plan_at <= now {
             self.plan(situation, must_wait, wall, &mut effects);
         }
-        let heirs = self.heirs.get_or_insert_default();
-        let own = view.successions().iter().filter(|(_, it)| it.home == cluster.me || it.heir() == Some(cluster.me));
-        let known = heirs.keys().chain(self.duties.keys()).chain(self.watches.keys());
+        let standbys = self.standbys.get_or_insert_default();
+        let own = view.successions().iter().filter(|(_, it)| it.home == cluster.me || it.standby() == Some(cluster.me));
+        let known = standbys.keys().chain(self.duties.keys()).chain(self.watches.keys());
         let ids: BTreeSet<GroupId> = own.map(|(id, _)| id).chain(known).copied().collect();
         let mut due = (!ids.is_empty() || must_wait).then(|| now + TICK);
         for id in ids {
@@ -325,13 +325,13 @@ impl Failover {
             let tenure = tenures.get(&id);
             let mut tick =
                 Tick { situation, id, record, tenure, must_wait, effects: &mut effects, due: &mut due, wall };
-            let heir = match &self.departure {
+            let standby = match &self.departure {
                 Some(departure) => departure.find_standby(view, id).map(Ok),
-                None => heirs.get(&id).cloned().map(|heir| require_cut(protector, id, record, heir?)),
+                None => standbys.get(&id).cloned().map(|standby| require_cut(protector, id, record, standby?)),
             };
             let mut duty = self.duties.remove(&id).unwrap_or_default();
             let mut watch = self.watches.remove(&id).unwrap_or_else(|| Watch::new(self.booted, now));
-            if let Some(wish) = duty.update(&mut tick, heir.as_ref(), &self.guards) {
+            if let Some(wish) = duty.update(&mut tick, standby.as_ref(), &self.guards) {
                 effects.wishes.insert(id, wish);
                 self.duties.insert(id, duty);
             } else if let Some(wish) = watch.update(&mut tick) {
@@ -357,19 +357,20 @@ impl Failover {
             return None;
         }
         self.save_ages_at = now + AGE_PAUSE;
-        let armed = view.successions().iter().filter(|(_, record)| record.heir() == Some(view.me()));
+        let armed = view.successions().iter().filter(|(_, record)| record.standby() == Some(view.me()));
         let groups: Vec<GroupId> = armed.map(|(id, _)| *id).collect();
         (!groups.is_empty()).then_some(CopyCommand::SaveAges(groups))
     }
 
-    /// Chooses the heirs, and removes the records of groups that are gone and of handovers that came too late.
+    /// Chooses the standbys, and removes the records of groups that are gone and of handovers that came too late.
     fn plan(&mut self, situation: Situation<'_>, must_wait: bool, wall: Wall, effects: &mut FailoverEffects) {
         let Situation { cluster: Snapshot { me, view, gossip, .. }, voters, now, .. } = situation;
         self.plan_at = now + PLAN_PAUSE;
         let own = view.data_groups().iter().filter(|(_, group)| group.home == me && view.wants_failover(group));
-        self.heirs = Some(own.map(|(id, group)| (*id, find_heir(view, voters, *id, group, Some(wall)))).collect());
+        self.standbys =
+            Some(own.map(|(id, group)| (*id, find_standby(view, voters, *id, group, Some(wall)))).collect());
         for (id, record) in view.successions().iter().filter(|_| !must_wait) {
-            effects.batch.extend(heir::overrule_late_handover(situation.cluster, record));
+            effects.batch.extend(takeover::overrule_late_handover(situation.cluster, record));
             let is_mine = record.home == me || (gossip.roster().is_removed(record.home) && voters.contains(&me));
             let is_used = view.data_groups().contains_key(id) || self.duties.contains_key(id);
             if is_mine && !is_used && !conditions::is_in_force(view, record) {

@@ -261,9 +261,9 @@ fn has_data_here(cluster: Snapshot<'_>, volume: &VolumeName) -> bool {
 fn volumes_to_protect(cluster: Snapshot<'_>) -> BTreeSet<VolumeName> {
     let Snapshot { me, view, .. } = cluster;
     let mut protected = BTreeSet::new();
-    for (_, force, volumes) in view.mounts() {
+    for (_, current, volumes) in view.mounts() {
         protected.extend(
-            volumes.into_iter().filter(|volume| force.service.mode.is_global() || has_data_here(cluster, volume)),
+            volumes.into_iter().filter(|volume| current.service.mode.is_global() || has_data_here(cluster, volume)),
         );
     }
     for (volume, home) in view.volumes().iter().filter(|(_, home)| home.node == me) {

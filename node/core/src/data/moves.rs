@@ -172,11 +172,11 @@ impl Run {
     fn fail(&mut self, failure: MoveFailure, now: Instant) {
         self.stops += u32::from(self.bars_starts());
         self.phase = match failure {
-            MoveFailure::Lasting(why) => Phase::Failed(why),
-            MoveFailure::Passing(why) if self.stops >= MAX_STOPS => {
+            MoveFailure::Permanent(why) => Phase::Failed(why),
+            MoveFailure::Transient(why) if self.stops >= MAX_STOPS => {
                 Phase::Failed(format!("its services were stopped {MAX_STOPS} times in vain: {why}"))
             }
-            MoveFailure::Passing(why) => {
+            MoveFailure::Transient(why) => {
                 self.error = Some(why);
                 Phase::Waiting(now + FIRST_PAUSE.saturating_mul(1 << self.failures.min(16)).min(LONGEST_PAUSE))
             }

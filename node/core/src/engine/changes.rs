@@ -134,13 +134,13 @@ impl Node {
         self.homes.mark_changed();
         self.protector.mark_changed();
         let after = self.view.services().get(service).cloned();
-        let count = |force: Option<&crate::view::InForce>| force.and_then(|f| f.service.mode.count()).unwrap_or(0);
+        let count = |current: Option<&crate::view::InForce>| current.and_then(|f| f.service.mode.count()).unwrap_or(0);
         self.scheduler.mark_slots(snapshot!(self), service, count(before.as_ref()).max(count(after.as_ref())));
         self.scheduler.mark_own(&self.owned, |record| record.service == *service);
         self.jobs.schedule_sweep(now);
         self.crons.mark(service);
         let event = match (&before, &after) {
-            (None, Some(force)) => DesiredEvent::ServiceAdded { revision: force.revision },
+            (None, Some(current)) => DesiredEvent::ServiceAdded { revision: current.revision },
             (Some(_), None) => DesiredEvent::ServiceRemoved,
             (Some(old), Some(new)) if old.revision != new.revision => {
                 DesiredEvent::ServiceUpdated { from: old.revision, to: new.revision }

@@ -39,12 +39,12 @@ impl Node {
                 let leaving = self.leaving.as_ref().map(Leaving::reason);
                 match self.scheduler.judge(snapshot!(self), id, leaving, now) {
                     Judgement::Keep => self.take_over_volumes(id, now, wall),
-                    Judgement::FetchImage(force) => self.fetch_image(id, &force, now, out),
+                    Judgement::FetchImage(current) => self.fetch_image(id, &current, now, out),
                     Judgement::Stop(why) => self.stop(id, &why, now, out),
                     Judgement::Yield(winner) => self.yield_claim(id, winner, now, out),
-                    Judgement::Replace(force) => {
+                    Judgement::Replace(current) => {
                         let next =
-                            self.claim(NewClaim { replica: &replica, force: &force, replaces: &[id] }, now, wall);
+                            self.claim(NewClaim { replica: &replica, current: &current, replaces: &[id] }, now, wall);
                         let why = if next.is_some() { "makes way for the new revision" } else { CANNOT_REPLACE };
                         self.stop(id, why, now, out);
                     }
@@ -64,9 +64,9 @@ impl Node {
         let Some(mut round) = self.scheduler.begin_round(snapshot!(self), conditions, now, wall) else { return };
         out.cost += round.cost;
         while let Some(attempt) = self.scheduler.next_attempt(snapshot!(self), &mut round) {
-            let claim = NewClaim { replica: &attempt.replica, force: &attempt.force, replaces: &attempt.replaces };
+            let claim = NewClaim { replica: &attempt.replica, current: &attempt.current, replaces: &attempt.replaces };
             // The lease comes first, so that nothing is preempted for a replica that may not start.
-            let has_lease = self.acquire_lease(claim.replica, claim.force.service.spec.prefer, now);
+            let has_lease = self.acquire_lease(claim.replica, claim.current.service.spec.prefer, now);
             let is_claimed = has_lease && self.claim(claim, now, wall).is_some();
             if is_claimed {
                 for id in &attempt.victims {
@@ -79,18 +79,18 @@ impl Node {
 
     /// Claims a replica without a plan, so also on a node that is drained or cordoned.
     pub(super) fn claim_here(&mut self, replica: &ReplicaKey, now: Instant, wall: Wall) {
-        if let Some(force) = self.view.wanted(replica).cloned()
+        if let Some(current) = self.view.wanted(replica).cloned()
             && self.may_claim(now)
-            && self.acquire_lease(replica, force.service.spec.prefer, now)
+            && self.acquire_lease(replica, current.service.spec.prefer, now)
         {
-            self.claim(NewClaim { replica, force: &force, replaces: &[] }, now, wall);
+            self.claim(NewClaim { replica, current: &current, replaces: &[] }, now, wall);
         }
     }
 
     /// Makes a claim if it fits. The replica starts once the claim is on disk.
     fn claim(&mut self, claim: NewClaim<'_>, now: Instant, wall: Wall) -> Option<AllocId> {
         let replica = claim.replica;
-        let spec = &claim.force.service.spec;
+        let spec = &claim.current.service.spec;
         if self.mover.bars(self.snapshot(), &replica.service, spec) {
             return None;
         }
@@ -148,8 +148,8 @@ impl Node {
     }
 
     /// Claims a replica that runs on a fuller node.
-    fn take_over(&mut self, Move { replica, force, from }: &Move, now: Instant, wall: Wall) {
-        let Some(id) = self.claim(NewClaim { replica, force, replaces: &[] }, now, wall) else { return };
+    fn take_over(&mut self, Move { replica, current, from }: &Move, now: Instant, wall: Wall) {
+        let Some(id) = self.claim(NewClaim { replica, current, replaces: &[] }, now, wall) else { return };
         let epoch = self.rebalancer.record_move(self.config.rebalance, now);
         self.announce_rebalance(epoch);
         let name = node_name(&self.view, from.node);

@@ -126,8 +126,8 @@ impl Node {
                 DesiredEvent::TakenOver { volumes: names(&record.replaced), from: node_name(&self.view, before.home) }
             }
             (Some(before), state) if before.state == state => return,
-            (_, Arming::Armed(heir)) => {
-                DesiredEvent::FailoverArmed { volumes: names(&record.members), standby: node_name(&self.view, heir) }
+            (_, Arming::Armed(standby)) => {
+                DesiredEvent::FailoverArmed { volumes: names(&record.members), standby: node_name(&self.view, standby) }
             }
             (Some(_), Arming::Off) => DesiredEvent::FailoverDisarmed { volumes: names(&record.members) },
             (_, Arming::Off | Arming::Disarming | Arming::Taken(_)) => return,

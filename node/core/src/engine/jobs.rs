@@ -37,8 +37,8 @@ impl Node {
         let service = &replica.service;
         self.crons.mark(service);
         self.release_dependents(Some(service));
-        let Some(force) = self.view.services().get(service).cloned() else { return };
-        let Some(job) = force.service.mode.job() else { return };
+        let Some(current) = self.view.services().get(service).cloned() else { return };
+        let Some(job) = current.service.mode.job() else { return };
         if job.parallelism > 0 {
             let pause = self.gossip.spread_time().clamp(OPENING_PAUSE.0, OPENING_PAUSE.1);
             self.jobs.opening.entry(service.clone()).or_insert(now + pause);
@@ -56,10 +56,10 @@ impl Node {
             return;
         }
         let tally = self.view.tally(service);
-        let all = force.service.mode.count().and_then(|count| usize::try_from(count).ok());
+        let all = current.service.mode.count().and_then(|count| usize::try_from(count).ok());
         if all == Some(tally.succeeded) {
             self.log.service(service, DesiredEvent::JobComplete { slots: tally.succeeded });
-        } else if tally.failed == 1 && !finish.succeeded && !force.service.mode.is_global() {
+        } else if tally.failed == 1 && !finish.succeeded && !current.service.mode.is_global() {
             self.log.service(service, DesiredEvent::JobFailed);
         }
         // A waiting slot may have lost its turn.
@@ -72,11 +72,11 @@ impl Node {
         let due: Vec<ServiceKey> = due.map(|(service, _)| service.clone()).collect();
         for service in due {
             self.jobs.opening.remove(&service);
-            let Some(force) = self.view.services().get(&service) else { continue };
-            let Some(job) = force.service.mode.job() else { continue };
+            let Some(current) = self.view.services().get(&service) else { continue };
+            let Some(job) = current.service.mode.job() else { continue };
             let runs = self.view.open_runs(&service).map(|slot| ReplicaKey { service: service.clone(), slot });
             runs.for_each(|replica| self.scheduler.mark(replica));
-            let last = self.view.last_open(&service, force);
+            let last = self.view.last_open(&service, current);
             let opened = (last.saturating_sub(job.parallelism) + 1..=last).map(Slot::Number);
             let opened = opened.map(|slot| ReplicaKey { service: service.clone(), slot });
             opened.for_each(|replica| self.scheduler.mark(replica));
@@ -156,11 +156,11 @@ impl Node {
     /// `offset` is how many milliseconds the cluster's median clock is ahead of this node's.
     fn finish_record(&self, own: &OwnAllocation, wall: Wall, offset: i64) -> Option<SlotResult> {
         let record = &own.record;
-        let force = self.view.wanted(&record.replica)?;
-        force.service.mode.job()?;
+        let current = self.view.wanted(&record.replica)?;
+        current.service.mode.job()?;
         let succeeded = record.phase == Phase::Exited;
         let is_known = self.view.finish(&record.replica).is_some_and(|known| known.succeeded || !succeeded);
-        let is_other = record.revision != force.revision || !self.view.is_current_run(record);
+        let is_other = record.revision != current.revision || !self.view.is_current_run(record);
         if is_known || (is_other && !matches!(record.replica.slot, Slot::Run(..))) {
             return None;
         }

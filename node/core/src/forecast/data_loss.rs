@@ -178,7 +178,7 @@ pub(super) fn move_protected(view: &View, after: &mut View, drained: &BTreeSet<N
             after.set_home(volume, Some(Home { node: to, ..home.clone() }));
         }
         // The move waits for jobs to finish.
-        let is_job = |key| view.services().get(key).is_some_and(|force| force.service.mode.job().is_some());
+        let is_job = |key| view.services().get(key).is_some_and(|current| current.service.mode.job().is_some());
         for (node, id, _) in set.services.iter().filter(|key| !is_job(*key)).flat_map(|key| view.of_service(key)) {
             if node == from {
                 after.set_allocation(node, id, None);

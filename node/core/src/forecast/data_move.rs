@@ -21,8 +21,8 @@ fn find_other_writer<'a>(view: &'a View, set: &DataSet, node: NodeId) -> Option<
     set.members.keys().find(|name| name.is_folder())?;
     let others = view.services().iter().filter(|(key, it)| !set.services.contains(key) && !it.service.mode.is_global());
     let mut there = others.filter(|(key, _)| view.of_service(key).any(|(at, _, it)| at == node && it.phase.is_live()));
-    there.find_map(|(key, force)| {
-        let mut paths = list_written(&key.stack, &force.service).into_iter();
+    there.find_map(|(key, current)| {
+        let mut paths = list_written(&key.stack, &current.service).into_iter();
         Some((key, paths.find(|path| set.members.keys().any(|name| is_within(path, &name.0)))?))
     })
 }
@@ -42,7 +42,7 @@ pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<St
     let mut needed = Room::default();
     // This also covers the services that do not run now, such as scheduled jobs.
     for key in &set.services {
-        let Some(service) = view.services().get(key).map(|force| &force.service) else { continue };
+        let Some(service) = view.services().get(key).map(|current| &current.service) else { continue };
         let spec = &service.spec;
         if let Mode::Replicated(count) = service.mode {
             needed = (0..count).fold(needed, |sum, _| sum.plus(&Room::needed(spec)));

@@ -83,17 +83,17 @@ pub struct Headroom {
 pub(crate) fn untaken(view: &View) -> BTreeMap<ReplicaKey, InForce> {
     let mut open = BTreeMap::new();
     let candidates = view.candidates();
-    for (key, force) in view.services() {
+    for (key, current) in view.services() {
         let replica = |slot| ReplicaKey { service: key.clone(), slot };
-        let slots: Vec<Slot> = match force.service.mode {
+        let slots: Vec<Slot> = match current.service.mode {
             mode if mode.is_global() => candidates.iter().map(|candidate| Slot::Node(candidate.node)).collect(),
             mode if mode.cron().is_some() => view.open_runs(key).collect(),
             mode => (1..=mode.count().unwrap_or(0)).map(Slot::Number).collect(),
         };
         let is_open =
-            |replica: &ReplicaKey| !view.is_taken(replica, force.revision) && view.is_open_slot(replica, force);
+            |replica: &ReplicaKey| !view.is_taken(replica, current.revision) && view.is_open_slot(replica, current);
         let waiting = slots.into_iter().map(replica).filter(is_open);
-        open.extend(waiting.map(|replica| (replica, force.clone())));
+        open.extend(waiting.map(|replica| (replica, current.clone())));
     }
     open
 }
@@ -107,25 +107,25 @@ pub(crate) fn keep_old_revisions(
 ) {
     let mut turns = BTreeMap::<&ServiceKey, u32>::new();
     let mut old = BTreeMap::new();
-    for (replica, force) in open {
+    for (replica, current) in open {
         let (service, Slot::Number(slot)) = (&replica.service, replica.slot) else { continue };
-        if force.service.mode.job().is_some() || !is_lost(replica) {
+        if current.service.mode.job().is_some() || !is_lost(replica) {
             continue;
         }
         let Some(before) = view.previous_version(replica) else { continue };
         if slot > *turns.entry(service).or_insert_with(|| Turns::last_open_slot(view, service)) {
             // Share one copy, because placement caches its results by the specification's address.
-            *force = old.entry((service, before.revision)).or_insert(before).clone();
+            *current = old.entry((service, before.revision)).or_insert(before).clone();
         }
     }
 }
 
-/// The version at which a replica would start now. That is `force`, or the previous version if the replica's turn in
+/// The version at which a replica would start now. That is `current`, or the previous version if the replica's turn in
 /// the rollout has not come.
-pub(crate) fn due(view: &View, replica: &ReplicaKey, force: &InForce) -> InForce {
-    let mut open = [(replica.clone(), force.clone())].collect_map();
+pub(crate) fn due(view: &View, replica: &ReplicaKey, current: &InForce) -> InForce {
+    let mut open = [(replica.clone(), current.clone())].collect_map();
     keep_old_revisions(view, &mut open, |_| true);
-    open.pop_first().map_or_else(|| force.clone(), |(_, force)| force)
+    open.pop_first().map_or_else(|| current.clone(), |(_, current)| current)
 }
 
 /// True if enough voters are up to grant a lease, or if there are no voters yet.
@@ -146,7 +146,7 @@ fn take_leaseless(
     if has_majority(view, voters) {
         return Vec::new();
     }
-    let leased = open.extract_if(.., |_, force| force.service.spec.prefer == Prefer::Majority);
+    let leased = open.extract_if(.., |_, current| current.service.spec.prefer == Prefer::Majority);
     let newly_waiting = leased.map(|(replica, _)| replica).filter(|replica| !has_waited(replica));
     let waits = newly_waiting.map(|replica| Move {
         replica: replica_text(view, &replica),
@@ -404,7 +404,7 @@ fn headroom(nodes: &[Candidate<'_>], ledger: &PlanLedger<'_>) -> Headroom {
 
 /// Returns the nodes that recently refused a replica's current revision, with their reasons.
 fn refusals_of(view: &View, replica: &ReplicaKey) -> BTreeMap<NodeId, String> {
-    view.wanted(replica).map(|force| view.recent_refusals(replica, force.revision)).unwrap_or_default()
+    view.wanted(replica).map(|current| view.recent_refusals(replica, current.revision)).unwrap_or_default()
 }
 
 pub(crate) fn refusal_text(words: &str) -> String {
@@ -416,9 +416,9 @@ pub(crate) fn refusals<'a>(view: &View, open: &'a BTreeMap<ReplicaKey, InForce>)
     // Include expired refusals, because expiry depends on each node's clock.
     let mut not_starting = BTreeMap::new();
     let ever = Instant::ZERO;
-    let by = |(replica, force): (&'a ReplicaKey, &'a InForce)| {
+    let by = |(replica, current): (&'a ReplicaKey, &'a InForce)| {
         let service = &replica.service;
-        let revision = force.revision;
+        let revision = current.revision;
         let of_service = not_starting.entry(service).or_insert_with(|| view.start_refusals(service, revision, ever));
         view.active_refusals(replica, revision, of_service, ever).by
     };
@@ -431,7 +431,9 @@ pub(crate) fn waiting<'a>(
     refused: &'a [Arc<[NodeId]>],
 ) -> Vec<WaitingReplica<'a>> {
     let pairs = open.iter().zip(refused);
-    pairs.map(|((replica, force), by)| WaitingReplica { replica, spec: &force.service.spec, refused_by: by }).collect()
+    pairs
+        .map(|((replica, current), by)| WaitingReplica { replica, spec: &current.service.spec, refused_by: by })
+        .collect()
 }
 
 /// The index of a candidate. A view sorts its candidates by id.

@@ -199,7 +199,7 @@ fn classify_claims<'a>(
         // A replica on a drained node stays until its successor is ready, whatever its revision.
         let leaves = |node, service: &Service| view.is_drained(node) && service.mode.job().is_none();
         let UpdatePolicy { order, parallelism, .. } = update(key);
-        let is_lone = after.services().get(key).is_some_and(|force| after.is_lone(key, &force.service.spec));
+        let is_lone = after.services().get(key).is_some_and(|current| after.is_lone(key, &current.service.spec));
         let starts_first = |node, slot: Slot, service: &Service| {
             // A replica of a global service cannot move, so it is updated in place if its node accepts no new replicas.
             let is_bound =
@@ -211,15 +211,17 @@ fn classify_claims<'a>(
         let waits = |service: &Service| parallelism > 0 && matches!(service.mode, Mode::Replicated(_));
         for (node, id, replica, revision, is_of_this_run) in claims {
             match after.wanted(&replica) {
-                Some(force) if force.revision == revision && is_of_this_run => {
+                Some(current) if current.revision == revision && is_of_this_run => {
                     held.keep.insert(replica);
                 }
-                Some(force) if starts_first(node, replica.slot, &force.service) || leaves(node, &force.service) => {
-                    held.beside.insert(replica.clone(), force.clone());
+                Some(current)
+                    if starts_first(node, replica.slot, &current.service) || leaves(node, &current.service) =>
+                {
+                    held.beside.insert(replica.clone(), current.clone());
                     held.before.insert(replica, node);
                 }
-                Some(force) if waits(&force.service) => {
-                    held.old.insert(replica.clone(), force.clone());
+                Some(current) if waits(&current.service) => {
+                    held.old.insert(replica.clone(), current.clone());
                     held.before.insert(replica, node);
                 }
                 Some(_) => {

@@ -103,8 +103,8 @@ type Publishers<'a> = BTreeMap<HostPort, Vec<(&'a ServiceKey, &'a ServiceSpec)>>
 fn ports_of_other_stacks<'a>(view: &'a View, stack: &StackName) -> Publishers<'a> {
     let mut publishers = Publishers::new();
     let is_running = |key: &ServiceKey| view.of_service(key).any(|(.., alloc)| alloc.phase.is_live());
-    for (key, force) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
-        let spec = &force.service.spec;
+    for (key, current) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
+        let spec = &current.service.spec;
         for port in fixed_ports(spec).map(|(_, port)| port) {
             if is_running(key) {
                 publishers.entry(port).or_default().push((key, spec));
@@ -186,7 +186,7 @@ fn closed_port(example: &PortSpec, public: &Public<'_>) -> Option<String> {
 
 /// Warns if a deploy newly opens a port on public addresses that the nodes keep closed by default.
 fn opened_port(view: &View, key: &ServiceKey, spec: &ServiceSpec, public: &Public<'_>) -> Option<String> {
-    let before = view.services().get(key).map(|force| &force.service.spec.host_ips);
+    let before = view.services().get(key).map(|current| &current.service.spec.host_ips);
     spec.host_ips.by_port.iter().find_map(|(name, ips)| {
         let is_new = |ip: &&IpAddr| ip.is_unspecified() && before.is_none_or(|before| !before.of(name).contains(ip));
         let wildcard = ips.iter().find(is_new)?;

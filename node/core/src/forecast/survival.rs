@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::data_loss::DataChange;
 use super::{Move, UrlChange};
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
-use crate::data::failover::conditions::{Unarmed, find_heir, is_armed};
+use crate::data::failover::conditions::{Unarmed, find_standby, is_armed};
 use crate::lease::terms::LEASE;
 use crate::view::View;
 
@@ -56,15 +56,15 @@ pub(super) struct Effects<'a> {
 /// The stacks whose services use some of this data.
 fn find_users<'a>(view: &'a View, volumes: &[String]) -> BTreeSet<&'a StackName> {
     let uses = |key: &ServiceKey, spec| view.ties(key, spec).iter().any(|name: &VolumeName| volumes.contains(&name.0));
-    let services = view.services().iter().filter(|(_, force)| !force.service.mode.is_global());
-    services.filter(|(key, force)| uses(key, &force.service.spec)).map(|(key, _)| &key.stack).collect()
+    let services = view.services().iter().filter(|(_, current)| !current.service.mode.is_global());
+    services.filter(|(key, current)| uses(key, &current.service.spec)).map(|(key, _)| &key.stack).collect()
 }
 
 /// A forecast has no clock. So the pause after several takeovers counts only if the home has not armed the group again.
 fn find_obstacle(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup) -> Option<Unarmed> {
-    find_heir(view, voters, id, group, None).err().or_else(|| {
+    find_standby(view, voters, id, group, None).err().or_else(|| {
         let last_takeover = view.successions().get(&id)?.takeovers.iter().max().copied();
-        find_heir(view, voters, id, group, last_takeover).err().filter(|_| !is_armed(view, id, group))
+        find_standby(view, voters, id, group, last_takeover).err().filter(|_| !is_armed(view, id, group))
     })
 }
 
@@ -123,22 +123,22 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
     }
     let has_data_risk: BTreeSet<&StackName> =
         stacks.iter().filter(|(_, row)| !row.risks.is_empty()).map(|(stack, _)| *stack).collect();
-    for (key, force) in view.services().iter().filter(|(key, _)| !has_data_risk.contains(&key.stack)) {
+    for (key, current) in view.services().iter().filter(|(key, _)| !has_data_risk.contains(&key.stack)) {
         let name = key.to_string();
         let mut moves = effects.moves.iter().filter(|it| it.replica.rsplit_once('.').is_some_and(|it| it.0 == name));
-        let is_interrupted = effects.interrupted.contains(key) && force.service.mode.job().is_none();
+        let is_interrupted = effects.interrupted.contains(key) && current.service.mode.job().is_none();
         let risk = if is_interrupted && moves.clone().all(Move::lacks_place) {
             let reasons = moves.next().map_or_else(|| "no other node suits it".to_string(), |it| it.why.join("; "));
             Some(Risk {
                 why: format!("{name} would have no node: {reasons}"),
                 remedy: format!("dunlin explain {name}.1"),
             })
-        } else if is_interrupted && let Some(path) = list_left_behind(&key.stack, &force.service).first() {
+        } else if is_interrupted && let Some(path) = list_left_behind(&key.stack, &current.service).first() {
             Some(Risk {
                 why: format!("{name} would start without its data in {path}"),
                 remedy: HOME_REMEDY.to_string(),
             })
-        } else if is_down(view, key, force.service.mode) {
+        } else if is_down(view, key, current.service.mode) {
             Some(Risk {
                 why: format!("{name} has no ready replica even now"),
                 remedy: format!("dunlin explain {name}.1"),
@@ -152,7 +152,7 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
         };
         if is_interrupted || risk.is_some() {
             let row = stacks.entry(&key.stack).or_default();
-            let delay = if force.service.spec.prefer == Prefer::Majority { LEASE.as_secs() } else { DETECTION };
+            let delay = if current.service.spec.prefer == Prefer::Majority { LEASE.as_secs() } else { DETECTION };
             row.restarts_after_s = row.restarts_after_s.max(delay);
             row.risks.extend(risk);
         }

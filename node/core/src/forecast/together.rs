@@ -38,7 +38,8 @@ pub(super) fn notes(view: &View, stack: &StackName, changes: &[Move]) -> Vec<Str
 
 /// The warnings about services that talk through their host and may run on different hosts.
 pub(super) fn warnings(view: &View, stack: &StackName) -> Vec<String> {
-    let count = |key: &ServiceKey| view.services().get(key).and_then(|force| force.service.mode.count()).unwrap_or(0);
+    let count =
+        |key: &ServiceKey| view.services().get(key).and_then(|current| current.service.mode.count()).unwrap_or(0);
     let mut warnings = Vec::new();
     for key in view.together_in(stack).filter(|key| count(key) > 1 || Scaled::find(view, key).is_some()) {
         warnings.push(format!("{key} has several replicas; through its host, each reaches only what runs there too"));
@@ -65,7 +66,7 @@ pub(super) fn warnings(view: &View, stack: &StackName) -> Vec<String> {
 fn older_nodes(view: &View, group: &Group) -> Vec<String> {
     let mut nodes = BTreeSet::new();
     for key in &group.members {
-        let Some(spec) = view.services().get(key).map(|force| &force.service.spec) else { continue };
+        let Some(spec) = view.services().get(key).map(|current| &current.service.spec) else { continue };
         let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
         let suitable = view.suitable_nodes(&[(key, spec)]).into_iter();
         nodes.extend(suitable.filter(|node| view.data_elsewhere(&replica, spec, *node).is_none()));
@@ -84,8 +85,8 @@ fn folders_elsewhere(view: &View, stack: &StackName, changes: &[Move]) -> BTreeM
     let Some(origin) = view.origin_of(stack) else { return lines };
     let here = node_name(view, origin);
     let candidate = view.each_candidate().find(|candidate| candidate.node == origin);
-    for (key, force) in view.services_of(stack) {
-        let spec = &force.service.spec;
+    for (key, current) in view.services_of(stack) {
+        let spec = &current.service.spec;
         let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
         let name = replica_text(view, &replica);
         let is_away = |change: &&Move| change.replica == name && !change.to.is_empty() && change.to != here;

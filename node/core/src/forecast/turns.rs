@@ -49,7 +49,7 @@ pub(super) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
 ) -> Option<Move> {
     let node = from?;
     let request = ledger.prepare(waiting);
-    let is_job = view.wanted(waiting.replica).is_some_and(|force| force.service.mode.job().is_some());
+    let is_job = view.wanted(waiting.replica).is_some_and(|current| current.service.mode.job().is_some());
     let has_room = |index: &usize| {
         if is_job { ledger.can_place(&request, *index) } else { ledger.can_update(&request, *index) }
     };

@@ -51,7 +51,7 @@ pub(super) fn widened_ports(view: &View, stack: &StackName, services: &BTreeMap<
     let mut widened = Vec::new();
     for (name, service) in services {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-        let Some(before) = view.services().get(&key).map(|force| &force.service.spec) else { continue };
+        let Some(before) = view.services().get(&key).map(|current| &current.service.spec) else { continue };
         let scopes = |spec: &ServiceSpec| -> BTreeMap<_, PublishScope> {
             spec.each_cluster_port().map(|(port, cluster, _)| (port, cluster.scope)).collect()
         };
@@ -89,7 +89,7 @@ pub(super) fn widened_ports(view: &View, stack: &StackName, services: &BTreeMap<
 
 /// Gives a service's allocations the revision that is in force in `after`.
 fn finish_rollout(view: &View, after: &mut View, key: &ServiceKey) {
-    let Some(revision) = after.services().get(key).map(|force| force.revision) else { return };
+    let Some(revision) = after.services().get(key).map(|current| current.revision) else { return };
     for (node, id, alloc) in view.of_service(key) {
         after.set_allocation(node, id, Some(Arc::new(Allocation { revision, ..alloc.clone() })));
     }
@@ -98,14 +98,14 @@ fn finish_rollout(view: &View, after: &mut View, key: &ServiceKey) {
 /// Names each port of a floating address that a deploy of `stack` takes from another stack.
 pub(super) fn displaced_ports(view: &View, after: &View, stack: &StackName) -> Vec<String> {
     let names_address = |spec: &ServiceSpec| (0..spec.ports.len()).any(|index| is_floating_only(spec, index));
-    if !after.services_of(stack).any(|(_, force)| names_address(&force.service.spec)) {
+    if !after.services_of(stack).any(|(_, current)| names_address(&current.service.spec)) {
         return Vec::new();
     }
     let open_before = OpenPorts::new(view);
     let open_after = OpenPorts::new(after);
     let mut warnings = Vec::new();
-    for (key, force) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
-        let spec = &force.service.spec;
+    for (key, current) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
+        let spec = &current.service.spec;
         for (old, new) in open_before.of(key, spec).zip(open_after.of(key, spec)) {
             let Some(port) = old.cluster_port() else { continue };
             for address in old.assigned_floating().into_iter().filter(|it| !new.assigned_floating().contains(it)) {
@@ -171,8 +171,8 @@ pub(super) fn predict(
         addresses.push(AddressMove { address: address.to_string(), from: node_name(view, *owner), candidates });
     }
     let mut urls = Vec::new();
-    for (key, force) in view.services() {
-        let spec = &force.service.spec;
+    for (key, current) in view.services() {
+        let spec = &current.service.spec;
         let ports = open_before.of(key, spec).zip(open_after.of(key, spec));
         for (old, new) in ports.filter(|(old, _)| old.spec.published.is_some() && !old.hosts.is_empty()) {
             let instead = new.hosts.keys().next().and_then(|host| new.best(*host));
@@ -239,11 +239,11 @@ fn add_successors(view: &View, after: &mut View, moves: &[Move]) {
     let nodes: BTreeMap<String, NodeId> = live_headers(after).map(|(node, _)| (node_name(after, node), node)).collect();
     let targets: BTreeMap<&str, NodeId> =
         moves.iter().filter_map(|change| Some((change.replica.as_str(), *nodes.get(&change.to)?))).collect();
-    for (key, force) in view.services().iter().filter(|(_, force)| !force.service.spec.ports.is_empty()) {
+    for (key, current) in view.services().iter().filter(|(_, current)| !current.service.spec.ports.is_empty()) {
         for (_, _, alloc) in view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live()) {
             let Some(to) = targets.get(replica_text(view, &alloc.replica).as_str()).copied() else { continue };
             let has_ingress = header_of(after, to).is_some_and(|header| header.ingress.is_some());
-            let routed = force.service.spec.each_cluster_port().filter(|_| has_ingress).map(|(port, ..)| port);
+            let routed = current.service.spec.each_cluster_port().filter(|_| has_ingress).map(|(port, ..)| port);
             let successor = Allocation { routed: routed.collect(), ..alloc.clone() };
             after.set_allocation(to, AllocId::of(&alloc.replica, alloc.epoch, to), Some(Arc::new(successor)));
         }

@@ -246,9 +246,9 @@ fn names_change(view: &View, after: &View, moves: &[Move]) -> Vec<String> {
         (0..spec.ports.len())
             .any(|port| !spec.is_local_port(port) && !dunlin_placement::ports::is_floating_only(spec, port))
     };
-    let changes = view.services().iter().filter_map(|(key, force)| {
+    let changes = view.services().iter().filter_map(|(key, current)| {
         let text = key.to_string();
-        let gets = has_port(&force.service.spec) && get.contains(text.as_str());
+        let gets = has_port(&current.service.spec) && get.contains(text.as_str());
         (gets || loses(key)).then_some(text)
     });
     changes.collect()
@@ -258,13 +258,13 @@ fn names_change(view: &View, after: &View, moves: &[Move]) -> Vec<String> {
 /// against that revision's constraints, except in a global service, where the current constraints apply.
 fn end_unsuited(after: &mut View) {
     let mut ended: Vec<(NodeId, AllocId)> = Vec::new();
-    for (key, force) in after.services() {
+    for (key, current) in after.services() {
         let revisions: BTreeSet<RevisionId> = after.of_service(key).map(|(.., alloc)| alloc.revision).collect_set();
-        let others = revisions.into_iter().filter(|revision| *revision != force.revision);
+        let others = revisions.into_iter().filter(|revision| *revision != current.revision);
         let others: Vec<_> = others.filter_map(|other| Some((other, after.at_revision(key, other)?))).collect();
         let own: BTreeMap<RevisionId, ConstraintSet<'_>> =
             others.iter().map(|(other, service)| (*other, ConstraintSet::of(&service.spec))).collect_map();
-        let wanted = ConstraintSet::of(&force.service.spec);
+        let wanted = ConstraintSet::of(&current.service.spec);
         for (node, id, alloc) in after.of_service(key) {
             let header = after.nodes().get(&node).and_then(|known| known.header.as_deref());
             let own = own.get(&alloc.revision).filter(|_| !matches!(alloc.replica.slot, Slot::Node(_)));
@@ -285,7 +285,7 @@ fn end_without_majority(after: &mut View, voters: &[NodeId]) {
     if has_majority(after, voters) {
         return;
     }
-    let leased = after.services().iter().filter(|(_, force)| force.service.spec.prefer == Prefer::Majority);
+    let leased = after.services().iter().filter(|(_, current)| current.service.spec.prefer == Prefer::Majority);
     let all = leased.flat_map(|(key, _)| after.of_service(key));
     let ended: Vec<(NodeId, AllocId)> = all.map(|(node, id, _)| (node, id)).collect();
     for (node, id) in ended {
@@ -296,8 +296,8 @@ fn end_without_majority(after: &mut View, voters: &[NodeId]) {
 /// Removes and returns the allocations on drained nodes, so that they are placed elsewhere. Jobs stay to finish.
 fn end_leaving(after: &mut View) -> Vec<Claimed> {
     let leaves = |alloc: &Allocation| {
-        let force = after.wanted(&alloc.replica);
-        alloc.phase.is_live() && force.is_none_or(|force| force.service.mode.job().is_none())
+        let current = after.wanted(&alloc.replica);
+        alloc.phase.is_live() && current.is_none_or(|current| current.service.mode.job().is_none())
     };
     let mut all: Vec<(NodeId, AllocId)> = Vec::new();
     for node in after.drained().iter().filter(|node| after.is_up(**node)) {

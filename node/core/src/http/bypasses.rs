@@ -19,9 +19,9 @@ pub(super) fn warn(view: &View, after: &View, stack: &StackName, routes: &[Clust
     }
     let mut warnings = BTreeSet::new();
     for (key, routes) in by_service {
-        let Some(spec) = after.services().get(key).map(|force| &force.service.spec) else { continue };
+        let Some(spec) = after.services().get(key).map(|current| &current.service.spec) else { continue };
         let is_unchanged = view.http().declared.get(key) == after.http().declared.get(key)
-            && view.services().get(key).is_some_and(|force| force.service.spec.ports == spec.ports);
+            && view.services().get(key).is_some_and(|current| current.service.spec.ports == spec.ports);
         if !is_unchanged {
             warnings.extend(list_bypasses(spec, &routes).into_iter().map(|text| format!("{key}: {text}")));
         }

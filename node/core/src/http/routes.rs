@@ -186,8 +186,8 @@ fn is_full_name(key: &ServiceKey, name: &HostName) -> bool {
 }
 
 fn list_namesakes<'a>(view: &'a View, name: &HostName) -> Vec<&'a ServiceKey> {
-    let named = view.services().iter().filter(|(key, force)| {
-        let networks = &force.service.spec.networks;
+    let named = view.services().iter().filter(|(key, current)| {
+        let networks = &current.service.spec.networks;
         let aliases = networks.attachments.iter().flat_map(|it| &it.aliases).chain(&networks.container_name);
         let mut names = aliases.map(String::as_str).chain([key.service.as_str()]);
         is_full_name(key, name) || names.any(|own| own.eq_ignore_ascii_case(name.as_str()))
@@ -247,8 +247,8 @@ impl core::fmt::Display for Rival<'_> {
 
 pub(crate) fn list_rivals(view: &View) -> Vec<Rival<'_>> {
     let mut rivals = Vec::new();
-    for (service, force) in view.services() {
-        let spec = &force.service.spec;
+    for (service, current) in view.services() {
+        let spec = &current.service.spec;
         for port in spec.ports.iter().filter(|port| spec.host_ips.exclusive(&port.name).is_none()) {
             let is_same =
                 |it: &dunlin_gossip::model::Port| (it.protocol, Some(it.number)) == (port.protocol, port.published);

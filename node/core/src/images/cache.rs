@@ -53,25 +53,26 @@ impl CachePlan {
     #[must_use]
     pub fn new(view: &View, digest: &str) -> Self {
         let uses_image = |service: &Service| pinned_image(service).is_some_and(|(_, pinned)| pinned == digest);
-        let users: Vec<_> = view.services().iter().filter(|(_, force)| uses_image(&force.service)).collect();
+        let users: Vec<_> = view.services().iter().filter(|(_, current)| uses_image(&current.service)).collect();
         let platform_of = |node: NodeId| Some(&view.nodes().get(&node)?.header.as_deref()?.platform);
         // Hosts that all report `arm` may need different variants of an image.
         let platform = platform_of(view.me()).filter(|platform| platform.arch != "arm");
         let is_alike = |node: NodeId| view.is_up(node) && platform.is_some() && platform_of(node) == platform;
-        if !has_several_replicas(users.iter().map(|(_, force)| &force.service.mode)) {
+        if !has_several_replicas(users.iter().map(|(_, current)| &current.service.mode)) {
             // A node with a ready replica has the image, so it waits for no other.
             let mut pullers = Vec::new();
-            for (key, force) in users {
-                let ready = view.of_service(key).filter(|(.., alloc)| alloc.ready && alloc.revision == force.revision);
+            for (key, current) in users {
+                let ready =
+                    view.of_service(key).filter(|(.., alloc)| alloc.ready && alloc.revision == current.revision);
                 pullers.extend(ready.map(|(node, ..)| node).filter(|node| *node != view.me() && is_alike(*node)));
             }
             return Self { pullers, receivers: Vec::new() };
         }
         let mut eligible = BTreeSet::new();
         let mut receivers = BTreeSet::new();
-        for (key, force) in users {
-            let spec = &force.service.spec;
-            let constraints = ConstraintSet::of(&force.service.spec);
+        for (key, current) in users {
+            let spec = &current.service.spec;
+            let constraints = ConstraintSet::of(&current.service.spec);
             let may_run = |candidate: &Candidate<'_>| {
                 candidate.header.drivers.contains(&DriverKind::Docker)
                     && constraints.violated(candidate.node, candidate.header).is_none()

@@ -52,10 +52,10 @@ pub fn in_use(view: &View) -> Needs {
             insert(&service, Need::LastRollback);
         }
     }
-    for (key, force) in view.services() {
-        insert(&force.service, Need::Current);
+    for (key, current) in view.services() {
+        insert(&current.service, Need::Current);
         let outdated =
-            view.of_service(key).filter(|(.., alloc)| alloc.phase.is_live() && alloc.revision != force.revision);
+            view.of_service(key).filter(|(.., alloc)| alloc.phase.is_live() && alloc.revision != current.revision);
         for service in outdated.filter_map(|(.., alloc)| view.at_revision(key, alloc.revision)) {
             insert(&service, Need::Current);
         }

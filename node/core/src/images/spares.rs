@@ -35,10 +35,10 @@ impl Spares {
         for group in view.data_groups().values().filter(|group| group.standby == Some(view.me())) {
             used.extend(view.images_of(&view.data_set(group.home, group.members.keys())).into_keys());
         }
-        for (key, force) in view.services() {
-            let spec = &force.service.spec;
+        for (key, current) in view.services() {
+            let spec = &current.service.spec;
             let Some(container) = spec.workload.image() else { continue };
-            let is_spare = matches!(force.service.mode, Mode::Replicated(_))
+            let is_spare = matches!(current.service.mode, Mode::Replicated(_))
                 && container.may_pull()
                 && Reference::parse(&container.image).digest.is_some()
                 && view.ties(key, spec).is_empty()
@@ -53,7 +53,7 @@ impl Spares {
             }
             let best = places.entry(&container.image).or_insert(K);
             for (owner, _, alloc) in view.of_service(key) {
-                if alloc.ready && alloc.revision == force.revision {
+                if alloc.ready && alloc.revision == current.revision {
                     *best = find_place(view, &candidates, &alloc.replica, spec, owner).min(*best);
                 }
             }

@@ -172,15 +172,15 @@ impl StoreFacts {
             facts.pinned.insert(digest.to_string());
             facts.pinned_names.extend(store_name(name));
         }
-        let needs = view.services().iter().flat_map(|(key, force)| {
-            let pinned = cache::pinned_image(&force.service)
+        let needs = view.services().iter().flat_map(|(key, current)| {
+            let pinned = cache::pinned_image(&current.service)
                 .map(|(name, digest)| StoredImage { name: name.to_string(), digest: digest.to_string() });
-            needed_by(&force.service).chain(pinned).map(move |image| (key, force, image))
+            needed_by(&current.service).chain(pinned).map(move |image| (key, current, image))
         });
-        for (key, force, image) in needs {
+        for (key, current, image) in needs {
             facts.services.entry(image.digest.clone()).or_default().push(key.to_string());
             for (node, _, alloc) in view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live()) {
-                if matches!(alloc.phase, Phase::Pending | Phase::Starting) || alloc.revision != force.revision {
+                if matches!(alloc.phase, Phase::Pending | Phase::Starting) || alloc.revision != current.revision {
                     let replica = replica_text(view, &alloc.replica);
                     facts.waiting.push(Waiting { replica, node, image: image.clone() });
                 }

@@ -27,7 +27,7 @@ pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Ve
         // Each node has its own volumes, which must not get a home.
         spec.constraints.retain(|constraint| constraint.data().is_none());
     }
-    let has_replicas = view.services().get(key).is_some_and(|force| force.service.mode.count() != Some(0));
+    let has_replicas = view.services().get(key).is_some_and(|current| current.service.mode.count() != Some(0));
     let mut notes = Vec::new();
     let is_stopped = !has_replicas && view.of_service(key).all(|(.., alloc)| !alloc.holds_resources());
     for (target, volume) in find_unnamed_volumes(view, key, &spec) {
@@ -75,8 +75,8 @@ pub(crate) fn refuse_during_repair(view: &View, batch: &Batch) -> Result<(), Ser
 fn find_repair(view: &View, key: &ServiceKey) -> Option<ServiceKey> {
     let owners = view.volume_owners(key, Slot::Number(1)).take_while(|(slot, _)| *slot == Slot::Number(1));
     for (volume, _) in owners.filter_map(|(_, owner)| view.current_data(owner)) {
-        for (run, force) in view.services_of(&key.stack) {
-            let Service { mode, spec } = &*force.service;
+        for (run, current) in view.services_of(&key.stack) {
+            let Service { mode, spec } = &*current.service;
             if !spec.labels.contains_key(RUN_OF_LABEL) || !spec.data(&key.stack).any(|name| name == *volume) {
                 continue;
             }
@@ -121,12 +121,12 @@ pub fn make_extra_run(view: &View, key: &ServiceKey, nonce: u32) -> Result<(Serv
     let unscheduled = || ServiceRejection::NotScheduled { key: key.clone() };
     let service = view.without_stop(key, &view.services().get(key).ok_or_else(unscheduled)?.service);
     let Mode::Cron(cron) = service.mode else { return Err(unscheduled()) };
-    let mut runs = view
-        .services_of(&key.stack)
-        .filter(|(_, force)| force.service.spec.labels.get(RUN_OF_LABEL).is_some_and(|of| of == key.service.as_str()));
+    let mut runs = view.services_of(&key.stack).filter(|(_, current)| {
+        current.service.spec.labels.get(RUN_OF_LABEL).is_some_and(|of| of == key.service.as_str())
+    });
     let is_running = view.open_runs(key).next().is_some()
-        || runs.any(|(run, force)| {
-            let is_wanted = force.service.mode.count() != Some(0) && view.finished(run).next().is_none();
+        || runs.any(|(run, current)| {
+            let is_wanted = current.service.mode.count() != Some(0) && view.finished(run).next().is_none();
             is_wanted || view.of_service(run).any(|(node, _, alloc)| view.is_up(node) && alloc.holds_resources())
         });
     if is_running && cron.overlap != Overlap::Allow {
@@ -148,8 +148,8 @@ pub(crate) fn list_extra_runs<'a>(
     services: &BTreeMap<ServiceName, Service>,
 ) -> BTreeMap<&'a ServiceName, bool> {
     let mut runs = BTreeMap::new();
-    for (key, force) in view.services_of(stack).filter(|(key, _)| !services.contains_key(&key.service)) {
-        let of = force.service.spec.labels.get(RUN_OF_LABEL).and_then(|name| ServiceName::new(name).ok());
+    for (key, current) in view.services_of(stack).filter(|(key, _)| !services.contains_key(&key.service)) {
+        let of = current.service.spec.labels.get(RUN_OF_LABEL).and_then(|name| ServiceName::new(name).ok());
         if of.and_then(|name| services.get(&name)).is_some_and(|service| service.mode.cron().is_some()) {
             let is_live = view.of_service(key).any(|(node, _, alloc)| view.is_up(node) && alloc.phase.is_live());
             runs.insert(&key.service, is_live || view.finished(key).next().is_none());

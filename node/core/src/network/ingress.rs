@@ -107,8 +107,8 @@ fn publications(view: &View, key: &ServiceKey) -> BTreeMap<Port, (u32, Publicati
     for (revision, port) in serving {
         let Some((_, publication)) = found.get_mut(&port) else { continue };
         match in_force {
-            Some(force) if force.revision == revision => continue,
-            Some(force) => narrow(publication, port, &force.service.spec),
+            Some(current) if current.revision == revision => continue,
+            Some(current) => narrow(publication, port, &current.service.spec),
             None => {}
         }
         if let Some(service) = view.at_revision(key, revision) {

@@ -31,7 +31,7 @@ pub(crate) struct OpenPorts<'a> {
 impl<'a> OpenPorts<'a> {
     /// Builds the network's map, so the cost is linear in hosts and replicas.
     pub(crate) fn new(view: &'a View) -> Self {
-        let has_ports = view.services().values().any(|force| !force.service.spec.cluster_ports.is_empty());
+        let has_ports = view.services().values().any(|current| !current.service.spec.cluster_ports.is_empty());
         let map = (has_ports || !view.addressing().floating.is_empty()).then(|| map::build(view)).flatten();
         let with_owner = |address: &IpAddr| Some((*address, *floating::owners(view, *address).first()?));
         Self { view, map, owners: view.addressing().floating.keys().filter_map(with_owner).collect() }

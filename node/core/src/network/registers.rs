@@ -67,8 +67,8 @@ pub(super) fn chores(view: &View, state: &State, pools: Pools, wall: Wall) -> Ch
     let addressing = view.addressing();
     let mut writer = Writer::new(view, state, pools, wall);
     writer.set(RecordId::network_pools(), addressing.choice);
-    for (key, force) in view.services() {
-        if Namespace::of(&force.service.spec.workload).has_address() {
+    for (key, current) in view.services() {
+        if Namespace::of(&current.service.spec.workload).has_address() {
             writer.keep_address(key, addressing.addresses.claims().get(key).is_none_or(|old| old.has_port_aliases));
         }
     }

@@ -217,7 +217,7 @@ pub(crate) fn slots_to_move(view: &View, service: &ServiceKey) -> Vec<Slot> {
     let all = slots.len();
     slots.retain(|slot| successors(view, &replica(*slot)).next().is_none());
     let moving = all - slots.len();
-    let revision = view.services().get(service).map(|force| force.revision);
+    let revision = view.services().get(service).map(|current| current.revision);
     let is_old = |slot| !view.of_replica(&replica(slot)).any(|(_, _, alloc)| Some(alloc.revision) == revision);
     let mut slots: Vec<Slot> = slots.into_iter().collect();
     slots.sort_by_cached_key(|slot| (is_old(*slot), *slot));

@@ -34,7 +34,7 @@ pub fn allocations(node: &Node) -> Vec<AllocationRow> {
 #[must_use]
 pub fn allocations_of(node: &Node, service: &ServiceKey) -> Vec<AllocationRow> {
     let view = node.view();
-    allocation_rows(node, view.of_service(service), view.services().get(service).map(|force| (service, force)))
+    allocation_rows(node, view.of_service(service), view.services().get(service).map(|current| (service, current)))
 }
 
 fn allocation_rows<'a>(
@@ -71,7 +71,7 @@ pub(super) fn finished_rows(node: &Node, key: &ServiceKey) -> impl Iterator<Item
 pub(super) struct Waiting {
     pub(super) replica: ReplicaKey,
     /// The version at which it would start.
-    pub(super) force: InForce,
+    pub(super) current: InForce,
     pub(super) reason: WaitReason,
 }
 
@@ -81,15 +81,15 @@ pub(super) fn waiting_replicas<'a>(
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
 ) -> Vec<Waiting> {
     let mut open = BTreeMap::new();
-    for (key, force) in services {
-        open.extend(unclaimed(node, key, force).into_iter().map(|replica| (replica, force.clone())));
+    for (key, current) in services {
+        open.extend(unclaimed(node, key, current).into_iter().map(|replica| (replica, current.clone())));
     }
     forecast::keep_old_revisions(node.view(), &mut open, |_| true);
     let obstacles = all_reasons(node, &open);
-    let waiting = open.into_iter().zip(obstacles).map(|((replica, force), obstacle)| {
+    let waiting = open.into_iter().zip(obstacles).map(|((replica, current), obstacle)| {
         let reason =
             obstacle.or_else(|| node.lease_wait_reason(&replica)).unwrap_or_else(|| claimable_reason(node, &replica));
-        Waiting { replica, force, reason }
+        Waiting { replica, current, reason }
     });
     waiting.collect()
 }
@@ -131,9 +131,9 @@ pub(super) fn allocation_row(
         closed_addresses: ports::closed_addresses(view, at, alloc),
         cpu_reserved_milli: reservation.cpu_milli,
         memory_reserved_bytes: reservation.memory_bytes,
-        learnt: view.wanted(&alloc.replica).is_some_and(|force| {
-            let spec = &force.service.spec;
-            is_learnable(spec) && force.revision == alloc.revision && alloc.reservation != spec.reservation
+        learnt: view.wanted(&alloc.replica).is_some_and(|current| {
+            let spec = &current.service.spec;
+            is_learnable(spec) && current.revision == alloc.revision && alloc.reservation != spec.reservation
         }),
         restarts: record.as_ref().map_or(0, |r| r.restarts),
         last_exit: alloc.last_exit.as_ref().map(|exit| ExitRow {
@@ -171,8 +171,8 @@ pub(super) fn allocation_row(
 
 /// The image of a replica at a revision.
 fn find_image(view: &View, replica: &ReplicaKey, revision: RevisionId) -> Option<String> {
-    match view.wanted(replica).filter(|force| force.revision == revision) {
-        Some(force) => image_of(&force.service),
+    match view.wanted(replica).filter(|current| current.revision == revision) {
+        Some(current) => image_of(&current.service),
         None => image_of(&*view.at_revision(&replica.service, revision)?),
     }
 }
@@ -219,7 +219,7 @@ fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
     }
 }
 
-pub(super) fn waiting_row(node: &Node, Waiting { replica, force, reason }: &Waiting) -> AllocationRow {
+pub(super) fn waiting_row(node: &Node, Waiting { replica, current, reason }: &Waiting) -> AllocationRow {
     AllocationRow {
         id: String::new(),
         replica: replica_text(node.view(), replica),
@@ -228,14 +228,14 @@ pub(super) fn waiting_row(node: &Node, Waiting { replica, force, reason }: &Wait
         node_id: String::new(),
         phase: "waiting".into(),
         ready: false,
-        revision: force.revision.to_string(),
-        image: image_of(&force.service),
+        revision: current.revision.to_string(),
+        image: image_of(&current.service),
         epoch: 0,
         endpoint: Vec::new(),
         network_address: None,
         closed_addresses: Vec::new(),
-        cpu_reserved_milli: force.service.spec.reservation.cpu_milli,
-        memory_reserved_bytes: force.service.spec.reservation.memory_bytes,
+        cpu_reserved_milli: current.service.spec.reservation.cpu_milli,
+        memory_reserved_bytes: current.service.spec.reservation.memory_bytes,
         learnt: false,
         restarts: 0,
         last_exit: None,

@@ -104,7 +104,7 @@ pub struct CandidateRow {
 /// # Errors
 /// The name matches no replica, or several.
 pub fn explain(view: &View, text: &str) -> Result<Explained, Rejection> {
-    let (replica, force) = named(view, text)?;
+    let (replica, current) = named(view, text)?;
     let standing = |(node, _, alloc): &(NodeId, AllocId, &dunlin_gossip::model::Allocation)| {
         alloc.phase.is_live() && view.is_up(*node)
     };
@@ -115,11 +115,11 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Rejection> {
     for (_, node, id) in &claims {
         without.set_allocation(*node, *id, None);
     }
-    let mut refusals = view.recent_refusals(&replica, force.revision);
+    let mut refusals = view.recent_refusals(&replica, current.revision);
     // The current owner has retried since it refused.
-    refusals.retain(|node, _| !has_begun(view, &replica, *node, &force));
+    refusals.retain(|node, _| !has_begun(view, &replica, *node, &current));
     let refused_by: Vec<NodeId> = refusals.keys().copied().collect();
-    let spec = &force.service.spec;
+    let spec = &current.service.spec;
     let waiting = WaitingReplica { replica: &replica, spec, refused_by: &refused_by };
     let candidates = without.candidates();
     let mix = without.mix();
@@ -163,9 +163,9 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Rejection> {
     });
     Ok(Explained {
         replica: replica_text(view, &replica),
-        revision: force.revision.to_string(),
+        revision: current.revision.to_string(),
         priority: spec.priority,
-        asks: asks(&force, &replica.service.stack, learnt(view, &replica, spec)),
+        asks: asks(&current, &replica.service.stack, learnt(view, &replica, spec)),
         waits: dependency::waits(view, &replica.service).map(|why| why.to_string()).or_else(|| {
             let node = view.stopping_on(&replica, spec).filter(|_| claims.is_empty())?;
             Some(alloc::format!("waits until its previous container on {} has stopped", node_name(view, node)))
@@ -184,17 +184,17 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Rejection> {
 /// The name matches no replica, or several.
 pub fn explain_at(node: &Node, text: &str) -> Result<Explained, Rejection> {
     let mut found = explain(node.view(), text)?;
-    let (_, force) = named(node.view(), text)?;
-    if found.on.is_empty() && found.waits.is_none() && force.service.spec.prefer == Prefer::Majority {
+    let (_, current) = named(node.view(), text)?;
+    if found.on.is_empty() && found.waits.is_none() && current.service.spec.prefer == Prefer::Majority {
         found.waits = node.majority_wait_reason().map(|why| alloc::format!("waits: {why}"));
     }
     Ok(found)
 }
 
 /// True if a node runs a replica at this revision. A node with an old revision may have refused the new one.
-fn has_begun(view: &View, replica: &ReplicaKey, node: NodeId, force: &InForce) -> bool {
+fn has_begun(view: &View, replica: &ReplicaKey, node: NodeId, current: &InForce) -> bool {
     let mut claims = view.of_replica(replica).filter(|(on, _, alloc)| *on == node && alloc.phase.is_live());
-    claims.any(|(_, _, alloc)| alloc.revision == force.revision)
+    claims.any(|(_, _, alloc)| alloc.revision == current.revision)
 }
 
 /// The rebalancing move that created this allocation, if any.
@@ -257,8 +257,8 @@ fn learnt(view: &View, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Resou
 }
 
 /// Describes a replica's resource requests and placement rules.
-fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<String> {
-    let spec = &force.service.spec;
+fn asks(current: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<String> {
+    let spec = &current.service.spec;
     let kept = |default: u64, kept: Option<u64>, text: fn(u64) -> String| match kept {
         Some(kept) if kept != default => alloc::format!(" by default ({} learnt)", text(kept)),
         Some(_) | None => String::new(),
@@ -269,7 +269,7 @@ fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<St
         alloc::format!("{} cpu{}", cpus(cpu), kept(cpu, learnt.map(|l| l.cpu_milli), cpus)),
         alloc::format!("{} of memory{}", bytes(memory), kept(memory, learnt.map(|l| l.memory_bytes), bytes)),
     ]);
-    if let Some(cron) = force.service.mode.cron() {
+    if let Some(cron) = current.service.mode.cron() {
         let calendar = cron.calendar;
         let zone = cron.zone;
         let overlap = cron.overlap.as_str();
@@ -301,8 +301,8 @@ fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<St
 /// The rejection of a name that matches no replica. A cron service has no replicas between its runs.
 fn no_replica(view: &View, text: &str) -> ServiceRejection {
     let is_meant = |key: &ServiceKey| key.service.as_str() == text || key.to_string() == text;
-    let meant = view.services().iter().find(|(key, force)| is_meant(key) && force.service.mode.cron().is_some());
-    match meant.and_then(|(key, force)| Some((key, force.service.mode.cron()?))) {
+    let meant = view.services().iter().find(|(key, current)| is_meant(key) && current.service.mode.cron().is_some());
+    match meant.and_then(|(key, current)| Some((key, current.service.mode.cron()?))) {
         Some((key, cron)) => ServiceRejection::NoRunWaits {
             key: key.clone(),
             calendar: cron.calendar.to_string(),
@@ -319,18 +319,18 @@ fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), ServiceReject
         let full = replica_text(view, replica);
         full == text || full.split_once('/').is_some_and(|(_, rest)| rest == text)
     };
-    let running = view.services().iter().flat_map(|(key, force)| {
+    let running = view.services().iter().flat_map(|(key, current)| {
         let wanted = |(_, _, alloc): &(NodeId, AllocId, &dunlin_gossip::model::Allocation)| {
             view.wanted(&alloc.replica).is_some()
         };
-        view.of_service(key).filter(wanted).map(move |(_, _, alloc)| (alloc.replica.clone(), force.clone()))
+        view.of_service(key).filter(wanted).map(move |(_, _, alloc)| (alloc.replica.clone(), current.clone()))
     });
     let mut found: Vec<(ReplicaKey, InForce)> =
         running.chain(untaken(view)).filter(|(replica, _)| means(replica)).collect();
     found.sort_by(|a, b| a.0.cmp(&b.0));
     found.dedup_by(|a, b| a.0 == b.0);
     match found.as_slice() {
-        [(replica, force)] => Ok((replica.clone(), due(view, replica, force))),
+        [(replica, current)] => Ok((replica.clone(), due(view, replica, current))),
         [] => Err(no_replica(view, text)),
         many => {
             let names: Vec<String> = many.iter().map(|(replica, _)| replica.to_string()).collect();

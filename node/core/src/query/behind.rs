@@ -16,10 +16,10 @@ use crate::view::InForce;
 /// A message if an allocation keeps running because its node refuses the new revision.
 pub(super) fn refused_update(node: &Node, at: NodeId, alloc: &Allocation) -> Option<String> {
     let view = node.view();
-    let force =
-        view.wanted(&alloc.replica).filter(|force| alloc.phase.is_live() && force.revision != alloc.revision)?;
+    let current =
+        view.wanted(&alloc.replica).filter(|current| alloc.phase.is_live() && current.revision != alloc.revision)?;
     let mut refusals = view.refusals(&alloc.replica);
-    let (_, refusal) = refusals.find(|(by, refusal)| *by == at && refusal.revision == force.revision)?;
+    let (_, refusal) = refusals.find(|(by, refusal)| *by == at && refusal.revision == current.revision)?;
     Some(format!("waits for its new revision: {refusal}"))
 }
 
@@ -31,25 +31,27 @@ pub(super) fn waits_for_old(node: &Node, at: NodeId, alloc: &Allocation) -> Opti
 }
 
 /// Names the replica that blocks a rollout by still running the old revision, with the reason.
-pub(super) fn blocking_replica(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
+pub(super) fn blocking_replica(node: &Node, key: &ServiceKey, current: &InForce) -> Option<String> {
     let view = node.view();
     let is_old = |(at, _, alloc): &(NodeId, AllocId, &Allocation)| {
-        alloc.phase.is_live() && alloc.revision != force.revision && view.is_up(*at)
+        alloc.phase.is_live() && alloc.revision != current.revision && view.is_up(*at)
     };
     let old = || view.of_service(key).filter(is_old);
     let refused = old().find_map(|(at, _, alloc)| {
         let why = refused_update(node, at, alloc)?;
         Some(format!("{} on {} {why}", replica_text(node.view(), &alloc.replica), node_name(node.view(), at)))
     });
-    let Workload::Docker(image) = &force.service.spec.workload else { return refused };
+    let Workload::Docker(image) = &current.service.spec.workload else { return refused };
     refused.or_else(|| {
         let (at, _, next) = old().next()?;
         let has_turn = matches!(next.replica.slot, Slot::Number(slot) if slot <= Turns::last_open_slot(view, key));
         let waits = has_turn
             && view.update_policy(key).order == UpdateOrder::StopFirst
-            && view.is_superseded(&next.replica, force.revision);
+            && view.is_superseded(&next.replica, current.revision);
         let next = replica_text(node.view(), &next.replica);
         let at = node_name(node.view(), at);
-        waits.then(|| format!("{next} is next, once {at} has image {}", images::as_written(&force.service.spec, image)))
+        waits.then(|| {
+            format!("{next} is next, once {at} has image {}", images::as_written(&current.service.spec, image))
+        })
     })
 }

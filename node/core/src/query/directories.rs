@@ -15,8 +15,8 @@ pub fn is_directory_needed(node: &Node, replica: &ReplicaKey) -> bool {
     if !node.has_come_up() || view.left_out().next().is_some() {
         return true;
     }
-    let Some(force) = view.wanted(replica) else { return false };
-    let is_job = force.service.mode.job().is_some();
+    let Some(current) = view.wanted(replica) else { return false };
+    let is_job = current.service.mode.job().is_some();
     let is_here =
         view.of_replica(replica).any(|(at, _, alloc)| at == view.me() && (alloc.holds_resources() || !is_job));
     let has_moved = view.of_replica(replica).any(|(at, _, alloc)| at != view.me() && alloc.ready && view.is_up(at));

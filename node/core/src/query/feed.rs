@@ -113,7 +113,7 @@ impl Feed {
         for id in touched.nodes {
             self.mark_node(node, id);
         }
-        let global = view.services().iter().filter(|(_, force)| force.service.mode.is_global());
+        let global = view.services().iter().filter(|(_, current)| current.service.mode.is_global());
         self.stale.extend(global.map(|(service, _)| Subject::Service(service.clone())));
         self.mark_unsettled(node);
     }
@@ -211,18 +211,18 @@ impl Feed {
     /// Builds the rows of a service, of its rollout and problems, and of its replicas that have no allocation.
     fn refresh_service(&mut self, node: &Node, key: &ServiceKey, wall: Wall) -> Vec<Entry> {
         self.stale.insert(Subject::Stack(key.stack.clone()));
-        let Some(force) = node.view().services().get(key) else {
+        let Some(current) = node.view().services().get(key) else {
             self.counts.remove(key);
             self.unsettled.remove(key);
             self.held_back.remove(key);
             return Vec::new();
         };
-        self.counts.insert(key.clone(), count_replicas(node, core::iter::once((key, force))));
-        let wait = miss::waits(node, [(key, force)]).remove(key).unwrap_or_default();
-        let service = service_row(node, key, force, wait);
-        let rollout = rollouts::row(node, key, force);
-        let waiting = waiting_replicas(node, [(key, force)]);
-        let problems = problems::of_service(node, key, force, &waiting, &rollout, wall);
+        self.counts.insert(key.clone(), count_replicas(node, core::iter::once((key, current))));
+        let wait = miss::waits(node, [(key, current)]).remove(key).unwrap_or_default();
+        let service = service_row(node, key, current, wait);
+        let rollout = rollouts::row(node, key, current);
+        let waiting = waiting_replicas(node, [(key, current)]);
+        let problems = problems::of_service(node, key, current, &waiting, &rollout, wall);
         let has_dependent_rows = self.refresh_dependent_allocations(node, key);
         let is_at_rest = matches!(service.state.as_str(), "ready" | "complete") && service.waiting.is_empty();
         if is_at_rest && problems.is_empty() && !has_dependent_rows {

@@ -106,20 +106,20 @@ pub fn locations(node: &Node, stack: Option<&StackName>) -> Vec<LocationRow> {
     for route in super::routes(node, node.gossip().state().clock().wall()).into_iter().filter(RouteRow::is_active) {
         routes.entry(route.service.clone()).or_default().push(route);
     }
-    let rows = services().map(|(key, force)| location_row(node, &open, key, force, placing.contains(key)));
+    let rows = services().map(|(key, current)| location_row(node, &open, key, current, placing.contains(key)));
     rows.map(|row| LocationRow { routes: routes.remove(&row.service).unwrap_or_default(), ..row }).collect()
 }
 
-fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, force: &InForce, placing: bool) -> LocationRow {
+fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, current: &InForce, placing: bool) -> LocationRow {
     let view = node.view();
-    let spec = &force.service.spec;
-    let (replicas_wanted, ready) = count_replicas(node, core::iter::once((key, force)));
+    let spec = &current.service.spec;
+    let (replicas_wanted, ready) = count_replicas(node, core::iter::once((key, current)));
     let live = view.of_service(key).filter(|(at, _, alloc)| alloc.phase.is_live() && view.is_up(*at));
     let nodes: BTreeSet<String> = live.map(|(at, ..)| node_name(view, at)).collect();
     // The ended runs of a schedule are history, and an ended replica of an older revision is about to be replaced.
     let ended_on = |phase: Phase| {
-        let all = view.of_service(key).filter(|(at, ..)| view.is_up(*at) && force.service.mode.cron().is_none());
-        let ended = all.filter(|(.., alloc)| alloc.phase == phase && alloc.revision == force.revision);
+        let all = view.of_service(key).filter(|(at, ..)| view.is_up(*at) && current.service.mode.cron().is_none());
+        let ended = all.filter(|(.., alloc)| alloc.phase == phase && alloc.revision == current.revision);
         let names: BTreeSet<String> = ended.map(|(at, ..)| node_name(view, at)).collect();
         names.into_iter().collect()
     };
@@ -136,7 +136,7 @@ fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, force: &InF
         failed_on: ended_on(Phase::Failed),
         placing,
         data: data.collect(),
-        uncopied: crate::data::deploy::protection::list_homeless_of(&key.stack, &[&force.service])
+        uncopied: crate::data::deploy::protection::list_homeless_of(&key.stack, &[&current.service])
             .into_iter()
             .collect(),
         ports: open.of(key, spec).map(|port| port_row(view, key, &port)).collect(),

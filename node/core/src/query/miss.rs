@@ -40,20 +40,20 @@ pub(super) fn waits<'a>(
     let mut open = BTreeMap::new();
     let mut beside = BTreeMap::new();
     let mut later = BTreeMap::new();
-    for (key, force) in services {
-        if let Some(first) = unclaimed(node, key, force).into_iter().next() {
-            open.insert(first, force.clone());
+    for (key, current) in services {
+        if let Some(first) = unclaimed(node, key, current).into_iter().next() {
+            open.insert(first, current.clone());
         } else if let Some(why) = dependency::waits(node.view(), key) {
             later.insert(key.clone(), Wait { is_unclaimed: false, why: why.into_lines() });
-        } else if let Some(first) = rollouts::first_unplaced(node, key, force) {
-            beside.insert(first, force.clone());
+        } else if let Some(first) = rollouts::first_unplaced(node, key, current) {
+            beside.insert(first, current.clone());
         }
     }
     forecast::keep_old_revisions(node.view(), &mut open, |_| true);
     let unclaimed = open.keys().zip(all_reasons(node, &open));
     let unclaimed = unclaimed.map(|(first, why)| (first.service.clone(), Wait { is_unclaimed: true, why: lines(why) }));
-    let beside = beside.iter().zip(all_reasons(node, &beside)).map(|((first, force), why)| {
-        let why = rollouts::describe_unplaced(node, first, force, &lines(why)).into_iter().collect();
+    let beside = beside.iter().zip(all_reasons(node, &beside)).map(|((first, current), why)| {
+        let why = rollouts::describe_unplaced(node, first, current, &lines(why)).into_iter().collect();
         (first.service.clone(), Wait { is_unclaimed: false, why })
     });
     unclaimed.chain(beside).chain(later).collect_map()
@@ -93,16 +93,16 @@ pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeI
         for (id, alloc) in &known.allocations {
             let replica = &alloc.replica;
             let is_meant = alloc.phase.is_live() && only.is_none_or(|service| *service == replica.service);
-            let Some(force) = view.wanted(replica).filter(|_| is_meant && view.is_leaving(*at, alloc)) else {
+            let Some(current) = view.wanted(replica).filter(|_| is_meant && view.is_leaving(*at, alloc)) else {
                 continue;
             };
             let turn = || drain::slots_to_move(view, &replica.service).into_iter().collect::<BTreeSet<Slot>>();
             let has_turn = turns.entry(&replica.service).or_insert_with(turn).contains(&replica.slot);
-            if let Some(why) = drain_obstacle(node, alloc, force, has_turn) {
+            if let Some(why) = drain_obstacle(node, alloc, current, has_turn) {
                 told.insert((*at, *id), Leaving::waits(why));
             } else {
                 claims.push(((*at, *id), replica));
-                seeking.insert(replica.clone(), force.clone());
+                seeking.insert(replica.clone(), current.clone());
             }
         }
     }
@@ -119,9 +119,9 @@ pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeI
 }
 
 /// Why a replica on a drained node cannot start to move.
-fn drain_obstacle(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bool) -> Option<String> {
+fn drain_obstacle(node: &Node, alloc: &Allocation, current: &InForce, has_turn: bool) -> Option<String> {
     // A job's slot that has started does not move.
-    if force.service.mode.job().is_some() && alloc.phase != Phase::Pending {
+    if current.service.mode.job().is_some() && alloc.phase != Phase::Pending {
         return Some("runs until it finishes, or until the drain's deadline".to_string());
     }
     if let Some((successor, _)) = drain::successors(node.view(), &alloc.replica).next() {
@@ -135,8 +135,8 @@ fn drain_obstacle(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bo
 }
 
 /// Why nodes do not take a replica, with the number of nodes for each reason. Empty if some node could take it.
-pub(super) fn reasons(node: &Node, replica: &ReplicaKey, force: &InForce) -> Vec<String> {
-    let open = [(replica.clone(), force.clone())].collect_map();
+pub(super) fn reasons(node: &Node, replica: &ReplicaKey, current: &InForce) -> Vec<String> {
+    let open = [(replica.clone(), current.clone())].collect_map();
     lines(all_reasons(node, &open).pop().flatten())
 }
 
@@ -178,12 +178,12 @@ fn find_obstacles<T: Clone>(
     let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let mut told = ReasonCache::default();
     let mut all = Vec::with_capacity(open.len());
-    for (waiting, force) in forecast::waiting(open, &refused).iter().zip(open.values()) {
+    for (waiting, current) in forecast::waiting(open, &refused).iter().zip(open.values()) {
         let needs_majority = waiting.spec.prefer == Prefer::Majority;
         let silence = || if needs_majority { node.majority_wait_reason() } else { None };
         let other = dependency::waits_for(view, waiting.replica).or_else(silence);
-        let look = || tally_misfits(&mut ledger, view, &candidates, waiting, force.revision).map(describe);
-        let misfits = || told.of(waiting.replica, force.revision, look).map(Obstacle::NoNodeFits);
+        let look = || tally_misfits(&mut ledger, view, &candidates, waiting, current.revision).map(describe);
+        let misfits = || told.of(waiting.replica, current.revision, look).map(Obstacle::NoNodeFits);
         all.push(other.map(Obstacle::Other).or_else(misfits));
     }
     all

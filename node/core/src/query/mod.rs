@@ -127,8 +127,9 @@ fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
 #[must_use]
 pub fn services(node: &Node) -> Vec<ServiceRow> {
     let mut waits = miss::waits(node, node.view().services());
-    let row =
-        |(key, force): (&ServiceKey, &InForce)| service_row(node, key, force, waits.remove(key).unwrap_or_default());
+    let row = |(key, current): (&ServiceKey, &InForce)| {
+        service_row(node, key, current, waits.remove(key).unwrap_or_default())
+    };
     node.view().services().iter().map(row).collect()
 }
 
@@ -139,17 +140,18 @@ pub fn replicas(node: &Node) -> (usize, usize) {
 }
 
 fn count_replicas<'a>(node: &Node, services: impl Iterator<Item = (&'a ServiceKey, &'a InForce)>) -> (usize, usize) {
-    services.fold((0, 0), |(wanted, ready), (key, force)| {
+    services.fold((0, 0), |(wanted, ready), (key, current)| {
         let live = live(node.view(), key);
         // Succeeded slots of a job are not ready, and are not wanted either.
-        let open = rollouts::count_wanted(node, key, force, &live).saturating_sub(count_done(node.view(), key, force));
+        let open =
+            rollouts::count_wanted(node, key, current, &live).saturating_sub(count_done(node.view(), key, current));
         (wanted + open, ready + ready_replicas(&live))
     })
 }
 
 /// The number of succeeded slots of a job.
-fn count_done(view: &View, key: &ServiceKey, force: &InForce) -> usize {
-    let mode = force.service.mode;
+fn count_done(view: &View, key: &ServiceKey, current: &InForce) -> usize {
+    let mode = current.service.mode;
     match mode.count() {
         // The wanted count of a cron service already excludes ended runs.
         _ if mode.cron().is_some() => 0,
@@ -169,15 +171,15 @@ fn is_unfinished(view: &View, alloc: &Allocation) -> bool {
     alloc.phase.is_live() && view.finish(&alloc.replica).is_none()
 }
 
-fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> ServiceRow {
+fn service_row(node: &Node, key: &ServiceKey, current: &InForce, wait: Wait) -> ServiceRow {
     let view = node.view();
     let live = live(node.view(), key);
-    let wanted = rollouts::count_wanted(node, key, force, &live);
+    let wanted = rollouts::count_wanted(node, key, current, &live);
     let ready = ready_replicas(&live);
-    let updated = live.iter().filter(|a| a.revision == force.revision).count();
-    let cron = force.service.mode.cron();
-    let done = done(node, key, force, wanted).filter(|_| cron.is_none());
-    let spec = &force.service.spec;
+    let updated = live.iter().filter(|a| a.revision == current.revision).count();
+    let cron = current.service.mode.cron();
+    let done = done(node, key, current, wanted).filter(|_| cron.is_none());
+    let spec = &current.service.spec;
     let stopped = view.stop_of(key).map(|stopped| stopped.mode);
     let state = if stopped.is_some() {
         "stopped"
@@ -186,8 +188,8 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
     } else if wait.is_unclaimed {
         "waiting"
     } else if cron.is_some() && live.is_empty() {
-        if force.service.mode.count() == Some(0) { "suspended" } else { "scheduled" }
-    } else if force.service.mode.job().is_some() {
+        if current.service.mode.count() == Some(0) { "suspended" } else { "scheduled" }
+    } else if current.service.mode.job().is_some() {
         "running"
     } else if updated < live.len() {
         "updating"
@@ -198,24 +200,24 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
     };
     ServiceRow {
         service: key.to_string(),
-        kind: stopped.unwrap_or(force.service.mode).kind().as_str().into(),
-        revision: force.revision.to_string(),
+        kind: stopped.unwrap_or(current.service.mode).kind().as_str().into(),
+        revision: current.revision.to_string(),
         replicas_wanted: wanted,
         running: live.len(),
         ready,
         succeeded: view.tally(key).succeeded,
         failed: view.tally(key).failed,
         updated,
-        ports: port_texts(&force.service.spec),
-        workload: workload_text(&force.service.spec),
-        digest: images::digest(&force.service.spec).map(ToString::to_string),
+        ports: port_texts(&current.service.spec),
+        workload: workload_text(&current.service.spec),
+        digest: images::digest(&current.service.spec).map(ToString::to_string),
         state: state.into(),
         waiting: wait.why,
         schedule: cron.map(runs::schedule),
         next_run_ms: view
             .next_run(key)
             .map(|at| at.saturating_mul(1_000))
-            .filter(|_| force.service.mode.count() != Some(0)),
+            .filter(|_| current.service.mode.count() != Some(0)),
         runs: cron.map(|cron| runs::runs(view, key, cron)).unwrap_or_default(),
         stopped_replicas: stopped.map(|mode| mode.count().unwrap_or(1)),
         depends_on: spec.depends_on.iter().map(|first| first.service.to_string()).collect(),
@@ -232,8 +234,8 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
 }
 
 /// `complete` or `failed` for a job that has ended; otherwise none.
-fn done(node: &Node, key: &ServiceKey, force: &InForce, wanted: usize) -> Option<&'static str> {
-    force.service.mode.job()?;
+fn done(node: &Node, key: &ServiceKey, current: &InForce, wanted: usize) -> Option<&'static str> {
+    current.service.mode.job()?;
     let tally = node.view().tally(key);
     if tally.failed > 0 {
         Some("failed")
@@ -334,17 +336,17 @@ fn stack_row(node: &Node, name: &StackName, replicas_wanted: usize, ready: usize
 }
 
 /// The replicas that a service should have. A global service has one on each node where it could run.
-fn wanted(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> {
+fn wanted(node: &Node, key: &ServiceKey, current: &InForce) -> Vec<ReplicaKey> {
     let replica = |slot| ReplicaKey { service: key.clone(), slot };
-    match force.service.mode.count() {
-        Some(_) if force.service.mode.cron().is_some() => node.view().open_runs(key).map(replica).collect(),
+    match current.service.mode.count() {
+        Some(_) if current.service.mode.cron().is_some() => node.view().open_runs(key).map(replica).collect(),
         Some(n) => (1..=n).map(|n| replica(Slot::Number(n))).collect(),
         None => {
             let candidates = node.view().candidates();
             let on = |candidate: &&placement::Candidate<'_>| {
                 let replica = replica(Slot::Node(candidate.node));
-                let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
-                node.view().is_taken(&replica, force.revision)
+                let waiting = WaitingReplica { replica: &replica, spec: &current.service.spec, refused_by: &[] };
+                node.view().is_taken(&replica, current.revision)
                     || !placement::misfit(&waiting, candidate).is_some_and(|misfit| misfit.is_permanent())
             };
             candidates.iter().filter(on).map(|c| replica(Slot::Node(c.node))).collect()
@@ -352,10 +354,10 @@ fn wanted(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> {
     }
 }
 
-fn unclaimed(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> {
-    let mut wanted = wanted(node, key, force);
+fn unclaimed(node: &Node, key: &ServiceKey, current: &InForce) -> Vec<ReplicaKey> {
+    let mut wanted = wanted(node, key, current);
     let view = node.view();
-    wanted.retain(|replica| !view.is_taken(replica, force.revision) && view.is_open_slot(replica, force));
+    wanted.retain(|replica| !view.is_taken(replica, current.revision) && view.is_open_slot(replica, current));
     wanted
 }
 

@@ -112,9 +112,9 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows.extend(ports::port_problems(node));
     rows.extend(addresses::of_addresses(view));
     rows.extend(of_data(node));
-    for (key, force) in view.services() {
+    for (key, current) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();
-        rows.extend(of_service(node, key, force, &waiting, &rollouts::row(node, key, force), wall));
+        rows.extend(of_service(node, key, current, &waiting, &rollouts::row(node, key, current), wall));
     }
     rows.extend(view.waves().filter_map(|(stack, _)| of_stack(node, stack)));
     rows.extend(super::notify::failing_targets(node));
@@ -177,18 +177,18 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
 pub(super) fn of_service(
     node: &Node,
     key: &ServiceKey,
-    force: &InForce,
+    current: &InForce,
     waiting: &[Waiting],
     rollout: &RolloutRow,
     wall: Wall,
 ) -> Vec<ProblemRow> {
-    let mut rows = replicas::problems(node, key, force, waiting, rollout.replicas, wall);
+    let mut rows = replicas::problems(node, key, current, waiting, rollout.replicas, wall);
     // The rollout of a job only repeats the state of its slots.
-    if force.service.mode.job().is_none() {
-        rows.extend(of_rollout(node, key, force, rollout, wall));
+    if current.service.mode.job().is_none() {
+        rows.extend(of_rollout(node, key, current, rollout, wall));
     }
-    rows.extend(data::problems(node.view(), key, force));
-    rows.extend(ports::of_service(node.view(), key, force));
+    rows.extend(data::problems(node.view(), key, current));
+    rows.extend(ports::of_service(node.view(), key, current));
     rows.extend(of_size(node.view(), key));
     rows
 }
@@ -213,7 +213,13 @@ fn of_size(view: &View, key: &ServiceKey) -> Option<ProblemRow> {
     })
 }
 
-fn of_rollout(node: &Node, key: &ServiceKey, force: &InForce, rollout: &RolloutRow, wall: Wall) -> Option<ProblemRow> {
+fn of_rollout(
+    node: &Node,
+    key: &ServiceKey,
+    current: &InForce,
+    rollout: &RolloutRow,
+    wall: Wall,
+) -> Option<ProblemRow> {
     let view = node.view();
     let (asked, _) = view.last_written(key)?;
     let failure = view.failures(key, asked).min_by_key(|failure| failure.at);
@@ -226,8 +232,8 @@ fn of_rollout(node: &Node, key: &ServiceKey, force: &InForce, rollout: &RolloutR
             (ProblemReason::RolloutPaused, "has stopped", view.rollout(key).map(|(hlc, _)| hlc.wall()))
         }
         "updating" if rollout.from.is_some() && !rollout.detail.is_empty() => {
-            let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == force.revision && alloc.ready_once);
-            let progress = new.map(|(.., alloc)| alloc.since).fold(force.hlc.wall(), Wall::max);
+            let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == current.revision && alloc.ready_once);
+            let progress = new.map(|(.., alloc)| alloc.since).fold(current.hlc.wall(), Wall::max);
             (ProblemReason::RolloutStuck, "is stuck", Some((progress.plus(STUCK_AFTER) <= wall).then_some(progress)?))
         }
         _ => return None,

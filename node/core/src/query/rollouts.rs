@@ -106,30 +106,30 @@ pub struct RevisionRow {
 /// The rollouts of all services in force.
 #[must_use]
 pub fn rollouts(node: &Node) -> Vec<RolloutRow> {
-    node.view().services().iter().map(|(key, force)| row(node, key, force)).collect()
+    node.view().services().iter().map(|(key, current)| row(node, key, current)).collect()
 }
 
-pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
+pub(super) fn row(node: &Node, key: &ServiceKey, current: &InForce) -> RolloutRow {
     let view = node.view();
     let policy = view.update_policy(key);
-    let asked = view.last_written(key).map_or(force.revision, |(asked, _)| asked);
+    let asked = view.last_written(key).map_or(current.revision, |(asked, _)| asked);
     let register = view.rollout(key).map(|(_, rollout)| rollout);
     let order = register.filter(|rollout| rollout.of == asked);
-    let is_job = force.service.mode.job().is_some() && force.service.mode.cron().is_none();
+    let is_job = current.service.mode.job().is_some() && current.service.mode.cron().is_none();
     let new: BTreeSet<Slot> = if is_job {
         // A job's slots are not ready once they finish, so count finish records.
         view.finished(key).filter(|end| end.succeeded).map(|end| end.replica.slot).collect()
     } else {
-        let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == force.revision);
+        let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == current.revision);
         // An allocation that exited successfully does not restart, and counts as updated.
         let is_well = |at, alloc: &Allocation| (alloc.ready && view.is_up(at)) || alloc.phase == Phase::Exited;
         new.filter(|(at, _, alloc)| is_well(*at, alloc)).map(|(.., alloc)| alloc.replica.slot).collect()
     };
-    let wanted = wanted(node, key, force);
+    let wanted = wanted(node, key, current);
     let updated = wanted.iter().filter(|replica| new.contains(&replica.slot)).count();
-    let end = done(node, key, force, wanted.len()).filter(|_| is_job);
+    let end = done(node, key, current, wanted.len()).filter(|_| is_job);
     let is_done = if is_job { end == Some("complete") } else { updated == wanted.len() };
-    let is_back = asked != force.revision;
+    let is_back = asked != current.revision;
     let halted = rollout::halt_reason(node.view(), key);
     let is_paused = register.is_some_and(|rollout| rollout.paused);
     let canary = order.filter(|order| order.from.is_some() && !order.promoted && !order.undo && !is_back);
@@ -150,10 +150,10 @@ pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow 
         "updating"
     };
     let failures: Vec<FailureRow> = view.failures(key, asked).map(|failed| failure(node, failed)).collect();
-    let first = (state == "updating").then(|| first_unplaced(node, key, force)).flatten();
-    let waits = first.and_then(|first| describe_unplaced(node, &first, force, &reasons(node, &first, force)));
-    let waits = waits.or_else(|| (state == "updating").then(|| failed_replica(node, key, force)).flatten());
-    let waits = waits.or_else(|| (state == "updating").then(|| blocking_replica(node, key, force)).flatten());
+    let first = (state == "updating").then(|| first_unplaced(node, key, current)).flatten();
+    let waits = first.and_then(|first| describe_unplaced(node, &first, current, &reasons(node, &first, current)));
+    let waits = waits.or_else(|| (state == "updating").then(|| failed_replica(node, key, current)).flatten());
+    let waits = waits.or_else(|| (state == "updating").then(|| blocking_replica(node, key, current)).flatten());
     let others = (state == "updating").then(|| dependency::waits(view, key)).flatten().map(|why| why.to_string());
     let detail = others.or(waits).unwrap_or_else(|| detail(key, state, &failures, halted, canary));
     // A failure after the monitor period is an ordinary crash.
@@ -162,7 +162,7 @@ pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow 
     RolloutRow {
         service: key.to_string(),
         state: state.into(),
-        revision: force.revision.to_string(),
+        revision: current.revision.to_string(),
         asked: asked.to_string(),
         written: last_write(node, key),
         from: order.and_then(|order| order.from).map(|from| from.to_string()),
@@ -172,11 +172,11 @@ pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow 
         order: policy.order.as_str().into(),
         on_failure: policy.on_failure.as_str().into(),
         monitor_ms: millis(monitor),
-        ready_since_ms: (state == "done" && !monitor.is_zero()).then(|| ready_since(node, key, force)).flatten(),
+        ready_since_ms: (state == "done" && !monitor.is_zero()).then(|| ready_since(node, key, current)).flatten(),
         canaries: register.and_then(|rollout| rollout.policy.canary).map_or(0, |canary| canary.count),
         detail,
         failures,
-        revisions: revisions(node, key, force, asked),
+        revisions: revisions(node, key, current, asked),
     }
 }
 
@@ -187,12 +187,13 @@ fn last_write(node: &Node, key: &ServiceKey) -> Option<WriteRow> {
 }
 
 /// Names a replica of the revision in force that has crashed, turned unhealthy or failed permanently, with the reason.
-fn failed_replica(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
+fn failed_replica(node: &Node, key: &ServiceKey, current: &InForce) -> Option<String> {
     let view = node.view();
-    if force.service.mode.job().is_some() {
+    if current.service.mode.job().is_some() {
         return None;
     }
-    let mut claims = view.of_service(key).filter(|(at, _, alloc)| alloc.revision == force.revision && view.is_up(*at));
+    let mut claims =
+        view.of_service(key).filter(|(at, _, alloc)| alloc.revision == current.revision && view.is_up(*at));
     let (_, _, down) = claims.find(|(_, _, alloc)| {
         let has_fallen = alloc.ready_once || alloc.restarts > 0;
         alloc.phase == Phase::Failed || (has_fallen && !alloc.ready && alloc.phase.is_live())
@@ -211,8 +212,8 @@ fn failed_replica(node: &Node, key: &ServiceKey, force: &InForce) -> Option<Stri
 
 /// The time by which all ready allocations were ready. The newest record's stamp gives it, because a node writes the
 /// record whenever readiness changes.
-fn ready_since(node: &Node, key: &ServiceKey, force: &InForce) -> Option<u64> {
-    let ready = node.view().of_service(key).filter(|(_, _, alloc)| alloc.ready && alloc.revision == force.revision);
+fn ready_since(node: &Node, key: &ServiceKey, current: &InForce) -> Option<u64> {
+    let ready = node.view().of_service(key).filter(|(_, _, alloc)| alloc.ready && alloc.revision == current.revision);
     let said = ready.filter_map(|(at, id, _)| node.gossip().state().value(&RecordId::allocation(at, id)));
     said.map(|record| record.hlc().wall().0).max()
 }
@@ -223,8 +224,8 @@ pub fn with_followers(node: &Node, services: BTreeSet<ServiceKey>) -> BTreeSet<S
     let mut open: Vec<ServiceKey> = services.iter().cloned().collect();
     let mut all = services;
     while let Some(key) = open.pop() {
-        let follows = |(_, force): &(&ServiceKey, &InForce)| {
-            let mut after = force.service.spec.depends_on.iter();
+        let follows = |(_, current): &(&ServiceKey, &InForce)| {
+            let mut after = current.service.spec.depends_on.iter();
             after.any(|first| first.service == key.service && first.revision.is_some())
         };
         for (follower, _) in node.view().services_of(&key.stack).filter(follows) {
@@ -238,13 +239,13 @@ pub fn with_followers(node: &Node, services: BTreeSet<ServiceKey>) -> BTreeSet<S
 
 /// The number of replicas that a service should have. For a global service this includes all live replicas, because a
 /// suspect node is not a candidate but its replica is still ready.
-pub(super) fn count_wanted(node: &Node, key: &ServiceKey, force: &InForce, live: &[&Allocation]) -> usize {
-    let mode = force.service.mode;
+pub(super) fn count_wanted(node: &Node, key: &ServiceKey, current: &InForce, live: &[&Allocation]) -> usize {
+    let mode = current.service.mode;
     match mode.count() {
         Some(_) if mode.cron().is_some() => node.view().open_runs(key).count(),
         Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
         None => {
-            let wanted = wanted(node, key, force).into_iter().map(|replica| replica.slot);
+            let wanted = wanted(node, key, current).into_iter().map(|replica| replica.slot);
             wanted.chain(live.iter().map(|alloc| alloc.replica.slot)).collect::<BTreeSet<Slot>>().len()
         }
     }
@@ -285,28 +286,28 @@ fn detail(
 }
 
 /// The first replica that needs a node for the new revision. The later slots wait for it.
-pub(super) fn first_unplaced(node: &Node, key: &ServiceKey, force: &InForce) -> Option<ReplicaKey> {
+pub(super) fn first_unplaced(node: &Node, key: &ServiceKey, current: &InForce) -> Option<ReplicaKey> {
     let view = node.view();
-    if force.service.mode.job().is_some() {
+    if current.service.mode.job().is_some() {
         return None;
     }
     let starts_first = view.update_policy(key).order == UpdateOrder::StartFirst;
     let seeks = |replica: &ReplicaKey| {
-        !view.is_taken(replica, force.revision) || (starts_first && view.is_superseded(replica, force.revision))
+        !view.is_taken(replica, current.revision) || (starts_first && view.is_superseded(replica, current.revision))
     };
-    wanted(node, key, force).into_iter().find(seeks)
+    wanted(node, key, current).into_iter().find(seeks)
 }
 
 /// Describes why the replica `first` finds no node, or no room beside its old run. None if `reasons` is empty.
 pub(super) fn describe_unplaced(
     node: &Node,
     first: &ReplicaKey,
-    force: &InForce,
+    current: &InForce,
     reasons: &[String],
 ) -> Option<String> {
     let text = replica_text(node.view(), first);
     let reasons = reasons.join("; ");
-    let why = if node.view().is_taken(first, force.revision) {
+    let why = if node.view().is_taken(first, current.revision) {
         alloc::format!("{text} has no room beside the old one: {reasons}; make room, or let the old one stop first")
     } else {
         alloc::format!("{text} waits: {reasons}")
@@ -329,11 +330,11 @@ fn failure(node: &Node, failure: &Failure) -> FailureRow {
     }
 }
 
-fn revisions(node: &Node, key: &ServiceKey, force: &InForce, asked: RevisionId) -> Vec<RevisionRow> {
+fn revisions(node: &Node, key: &ServiceKey, current: &InForce, asked: RevisionId) -> Vec<RevisionRow> {
     let view = node.view();
     let row = |revision: RevisionId, at_ms, spec| RevisionRow {
         revision: revision.to_string(),
-        state: if revision == force.revision {
+        state: if revision == current.revision {
             "in-force"
         } else if view.failures(key, revision).next().is_some() {
             "failed"
@@ -350,7 +351,7 @@ fn revisions(node: &Node, key: &ServiceKey, force: &InForce, asked: RevisionId) 
         others.map(|(revision, kept)| row(revision, kept.hlc.wall().0, &kept.service.spec)).collect();
     rows.sort_by_key(|row| core::cmp::Reverse(row.at_ms));
     if let Some((_, service)) = view.last_written(key) {
-        rows.insert(0, row(asked, force.hlc.wall().0, &service.spec));
+        rows.insert(0, row(asked, current.hlc.wall().0, &service.spec));
     }
     rows
 }

@@ -14,8 +14,8 @@ use crate::text::node_name;
 /// The revision that a service runs.
 #[must_use]
 pub fn current(node: &Node, key: &ServiceKey) -> Option<Revision> {
-    let force = node.view().services().get(key)?;
-    Some(read_revision(node, key, force.revision, &node.view().without_stop(key, &force.service)))
+    let current = node.view().services().get(key)?;
+    Some(read_revision(node, key, current.revision, &node.view().without_stop(key, &current.service)))
 }
 
 /// All revisions of a service: the one that was deployed last, then the kept ones from newest to oldest.

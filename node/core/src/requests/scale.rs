@@ -110,8 +110,8 @@ impl Node {
         replicas: u32,
         stamp: Hlc,
     ) -> Result<Vec<u8>, Reply> {
-        let force = self.view.services().get(key).ok_or_else(|| unknown(key))?;
-        let asked = held.read_as().unwrap_or_else(|| (*force.service).clone());
+        let current = self.view.services().get(key).ok_or_else(|| unknown(key))?;
+        let asked = held.read_as().unwrap_or_else(|| (*current.service).clone());
         let Some(mut mode) = asked.mode.with_count(replicas) else {
             return Err(ServiceRejection::ScalesGlobal { key: key.clone() }.into());
         };
@@ -123,7 +123,7 @@ impl Node {
         }
         validate::replicas(key, mode)?;
         let stacked =
-            self.view.services_of(&key.stack).map(|(key, force)| (key.service.clone(), (*force.service).clone()));
+            self.view.services_of(&key.stack).map(|(key, current)| (key.service.clone(), (*current.service).clone()));
         let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect_map();
         stacked.insert(key.service.clone(), Service { mode, spec: asked.spec });
         if let Some(contradiction) = find_contradictions(Some(&key.stack), &stacked)
@@ -139,7 +139,7 @@ impl Node {
         }
         // Encoding the specification again could give other bytes, and so another revision.
         let mut payload = codec::encode(&mode);
-        payload.extend(specification(held).map_or_else(|| codec::encode(&force.service.spec), <[u8]>::to_vec));
+        payload.extend(specification(held).map_or_else(|| codec::encode(&current.service.spec), <[u8]>::to_vec));
         Ok(payload)
     }
 }

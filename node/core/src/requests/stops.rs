@@ -89,7 +89,7 @@ pub(super) fn stop_new<'a>(
 
 /// Release 0.2.0 deletes the unnamed volumes of a container that stops, and does not tell whether it has any.
 fn check_hosts_keep_data(view: &View, key: &ServiceKey) -> Result<(), ServiceRejection> {
-    let is_container = view.services().get(key).is_some_and(|force| force.service.spec.workload.image().is_some());
+    let is_container = view.services().get(key).is_some_and(|current| current.service.spec.workload.image().is_some());
     let mut hosts = view.of_service(key).filter(|(.., alloc)| is_container && alloc.holds_resources());
     // Every later release can notify.
     match hosts.find(|(node, ..)| header_of(view, *node).is_some_and(|header| !header.can_notify)) {

@@ -29,7 +29,7 @@ pub(crate) fn home_of_unused(view: &View, volume: &VolumeName) -> Result<NodeId,
     let home = home_of(view, volume)?;
     let is_wanted = |service: &&ServiceKey| match slot_owning(home) {
         Some(replica) => view.wanted(replica).is_some(),
-        None => view.services().get(*service).is_some_and(|force| force.service.mode.count() != Some(0)),
+        None => view.services().get(*service).is_some_and(|current| current.service.mode.count() != Some(0)),
     };
     match view.implicit_users(volume).find(is_wanted) {
         Some(service) => Err(in_use(view, volume, service)),
@@ -45,7 +45,7 @@ fn is_current(view: &View, volume: &VolumeName) -> bool {
 
 /// The refusal for a volume that a running service mounts. A service without a number of replicas cannot be scaled.
 fn in_use(view: &View, volume: &VolumeName, service: &ServiceKey) -> Rejection {
-    let can_scale = view.services().get(service).is_some_and(|force| force.service.mode.count().is_some());
+    let can_scale = view.services().get(service).is_some_and(|current| current.service.mode.count().is_some());
     let volume = volume.clone();
     let service = service.clone();
     if can_scale {
@@ -71,9 +71,9 @@ fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Rejec
     let needs_lease =
         armed.any(|record| overlaps(&record.members, &names)) || find_successor(view, home.node, &names).is_some();
     let runs = |service: &&ServiceKey| {
-        let force = view.services().get(*service);
+        let current = view.services().get(*service);
         let is_held = needs_lease
-            || force.is_some_and(|force| view.holding_group(home.node, service, &force.service.spec).is_some());
+            || current.is_some_and(|current| view.holding_group(home.node, service, &current.service.spec).is_some());
         view.of_service(service).any(|(node, _, alloc)| {
             let has_started = node == home.node && alloc.holds_resources() && alloc.endpoint.is_some();
             // A replica keeps its endpoint while it waits for the standby or for the lease.

@@ -138,11 +138,13 @@ impl<'a> RolloutEditor<'a> {
         }
         // During a first wave, the staged revision is in force on the wave's nodes only. Use the cluster-wide one.
         let asked = || self.cluster.view.last_written(key).map(|(asked, _)| asked);
-        let (force, ran) = match self.cluster.view.active_wave(&key.stack) {
+        let (current, ran) = match self.cluster.view.active_wave(&key.stack) {
             Some(_) => (asked(), asked()),
-            None => (self.cluster.view.services().get(key).map(|force| force.revision), self.cluster.view.running(key)),
+            None => {
+                (self.cluster.view.services().get(key).map(|current| current.revision), self.cluster.view.running(key))
+            }
         };
-        let in_progress = before.filter(|before| before.of == to && before.undo == undo && force == Some(to));
+        let in_progress = before.filter(|before| before.of == to && before.undo == undo && current == Some(to));
         let has_failed = |revision| self.cluster.view.has_failed(key, revision, &self.cluster.view.update_policy(key));
         let failed = in_progress.is_some_and(|_| has_failed(to));
         let paused = before.is_some_and(|before| before.paused);
@@ -157,7 +159,7 @@ impl<'a> RolloutEditor<'a> {
                         let is_bad = |before: &Rollout| {
                             has_failed(before.of) || turns::is_untried(self.cluster.view, key, before)
                         };
-                        let bad = before.filter(|before| Some(before.of) == force && is_bad(before));
+                        let bad = before.filter(|before| Some(before.of) == current && is_bad(before));
                         bad.and_then(|bad| bad.from).or(ran).filter(|from| *from != to)
                     }
                 };
@@ -250,11 +252,11 @@ impl<'a> RolloutEditor<'a> {
         if asked != to {
             batch.extend(replaced.payload().map(|payload| (aside, Some(payload.to_vec()))));
         }
-        let force = self.cluster.view.services().get(key).map(|force| force.revision);
+        let current = self.cluster.view.services().get(key).map(|current| current.revision);
         let service = replaced.read_as::<Service>();
         // Drop revisions that differ only by a restart, so that nightly restarts do not push out real versions.
         let is_spare = |revision: RevisionId| {
-            ![Some(to), Some(asked), from, force].contains(&Some(revision))
+            ![Some(to), Some(asked), from, current].contains(&Some(revision))
                 && service.as_ref().is_some_and(|service| self.differs_only_by_restart(key, revision, &service.spec))
                 && !self.cluster.view.of_service(key).any(|(.., alloc)| alloc.revision == revision)
         };
@@ -263,7 +265,7 @@ impl<'a> RolloutEditor<'a> {
         kept.sort_unstable();
         let surplus = (kept.len() + usize::from(asked != to && !is_kept)).saturating_sub(MAX_KEPT_REVISIONS);
         let too_old =
-            kept.into_iter().filter(|(_, revision)| ![force, Some(asked)].contains(&Some(*revision))).take(surplus);
+            kept.into_iter().filter(|(_, revision)| ![current, Some(asked)].contains(&Some(*revision))).take(surplus);
         batch.extend(spare.into_iter().chain(too_old).map(|(_, revision)| (RecordId::revision(key, revision), None)));
         let void = self.cluster.view.failed(key).filter(|(_, failure)| failure.revision != to);
         batch.extend(void.map(|(register, _)| (register.clone(), None)));
@@ -282,8 +284,8 @@ impl<'a> RolloutEditor<'a> {
         // The default record has the oldest attempt, so that a concurrent deploy decides the target revision.
         let held = self.latest_rollout(key).unwrap_or_else(|| default_rollout(newest, Hlc(0)));
         let policy = self.cluster.view.update_policy(key);
-        let force = self.cluster.view.services().get(key).map_or(asked, |force| force.revision);
-        let has_failed = self.cluster.view.is_rolled_back(key) || self.cluster.view.has_failed(key, force, &policy);
+        let current = self.cluster.view.services().get(key).map_or(asked, |current| current.revision);
+        let has_failed = self.cluster.view.is_rolled_back(key) || self.cluster.view.has_failed(key, current, &policy);
         let next = match order {
             RolloutOrder::Pause if held.paused => return Err(ServiceRejection::AlreadyPaused.into()),
             RolloutOrder::Pause => Rollout { paused: true, ..held },
@@ -397,14 +399,14 @@ fn default_rollout(of: RevisionId, attempt: Hlc) -> Rollout {
 /// Describes why a rollout is halted. None if it is in progress or finished.
 pub(crate) fn halt_reason(view: &View, key: &ServiceKey) -> Option<String> {
     let (_, order) = view.rollout(key)?;
-    let force = view.services().get(key)?;
+    let current = view.services().get(key)?;
     let policy = view.update_policy(key);
-    if !turns::is_halted(view, key, Some(order), force.revision, &policy) {
+    if !turns::is_halted(view, key, Some(order), current.revision, &policy) {
         return None;
     }
     if order.paused {
         return Some("paused by hand".to_string());
     }
-    let first = view.failures(key, force.revision).next();
+    let first = view.failures(key, current.revision).next();
     first.map(|failure| alloc::format!("{} failed: {}", failure.replica, failure.reason))
 }

@@ -58,7 +58,7 @@ pub(crate) fn new_failure(
     wall: Wall,
 ) -> Option<Failure> {
     let Snapshot { me, view, gossip, .. } = cluster;
-    let in_force = view.services().get(&replica.service).map(|force| force.revision);
+    let in_force = view.services().get(&replica.service).map(|current| current.revision);
     let (_, rollout) = view.rollout(&replica.service)?;
     let attempt = rollout.attempt;
     let is_target = in_force == Some(revision) && rollout.from.is_some();

@@ -52,10 +52,10 @@ impl RolloutEditor<'_> {
         warnings: &mut Vec<String>,
     ) -> Result<Batch, Reply> {
         let unknown = || ServiceRejection::NoSuchService { name: key.to_string() };
-        let force = self.cluster.view.services().get(key).ok_or_else(unknown)?;
+        let current = self.cluster.view.services().get(key).ok_or_else(unknown)?;
         self.refuse_during_wave(&key.stack, "deploy with --activate")?;
         let (asked, held) = self.latest_service(key).ok_or_else(unknown)?;
-        let mut service = held.read_as().unwrap_or_else(|| (*force.service).clone());
+        let mut service = held.read_as().unwrap_or_else(|| (*current.service).clone());
         if service.mode.cron().is_some() {
             return Err(ServiceRejection::RestartsCron { key: key.clone() }.into());
         }
@@ -73,13 +73,13 @@ impl RolloutEditor<'_> {
             && self.cluster.view.last_written(key).is_some_and(|(on, _)| on == asked);
         if is_reverted {
             // A restart must not bring back the revision that failed.
-            service.spec = force.service.spec.clone();
+            service.spec = current.service.spec.clone();
         }
         service.spec.restarted_ms = self.next_restart_time(key, &service.spec, stamp);
         let payload = codec::encode(&service);
         if is_reverted {
             // A newer version of dunlin may have written the revision in force too.
-            let kept = RecordId::revision(key, force.revision);
+            let kept = RecordId::revision(key, current.revision);
             self.cluster.may_edit(&Batch::from([(kept, Some(payload.clone()))]))?;
         }
         let before = self.latest_rollout(key);

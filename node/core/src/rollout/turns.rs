@@ -137,23 +137,23 @@ impl Turns {
 
     /// Updates the progress of a service from the view.
     pub(crate) fn advance(&mut self, view: &View, service: &ServiceKey, now: Instant) {
-        let Some(force) = view.services().get(service) else {
+        let Some(current) = view.services().get(service) else {
             self.services.remove(service);
             return;
         };
-        let Mode::Replicated(all) = force.service.mode else { return };
+        let Mode::Replicated(all) = current.service.mode else { return };
         let order = view.rollout(service).map(|(_, rollout)| rollout);
         let attempt = order.map(|order| order.attempt);
-        let progress = self.services.entry(service.clone()).or_insert_with(|| Progress::new(force.revision, attempt));
-        if (progress.revision, progress.attempt) != (force.revision, attempt) {
-            *progress = Progress::new(force.revision, attempt);
+        let progress = self.services.entry(service.clone()).or_insert_with(|| Progress::new(current.revision, attempt));
+        if (progress.revision, progress.attempt) != (current.revision, attempt) {
+            *progress = Progress::new(current.revision, attempt);
         }
         let before = progress.open;
         let policy = view.update_policy(service);
         // A newly opened slot may be done already, which opens more.
         loop {
             let open = progress.open;
-            progress.record_done(view, service, force, &policy, all, now);
+            progress.record_done(view, service, current, &policy, all, now);
             progress.open_added_slots(view, service, &policy, all, now);
             progress.open_more(view, service, order, &policy, all, now);
             if progress.open == open {
@@ -164,7 +164,7 @@ impl Turns {
         let slots = (before + 1..=progress.open).map(Slot::Number);
         let opened = slots.map(|slot| ReplicaKey { service: service.clone(), slot });
         // A replica without an owner may be waiting for room that the new revision does not need.
-        self.opened.extend(opened.filter(|replica| starts_first || !view.is_taken(replica, force.revision)));
+        self.opened.extend(opened.filter(|replica| starts_first || !view.is_taken(replica, current.revision)));
     }
 
     /// Takes the newly opened replicas for which nodes other than the owner may have to act.
@@ -215,7 +215,7 @@ impl Progress {
         &mut self,
         view: &View,
         service: &ServiceKey,
-        force: &InForce,
+        current: &InForce,
         policy: &UpdatePolicy,
         all: u32,
         now: Instant,
@@ -223,12 +223,12 @@ impl Progress {
         if self.open >= all {
             return;
         }
-        let failed = skipped_slots(view, service, force.revision, policy);
+        let failed = skipped_slots(view, service, current.revision, policy);
         let mut is_done = |slot: u32| {
             let replica = ReplicaKey { service: service.clone(), slot: Slot::Number(slot) };
             let mut has_waited = || *self.overlapping_since.entry(slot).or_insert(now) + YIELD_TIMEOUT <= now;
-            let is_ready = is_ready(view, &replica, force.revision);
-            is_ready && (!keeps_old(view, &replica, force.revision) || has_waited()) || failed.contains(&replica.slot)
+            let is_ready = is_ready(view, &replica, current.revision);
+            is_ready && (!keeps_old(view, &replica, current.revision) || has_waited()) || failed.contains(&replica.slot)
         };
         let is_fresh = |slot: &u32| !self.beyond.contains(slot) && is_done(*slot);
         let fresh: Vec<u32> = (self.front + 1..=self.open).filter(is_fresh).collect();
@@ -463,7 +463,7 @@ pub(crate) fn is_halted(
 /// The last open slot during a first wave. Only slots on the wave's nodes update, each once the lower slots on those
 /// nodes are ready.
 fn open_in_wave(view: &View, service: &ServiceKey, wave: &Wave) -> u32 {
-    let revision = view.services().get(service).map(|force| force.revision);
+    let revision = view.services().get(service).map(|current| current.revision);
     let in_progress = view.of_service(service).find(|(node, _, alloc)| {
         let is_done = Some(alloc.revision) == revision && alloc.ready;
         !is_done && alloc.phase.is_live() && view.is_up(*node) && wave.nodes.contains(node)
@@ -528,8 +528,8 @@ mod tests {
     }
 
     /// Makes a slot ready at a revision, and replaces its earlier claim.
-    fn runs(view: &mut View, node: NodeId, slot: u32, force: &InForce) {
-        let (id, claim) = rules::new_claim(node, &replica(slot), force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
+    fn runs(view: &mut View, node: NodeId, slot: u32, current: &InForce) {
+        let (id, claim) = rules::new_claim(node, &replica(slot), current, Vec::new(), Vec::new(), Epoch(1), Wall(0));
         view.set_allocation(node, id, Some(Arc::new(Allocation { ready: true, ready_once: true, ..claim })));
     }
 

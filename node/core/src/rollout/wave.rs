@@ -239,7 +239,7 @@ pub(crate) fn own_waves(cluster: Snapshot<'_>) -> Vec<(StackName, Wave)> {
 pub(crate) fn ladder_position(
     cluster: Snapshot<'_>,
     replica: &ReplicaKey,
-    force: &InForce,
+    current: &InForce,
     position: Option<usize>,
 ) -> Option<usize> {
     let Snapshot { me, view, .. } = cluster;
@@ -252,7 +252,7 @@ pub(crate) fn ladder_position(
     match replica.slot {
         Slot::Node(_) => position,
         Slot::Number(1) => {
-            let waiting = WaitingReplica { replica, spec: &force.service.spec, refused_by: &[] };
+            let waiting = WaitingReplica { replica, spec: &current.service.spec, refused_by: &[] };
             let nodes = view.candidates();
             let mine = nodes.iter().find(|candidate| candidate.node == me);
             let has_data = view.data_elsewhere(replica, waiting.spec, me).is_none();
@@ -274,15 +274,17 @@ fn is_poisoned(view: &View, stack: &StackName) -> bool {
 /// True if this node has refused a replica of a stack at the wanted revision.
 fn has_refused(cluster: Snapshot<'_>, stack: &StackName) -> bool {
     let mut refusals = cluster.owned.refusals.iter().filter(|(replica, _)| replica.service.stack == *stack);
-    refusals
-        .any(|(replica, refusal)| cluster.view.wanted(replica).is_some_and(|force| force.revision == refusal.revision))
+    refusals.any(|(replica, refusal)| {
+        cluster.view.wanted(replica).is_some_and(|current| current.revision == refusal.revision)
+    })
 }
 
 /// True if all own allocations of a stack are at the wanted revision, and are ready or have succeeded.
 fn is_healthy(cluster: Snapshot<'_>, stack: &StackName) -> bool {
     let is_ready = |record: &Allocation| {
-        let force = cluster.view.wanted(&record.replica);
-        force.is_some_and(|force| force.revision == record.revision) && (record.ready || record.phase == Phase::Exited)
+        let current = cluster.view.wanted(&record.replica);
+        current.is_some_and(|current| current.revision == record.revision)
+            && (record.ready || record.phase == Phase::Exited)
     };
     let own = cluster.owned.map.values().map(|own| &own.record);
     own.filter(|record| record.replica.service.stack == *stack).all(is_ready)

@@ -401,7 +401,7 @@ impl View {
     /// Updates the indexes of placement rules, volumes and peers after a service changed or was removed.
     pub(super) fn update_indexes(&mut self, service: &ServiceKey) {
         self.index_routes(service);
-        let spec = self.services.get(service).map(|force| &force.service.spec);
+        let spec = self.services.get(service).map(|current| &current.service.spec);
         if spec
             .is_some_and(|spec| placement::has_hard_rules(&spec.placing) || spec.data(&service.stack).next().is_some())
         {
@@ -448,8 +448,8 @@ impl View {
     /// True if either service has an anti-affinity that forbids sharing a node with the other.
     pub(crate) fn must_be_apart(&self, one: &ServiceKey, other: &ServiceKey) -> bool {
         let shuns = |own: &ServiceKey, other: &ServiceKey| {
-            let force = self.constrained.get(own).and_then(|own| self.services.get(own));
-            force.is_some_and(|force| placement::must_avoid(own, &force.service.spec.placing, other))
+            let current = self.constrained.get(own).and_then(|own| self.services.get(own));
+            current.is_some_and(|current| placement::must_avoid(own, &current.service.spec.placing, other))
         };
         shuns(one, other) || shuns(other, one)
     }
@@ -481,7 +481,7 @@ impl View {
     /// Every specification that is staged, written or in force. A service's newest one comes first.
     pub(crate) fn deployed_specs(&self) -> impl Iterator<Item = (&ServiceKey, &Arc<Service>)> {
         let written = self.registers.iter().map(|(key, register)| (key, &register.value));
-        let in_force = self.services.iter().map(|(key, force)| (key, &force.service));
+        let in_force = self.services.iter().map(|(key, current)| (key, &current.service));
         self.all_staged().chain(written).chain(in_force)
     }
 

@@ -90,8 +90,8 @@ mod tests {
         let mut view = View::empty(NodeId([9; 16]));
         let spec = ServiceSpec::bare(Workload::program("web"));
         view.suppose(&service, Some(Service { mode: Mode::Replicated(1), spec }));
-        let force = view.services()[&service].clone();
-        let (_, claim) = rules::new_claim(view.me(), &run(0), &force, Vec::new(), Vec::new(), Epoch(0), Wall(0));
+        let current = view.services()[&service].clone();
+        let (_, claim) = rules::new_claim(view.me(), &run(0), &current, Vec::new(), Vec::new(), Epoch(0), Wall(0));
         let mut oracle = BTreeMap::new();
         let mut rng = Seed(1).rng();
         for step in 0..1_500 {

@@ -96,7 +96,9 @@ impl View {
     pub(crate) fn reach_of(&self, service: &ServiceKey, spec: &ServiceSpec) -> Vec<VolumeName> {
         let mut names = self.ties(service, spec);
         for peer in self.single_peers(service) {
-            names.extend(self.services.get(&peer).into_iter().flat_map(|force| self.ties(&peer, &force.service.spec)));
+            names.extend(
+                self.services.get(&peer).into_iter().flat_map(|current| self.ties(&peer, &current.service.spec)),
+            );
         }
         names
     }

@@ -40,11 +40,11 @@ impl View {
 
     /// The revision that a service runs: the one in force or, until that has a claim, the last one that ran.
     pub(crate) fn running(&self, service: &ServiceKey) -> Option<RevisionId> {
-        let force = self.services.get(service)?.revision;
+        let current = self.services.get(service)?.revision;
         if !self.is_unstarted(service) {
-            return Some(force);
+            return Some(current);
         }
-        let old = self.of_service(service).map(|(.., alloc)| alloc).filter(|alloc| alloc.revision != force);
+        let old = self.of_service(service).map(|(.., alloc)| alloc).filter(|alloc| alloc.revision != current);
         old.max_by_key(|alloc| alloc.epoch).map(|alloc| alloc.revision)
     }
 
@@ -53,10 +53,10 @@ impl View {
     /// - It is rolled back manually, and must not wait for services that the new version has broken.
     /// - This node is in a first wave. The dependencies may run on nodes that follow later.
     fn skips_dependencies(&self, service: &ServiceKey) -> bool {
-        let Some(force) = self.services.get(service).map(|force| force.revision) else { return false };
+        let Some(current) = self.services.get(service).map(|current| current.revision) else { return false };
         let mut refusals = self.refusals_of(service).flat_map(|(_, by)| by.values());
-        refusals.any(|refusal| refusal.revision == force)
-            || self.rollout(service).is_some_and(|(_, way)| way.undo && way.of == force)
+        refusals.any(|refusal| refusal.revision == current)
+            || self.rollout(service).is_some_and(|(_, way)| way.undo && way.of == current)
             || self.active_wave(&service.stack).is_some()
     }
 
@@ -78,15 +78,15 @@ impl View {
 
     /// Lets the services that wait for a job wait again. Its scaling to 0 arrives before the record of its stop.
     pub(super) fn hold_dependents_of_job(&mut self, job: &ServiceKey) {
-        let is_job = self.services.get(job).is_some_and(|force| force.service.mode.job().is_some());
+        let is_job = self.services.get(job).is_some_and(|current| current.service.mode.job().is_some());
         let held: Vec<ServiceKey> =
             self.dependents.keys().filter(|service| is_job && self.depends_on(service, job)).cloned().collect();
         self.dependents.extend(held.into_iter().map(|service| (service, false)));
     }
 
     pub(crate) fn depends_on(&self, service: &ServiceKey, first: &ServiceKey) -> bool {
-        let is_after = |force: &InForce| {
-            let mut after = force.service.spec.depends_on.iter();
+        let is_after = |current: &InForce| {
+            let mut after = current.service.spec.depends_on.iter();
             after.any(|dependency| dependency.service == first.service)
         };
         service.stack == first.stack && self.services.get(service).is_some_and(is_after)
@@ -96,13 +96,13 @@ impl View {
     /// except in a rollback, because the dependent's new revision may need the new version.
     pub(crate) fn is_dependency_met(&self, stack: &StackName, dependency: &Dependency) -> bool {
         let first = ServiceKey { stack: stack.clone(), service: dependency.service.clone() };
-        let force = self.services.get(&first).filter(|force| force.service.mode.count() != Some(0));
+        let current = self.services.get(&first).filter(|current| current.service.mode.count() != Some(0));
         // A stopped job has not done its work.
-        let Some(force) = force else {
+        let Some(current) = current else {
             return dependency.until != StartCondition::Finished || self.stop_of(&first).is_none();
         };
         if dependency.until == StartCondition::Finished {
-            return self.is_job_complete(&first, force);
+            return self.is_job_complete(&first, current);
         }
         let is_far = |node: NodeId, alloc: &Allocation| match dependency.until {
             // An allocation that exited successfully meets every condition.
@@ -110,23 +110,23 @@ impl View {
             StartCondition::Started => {
                 let runs = matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
                 // Without a health check, wait for readiness: it takes a second, and the name resolves only then.
-                let is_about_to_be_ready = force.service.spec.health.is_none() && !alloc.ready && alloc.restarts == 0;
+                let is_about_to_be_ready = current.service.spec.health.is_none() && !alloc.ready && alloc.restarts == 0;
                 // An allocation that failed permanently counts as started.
                 (runs && !is_about_to_be_ready && self.is_up(node)) || alloc.phase == Phase::Failed
             }
             StartCondition::Healthy | StartCondition::Finished => alloc.ready && self.is_up(node),
         };
         let is_there = |(node, _, alloc): Claim<'_>| {
-            alloc.revision == force.revision && self.is_current_run(alloc) && is_far(node, alloc)
+            alloc.revision == current.revision && self.is_current_run(alloc) && is_far(node, alloc)
         };
         // If a node refuses its slot of a global service, such as for a missing image, no other node can start it.
         let is_refused = |replica: &ReplicaKey| {
             let mut refusals = self.refusals(replica);
-            matches!(replica.slot, Slot::Node(_)) && refusals.any(|(_, refusal)| refusal.revision == force.revision)
+            matches!(replica.slot, Slot::Node(_)) && refusals.any(|(_, refusal)| refusal.revision == current.revision)
         };
         // An old allocation blocks nothing if its node refuses the new revision or the new one already runs.
         let is_behind = |(node, _, alloc): Claim<'_>| {
-            let is_old = alloc.revision != force.revision && alloc.phase.is_live() && self.is_up(node);
+            let is_old = alloc.revision != current.revision && alloc.phase.is_live() && self.is_up(node);
             is_old && !is_refused(&alloc.replica) && !self.of_replica(&alloc.replica).any(is_there)
         };
         // `any` stops at the first outdated replica, even if there are thousands.
@@ -139,17 +139,17 @@ impl View {
     }
 
     /// True if all slots of a job have succeeded. A global job has one slot on each node that suits it.
-    fn is_job_complete(&self, job: &ServiceKey, force: &InForce) -> bool {
+    fn is_job_complete(&self, job: &ServiceKey, current: &InForce) -> bool {
         let tally = self.tally(job);
         if tally.failed > 0 {
             return false;
         }
-        if let Some(slots) = force.service.mode.count() {
+        if let Some(slots) = current.service.mode.count() {
             return tally.succeeded as u64 >= u64::from(slots);
         }
         let is_done = |candidate: Candidate<'_>| {
             let replica = ReplicaKey { service: job.clone(), slot: Slot::Node(candidate.node) };
-            let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
+            let waiting = WaitingReplica { replica: &replica, spec: &current.service.spec, refused_by: &[] };
             self.finish(&replica).is_some()
                 || placement::misfit(&waiting, &candidate).is_some_and(|why| why.is_permanent())
         };
@@ -160,11 +160,11 @@ impl View {
 
     /// Decides whether a changed service must wait for its dependencies. Scaling alone does not make it wait.
     pub(super) fn update_dependent(&mut self, service: &ServiceKey, before: Option<RevisionId>) {
-        let force = self.services.get(service);
-        if force.map(|force| force.revision) == before {
+        let current = self.services.get(service);
+        if current.map(|current| current.revision) == before {
             return;
         }
-        if force.is_some_and(|force| self.must_wait(service, force)) {
+        if current.is_some_and(|current| self.must_wait(service, current)) {
             self.dependents.insert(service.clone(), false);
         } else {
             self.dependents.remove(service);
@@ -178,19 +178,19 @@ impl View {
         }
     }
 
-    fn must_wait(&self, service: &ServiceKey, force: &InForce) -> bool {
-        !force.service.spec.depends_on.is_empty()
+    fn must_wait(&self, service: &ServiceKey, current: &InForce) -> bool {
+        !current.service.spec.depends_on.is_empty()
             // The target of an automatic rollback has run before.
             && !self.is_rolled_back(service)
             && !self.of_service(service).any(|(.., alloc)| self.is_current_claim(alloc))
-            && !self.finished(service).any(|end| end.revision == force.revision)
+            && !self.finished(service).any(|end| end.revision == current.revision)
     }
 
     /// True for a claim at the revision in force. A stopping claim does not count: it may be left over from a stack
     /// that was removed and deployed again.
     fn is_current_claim(&self, claim: &Allocation) -> bool {
-        let force = self.services.get(&claim.replica.service);
-        let is_current = force.is_some_and(|force| force.revision == claim.revision);
+        let current = self.services.get(&claim.replica.service);
+        let is_current = current.is_some_and(|current| current.revision == claim.revision);
         is_current && claim.phase != Phase::Stopping && self.is_current_run(claim)
     }
 }
@@ -228,7 +228,7 @@ pub(crate) mod tests {
         let second = Duration::from_secs(1);
         let health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 1, start_period: second });
         let spec = ServiceSpec { depends_on, health, ..ServiceSpec::bare(Workload::program(program)) };
-        let before = view.services().get(&key(name)).map(|force| force.revision);
+        let before = view.services().get(&key(name)).map(|current| current.revision);
         view.suppose(&key(name), Some(Service { mode: Mode::Replicated(2), spec }));
         view.update_dependent(&key(name), before);
     }
@@ -236,9 +236,9 @@ pub(crate) mod tests {
     /// Claims a slot at the revision in force, with this phase and readiness.
     fn claimed(view: &mut View, name: &str, slot: u32, phase: Phase, ready: bool) -> AllocId {
         let replica = ReplicaKey { service: key(name), slot: Slot::Number(slot) };
-        let force = view.services()[&key(name)].clone();
-        let epoch = Epoch(force.revision.0);
-        let (id, claim) = rules::new_claim(HERE, &replica, &force, Vec::new(), Vec::new(), epoch, Wall(0));
+        let current = view.services()[&key(name)].clone();
+        let epoch = Epoch(current.revision.0);
+        let (id, claim) = rules::new_claim(HERE, &replica, &current, Vec::new(), Vec::new(), epoch, Wall(0));
         view.set_allocation(HERE, id, Some(Arc::new(Allocation { phase, ready, ..claim })));
         id
     }

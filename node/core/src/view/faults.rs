@@ -31,7 +31,7 @@ impl View {
     /// The fault that keeps a node from starting replicas of a service.
     pub(crate) fn fault_for(&self, node: NodeId, service: &ServiceKey) -> Option<HostFault> {
         let affects = |fault: &HostFault| {
-            self.services.get(service).is_some_and(|force| fault.affects(&force.service.spec.workload))
+            self.services.get(service).is_some_and(|current| fault.affects(&current.service.spec.workload))
         };
         self.faults_of(node).map(|(fault, _)| fault).find(affects)
     }

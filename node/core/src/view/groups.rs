@@ -120,7 +120,7 @@ impl View {
     /// The nodes on which a member could not start, and has not started since. Expired refusals count, so that the
     /// group does not return after each backoff. A member that crashes is no reason to move the others.
     fn refusing_member<'a>(&'a self, service: &'a ServiceKey) -> impl Iterator<Item = NodeId> + 'a {
-        let revision = self.services.get(service).map(|force| force.revision);
+        let revision = self.services.get(service).map(|current| current.revision);
         let all = self.refusals_of(service).flat_map(|(_, by)| by);
         all.filter_map(move |(node, refusal)| {
             let is_at_start = matches!(

@@ -130,7 +130,7 @@ impl View {
 
     /// Reads the routes of a service that has changed. A job has none, also if it has the labels of a server.
     pub(super) fn index_routes(&mut self, key: &ServiceKey) {
-        let service = self.services.get(key).map(|force| &force.service).filter(|it| it.mode.job().is_none());
+        let service = self.services.get(key).map(|current| &current.service).filter(|it| it.mode.job().is_none());
         match service.map(|it| Declared::read(&it.spec)).filter(|declared| *declared != Declared::default()) {
             Some(declared) => self.http.declared.insert(key.clone(), Arc::new(declared)),
             None => self.http.declared.remove(key),

@@ -125,8 +125,8 @@ impl View {
         if self.implicit.is_empty() {
             return Vec::new();
         }
-        let Some(force) = self.services.get(service) else { return Vec::new() };
-        let mode = force.service.mode;
+        let Some(current) = self.services.get(service) else { return Vec::new() };
+        let mode = current.service.mode;
         let first = ReplicaKey { service: service.clone(), slot: Slot::Number(1) };
         let owners = self.owners_of(&first, spec).into_iter().filter(|owner| may_tie(owner, mode));
         let mut data: Vec<_> = owners.filter_map(|owner| self.current_data(owner)).collect();
@@ -170,14 +170,14 @@ impl View {
             DataOwner::File { stack, .. } => (None, Some(self.services_of(stack))),
         };
         let candidates = one.into_iter().chain(stack.into_iter().flatten());
-        candidates.filter(|(_, force)| mounts_implicitly(&force.service.spec, owner)).map(|(key, _)| key)
+        candidates.filter(|(_, current)| mounts_implicitly(&current.service.spec, owner)).map(|(key, _)| key)
     }
 
     /// True if a service uses this volume or file, and not other data of the same owner.
     pub(super) fn uses_implicit(&self, service: &ServiceKey, owner: &DataOwner, home: &Home) -> bool {
-        let Some(force) = self.services.get(service).filter(|_| !is_superseded(home)) else { return false };
-        if matches!(owner, DataOwner::Volume { .. }) || self.tie_of(service, &force.service.spec, owner).is_some() {
-            return self.current_data(owner).is_some_and(|(_, current)| current == home);
+        let Some(current) = self.services.get(service).filter(|_| !is_superseded(home)) else { return false };
+        if matches!(owner, DataOwner::Volume { .. }) || self.tie_of(service, &current.service.spec, owner).is_some() {
+            return self.current_data(owner).is_some_and(|(_, used)| used == home);
         }
         // A service that is not tied to a file uses the copy of each node on which it runs.
         self.of_service(service).any(|(node, ..)| node == home.node)
@@ -193,9 +193,9 @@ impl View {
         let mut nodes = BTreeMap::new();
         for owner in self.implicit.keys() {
             if let DataOwner::Volume { replica, .. } = owner
-                && let Some(force) = self.wanted(replica)
-                && has_several_replicas(force.service.mode)
-                && mounts_implicitly(&force.service.spec, owner)
+                && let Some(current) = self.wanted(replica)
+                && has_several_replicas(current.service.mode)
+                && mounts_implicitly(&current.service.spec, owner)
                 && let Some((_, home)) = self.current_data(owner)
             {
                 nodes.insert(replica.clone(), home.node);

@@ -168,8 +168,8 @@ impl Ledger {
     }
 }
 
-fn counts(force: &InForce) -> Option<(RevisionId, Mode)> {
-    force.service.mode.job().map(|_| (force.revision, force.service.mode))
+fn counts(current: &InForce) -> Option<(RevisionId, Mode)> {
+    current.service.mode.job().map(|_| (current.revision, current.service.mode))
 }
 
 impl Ledgers {
@@ -236,17 +236,17 @@ impl View {
 
     /// False if the allocation is a job's slot from an earlier deploy.
     pub(crate) fn is_current_run(&self, alloc: &Allocation) -> bool {
-        let force = self.services.get(&alloc.replica.service);
-        let job = force.and_then(|force| force.service.mode.job());
+        let current = self.services.get(&alloc.replica.service);
+        let job = current.and_then(|current| current.service.mode.job());
         job.is_none_or(|job| job.counts(alloc.epoch, alloc.phase != Phase::Failed))
     }
 
     /// True if a replica may run now. For a job, its slot must be unfinished and within `parallelism`.
     #[must_use]
-    pub fn is_open_slot(&self, replica: &ReplicaKey, force: &InForce) -> bool {
-        match (force.service.mode, replica.slot) {
+    pub fn is_open_slot(&self, replica: &ReplicaKey, current: &InForce) -> bool {
+        match (current.service.mode, replica.slot) {
             (Mode::Job(_), Slot::Number(n)) => {
-                self.finish(replica).is_none() && n <= self.last_open(&replica.service, force)
+                self.finish(replica).is_none() && n <= self.last_open(&replica.service, current)
             }
             (Mode::GlobalJob(_), Slot::Node(_)) => self.finish(replica).is_none(),
             (Mode::Cron(cron), Slot::Run(due, n)) => {
@@ -255,13 +255,13 @@ impl View {
                     && self.finish(replica).is_none()
                     && ledger.is_some_and(|ledger| (1..=ledger.last_open(Some(due), &cron.job)).contains(&n))
             }
-            _ => force.service.mode.job().is_none(),
+            _ => current.service.mode.job().is_none(),
         }
     }
 
     /// The highest numbered slot of a job that may be active.
-    pub(crate) fn last_open(&self, service: &ServiceKey, force: &InForce) -> u32 {
-        let Some(job) = force.service.mode.job() else { return 0 };
+    pub(crate) fn last_open(&self, service: &ServiceKey, current: &InForce) -> u32 {
+        let Some(job) = current.service.mode.job() else { return 0 };
         match self.ledgers.0.get(service) {
             Some(ledger) => ledger.last_open(None, job),
             None => Ledger::default().last_open(None, job),
@@ -282,7 +282,7 @@ impl View {
         };
         let all = self.ledgers.0.iter().filter(is_settled);
         let ends = all.flat_map(move |(service, ledger)| {
-            let mode = self.services.get(service).map(|force| force.service.mode);
+            let mode = self.services.get(service).map(|current| current.service.mode);
             let floor = self.floor_before(service, known_before);
             let is_past = move |slot: Slot| matches!(slot, Slot::Run(due, _) if due < floor);
             ledger.ends.iter().map(move |(slot, (hlc, finish))| {

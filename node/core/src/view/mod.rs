@@ -266,12 +266,12 @@ impl View {
     /// The service of a replica, if that replica should exist now.
     #[must_use]
     pub fn wanted(&self, replica: &ReplicaKey) -> Option<&InForce> {
-        let force = self.services.get(&replica.service)?;
-        let mode = match force.service.mode {
+        let current = self.services.get(&replica.service)?;
+        let mode = match current.service.mode {
             Mode::Replicated(n) if planted(Bug::ScaleDownLeavesOne) => Mode::Replicated(n + 1),
             mode => mode,
         };
-        mode.has(replica.slot).then_some(force)
+        mode.has(replica.slot).then_some(current)
     }
 
     /// True if a node is alive or suspect, or its state is unknown just after our boot. Its claims are valid then.
@@ -316,18 +316,18 @@ impl View {
     pub(crate) fn untaken(&self) -> Vec<ReplicaKey> {
         let mut untaken = self.leaving();
         let all_stand = self.nodes.values().all(|known| self.is_up_state(known.state));
-        for (service, force) in &self.services {
-            let slots = self.untaken_of(service, force, all_stand).into_iter();
+        for (service, current) in &self.services {
+            let slots = self.untaken_of(service, current, all_stand).into_iter();
             untaken.extend(slots.map(|slot| ReplicaKey { service: service.clone(), slot }));
         }
         untaken
     }
 
-    fn untaken_of(&self, service: &ServiceKey, force: &InForce, all_stand: bool) -> Vec<Slot> {
+    fn untaken_of(&self, service: &ServiceKey, current: &InForce, all_stand: bool) -> Vec<Slot> {
         let slots = self.replicas.get(service).into_iter().flatten();
         let is_taken = |claims: &[Claim]| {
             claims.iter().any(|(node, _, alloc)| {
-                (all_stand && alloc.phase.is_live()) || self.covers(*node, alloc, force.revision)
+                (all_stand && alloc.phase.is_live()) || self.covers(*node, alloc, current.revision)
             })
         };
         let mut taken = slots.filter(|(_, claims)| is_taken(claims.as_slice())).map(|(slot, _)| *slot).peekable();
@@ -335,22 +335,22 @@ impl View {
             while taken.next_if(|other| other < slot).is_some() {}
             taken.peek() != Some(slot)
         };
-        match force.service.mode {
+        match current.service.mode {
             Mode::Replicated(n) => (1..=n).map(Slot::Number).filter(|slot| is_untaken(slot)).collect(),
             Mode::Job(_) => {
                 let is_open =
-                    |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, force);
-                let slots = (1..=self.last_open(service, force)).map(Slot::Number);
+                    |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, current);
+                let slots = (1..=self.last_open(service, current)).map(Slot::Number);
                 slots.filter(|slot| is_untaken(slot) && is_open(slot)).collect()
             }
             Mode::Cron(_) => {
                 let is_open =
-                    |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, force);
+                    |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, current);
                 self.open_runs(service).filter(|slot| is_untaken(slot) && is_open(slot)).collect()
             }
             Mode::Global | Mode::GlobalJob(_) => {
                 let own = ReplicaKey { service: service.clone(), slot: Slot::Node(self.me) };
-                let is_open = is_untaken(&own.slot) && self.is_open_slot(&own, force);
+                let is_open = is_untaken(&own.slot) && self.is_open_slot(&own, current);
                 is_open.then_some(own.slot).into_iter().collect()
             }
         }
@@ -410,7 +410,9 @@ impl View {
         let times = |mode: Mode| mode.count().map_or(alive as u64, u64::from);
         let mut mix = WorkloadMix::default();
         if self.nodes.values().any(|node| !node.units.is_empty()) {
-            mix = WorkloadMix::of(self.services.values().map(|force| (&force.service.spec, times(force.service.mode))));
+            mix = WorkloadMix::of(
+                self.services.values().map(|current| (&current.service.spec, times(current.service.mode))),
+            );
         }
         mix.with_anti_affinities(self.anti_affinities()).with_homes(self.homes())
     }
@@ -437,8 +439,8 @@ impl View {
             }
             Some(service) => {
                 let revision = RevisionId(hash64(&codec::encode(&service.spec)));
-                let force = InForce { service: Arc::new(service), revision, hlc: Hlc::default(), record: 0 };
-                self.services.insert(key.clone(), force);
+                let current = InForce { service: Arc::new(service), revision, hlc: Hlc::default(), record: 0 };
+                self.services.insert(key.clone(), current);
             }
         }
         self.recount(key);

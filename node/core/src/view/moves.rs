@@ -70,7 +70,7 @@ impl View {
     /// The images of a set's services, each with whether it may be pulled.
     pub(crate) fn images_of(&self, set: &DataSet) -> BTreeMap<String, bool> {
         let services = set.services.iter().filter_map(|key| self.services.get(key));
-        let images = services.filter_map(|force| match &force.service.spec.workload {
+        let images = services.filter_map(|current| match &current.service.spec.workload {
             Workload::Docker(image) => Some((image.image.clone(), image.may_pull())),
             Workload::Exec(_) => None,
         });
@@ -80,8 +80,8 @@ impl View {
     /// The files, folders and devices that a host must have by itself to run a set's services.
     pub(crate) fn host_paths_of(&self, set: &DataSet) -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
-        for force in set.services.iter().filter_map(|key| self.services.get(key)) {
-            let workload = &force.service.spec.workload;
+        for current in set.services.iter().filter_map(|key| self.services.get(key)) {
+            let workload = &current.service.spec.workload;
             // A container may get the cluster's socket in place of the engine's.
             for mount in workload.mounts().iter().filter(|mount| !is_engine_socket(mount)) {
                 let MountSource::Host(host) = &mount.source else { continue };
@@ -164,7 +164,7 @@ impl View {
     /// The host paths that the services of a set mount, each with whether the mount is writable.
     pub(crate) fn host_mounts<'a>(&'a self, set: &'a DataSet) -> impl Iterator<Item = (&'a String, bool)> {
         let services = set.services.iter().filter_map(|key| self.services.get(key));
-        services.flat_map(|force| force.service.spec.workload.mounts()).filter_map(|mount| match &mount.source {
+        services.flat_map(|current| current.service.spec.workload.mounts()).filter_map(|mount| match &mount.source {
             MountSource::Host(host) => Some((&host.path, !mount.read_only)),
             MountSource::Volume(_) | MountSource::Memory { .. } => None,
         })
@@ -173,10 +173,10 @@ impl View {
     /// Lists services and volumes that must share a node: by their mounts, as peers, or as a group.
     fn data_links(&self) -> Vec<(Vec<ServiceKey>, Vec<VolumeName>)> {
         let mut links = Vec::new();
-        for (key, force) in self.services.iter().filter(|(_, force)| !force.service.mode.is_global()) {
+        for (key, current) in self.services.iter().filter(|(_, current)| !current.service.mode.is_global()) {
             let mut users = Vec::from([key.clone()]);
             users.extend(self.single_peers(key));
-            links.push((users, self.ties(key, &force.service.spec)));
+            links.push((users, self.ties(key, &current.service.spec)));
         }
         links.extend(self.groups().into_values().map(|group| (group.members.into_iter().collect(), Vec::new())));
         links.retain(|(users, data)| users.len() > 1 || !data.is_empty());

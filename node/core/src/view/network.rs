@@ -128,7 +128,7 @@ impl View {
 
     /// The specification that defines a service's networks: the one in force, a staged one, or its last.
     pub(crate) fn network_spec(&self, service: &ServiceKey) -> Option<&Service> {
-        let in_force = self.services.get(service).map(|force| &force.service);
+        let in_force = self.services.get(service).map(|current| &current.service);
         let staged = || self.waves.staged.get(service).map(|register| &register.value);
         in_force.or_else(staged).or_else(|| self.addressing.removed.get(service)).map(|service| &**service)
     }

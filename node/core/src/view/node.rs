@@ -258,17 +258,17 @@ mod tests {
         let mut view = View::empty(NodeId([1; 16]));
         let spec = ServiceSpec::bare(Workload::program("web"));
         view.suppose(&replica.service, Some(Service { mode: Mode::Replicated(1), spec }));
-        let force = view.services()[&replica.service].clone();
+        let current = view.services()[&replica.service].clone();
         let node = NodeId([2; 16]);
-        let (id, claim) = rules::new_claim(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
+        let (id, claim) = rules::new_claim(node, &replica, &current, Vec::new(), Vec::new(), Epoch(1), Wall(0));
         view.set_allocation(node, id, Some(Arc::new(claim)));
-        assert!(view.is_taken(&replica, force.revision), "an unknown node is presumed up after boot");
+        assert!(view.is_taken(&replica, current.revision), "an unknown node is presumed up after boot");
         view.grace = false;
-        assert!(!view.is_taken(&replica, force.revision), "the grace period is over");
+        assert!(!view.is_taken(&replica, current.revision), "the grace period is over");
         let states = [MemberState::Alive, MemberState::Down, MemberState::Suspect, MemberState::Left];
         for (state, stands) in states.into_iter().zip([true, false, true, false]) {
             view.set_member(node, state);
-            assert_eq!(view.is_taken(&replica, force.revision), stands, "{state}");
+            assert_eq!(view.is_taken(&replica, current.revision), stands, "{state}");
         }
         view.set_allocation(node, id, None);
         view.drop_if_gone(node);

@@ -16,11 +16,11 @@ impl View {
     /// For each peer with one replica, the volumes of the services that use it, directly or through other peers.
     pub(crate) fn volumes_of_users(&self) -> BTreeMap<ServiceKey, Vec<VolumeName>> {
         let mut found: BTreeMap<ServiceKey, Vec<VolumeName>> = BTreeMap::new();
-        for (user, force) in self.with_peers.iter().filter_map(|key| self.services.get_key_value(key)) {
-            if force.service.mode.is_global() {
+        for (user, current) in self.with_peers.iter().filter_map(|key| self.services.get_key_value(key)) {
+            if current.service.mode.is_global() {
                 continue;
             }
-            let volumes: Vec<VolumeName> = self.ties(user, &force.service.spec);
+            let volumes: Vec<VolumeName> = self.ties(user, &current.service.spec);
             for peer in self.single_peers(user).into_iter().filter(|_| !volumes.is_empty()) {
                 found.entry(peer).or_default().extend(volumes.iter().cloned());
             }
@@ -33,10 +33,12 @@ impl View {
         let mut found = BTreeSet::new();
         let mut open = Vec::from([user.clone()]);
         while let Some(next) = open.pop() {
-            for (name, _) in self.services.get(&next).into_iter().flat_map(|force| force.service.spec.workload.peers())
+            for (name, _) in
+                self.services.get(&next).into_iter().flat_map(|current| current.service.spec.workload.peers())
             {
                 let peer = ServiceKey { stack: user.stack.clone(), service: name.clone() };
-                let is_single = self.services.get(&peer).is_some_and(|force| force.service.mode == Mode::Replicated(1));
+                let is_single =
+                    self.services.get(&peer).is_some_and(|current| current.service.mode == Mode::Replicated(1));
                 if is_single && found.insert(peer.clone()) {
                     open.push(peer);
                 }

@@ -78,7 +78,7 @@ impl View {
     pub(crate) fn all_revisions(&self) -> impl Iterator<Item = &Arc<Service>> {
         let kept = self.rollouts.kept.values().flat_map(BTreeMap::values).map(|kept| &kept.service);
         let written = self.registers.values().chain(self.waves.staged.values()).map(|register| &register.value);
-        self.services.values().map(|force| &force.service).chain(written).chain(kept)
+        self.services.values().map(|current| &current.service).chain(written).chain(kept)
     }
 
     /// A service's specification at a revision, if that is wanted or kept.
@@ -112,16 +112,16 @@ impl View {
 
     /// When a restart of the service was last requested (milliseconds since 1970).
     pub(crate) fn restarted_ms(&self, service: &ServiceKey) -> u64 {
-        let force = self.services.get(service).map(|force| &force.service);
-        let wanted = force.or_else(|| self.last_written(service).map(|(_, service)| service));
+        let current = self.services.get(service).map(|current| &current.service);
+        let wanted = current.or_else(|| self.last_written(service).map(|(_, service)| service));
         wanted.map_or(0, |service| service.spec.restarted_ms)
     }
 
     /// True if a service's rollout was rolled back automatically.
     #[must_use]
     pub fn is_rolled_back(&self, service: &ServiceKey) -> bool {
-        let force = self.services.get(service).map(|force| force.revision);
-        force.is_some_and(|force| self.last_written(service).is_some_and(|(asked, _)| asked != force))
+        let current = self.services.get(service).map(|current| current.revision);
+        current.is_some_and(|current| self.last_written(service).is_some_and(|(asked, _)| asked != current))
     }
 
     /// The policy by which a service's slots move to the revision in force.
@@ -132,7 +132,7 @@ impl View {
         let asked = self.last_written(service).map(|(asked, _)| asked);
         let is_back = self.is_rolled_back(service) || (rollout.undo && asked == Some(rollout.of));
         let policy = if is_back { rollback } else { update };
-        let is_lone = self.services.get(service).is_some_and(|force| self.is_lone(service, &force.service.spec));
+        let is_lone = self.services.get(service).is_some_and(|current| self.is_lone(service, &current.service.spec));
         if is_lone { UpdatePolicy { order: UpdateOrder::StopFirst, ..policy } } else { policy }
     }
 
@@ -186,9 +186,9 @@ impl View {
 
     /// The kept revision that a replica ran before the one in force. None if the replica is already updated.
     pub(crate) fn previous_version(&self, replica: &ReplicaKey) -> Option<InForce> {
-        let force = self.services.get(&replica.service)?;
+        let current = self.services.get(&replica.service)?;
         let last = self.of_replica(replica).map(|(_, _, alloc)| alloc).max_by_key(|alloc| alloc.epoch);
-        if last.is_some_and(|alloc| alloc.revision == force.revision) {
+        if last.is_some_and(|alloc| alloc.revision == current.revision) {
             return None;
         }
         self.previous_by_claims(&replica.service, last.into_iter())
@@ -202,21 +202,21 @@ impl View {
         key: &ServiceKey,
         claims: impl Iterator<Item = &'a Allocation>,
     ) -> Option<InForce> {
-        let force = self.services.get(key)?;
+        let current = self.services.get(key)?;
         let order = self.rollout(key).map(|(_, order)| order);
         let is_silent = order.is_none_or(|order| order.policy == RolloutPolicy::default());
         // With the default policy, a pause may have been written without knowledge of the last deploy.
-        let is_about = |order: &Rollout| order.of == force.revision || (is_silent && order.from.is_none());
+        let is_about = |order: &Rollout| order.of == current.revision || (is_silent && order.from.is_none());
         if order.is_some_and(|order| !is_about(order)) {
             return None;
         }
         let since = order.map_or(0, |order| order.attempt.0);
-        let old = claims.filter(|alloc| is_silent && alloc.revision != force.revision && alloc.epoch.0 > since);
+        let old = claims.filter(|alloc| is_silent && alloc.revision != current.revision && alloc.epoch.0 > since);
         let last = || old.max_by_key(|alloc| alloc.epoch).map(|alloc| alloc.revision);
         let revision = order.and_then(|order| order.from).or_else(last)?;
         let kept = self.rollouts.kept.get(key)?.get(&revision)?;
-        let service = Arc::new(Service { mode: force.service.mode, spec: kept.service.spec.clone() });
-        Some(InForce { service, revision, ..force.clone() })
+        let service = Arc::new(Service { mode: current.service.mode, spec: kept.service.spec.clone() });
+        Some(InForce { service, revision, ..current.clone() })
     }
 
     fn rollback_target(&self, key: &ServiceKey, register: &Register) -> Option<(RevisionId, &KeptRevision)> {
@@ -311,7 +311,10 @@ impl View {
             || spec.data(&service.stack).next().is_some()
             || self.has_implicit_data(service, spec)
             || (self.is_together(service)
-                && self.services.get(service).is_some_and(|force| dunlin_placement::is_bound_to_group(&force.service)))
+                && self
+                    .services
+                    .get(service)
+                    .is_some_and(|current| dunlin_placement::is_bound_to_group(&current.service)))
     }
 
     fn rollout_changed(&mut self, service: ServiceKey) -> Change {

@@ -51,7 +51,7 @@ impl View {
         let named: BTreeSet<&ServiceKey> = wanted.iter().map(|(key, _)| key).collect_set();
         let gone = self.services_of(stack).filter(|(key, _)| !named.contains(key));
         let gone: Vec<_> = gone.map(|(key, _)| (key.clone(), None)).collect();
-        self.put_in_force(gone.into_iter().chain(wanted.into_iter().map(|(key, force)| (key, Some(force)))))
+        self.put_in_force(gone.into_iter().chain(wanted.into_iter().map(|(key, current)| (key, Some(current)))))
     }
 
     /// Has the same result as [`View::settle`], but is faster after a change to only one service.
@@ -69,8 +69,8 @@ impl View {
             StackState::InForce if self.has_records(stack, manifest, &key.service) => {
                 let is_named = manifest.services.contains_key(&key.service)
                     || self.added.get(stack).is_some_and(|added| added.contains_key(&key.service));
-                let force = self.registers.get(key).filter(|_| is_named).map(|register| self.in_force(key, register));
-                self.put_in_force([(key.clone(), force)])
+                let current = self.registers.get(key).filter(|_| is_named).map(|register| self.in_force(key, register));
+                self.put_in_force([(key.clone(), current)])
             }
             StackState::InForce => self.settle(stack),
             StackState::Lacks(first) => {
@@ -104,13 +104,13 @@ impl View {
     /// Sets or removes services in force, and reports those that changed.
     pub(super) fn put_in_force(&mut self, services: impl IntoIterator<Item = (ServiceKey, Option<InForce>)>) -> Change {
         let mut changes = Vec::new();
-        for (service, force) in services {
-            let force = force.map(|force| self.with_size(&service, force));
-            let before = match &force {
-                Some(force) => self.services.insert(service.clone(), force.clone()),
+        for (service, current) in services {
+            let current = current.map(|current| self.with_size(&service, current));
+            let before = match &current {
+                Some(current) => self.services.insert(service.clone(), current.clone()),
                 None => self.services.remove(&service),
             };
-            if before.as_ref().map(|b| (b.revision, &b.service)) != force.as_ref().map(|f| (f.revision, &f.service)) {
+            if before.as_ref().map(|b| (b.revision, &b.service)) != current.as_ref().map(|f| (f.revision, &f.service)) {
                 changes.push(ServiceChange { service, before });
             }
         }
@@ -142,8 +142,8 @@ mod tests {
         let (mut view, web) = waiting();
         let hlc = Hlc(1);
         let stack = web.stack.clone();
-        let force = view.services[&web].clone();
-        let register = crate::view::Register { hlc, value: force.service, revision: force.revision, record: 0 };
+        let current = view.services[&web].clone();
+        let register = crate::view::Register { hlc, value: current.service, revision: current.revision, record: 0 };
         let key = |name| ServiceKey { stack: stack.clone(), service: ServiceName::new(name).expect("a name") };
         let services = ["a", "b", "c"].map(|name| (key(name).service, hlc)).into();
         view.stacks.insert(stack.clone(), (hlc, StackManifest { deployed: hlc, services, ..StackManifest::default() }));

@@ -38,21 +38,21 @@ impl View {
     }
 
     /// Applies the size record. A service without replicas is stopped, and stays so.
-    pub(super) fn with_size(&self, key: &ServiceKey, mut force: InForce) -> InForce {
-        if let Some(policy) = force.service.spec.autoscale
-            && let Mode::Replicated(stated @ 1..) = force.service.mode
+    pub(super) fn with_size(&self, key: &ServiceKey, mut current: InForce) -> InForce {
+        if let Some(policy) = current.service.spec.autoscale
+            && let Mode::Replicated(stated @ 1..) = current.service.mode
         {
             let replicas = match self.sizings.get(key) {
                 Some(sizing) if sizing.is_pinned => {
                     self.find_later_count(key, sizing).unwrap_or(sizing.replicas).max(1)
                 }
-                Some(sizing) if force.hlc < sizing.deployed => sizing.replicas.max(1),
+                Some(sizing) if current.hlc < sizing.deployed => sizing.replicas.max(1),
                 Some(sizing) => policy.bound(sizing.replicas),
                 None => policy.bound(stated),
             };
-            Arc::make_mut(&mut force.service).mode = Mode::Replicated(replicas);
+            Arc::make_mut(&mut current.service).mode = Mode::Replicated(replicas);
         }
-        force
+        current
     }
 
     pub(super) fn apply_sizing(&mut self, state: &State, id: &RecordId) -> Change {
@@ -62,7 +62,7 @@ impl View {
             let last = sizing.decisions.last().copied();
             let before = self.sizings.insert(service.clone(), Arc::new(sizing));
             decision = last.filter(|last| before.is_none_or(|before| !before.decisions.contains(last)));
-            self.put_in_force(self.services.get(&service).map(|force| (service.clone(), Some(force.clone()))))
+            self.put_in_force(self.services.get(&service).map(|current| (service.clone(), Some(current.clone()))))
         } else if state.value(id).is_some() {
             return Change::Unreadable;
         } else {

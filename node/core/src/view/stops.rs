@@ -52,6 +52,6 @@ impl View {
     }
 }
 
-fn is_idle(force: &InForce) -> bool {
-    force.service.mode.count() == Some(0)
+fn is_idle(current: &InForce) -> bool {
+    current.service.mode.count() == Some(0)
 }

@@ -38,7 +38,7 @@ impl View {
     /// The services with placement rules or volumes, each with the volumes that its specification names.
     pub(crate) fn mounts(&self) -> impl Iterator<Item = (&ServiceKey, &InForce, Vec<VolumeName>)> {
         let all = self.constrained.iter().filter_map(|key| self.services.get_key_value(key));
-        all.map(|(key, force)| (key, force, force.service.spec.data(&key.stack).collect()))
+        all.map(|(key, current)| (key, current, current.service.spec.data(&key.stack).collect()))
     }
 
     /// The volumes, folders and files that tie a service to their homes, unless it is global.
@@ -49,21 +49,21 @@ impl View {
     /// The volume homes in the form that placement needs.
     pub(crate) fn homes(&self) -> Homes {
         let at = self.volumes.iter().map(|(volume, home)| (volume.clone(), home.node)).collect();
-        let tied = self.mounts().filter(|(_, force, volumes)| volumes.len() > 1 && !force.service.mode.is_global());
+        let tied = self.mounts().filter(|(_, current, volumes)| volumes.len() > 1 && !current.service.mode.is_global());
         let mut tied: Vec<Vec<VolumeName>> = tied.map(|(.., volumes)| volumes).collect();
         let mut implicit = BTreeMap::new();
         for service in self.services_with_implicit_data() {
-            let Some(force) = self.services.get(service) else { continue };
-            let volumes = self.implicit_ties(service, &force.service.spec);
+            let Some(current) = self.services.get(service) else { continue };
+            let volumes = self.implicit_ties(service, &current.service.spec);
             if !volumes.is_empty() {
-                tied.push(self.ties(service, &force.service.spec));
+                tied.push(self.ties(service, &current.service.spec));
                 implicit.insert(service.clone(), volumes);
             }
         }
         let mut of_users = self.volumes_of_users();
         // A peer with its own volumes stays at their home. Volumes without a home follow the rest of the group.
         of_users.retain(|peer, volumes| {
-            let own = self.services.get(peer).into_iter().flat_map(|force| self.ties(peer, &force.service.spec));
+            let own = self.services.get(peer).into_iter().flat_map(|current| self.ties(peer, &current.service.spec));
             let group: Vec<VolumeName> = own.chain(volumes.iter().cloned()).collect();
             let has_own = group.len() > volumes.len();
             tied.push(group);
@@ -82,8 +82,8 @@ impl View {
     }
 
     /// True if a node's claim on a replica is valid: the node is up, and no other node has the data.
-    pub(crate) fn counts(&self, node: NodeId, replica: &ReplicaKey, force: &InForce) -> bool {
-        self.is_up(node) && self.data_elsewhere(replica, &force.service.spec, node).is_none()
+    pub(crate) fn counts(&self, node: NodeId, replica: &ReplicaKey, current: &InForce) -> bool {
+        self.is_up(node) && self.data_elsewhere(replica, &current.service.spec, node).is_none()
     }
 
     /// Sets or removes a volume's home. Returns true if its node changed.

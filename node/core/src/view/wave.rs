@@ -185,13 +185,13 @@ impl View {
         if !self.is_complete(stack, &self.without_damaged(stack, manifest)) {
             return None;
         }
-        let force = |service: &ServiceName| {
+        let current = |service: &ServiceName| {
             let key = ServiceKey { stack: stack.clone(), service: service.clone() };
-            let force = self.in_force(&key, self.registers.get(&key)?);
-            Some((key, force))
+            let current = self.in_force(&key, self.registers.get(&key)?);
+            Some((key, current))
         };
         let added: Vec<ServiceName> = self.added(stack).map(|(name, _)| name).collect();
-        let due = manifest.services.keys().chain(&added).filter_map(force).collect();
+        let due = manifest.services.keys().chain(&added).filter_map(current).collect();
         self.waves.acting.remove(stack);
         Some(due)
     }
@@ -203,13 +203,13 @@ fn of<'a>(
     names: impl Iterator<Item = &'a ServiceName>,
     registers: &BTreeMap<ServiceKey, Register>,
 ) -> Vec<(ServiceKey, InForce)> {
-    let force = |service: &ServiceName| {
+    let current = |service: &ServiceName| {
         let key = ServiceKey { stack: stack.clone(), service: service.clone() };
         let Register { hlc, value, revision, record } = registers.get(&key)?;
-        let force = InForce { service: Arc::clone(value), revision: *revision, hlc: *hlc, record: *record };
-        Some((key, force))
+        let current = InForce { service: Arc::clone(value), revision: *revision, hlc: *hlc, record: *record };
+        Some((key, current))
     };
-    names.filter_map(force).collect()
+    names.filter_map(current).collect()
 }
 
 fn stack_of(key: &[u8]) -> Option<StackName> {

@@ -19,7 +19,7 @@ const MAX_BYTES: u64 = 32 << 20;
 /// Takes a command, and the bytes of a `Write`.
 pub(crate) type Emit<'a> = &'a mut dyn FnMut(Command, &[u8]) -> Result<(), CopyError>;
 
-/// Sends volumes and folders to a mirror that has no cut, as one final cut. `read` emits the commands for one of them.
+/// Sends volumes and folders to a copy that has no cut, as one final cut. `read` emits the commands for one of them.
 /// The receiver learns of any error.
 pub(crate) fn send_volumes(
     volumes: &[VolumeName],

@@ -87,7 +87,7 @@ fn write_unseen() -> (Hosts, Sender, impl Sized) {
 #[test]
 fn check_finds_a_write_that_the_sender_could_not_see() {
     let (hosts, mut sender, _mapped) = write_unseen();
-    hosts.mirror.save_point(PointKind::Hourly).unwrap();
+    hosts.group_copy.save_point(PointKind::Hourly).unwrap();
     let found = check(&mut sender);
 
     // The sender trusts no stamp of a tmpfs, so it reads the file again and misses nothing.
@@ -97,7 +97,7 @@ fn check_finds_a_write_that_the_sender_could_not_see() {
         return;
     }
     assert!(matches!(found, Err(CopyError::MissedWrite(_))), "{found:?}");
-    assert!(hosts.mirror.points().unwrap()[0].is_suspect);
+    assert!(hosts.group_copy.points().unwrap()[0].is_suspect);
 }
 
 #[test]

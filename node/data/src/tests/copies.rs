@@ -100,7 +100,7 @@ fn install_keeps_other_data_and_can_be_repeated() {
     let mut hosts = Hosts::new();
     fs::write(hosts.path("original/file"), "new").unwrap();
     hosts.connect().finish().unwrap();
-    let id = hosts.mirror.seal().unwrap().members[0].id;
+    let id = hosts.group_copy.seal().unwrap().members[0].id;
     let [staging, destination, aside] = ["standby/staging", "destination", "aside"].map(|name| hosts.path(name));
     fs::create_dir(&destination).unwrap();
     fs::write(destination.join("file"), "old").unwrap();
@@ -117,7 +117,7 @@ fn install_keeps_other_data_and_can_be_repeated() {
 fn new_folder_at_the_destination_is_not_taken_for_a_lost_copy() {
     let mut hosts = Hosts::new();
     hosts.connect().finish().unwrap();
-    let id = hosts.mirror.seal().unwrap().members[0].id;
+    let id = hosts.group_copy.seal().unwrap().members[0].id;
     let_stamps_settle();
     fs::remove_dir(hosts.copy()).unwrap();
     fs::create_dir(hosts.path("destination")).unwrap();
@@ -220,10 +220,10 @@ fn links_pipes_and_odd_names_are_copied_as_they_are() {
 }
 
 #[test]
-fn mirror_is_not_cleared_during_a_stream() {
+fn copy_is_not_cleared_during_a_stream() {
     let mut hosts = Hosts::new();
     let _sender = hosts.connect();
-    assert!(matches!(hosts.mirror.clear(), Err(CopyError::Busy)));
+    assert!(matches!(hosts.group_copy.clear(), Err(CopyError::Busy)));
 }
 
 #[test]
@@ -234,13 +234,13 @@ fn copy_follows_its_staging_folder_to_another_parent_and_stays_whole() {
     hosts.join();
 
     let staging = hosts.path("elsewhere/staging");
-    let root = Mirrored { staging: staging.clone(), ..hosts.mirror.cut().unwrap().members[0].root.clone() };
+    let root = CopiedRoot { staging: staging.clone(), ..hosts.group_copy.cut().unwrap().members[0].root.clone() };
     let (near, far) = UnixStream::pair().unwrap();
     drop(near);
-    hosts.mirror.receive(&[root], None, open_channel(far), |_| Ok(())).unwrap_err();
+    hosts.group_copy.receive(&[root], None, open_channel(far), |_| Ok(())).unwrap_err();
 
     hosts.restart();
-    assert_eq!(hosts.mirror.seal().unwrap().members[0].root.staging, staging);
+    assert_eq!(hosts.group_copy.seal().unwrap().members[0].root.staging, staging);
     assert_eq!(describe(&staging.join("data")), describe(&hosts.path("original")));
     assert!(!hosts.path("standby/staging").exists());
 }

@@ -51,7 +51,7 @@ fn cut_after_a_sync_is_not_dated_into_the_future() {
     let_stamps_settle();
     sender.sync().unwrap();
     make_cut(&mut sender);
-    assert!(hosts.mirror.cut().unwrap().at <= now());
+    assert!(hosts.group_copy.cut().unwrap().at <= now());
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn idle_cut_is_empty_and_writes_nothing() {
     let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
     assert!(!make_cut(&mut sender).is_empty);
     hosts.assert_same();
-    let first = hosts.mirror.cut().unwrap();
+    let first = hosts.group_copy.cut().unwrap();
     let read_stamps = || {
         let root = tree::Entry::open_root(hosts.folder.path()).unwrap();
         tree::Summary::of(&root, Path::new("")).unwrap().stamps()
@@ -87,7 +87,7 @@ fn idle_cut_is_empty_and_writes_nothing() {
     assert_eq!(idle.frozen_for, Duration::ZERO);
     assert_eq!(read_stamps(), before);
     assert!(!sender.has_changes());
-    let last = hosts.mirror.cut().unwrap();
+    let last = hosts.group_copy.cut().unwrap();
     assert_eq!((last.number, last.changed_at), (first.number, first.changed_at));
     assert!(last.at > first.at);
 }
@@ -124,7 +124,7 @@ fn mark_follows_the_cuts_and_reaches_the_sealed_copy() {
         fs::write(original.join("file"), [number as u8]).unwrap();
         make_cut(&mut sender);
         assert_eq!(read_mark(&original), Some(hosts.lineage.mark_at(2 * number)));
-        assert_eq!(hosts.mirror.cut().unwrap().number, 2 * number);
+        assert_eq!(hosts.group_copy.cut().unwrap().number, 2 * number);
     }
     hosts.restart();
 
@@ -132,7 +132,7 @@ fn mark_follows_the_cuts_and_reaches_the_sealed_copy() {
     hosts.lineage = Default::default();
     drop(hosts.connect());
     hosts.restart();
-    hosts.mirror.seal().unwrap();
+    hosts.group_copy.seal().unwrap();
     assert_eq!(read_mark(&hosts.copy()), read_mark(&original));
 }
 
@@ -212,7 +212,7 @@ fn large_followed_file_is_read_whole_after_the_freeze_that_asks_for_it() {
     file.set_len(40 << 20).unwrap();
     let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
     assert_eq!(sender.cut().unwrap().moment, None);
-    assert!(hosts.mirror.cut().is_none());
+    assert!(hosts.group_copy.cut().is_none());
     file.write_all_at(b"x", BLOCK).unwrap();
     make_cut(&mut sender);
     hosts.assert_same();
@@ -232,7 +232,7 @@ fn root_joins_a_group_with_its_first_cut_and_leaves_with_its_copy() {
     change_both();
     hosts.connect().send_changes().unwrap();
     hosts.restart();
-    assert_eq!(hosts.mirror.cut().unwrap().members.len(), 1);
+    assert_eq!(hosts.group_copy.cut().unwrap().members.len(), 1);
     assert_eq!(hosts.describe_copy(), last);
     let mut sender = hosts.connect();
     for _ in 0..4 {
@@ -254,8 +254,8 @@ fn absorbed_data_is_no_cut_and_is_not_sent_again() {
     for path in ["old/table", "old/gone", "original/table"] {
         write_blocks(&hosts.path(path), 10);
     }
-    hosts.mirror.absorb(&hosts.path("old"), &hosts.path("standby/staging")).unwrap();
-    assert!(matches!(hosts.mirror.seal(), Err(CopyError::Incomplete)));
+    hosts.group_copy.absorb(&hosts.path("old"), &hosts.path("standby/staging")).unwrap();
+    assert!(matches!(hosts.group_copy.seal(), Err(CopyError::Incomplete)));
     hosts.connect().finish().unwrap();
     assert!(hosts.sent() < BLOCK, "{}", hosts.sent());
     hosts.assert_same();
@@ -271,7 +271,7 @@ fn point_that_is_saved_while_cuts_go_on_restores_one_cut() {
     make_cut(&mut sender);
     let mut cuts = vec![describe(&original)];
     let points = thread::scope(|scope| {
-        let saving = scope.spawn(|| [(); 3].map(|()| hosts.mirror.save_point(PointKind::Hourly).unwrap()));
+        let saving = scope.spawn(|| [(); 3].map(|()| hosts.group_copy.save_point(PointKind::Hourly).unwrap()));
         while !saving.is_finished() {
             model::change_some(&original, &mut rng, 20);
             make_cut(&mut sender);
@@ -282,7 +282,7 @@ fn point_that_is_saved_while_cuts_go_on_restores_one_cut() {
     hosts.assert_same();
     for point in points {
         let mut third = Hosts::new();
-        hosts.mirror.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
+        hosts.group_copy.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
         assert!(cuts.contains(&third.describe_copy()));
     }
 }
@@ -292,10 +292,10 @@ fn point_replaces_the_rest_of_a_broken_stream() {
     let mut hosts = Hosts::new();
     fs::write(hosts.path("original/file"), "a").unwrap();
     hosts.connect().finish().unwrap();
-    let point = hosts.mirror.save_point(PointKind::Hourly).unwrap();
+    let point = hosts.group_copy.save_point(PointKind::Hourly).unwrap();
     let mut third = Hosts::new();
     fs::write(third.path("original/stranger"), "b").unwrap();
     third.connect().send_changes().unwrap();
-    hosts.mirror.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
+    hosts.group_copy.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
     assert_eq!(third.describe_copy(), hosts.describe_copy());
 }

@@ -31,9 +31,9 @@ fn restore_points(hosts: &mut Hosts, sender: Sender) -> Vec<Tree> {
     drop(sender);
     hosts.join();
     let mut trees = Vec::new();
-    for point in hosts.mirror.points().unwrap() {
+    for point in hosts.group_copy.points().unwrap() {
         let mut other = Hosts::new();
-        hosts.mirror.send_point(&point.id, &point.volumes, open_channel(other.listen())).unwrap();
+        hosts.group_copy.send_point(&point.id, &point.volumes, open_channel(other.listen())).unwrap();
         trees.push(other.describe_copy());
     }
     trees
@@ -91,7 +91,7 @@ fn small_deletion_leaves_a_point_if_the_root_vanishes_next() {
 #[test]
 fn deletion_during_a_save_keeps_the_cuts_before_it() {
     let (mut hosts, mut sender, _) = start(200);
-    let saving = hosts.mirror.hold();
+    let saving = hosts.group_copy.hold();
     create_files(&hosts, 200..210);
     make_cut(&mut sender);
     let whole = describe(&hosts.path("original"));
@@ -104,14 +104,14 @@ fn deletion_during_a_save_keeps_the_cuts_before_it() {
 #[test]
 fn deletion_waits_for_its_point_across_a_failed_save_and_a_restart() {
     let (mut hosts, mut sender, whole) = start(200);
-    fs::write(hosts.mirror.history_folder(), "in the way").unwrap();
+    fs::write(hosts.group_copy.history_folder(), "in the way").unwrap();
     delete_files(&hosts, 0..200);
     make_cut(&mut sender);
     drop(sender);
     hosts.restart();
     hosts.connect_for(u64::MAX, Idle(Vec::new())).unwrap_err();
 
-    fs::remove_file(hosts.mirror.history_folder()).unwrap();
+    fs::remove_file(hosts.group_copy.history_folder()).unwrap();
     let sender = hosts.connect();
     assert!(restore_points(&mut hosts, sender) == [whole]);
     hosts.assert_same();
@@ -123,11 +123,11 @@ fn routine_deletions_get_five_points_a_day_and_a_larger_one_gets_another() {
     for _ in 0..7 {
         delete_files(&hosts, 0..100);
         make_cut(&mut sender);
-        hosts.mirror.apply_journal();
+        hosts.group_copy.apply_journal();
         create_files(&hosts, 0..100);
         make_cut(&mut sender);
     }
-    assert_eq!(hosts.mirror.points().unwrap().len(), 5);
+    assert_eq!(hosts.group_copy.points().unwrap().len(), 5);
 
     let whole = describe(&hosts.path("original"));
     delete_files(&hosts, 0..400);
@@ -138,12 +138,12 @@ fn routine_deletions_get_five_points_a_day_and_a_larger_one_gets_another() {
 #[test]
 fn broken_history_does_not_keep_the_copy_from_a_promotion() {
     let (mut hosts, mut sender, _) = start(200);
-    fs::write(hosts.mirror.history_folder(), "in the way").unwrap();
+    fs::write(hosts.group_copy.history_folder(), "in the way").unwrap();
     delete_files(&hosts, 0..100);
     make_cut(&mut sender);
     drop(sender);
     hosts.restart();
-    hosts.mirror.seal().unwrap();
+    hosts.group_copy.seal().unwrap();
     hosts.assert_same();
 }
 
@@ -160,9 +160,9 @@ fn writes_to_another_root_do_not_split_a_deletion() {
         delete_files(&hosts, 100 * step..100 * (step + 1));
         write_blocks(&hosts.path(&format!("original2/{step}")), 200);
         make_cut(&mut sender);
-        hosts.mirror.apply_journal();
+        hosts.group_copy.apply_journal();
     }
-    assert_eq!(hosts.mirror.points().unwrap().len(), 1);
-    hosts.mirror.save_before_deletion().unwrap();
-    assert!(hosts.mirror.find_unfinished_deletion().unwrap().has_later_writes);
+    assert_eq!(hosts.group_copy.points().unwrap().len(), 1);
+    hosts.group_copy.save_before_deletion().unwrap();
+    assert!(hosts.group_copy.find_unfinished_deletion().unwrap().has_later_writes);
 }

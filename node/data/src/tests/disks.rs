@@ -155,8 +155,8 @@ fn cut_that_does_not_fit_is_refused_and_the_last_one_stays() {
             let refused = try_cut(&mut sender);
             assert!(matches!(refused, Err(CopyError::PeerFull(_))), "{refused:?}");
             hosts.restart();
-            assert!(fs::metadata(hosts.path("standby/mirror/journal")).unwrap().len() < BLOCK);
-            assert_eq!(hosts.mirror.seal().unwrap().number, 1);
+            assert!(fs::metadata(hosts.path("standby/copy/journal")).unwrap().len() < BLOCK);
+            assert_eq!(hosts.group_copy.seal().unwrap().number, 1);
             assert_eq!(hosts.describe_copy(), last);
         });
     }
@@ -178,7 +178,7 @@ fn cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk() {
     with_small_disk("cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk", |hosts| {
         let mut sender = hosts.connect();
         make_cut(&mut sender);
-        let held = hosts.mirror.hold();
+        let held = hosts.group_copy.hold();
         let mut last = Tree::new();
         for name in 0.. {
             write_blocks(&hosts.path(&format!("original/{name}")), 20);
@@ -188,7 +188,7 @@ fn cuts_that_wait_in_the_journal_are_refused_before_they_outgrow_the_disk() {
             last = describe(&hosts.path("original"));
         }
         drop(held);
-        hosts.mirror.seal().unwrap();
+        hosts.group_copy.seal().unwrap();
         assert_eq!(hosts.describe_copy(), last);
     });
 }

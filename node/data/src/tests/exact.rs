@@ -79,7 +79,7 @@ impl Drop for Process {
 }
 
 fn digest_copy(hosts: &Hosts) -> u64 {
-    hosts.mirror.apply_journal();
+    hosts.group_copy.apply_journal();
     let mut names = BTreeMap::new();
     let mut digests = BTreeMap::new();
     for folder in writer::FOLDERS.into_iter().chain([""]) {

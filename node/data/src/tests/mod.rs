@@ -95,14 +95,14 @@ impl Writers for Idle {
     }
 }
 
-/// An original in `original`, and a mirror in `standby/mirror` with its copy in `standby/staging/data`.
+/// An original in `original`, and a copy in `standby/copy` with its files in `standby/staging/data`.
 pub(crate) struct Hosts {
     folder: TempDir,
     /// For each root of the next stream, the end of the names `original` and `staging`.
     suffixes: &'static [&'static str],
     /// False if the roots of the next stream have no history.
     pub(crate) is_protected: bool,
-    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) group_copy: Arc<GroupCopy>,
     sent: Arc<AtomicU64>,
     progress: Arc<Progress>,
     /// The lineage of the next stream.
@@ -114,12 +114,12 @@ impl Hosts {
     pub(crate) fn new() -> Self {
         let folder = TempDir::new().unwrap();
         fs::create_dir(folder.path().join("original")).unwrap();
-        let mirror = Arc::new(Mirror::open(&folder.path().join("standby/mirror"), "bergen").unwrap());
+        let group_copy = Arc::new(GroupCopy::open(&folder.path().join("standby/copy"), "bergen").unwrap());
         Self {
             folder,
             suffixes: &[""],
             is_protected: true,
-            mirror,
+            group_copy,
             sent: Arc::default(),
             progress: Arc::default(),
             lineage: Lineage::default(),
@@ -140,10 +140,10 @@ impl Hosts {
         self.receiver.take().map(|receiver| receiver.join().unwrap())
     }
 
-    /// Opens the mirror again, as after a crash of the agent.
+    /// Opens the copy again, as after a crash of the agent.
     pub(crate) fn restart(&mut self) {
         self.join();
-        self.mirror = Arc::new(Mirror::open(&self.path("standby/mirror"), "bergen").unwrap());
+        self.group_copy = Arc::new(GroupCopy::open(&self.path("standby/copy"), "bergen").unwrap());
     }
 
     /// Puts the next stream on a branch of its own, which starts from the original's mark.
@@ -156,7 +156,7 @@ impl Hosts {
     fn listen(&mut self) -> UnixStream {
         self.join();
         let (near, far) = UnixStream::pair().unwrap();
-        let mirrored = |suffix| Mirrored {
+        let copied_root = |suffix| CopiedRoot {
             name: VolumeName(format!("data{suffix}")),
             since: Hlc::default(),
             is_protected: self.is_protected,
@@ -166,9 +166,9 @@ impl Hosts {
             options: BTreeMap::new(),
             staging: self.path(&format!("standby/staging{suffix}")),
         };
-        let roots: Vec<Mirrored> = self.suffixes.iter().map(mirrored).collect();
-        let mirror = Arc::clone(&self.mirror);
-        self.receiver = Some(thread::spawn(move || mirror.receive(&roots, None, open_channel(far), |_| Ok(()))));
+        let roots: Vec<CopiedRoot> = self.suffixes.iter().map(copied_root).collect();
+        let group_copy = Arc::clone(&self.group_copy);
+        self.receiver = Some(thread::spawn(move || group_copy.receive(&roots, None, open_channel(far), |_| Ok(()))));
         near
     }
 
@@ -206,7 +206,7 @@ impl Hosts {
     }
 
     pub(crate) fn describe_copy(&self) -> Tree {
-        self.mirror.apply_journal();
+        self.group_copy.apply_journal();
         describe(&self.copy())
     }
 

@@ -128,7 +128,7 @@ fn run(seed: u64) -> Result<(), CopyError> {
     let root = hosts.path("original");
     let load = Load::new(&hosts);
     change_some(&root, &mut rng, 200);
-    // An earlier stream breaks anywhere, or completes. The mirror then holds its last cut.
+    // An earlier stream breaks anywhere, or completes. The copy then holds its last cut.
     if let Ok(mut sender) = hosts.connect_for(rng.random_range(0..40 * BLOCK), load.clone()) {
         let mut last = None;
         for _ in 0..4 {
@@ -140,7 +140,7 @@ fn run(seed: u64) -> Result<(), CopyError> {
         }
         drop(sender);
         hosts.restart();
-        assert_eq!(hosts.mirror.cut().map(|_| hosts.describe_copy()), last, "seed {seed}");
+        assert_eq!(hosts.group_copy.cut().map(|_| hosts.describe_copy()), last, "seed {seed}");
     }
     let mut sender = hosts.connect_with(load.clone());
     sender.follows_from = rng.random_bool(0.1).then_some(BLOCK);

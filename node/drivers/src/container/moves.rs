@@ -12,14 +12,14 @@ use bollard::models::VolumeCreateRequest;
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::contract::MoveFailure;
 use dunlin_core::data::copies::{HeldSeal, InTheWay, Seal};
-use dunlin_data::{CopyError, Member, Mirror, Mirrored, mount_point};
+use dunlin_data::{CopiedRoot, CopyError, GroupCopy, Member, mount_point};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{GroupId, MoveId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::calls::call;
 use super::engine::Engine;
-use super::offers::{engine_failure, is_dispensable, is_mount_free, lasting, on_thread, resolve};
+use super::offers::{engine_failure, is_dispensable, is_mount_free, on_thread, permanent, resolve};
 use super::report::is_local;
 use crate::Drivers;
 use crate::files::{AllocDirs, make_private};
@@ -74,31 +74,31 @@ impl Arrival {
     fn install(
         self,
         volume_folder: Option<PathBuf>,
-        mirror: &Mirror,
+        copy: &GroupCopy,
         dirs: &AllocDirs,
     ) -> Result<Option<String>, MoveFailure> {
-        let Member { root: Mirrored { name, staging, .. }, id } = &self.member;
+        let Member { root: CopiedRoot { name, staging, .. }, id } = &self.member;
         let destination = volume_folder.unwrap_or_else(|| resolve(&name.0));
         if staging.parent() == Some(&destination) {
-            return mirror.hold_files(|| self.install_at_mount_point(&destination, dirs));
+            return copy.hold_files(|| self.install_at_mount_point(&destination, dirs));
         }
         if is_dispensable(name, self.seal.group, &destination, staging) {
-            // The services need not wait for its deletion: the mirror clears it once the next standby is current.
-            mirror.absorb(&destination, &staging.with_added_extension("old")).map_err(lasting)?;
+            // The services need not wait for its deletion: the copy clears it once the next standby is current.
+            copy.absorb(&destination, &staging.with_added_extension("old")).map_err(permanent)?;
         }
 
         let beside = if name.is_folder() { &destination } else { staging };
         let aside = format!("{}.replaced-{}", beside.display(), self.seal.id);
         // A folder that could be replaced at the start of the move may have changed. It is too late to refuse.
         let may_replace = self.seal.in_the_way != InTheWay::Stays || name.is_folder();
-        let installed = mirror
-            .hold_files(|| dunlin_data::install(staging, *id, &destination, may_replace.then_some(aside.as_ref())));
-        let mut set_aside = installed.map_err(lasting)?.then_some(aside);
+        let installed =
+            copy.hold_files(|| dunlin_data::install(staging, *id, &destination, may_replace.then_some(aside.as_ref())));
+        let mut set_aside = installed.map_err(permanent)?.then_some(aside);
         if let Some(path) = set_aside.take_if(|_| self.seal.in_the_way == InTheWay::IsDeleted) {
             tracing::info!(%name, path, "deletes the data that a restore has replaced; a point has it");
-            std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path)).map_err(lasting)?;
+            std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path)).map_err(permanent)?;
         }
-        Self { is_installed: true, ..self }.save(dirs).map_err(lasting)?;
+        Self { is_installed: true, ..self }.save(dirs).map_err(permanent)?;
         Ok(set_aside)
     }
 
@@ -107,13 +107,13 @@ impl Arrival {
         let staging = &self.member.root.staging;
         let aside = place.join(format!(".replaced-{}", self.seal.id));
         let was_free = is_mount_free(place, self.seal.group);
-        let has_aside = mount_point::install(staging, self.member.id, place, &aside).map_err(lasting)?;
+        let has_aside = mount_point::install(staging, self.member.id, place, &aside).map_err(permanent)?;
         if has_aside && was_free {
             tracing::info!(?aside, "deletes an old copy that nobody has changed; its data has returned");
-            std::fs::remove_dir_all(&aside).map_err(lasting)?;
+            std::fs::remove_dir_all(&aside).map_err(permanent)?;
         }
 
-        Self { is_installed: true, ..self.clone() }.save(dirs).map_err(lasting)?;
+        Self { is_installed: true, ..self.clone() }.save(dirs).map_err(permanent)?;
         mount_point::remove_staging(staging);
         Ok((has_aside && !was_free).then(|| aside.display().to_string()))
     }
@@ -155,14 +155,14 @@ impl Drivers {
     pub async fn install_data(
         &self,
         name: &VolumeName,
-        mirror: &Arc<Mirror>,
+        copy: &Arc<GroupCopy>,
     ) -> Result<Option<RenamedData>, MoveFailure> {
         let engine = &self.shared.engine;
         let _alone = engine.installing.lock().await;
-        let arrival = engine.read_arrival(name).await.map_err(lasting)?;
-        let arrival = arrival.ok_or_else(|| lasting(format!("the copy of {} is gone", name.describe())))?;
+        let arrival = engine.read_arrival(name).await.map_err(permanent)?;
+        let arrival = arrival.ok_or_else(|| permanent(format!("the copy of {} is gone", name.describe())))?;
         let may_matter = name.is_folder() || arrival.member.root.is_protected;
-        let path = engine.install_arrival(arrival, Arc::clone(mirror)).await?;
+        let path = engine.install_arrival(arrival, Arc::clone(copy)).await?;
         Ok(path.map(|path| RenamedData { path, may_matter }))
     }
 }
@@ -180,11 +180,11 @@ impl Engine {
         let remove = move || {
             Arrival::list(&dirs).filter(|it| !it.is_installed && is_meant(it)).try_for_each(|it| it.remove(&dirs))
         };
-        crate::blocking::blocking(remove).await.map_err(lasting)
+        crate::blocking::blocking(remove).await.map_err(permanent)
     }
 
-    async fn install_arrival(&self, arrival: Arrival, mirror: Arc<Mirror>) -> Result<Option<String>, MoveFailure> {
-        let Mirrored { name, labels, options, .. } = arrival.member.root.clone();
+    async fn install_arrival(&self, arrival: Arrival, copy: Arc<GroupCopy>) -> Result<Option<String>, MoveFailure> {
+        let CopiedRoot { name, labels, options, .. } = arrival.member.root.clone();
         let (docker, _) = self.connect_for_copy().await?;
         let mut volume_folder = None;
         if !name.is_folder() {
@@ -197,14 +197,14 @@ impl Engine {
             };
             let volume = call(docker.create_volume(request)).await.map_err(engine_failure)?;
             if !is_local(&volume) {
-                return Err(lasting(format!("volume {name} exists here, with a plugin or a device")));
+                return Err(permanent(format!("volume {name} exists here, with a plugin or a device")));
             }
             volume_folder = Some(PathBuf::from(volume.mountpoint));
         }
         self.set_arriving(&name, None).await;
         self.forget_mark(&name).await;
         let dirs = self.dirs.clone();
-        let set_aside = on_thread(move || arrival.install(volume_folder, &mirror, &dirs)).await??;
+        let set_aside = on_thread(move || arrival.install(volume_folder, &copy, &dirs)).await??;
         // The volume needs its holder.
         self.implicit.request_cleanup();
         Ok(set_aside)

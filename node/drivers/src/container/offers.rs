@@ -14,7 +14,7 @@ use dunlin_core::data::backup::summary::Part;
 use dunlin_core::data::copies::verdict::OfferedData;
 use dunlin_core::view::mounts::is_within;
 use dunlin_data::{
-    CopyError, Examined, Mirrored, Original, STAGING_PREFIX, choose_staging_parent, mount_point, old_copy,
+    CopiedRoot, CopyError, Examined, Original, STAGING_PREFIX, choose_staging_parent, mount_point, old_copy,
 };
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
@@ -102,18 +102,18 @@ impl From<MoveFailure> for OfferError {
 impl From<OfferError> for MoveFailure {
     fn from(error: OfferError) -> Self {
         match error {
-            OfferError::Unfit(name, why) => lasting(format!("{}: {why}", name.describe())),
+            OfferError::Unfit(name, why) => permanent(format!("{}: {why}", name.describe())),
             OfferError::Failed(failure) => failure,
         }
     }
 }
 
-pub(super) fn lasting(why: impl Display) -> MoveFailure {
-    MoveFailure::Lasting(why.to_string())
+pub(super) fn permanent(why: impl Display) -> MoveFailure {
+    MoveFailure::Permanent(why.to_string())
 }
 
 pub(super) fn engine_failure(error: bollard::errors::Error) -> MoveFailure {
-    MoveFailure::Passing(describe_error(&error))
+    MoveFailure::Transient(describe_error(&error))
 }
 
 /// Sorts an error of a copy by whether it may pass.
@@ -121,9 +121,9 @@ pub(super) fn engine_failure(error: bollard::errors::Error) -> MoveFailure {
 pub fn judge_copy_error(error: CopyError) -> MoveFailure {
     match error {
         CopyError::Stream(_) | CopyError::Busy | CopyError::Cancelled | CopyError::Writers(_) => {
-            MoveFailure::Passing(error.to_string())
+            MoveFailure::Transient(error.to_string())
         }
-        other => lasting(other),
+        other => permanent(other),
     }
 }
 
@@ -134,8 +134,8 @@ pub fn judge_copy_error(error: CopyError) -> MoveFailure {
 pub async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, MoveFailure> {
     let (done, result) = tokio::sync::oneshot::channel();
     let thread = std::thread::Builder::new().name("copy".into()).spawn(move || done.send(work()).is_ok());
-    thread.map_err(|error| MoveFailure::Passing(format!("cannot start a thread: {error}")))?;
-    result.await.map_err(|_| lasting("the thread that copies has panicked"))
+    thread.map_err(|error| MoveFailure::Transient(format!("cannot start a thread: {error}")))?;
+    result.await.map_err(|_| permanent("the thread that copies has panicked"))
 }
 
 /// With `userns-remap`, the engine's root is named after the first mapped user and group.
@@ -176,7 +176,10 @@ fn check_nested(roots: &MovedData, nested: &[VolumeName]) -> Result<(), MoveFail
     for name in nested {
         let place = resolve(&name.0);
         if !roots.keys().any(|root| is_within(&name.0, &root.0) && place.starts_with(resolve(&root.0))) {
-            return Err(lasting(format!("{name} is a link to {}, outside the folder that is copied", place.display())));
+            return Err(permanent(format!(
+                "{name} is a link to {}, outside the folder that is copied",
+                place.display()
+            )));
         }
     }
     Ok(())
@@ -205,7 +208,7 @@ fn examine(
         };
         match dunlin_data::examine(path, *limit) {
             Ok(Examined { mark, is_file }) => root.data.set_mark(mark, is_file, branch),
-            Err(error @ CopyError::File { .. }) => return Err(lasting(error).into()),
+            Err(error @ CopyError::File { .. }) => return Err(permanent(error).into()),
             Err(error @ CopyError::TooLarge(_)) => {
                 let name = &root.data.name;
                 let why = format!("{error}; `dunlin volume protect standby {name}` copies it anyway");
@@ -233,7 +236,7 @@ pub(super) fn is_mount_free(place: &Path, group: GroupId) -> bool {
 }
 
 /// Checks that a copy could take its place. Blocks.
-fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDirs) -> Result<Mirrored, OfferError> {
+fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDirs) -> Result<CopiedRoot, OfferError> {
     let OfferedRoot {
         data: OfferedData { name, since, lineage, .. }, is_protected, is_marked, labels, options, ..
     } = root.clone();
@@ -244,20 +247,20 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         // A file that appears later must not cost the group its copy.
         let may_use = (offer.may_replace && inside.exists()) || is_mount_free(&destination, offer.group);
         if may_use && dunlin_data::check_destination(&inside, &inside).is_ok() {
-            return Ok(Mirrored { name, since, is_protected, is_marked, labels, options, lineage, staging: inside });
+            return Ok(CopiedRoot { name, since, is_protected, is_marked, labels, options, lineage, staging: inside });
         }
         // `--replace` would not help.
         if !offer.may_replace && !inside.exists() && !may_use {
-            return Err(lasting(CopyError::OtherMount(destination)).into());
+            return Err(permanent(CopyError::OtherMount(destination)).into());
         }
     }
 
     if !offer.may_replace
-        && dunlin_data::is_occupied(&destination).map_err(lasting)?
+        && dunlin_data::is_occupied(&destination).map_err(permanent)?
         && !is_dispensable(&name, offer.group, &destination, &staging)
     {
         let name = name.describe();
-        return Err(lasting(match old_copy::find_note(&destination) {
+        return Err(permanent(match old_copy::find_note(&destination) {
             Some(_) => format!("its old copy of {name} may have edits; `dunlin volume move --replace` renames that"),
             None => format!("{name} exists there already; remove it, or use `dunlin volume move --replace`"),
         })
@@ -280,10 +283,10 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
             {
                 return Err(OfferError::Unfit(name, format!("on its standby, {error}")));
             }
-            checked => checked.map_err(lasting)?,
+            checked => checked.map_err(permanent)?,
         }
     }
-    Ok(Mirrored { name, since, is_protected, is_marked, labels, options, lineage, staging })
+    Ok(CopiedRoot { name, since, is_protected, is_marked, labels, options, lineage, staging })
 }
 
 /// The place of a volume or folder on this node, and the engine's record of a volume. None if it is not there.
@@ -299,7 +302,7 @@ pub(super) async fn locate(
         },
     };
     let is_elsewhere = volume.as_ref().is_some_and(|volume| !is_local(volume));
-    Ok((is_elsewhere || tokio::fs::try_exists(&path).await.map_err(lasting)?).then_some((path, volume)))
+    Ok((is_elsewhere || tokio::fs::try_exists(&path).await.map_err(permanent)?).then_some((path, volume)))
 }
 
 impl Drivers {
@@ -356,16 +359,16 @@ impl Drivers {
             check_writers(&docker, &offer.names(), Writers::Foreign).await?;
         }
         for name in transfer.roots.keys().chain(&transfer.nested) {
-            engine.check_installed(name).await.map_err(lasting)?;
-            engine.check_mark(&docker, name).await.map_err(lasting)?;
-            engine.await_arrival(&docker, name).await.map_err(lasting)?;
+            engine.check_installed(name).await.map_err(permanent)?;
+            engine.check_mark(&docker, name).await.map_err(permanent)?;
+            engine.await_arrival(&docker, name).await.map_err(permanent)?;
         }
         let checked = transfer.clone();
         on_thread(move || check_nested(&checked.roots, &checked.nested)).await??;
         let original = |root: &OfferedRoot| {
             let name = &root.data.name;
             let gone =
-                || lasting(format!("{} is gone; `dunlin volume rm {name} --forget` gives it up", name.describe()));
+                || permanent(format!("{} is gone; `dunlin volume rm {name} --forget` gives it up", name.describe()));
             let path = root.path.clone().ok_or_else(gone)?;
             Ok(Original { path, lineage: root.is_marked.then(|| root.data.lineage.clone()) })
         };
@@ -398,13 +401,13 @@ impl Drivers {
         let mut found = Vec::new();
         for name in names {
             let Some((path, _)) = locate(&docker, name).await? else { continue };
-            let place = tokio::fs::canonicalize(&path).await.map_err(lasting)?;
+            let place = tokio::fs::canonicalize(&path).await.map_err(permanent)?;
             let checked = place.clone();
             let has_data = move || match mount_point::is_mount_point(&checked) {
                 true => Ok(!mount_point::is_unused(&checked)),
                 false => dunlin_data::is_occupied(&checked),
             };
-            if on_thread(has_data).await?.map_err(lasting)? {
+            if on_thread(has_data).await?.map_err(permanent)? {
                 found.push((name.clone(), place));
             }
         }
@@ -422,8 +425,12 @@ impl Drivers {
             match outcome {
                 FetchOutcome::Here => {}
                 FetchOutcome::Coming | FetchOutcome::Failed(StartFailure::NoDriver) => has_all = false,
-                FetchOutcome::Failed(StartFailure::Other(why)) => return Err(lasting(format!("image {image}: {why}"))),
-                FetchOutcome::Failed(StartFailure::PortTaken(..)) => return Err(lasting(format!("no image {image}"))),
+                FetchOutcome::Failed(StartFailure::Other(why)) => {
+                    return Err(permanent(format!("image {image}: {why}")));
+                }
+                FetchOutcome::Failed(StartFailure::PortTaken(..)) => {
+                    return Err(permanent(format!("no image {image}")));
+                }
             }
         }
         Ok(has_all)
@@ -438,7 +445,7 @@ impl Drivers {
     ///
     /// # Errors
     /// The data could not take its place on this host.
-    pub async fn accept_backup(&self, part: &Part, id: MoveId) -> Result<Vec<Mirrored>, MoveFailure> {
+    pub async fn accept_backup(&self, part: &Part, id: MoveId) -> Result<Vec<CopiedRoot>, MoveFailure> {
         let roots = part.roots.iter().map(|(name, root)| OfferedRoot {
             data: OfferedData::unmarked(name.clone(), root.since),
             is_protected: false,
@@ -466,10 +473,10 @@ impl Drivers {
     ///
     /// # Errors
     /// The data could not take its place on this host.
-    pub async fn accept_data(&self, offer: &Offer) -> Result<Vec<Mirrored>, OfferError> {
+    pub async fn accept_data(&self, offer: &Offer) -> Result<Vec<CopiedRoot>, OfferError> {
         let (docker, info) = self.shared.engine.connect_for_copy().await?;
         if describe_user_mapping(&info) != offer.user_mapping {
-            return Err(lasting(format!(
+            return Err(permanent(format!(
                 "the two engines map the users of containers differently; the data needs {}",
                 Some(&*offer.user_mapping).filter(|it| !it.is_empty()).unwrap_or("no mapping")
             ))
@@ -515,7 +522,7 @@ async fn check_writers(docker: &Docker, names: &BTreeSet<VolumeName>, which: Wri
         if let Some(name) = names.iter().find(|name| can_write(container, name))
             && is_running(docker, container).await?
         {
-            return Err(lasting(format!("container {} writes to {}", container_name(container), name.describe())));
+            return Err(permanent(format!("container {} writes to {}", container_name(container), name.describe())));
         }
     }
     Ok(())
@@ -523,10 +530,11 @@ async fn check_writers(docker: &Docker, names: &BTreeSet<VolumeName>, which: Wri
 
 impl Engine {
     pub(super) async fn connect_for_copy(&self) -> Result<(Docker, SystemInfo), MoveFailure> {
-        let docker = self.client().map_err(|_| MoveFailure::Passing("the container engine does not answer".into()))?;
+        let docker =
+            self.client().map_err(|_| MoveFailure::Transient("the container engine does not answer".into()))?;
         let info = call(docker.info()).await.map_err(engine_failure)?;
         if !sees_host(&info).await {
-            return Err(lasting("the agent does not see the files of its container engine"));
+            return Err(permanent("the agent does not see the files of its container engine"));
         }
         Ok((docker, info))
     }

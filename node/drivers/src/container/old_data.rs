@@ -8,10 +8,10 @@ use dunlin_core::access::folders;
 use dunlin_core::contract::{MoveFailure, StartSpec};
 use dunlin_core::data::deploy::quoted;
 use dunlin_core::view::mounts::normalize;
-use dunlin_data::{Mirror, old_copy};
+use dunlin_data::{GroupCopy, old_copy};
 use dunlin_gossip::model::{GroupId, MountSource, Slot, VolumeName};
 
-use super::offers::{find_places, lasting, on_thread, resolve};
+use super::offers::{find_places, on_thread, permanent, resolve};
 use crate::Drivers;
 use crate::files::AllocDirs;
 
@@ -65,13 +65,13 @@ impl Drivers {
     pub async fn write_notes(&self, names: &[VolumeName], host: &str, to: &str) -> Result<(), MoveFailure> {
         for name in names.iter().filter(|name| belongs_to_user(name, &self.shared.engine.dirs)).cloned() {
             let text = format_note(&name, host, to);
-            on_thread(move || old_copy::write_note(&resolve(&name.0), &text)).await?.map_err(lasting)?;
+            on_thread(move || old_copy::write_note(&resolve(&name.0), &text)).await?.map_err(permanent)?;
         }
         Ok(())
     }
 
     /// Gives up old data that a point has. A volume leaves its place, and becomes the base of the next copy that the
-    /// mirror receives. A user's folder stays, and must have its note.
+    /// copy receives. A user's folder stays, and must have its note.
     ///
     /// # Errors
     /// A container writes to the data, or it cannot be renamed.
@@ -79,21 +79,21 @@ impl Drivers {
         &self,
         group: GroupId,
         name: VolumeName,
-        mirror: &Arc<Mirror>,
+        copy: &Arc<GroupCopy>,
     ) -> Result<(), MoveFailure> {
         let (_, info) = self.shared.engine.connect_for_copy().await?;
         if let Some((name, path)) = self.find_data(&[name.clone()].into(), true).await?.pop() {
-            let mirror = Arc::clone(mirror);
+            let copy = Arc::clone(copy);
             let dirs = self.shared.engine.dirs.clone();
             let release = move || {
                 if belongs_to_user(&name, &dirs) {
                     return old_copy::record_saved(&path, group).map_err(io::Error::other);
                 }
-                mirror.absorb(&path, &find_places(&name, group, &info, &dirs).1).map_err(io::Error::other)?;
+                copy.absorb(&path, &find_places(&name, group, &info, &dirs).1).map_err(io::Error::other)?;
                 // The engine expects a volume to have its folder.
                 if name.is_folder() { Ok(()) } else { std::fs::create_dir(&path) }
             };
-            on_thread(release).await?.map_err(lasting)?;
+            on_thread(release).await?.map_err(permanent)?;
         }
 
         self.shared.engine.forget_mark(&name).await;

@@ -150,8 +150,8 @@ stories! {
             .settle("130s", [])
     }
 
-    /// No two hosts reach each other for 9 s, which is too short for the heir to suspect the home.
-    heir_that_missed_the_silence_of_its_home_waits_for_it {
+    /// No two hosts reach each other for 9 s, which is too short for the standby to suspect the home.
+    standby_that_missed_the_silence_of_its_home_waits_for_it {
         Story::cluster(3)
             .seed(8)
             .start(Start::Running)
@@ -165,8 +165,8 @@ stories! {
             .settle("160s", [])
     }
 
-    /// The heir boots alone, and the home feeds it again before it loses power.
-    heir_that_has_been_fed_since_its_boot_takes_over_without_delay {
+    /// The standby boots alone, and the home feeds it again before it loses power.
+    standby_that_has_been_fed_since_its_boot_takes_over_without_delay {
         Story::cluster(3)
             .start(Start::Running)
             .service(DB)

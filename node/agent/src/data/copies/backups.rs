@@ -27,12 +27,12 @@ impl Copier {
         turns: &Semaphore,
     ) -> Result<Upload, Failure> {
         let slot = self.slot(group).await?;
-        let is_fresh = awaits_cut && self.await_cut(group, &slot.mirror).await;
+        let is_fresh = awaits_cut && self.await_cut(group, &slot.copy).await;
         let user_mapping = self.drivers.find_user_mapping().await;
         let mut kind = PointKind::Hourly;
         loop {
-            let members = slot.mirror.cut().ok_or(CopyError::Incomplete)?.members;
-            let pinned = slot.run(move |mirror| mirror.pin_point(kind)).await?;
+            let members = slot.copy.cut().ok_or(CopyError::Incomplete)?.members;
+            let pinned = slot.run(move |copy| copy.pin_point(kind)).await?;
             let point = pinned.point.clone();
             let _turn = turns.acquire().await;
             let (snapshot, added_bytes) = match target.run(move |it| Ok::<_, Failure>(pinned.upload(it, group))).await?
@@ -54,7 +54,7 @@ impl Copier {
     /// Fetches data that has no home, and puts it in its place. Returns the new paths of other data that was there.
     pub(crate) async fn install_backup(&self, target: Opened, part: &Part) -> Result<Vec<String>, Failure> {
         let names: BTreeSet<VolumeName> = part.roots.keys().cloned().collect();
-        // A second attempt gets the same mirror, and so clears up after the first.
+        // A second attempt gets the same copy, and so clears up after the first.
         let group = GroupId(hash64(&codec::encode(&names)));
         let roots = self.drivers.accept_backup(part, MoveId(group.0)).await?;
         self.pursue(group, Goal::Receive).await?;
@@ -98,7 +98,7 @@ impl Copier {
         let Some(name) = &point.target else { return Ok(PointSource::History(point.clone())) };
         let backups = self.ask(|agent| agent.backups()).await?;
         let opened = async { backups.open(&backups.find_access(name).await?).await };
-        let opened = opened.await.map_err(|failure| MoveFailure::Lasting(failure.to_string()))?;
+        let opened = opened.await.map_err(|failure| MoveFailure::Permanent(failure.to_string()))?;
         Ok(PointSource::Backup(opened, point.group, point.id.clone()))
     }
 }

@@ -123,7 +123,7 @@ impl Copier {
             agent.transfers.feeds.get(&group).map(|it| it.requests.send(FeedRequest::Check(reply)).is_ok())
         };
         self.ask(ask).await?;
-        result.await.unwrap_or_else(|_| Err(MoveFailure::Passing("its home is not feeding a standby".to_owned())))
+        result.await.unwrap_or_else(|_| Err(MoveFailure::Transient("its home is not feeding a standby".to_owned())))
     }
 }
 
@@ -182,7 +182,7 @@ impl Feed {
             self.copier.offer(&self.standby, &offer, transfer).await.map_err(|refusal| match refusal {
                 Refusal::Unfit(name, why) => FeedOutcome::Excluded(name, why),
                 Refusal::Diverged(name) => FeedOutcome::Diverged(name),
-                Refusal::Failed(MoveFailure::Lasting(why)) => FeedOutcome::Refused(why),
+                Refusal::Failed(MoveFailure::Permanent(why)) => FeedOutcome::Refused(why),
                 Refusal::Failed(failure) => FeedOutcome::Failed(failure),
             })?;
         self.report(FeedOutcome::Accepted { copy_age, lineages: list_lineages(&offer.data()) }).await;
@@ -269,7 +269,7 @@ impl Cutter {
         for reply in self.waiting {
             let is_finding = matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_));
             let text = error.to_string();
-            let _has_left = reply.send(if is_finding { Ok(Some(text)) } else { Err(MoveFailure::Passing(text)) });
+            let _has_left = reply.send(if is_finding { Ok(Some(text)) } else { Err(MoveFailure::Transient(text)) });
         }
         Err(error)
     }

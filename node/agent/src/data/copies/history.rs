@@ -9,7 +9,7 @@ use std::time::Duration;
 use dunlin_core::contract::{CopyAtRest, MoveFailure};
 use dunlin_core::data::copies::Goal;
 use dunlin_core::view::mounts::is_within;
-use dunlin_data::{CopyError, Cut, Mirror, Mirrored, Point, PointKind};
+use dunlin_data::{CopiedRoot, CopyError, Cut, GroupCopy, Point, PointKind};
 use dunlin_drivers::judge_copy_error;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Copier;
 use super::link::Link;
-use super::mirrors::Turn;
 use super::peers::{HASTEN_CUT, MAX_MESSAGE, SEND_POINT};
+use super::slots::Turn;
 use crate::data::backup::Opened;
 use crate::run::Agent;
 
@@ -67,8 +67,8 @@ pub(crate) fn covers<'a>(mut roots: impl Iterator<Item = &'a VolumeName>, volume
     roots.any(|root| is_within(&volume.0, &root.0))
 }
 
-fn describe(group: GroupId, mirror: &Mirror) -> HeldCopy {
-    let cut = mirror.cut().filter(|cut| cut.check_present().is_ok());
+fn describe(group: GroupId, copy: &GroupCopy) -> HeldCopy {
+    let cut = copy.cut().filter(|cut| cut.check_present().is_ok());
     let members = cut.iter().flat_map(|cut| &cut.members);
     HeldCopy {
         group,
@@ -78,10 +78,10 @@ fn describe(group: GroupId, mirror: &Mirror) -> HeldCopy {
         checked_at: cut.as_ref().map_or(Wall(0), |cut| cut.checked_at),
         now: clock::wall(),
         bytes: cut.as_ref().map_or(0, |cut| cut.bytes),
-        is_half_deleted: mirror.is_half_deleted(),
+        is_half_deleted: copy.is_half_deleted(),
         // The home learns of a history that cannot be read.
-        points: mirror.points().unwrap_or_default(),
-        history: mirror.history_folder(),
+        points: copy.points().unwrap_or_default(),
+        history: copy.history_folder(),
     }
 }
 
@@ -95,9 +95,9 @@ pub(crate) enum PointSource {
 
 impl Copier {
     /// Waits for a cut with all writes from before this call. Returns false if none comes in time.
-    pub(super) async fn await_cut(&self, group: GroupId, mirror: &Mirror) -> bool {
+    pub(super) async fn await_cut(&self, group: GroupId, copy: &GroupCopy) -> bool {
         let asked = clock::wall();
-        while mirror.cut().is_none_or(|cut| cut.at < asked) {
+        while copy.cut().is_none_or(|cut| cut.at < asked) {
             if asked.distance(clock::wall()) > CUT_TIMEOUT {
                 return false;
             }
@@ -117,11 +117,15 @@ impl Copier {
     pub(crate) async fn describe_copies(&self, volume: Option<VolumeName>) -> Vec<HeldCopy> {
         let mut copies = Vec::new();
         for group in self.list_groups().await {
-            let described = async { self.slot(group).await?.run(move |mirror| Ok(describe(group, mirror))).await };
-            let Ok(mut copy) = described.await else { continue };
-            copy.points.retain(|point| volume.as_ref().is_none_or(|volume| covers(point.volumes.iter(), volume)));
-            if !copy.points.is_empty() || volume.as_ref().is_none_or(|volume| covers(copy.roots.keys(), volume)) {
-                copies.push(copy);
+            let described = async { self.slot(group).await?.run(move |copy| Ok(describe(group, copy))).await };
+            let Ok(mut description) = described.await else { continue };
+            description
+                .points
+                .retain(|point| volume.as_ref().is_none_or(|volume| covers(point.volumes.iter(), volume)));
+            if !description.points.is_empty()
+                || volume.as_ref().is_none_or(|volume| covers(description.roots.keys(), volume))
+            {
+                copies.push(description);
             }
         }
         copies
@@ -130,7 +134,7 @@ impl Copier {
     /// The last cut of this node's copy of a group. A node whose clock has gone back does not know its age.
     pub(super) async fn inspect(&self, group: GroupId) -> Option<CopyAtRest> {
         let slot = self.slot(group).await.ok()?;
-        let cut = slot.run(|mirror| Ok(mirror.cut().filter(|cut| cut.check_present().is_ok()))).await.ok()??;
+        let cut = slot.run(|copy| Ok(copy.cut().filter(|cut| cut.check_present().is_ok()))).await.ok()??;
         let age = Duration::from_millis(clock::wall().0.checked_sub(cut.at.0)?);
         let roots = cut.members.into_iter().map(|member| (member.root.name, member.root.since)).collect();
         Some(CopyAtRest { roots, age, was_fed: slot.was_fed.load(Ordering::Relaxed) })
@@ -143,13 +147,13 @@ impl Copier {
         change: HistoryChange,
     ) -> Result<Vec<Point>, MoveFailure> {
         let slot = self.slot(group).await?;
-        let mut points = slot.run(Mirror::points).await?;
+        let mut points = slot.run(GroupCopy::points).await?;
         let goal = match change {
             HistoryChange::Save => {
-                if !self.await_cut(group, &slot.mirror).await {
-                    return Err(MoveFailure::Passing("the standby gets no cuts".to_owned()));
+                if !self.await_cut(group, &slot.copy).await {
+                    return Err(MoveFailure::Transient("the standby gets no cuts".to_owned()));
                 }
-                return Ok(vec![slot.run(|mirror| mirror.save_point(PointKind::Last)).await?]);
+                return Ok(vec![slot.run(|copy| copy.save_point(PointKind::Last)).await?]);
             }
             HistoryChange::Delete(id) => Goal::DeletePoint(id),
             HistoryChange::Purge(removed) => {
@@ -159,7 +163,7 @@ impl Copier {
         };
         self.pursue(group, goal).await?;
 
-        let left = slot.run(Mirror::points).await?;
+        let left = slot.run(GroupCopy::points).await?;
         points.retain(|point| left.iter().all(|other| other.id != point.id));
         Ok(points)
     }
@@ -177,7 +181,7 @@ impl Copier {
         let result = match source {
             PointSource::History(point) => {
                 let Ok(slot) = self.slot(point.group).await else { return };
-                link.run(move |channel| slot.mirror.send_point(&point.id, &volumes, channel)).await
+                link.run(move |channel| slot.copy.send_point(&point.id, &volumes, channel)).await
             }
             PointSource::Backup(opened, group, id) => {
                 let name = opened.name.clone();
@@ -191,12 +195,12 @@ impl Copier {
         tracing::debug!(?result, "a point of history was sent");
     }
 
-    /// Makes roots of a point the copy of a mirror that serves only one order, and returns that cut.
+    /// Makes roots of a point a copy that serves only one order, and returns that cut.
     pub(super) async fn fetch_point(
         &self,
         source: PointSource,
         group: GroupId,
-        roots: Vec<Mirrored>,
+        roots: Vec<CopiedRoot>,
     ) -> Result<(Cut, Turn), MoveFailure> {
         let slot = self.slot(group).await?;
         let turn = slot.take_turn().await;
@@ -216,9 +220,9 @@ impl Copier {
             }
         };
         let received = link.run(move |channel| {
-            slot.mirror.clear()?;
-            slot.mirror.receive(&roots, None, channel, |_| Ok(()))?;
-            Ok((slot.mirror.cut().ok_or(CopyError::Incomplete)?, turn))
+            slot.copy.clear()?;
+            slot.copy.receive(&roots, None, channel, |_| Ok(()))?;
+            Ok((slot.copy.cut().ok_or(CopyError::Incomplete)?, turn))
         });
         received.await?.map_err(|error| peer.judge_stream(error))
     }
@@ -231,26 +235,26 @@ impl Copier {
         path: &Path,
     ) -> Result<(), MoveFailure> {
         if !path.is_absolute() || path.file_name().is_none() {
-            return Err(MoveFailure::Lasting(format!("{} is no absolute path of a new folder", path.display())));
+            return Err(MoveFailure::Permanent(format!("{} is no absolute path of a new folder", path.display())));
         }
         let group = GroupId(hash64(path.as_os_str().as_encoded_bytes()));
         let slot = self.slot(group).await?;
         let destination = path.to_owned();
         let staging = path.with_file_name(format!(".dunlin-copy-{group}"));
         let checked = (staging.clone(), destination.clone());
-        let check = move |_: &Mirror| match dunlin_data::is_occupied(&checked.1)? {
+        let check = move |_: &GroupCopy| match dunlin_data::is_occupied(&checked.1)? {
             true => Err(CopyError::Occupied(checked.1)),
             false => dunlin_data::check_destination(&checked.0, &checked.1),
         };
         slot.run(check).await?;
-        let root = Mirrored::passing(volume, Hlc(0), staging);
+        let root = CopiedRoot::temporary(volume, Hlc(0), staging);
         let (cut, turn) = self.fetch_point(source, group, vec![root]).await?;
         let install = move || {
             let _turn = turn;
             for member in &cut.members {
                 dunlin_data::install(&member.root.staging, member.id, &destination, None)?;
             }
-            slot.mirror.clear()
+            slot.copy.clear()
         };
         dunlin_drivers::on_thread(install).await?.map_err(judge_copy_error)
     }

@@ -7,14 +7,14 @@ use dunlin_core::contract::MoveFailure;
 use dunlin_core::data::copies::{
     Cause, Goal, HeldCut, HeldHistory, HeldRoot, Holder, Inventory, Operation, OperationError,
 };
-use dunlin_data::{CopyError, Cut, Mirror, Mirrored, PointKind};
+use dunlin_data::{CopiedRoot, CopyError, Cut, GroupCopy, PointKind};
 use dunlin_drivers::{RenamedData, judge_copy_error, on_thread};
 use dunlin_gossip::model::{GroupId, MoveId, PointId, PointMarks};
 use dunlin_host::clock;
 
 use super::Copier;
 use super::history::PointSource;
-use super::mirrors::{Slot, Turn};
+use super::slots::{Slot, Turn};
 use crate::run::Agent;
 
 /// The results of a goal's operations that its caller passes on.
@@ -80,7 +80,7 @@ impl Work<'_> {
             };
 
             if !matches!(operation, Operation::SaveAges(_) | Operation::SaveCut(PointKind::Hourly)) {
-                let cut = self.slot.mirror.cut().map(|cut| cut.number);
+                let cut = self.slot.copy.cut().map(|cut| cut.number);
                 tracing::info!(group = %self.group, cut, ?operation, goal = ?holder.goal(), "changes a copy");
             }
             if let Err(error) = self.carry_out(operation).await {
@@ -93,34 +93,34 @@ impl Work<'_> {
         let group = self.group;
         let is_about_history = goal.is_about_history();
         let drivers = Arc::clone(&self.copier.drivers);
-        let read = move |mirror: &Mirror| {
-            let cut = mirror.cut().map(describe_cut);
-            let disk = Inventory { has_files: mirror.has_copy(), cut, ..Inventory::default() };
+        let read = move |copy: &GroupCopy| {
+            let cut = copy.cut().map(describe_cut);
+            let disk = Inventory { has_files: copy.has_copy(), cut, ..Inventory::default() };
             if !is_about_history {
                 return Ok(Inventory { seals: drivers.list_seals(group), ..disk });
             }
             let history = HeldHistory {
-                has_unsaved_deletion: mirror.has_unsaved_deletion(),
-                deletion: mirror.find_unfinished_deletion(),
-                points: mirror.points()?,
-                ages: mirror.read_ages(),
+                has_unsaved_deletion: copy.has_unsaved_deletion(),
+                deletion: copy.find_unfinished_deletion(),
+                points: copy.points()?,
+                ages: copy.read_ages(),
             };
             Ok(Inventory { history, ..disk })
         };
         self.slot.run(read).await
     }
 
-    /// Works with the mirror on a thread, which keeps the turn even if this task ends.
+    /// Works with the copy on a thread, which keeps the turn even if this task ends.
     async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Mirror) -> Result<T, CopyError> + Send + 'static,
+        work: impl FnOnce(&GroupCopy) -> Result<T, CopyError> + Send + 'static,
     ) -> Result<T, OperationError> {
-        let mirror = Arc::clone(&self.slot.mirror);
+        let copy = Arc::clone(&self.slot.copy);
         let turn = self.turn.clone();
         let run = move || {
             let _turn = turn;
-            work(&mirror).map_err(|error| {
-                let lacks_room = mirror.shares_full_disk(&error);
+            work(&copy).map_err(|error| {
+                let lacks_room = copy.shares_full_disk(&error);
                 OperationError { failure: judge_copy_error(error), lacks_room }
             })
         };
@@ -130,51 +130,51 @@ impl Work<'_> {
     async fn carry_out(&mut self, operation: Operation) -> Result<(), OperationError> {
         let drivers = Arc::clone(&self.copier.drivers);
         match operation {
-            Operation::SaveCut(kind) => self.run(move |mirror| mirror.save_cut(kind)).await?,
-            Operation::SaveBeforeDeletion => self.run(Mirror::save_before_deletion).await?,
+            Operation::SaveCut(kind) => self.run(move |copy| copy.save_cut(kind)).await?,
+            Operation::SaveBeforeDeletion => self.run(GroupCopy::save_before_deletion).await?,
             Operation::SaveData(group, names, kind) => {
                 let roots = drivers.find_data(&names.into_iter().collect(), true).await?;
-                let history = self.copier.slot(group).await?.mirror;
+                let history = self.copier.slot(group).await?.copy;
                 if !roots.is_empty() {
                     self.run(move |_| history.save_data(&roots, kind, PointMarks::new())).await?;
                 }
             }
-            Operation::SetAside(id) => self.run(move |mirror| mirror.set_aside(&id).map(drop)).await?,
-            Operation::Dismiss(ids) => self.run(move |mirror| mirror.dismiss_points(&ids)).await?,
-            Operation::DeletePoints(ids, Cause::Asked) => self.run(move |mirror| mirror.remove_points(&ids)).await?,
-            Operation::DeletePoints(ids, _) => self.run(move |mirror| mirror.remove_points_if_idle(&ids)).await?,
-            Operation::SaveAges(ages) => self.run(move |mirror| mirror.save_ages(&ages)).await?,
+            Operation::SetAside(id) => self.run(move |copy| copy.set_aside(&id).map(drop)).await?,
+            Operation::Dismiss(ids) => self.run(move |copy| copy.dismiss_points(&ids)).await?,
+            Operation::DeletePoints(ids, Cause::Asked) => self.run(move |copy| copy.remove_points(&ids)).await?,
+            Operation::DeletePoints(ids, _) => self.run(move |copy| copy.remove_points_if_idle(&ids)).await?,
+            Operation::SaveAges(ages) => self.run(move |copy| copy.save_ages(&ages)).await?,
             Operation::Rebuild(order, point) => self.rebuild(order, point).await?,
-            Operation::Settle => self.reached.settled = Some(self.run(Mirror::seal).await?.number),
+            Operation::Settle => self.reached.settled = Some(self.run(GroupCopy::seal).await?.number),
             Operation::InheritMarks => {
-                for member in self.slot.mirror.cut().into_iter().flat_map(|cut| cut.members) {
+                for member in self.slot.copy.cut().into_iter().flat_map(|cut| cut.members) {
                     let Some(place) = drivers.find_place(&member.root.name).await? else { continue };
                     self.run(move |_| member.inherit_mark(&place)).await?;
                 }
             }
             Operation::Seal(seal, source, names) => {
-                let source = self.copier.slot(source).await?.mirror;
+                let source = self.copier.slot(source).await?.copy;
                 self.run(move |_| drivers.seal_data(seal, &source.find_members(&names)?)).await?;
             }
             Operation::Unseal(order) => drivers.unseal_data(self.group, order).await?,
             Operation::Install(name) => {
-                self.reached.renamed.extend(drivers.install_data(&name, &self.slot.mirror).await?)
+                self.reached.renamed.extend(drivers.install_data(&name, &self.slot.copy).await?)
             }
-            Operation::ForgetCut => self.run(Mirror::end_cut).await?,
-            Operation::Release(name) => drivers.release_data(self.group, name, &self.slot.mirror).await?,
-            Operation::Clear => self.run(Mirror::clear).await?,
-            Operation::ClearIfFull => self.run(Mirror::clear_base_if_full).await?,
-            Operation::RemoveFolder => self.run(Mirror::delete_if_empty).await?,
+            Operation::ForgetCut => self.run(GroupCopy::end_cut).await?,
+            Operation::Release(name) => drivers.release_data(self.group, name, &self.slot.copy).await?,
+            Operation::Clear => self.run(GroupCopy::clear).await?,
+            Operation::ClearIfFull => self.run(GroupCopy::clear_base_if_full).await?,
+            Operation::RemoveFolder => self.run(GroupCopy::delete_if_empty).await?,
         }
         Ok(())
     }
 
     async fn rebuild(&mut self, order: MoveId, point: String) -> Result<(), OperationError> {
-        let last = self.run(|mirror| mirror.cut().ok_or(CopyError::Incomplete)).await?;
+        let last = self.run(|copy| copy.cut().ok_or(CopyError::Incomplete)).await?;
         let protected = last.members.into_iter().map(|member| member.root).filter(|root| root.is_protected);
         let roots = protected.map(|root| {
             let staging = root.staging.with_added_extension(order.to_string());
-            Mirrored { staging, is_protected: false, ..root }
+            CopiedRoot { staging, is_protected: false, ..root }
         });
         let point = PointId { node: self.copier.me, group: self.group, id: point, target: None };
         let (cut, _turn) =

@@ -78,7 +78,7 @@ impl Link {
         match self {
             Self::Remote(stream) => run_remote(stream, work).await,
             Self::Local(socket) => {
-                let clone = || socket.try_clone().map_err(|error| MoveFailure::Passing(error.to_string()));
+                let clone = || socket.try_clone().map_err(|error| MoveFailure::Transient(error.to_string()));
                 let channel = Channel::new(clone()?, clone()?);
                 let _hangup = Hangup(socket);
                 on_thread(move || work(channel)).await

@@ -7,11 +7,11 @@ mod holder;
 pub(crate) mod host_paths;
 pub(crate) mod lag;
 mod link;
-pub(crate) mod mirrors;
 mod moves;
 mod old_data;
 pub(crate) mod peers;
 pub(crate) mod receive;
+pub(crate) mod slots;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ use crate::run::{Agent, AgentHandle};
 /// The streams that this node sends.
 #[derive(Debug)]
 pub(crate) struct Transfers {
-    /// The folder of this node's mirrors.
+    /// The folder of this node's copies.
     folder: PathBuf,
     moves: BTreeMap<MoveId, moves::Moving>,
     feeds: BTreeMap<GroupId, feed::Feeding>,
@@ -102,7 +102,7 @@ impl Copier {
         &self,
         act: impl FnOnce(&mut Agent) -> T + Send + 'static,
     ) -> Result<T, MoveFailure> {
-        self.agent.run(act).await.map_err(|rejection| MoveFailure::Passing(rejection.to_string()))
+        self.agent.run(act).await.map_err(|rejection| MoveFailure::Transient(rejection.to_string()))
     }
 }
 
@@ -118,15 +118,15 @@ impl Peer {
     fn blame(&self, failure: MoveFailure) -> MoveFailure {
         let named = |why: String| format!("{}: {}", self.name, why.replace(&self.id.to_string(), &self.name));
         match failure {
-            MoveFailure::Passing(why) => MoveFailure::Passing(named(why)),
-            MoveFailure::Lasting(why) => MoveFailure::Lasting(named(why)),
+            MoveFailure::Transient(why) => MoveFailure::Transient(named(why)),
+            MoveFailure::Permanent(why) => MoveFailure::Permanent(named(why)),
         }
     }
 
     fn judge(&self, error: impl Into<PeerError>) -> MoveFailure {
         self.blame(match error.into() {
-            PeerError::Refused(why) => MoveFailure::Lasting(why),
-            other => MoveFailure::Passing(other.to_string()),
+            PeerError::Refused(why) => MoveFailure::Permanent(why),
+            other => MoveFailure::Transient(other.to_string()),
         })
     }
 

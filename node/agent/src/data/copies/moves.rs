@@ -105,7 +105,7 @@ impl Attempt {
     /// Says that the copy is ready, and waits until the services have stopped.
     async fn await_stop(&self, finishing: oneshot::Receiver<()>) -> Result<(), MoveFailure> {
         self.report(Ok(MoveOutcome::CaughtUp)).await;
-        finishing.await.map_err(|_| MoveFailure::Passing(CopyError::Cancelled.to_string()))
+        finishing.await.map_err(|_| MoveFailure::Transient(CopyError::Cancelled.to_string()))
     }
 
     async fn discard(&self, group: GroupId) -> Outcome {
@@ -168,7 +168,7 @@ impl Attempt {
     ) -> Outcome {
         let Copier { drivers, net, .. } = &self.copier;
         if let Some(why) = self.copier.find_lack(target, transfer.host_paths.clone()).await? {
-            return Err(target.blame(MoveFailure::Lasting(why)));
+            return Err(target.blame(MoveFailure::Permanent(why)));
         }
         let offer = drivers.offer_data(transfer, target.id, Some(self.id)).await?;
         let originals = drivers.find_originals(&offer, transfer).await?;
@@ -180,8 +180,8 @@ impl Attempt {
             tokio::time::sleep(IMAGE_POLL).await;
         }
         let (link, copy_age) = self.copier.offer(target, &offer, transfer).await.map_err(|refusal| match refusal {
-            Refusal::Diverged(name) => MoveFailure::Lasting(format!("{} has later data of {name}", target.name)),
-            Refusal::Unfit(_, why) => MoveFailure::Lasting(why),
+            Refusal::Diverged(name) => MoveFailure::Permanent(format!("{} has later data of {name}", target.name)),
+            Refusal::Unfit(_, why) => MoveFailure::Permanent(why),
             Refusal::Failed(failure) => failure,
         })?;
         let names = || transfer.roots.keys().cloned().collect();

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use dunlin_core::contract::{Comparison, CopyReport, Input, MoveFailure, OldDataOutcome, OldDataStep, Transfer};
 use dunlin_core::data::copies::Goal;
-use dunlin_data::{CopyError, LoggedCut, Manifest, Mirror, PointKind, find_mark};
+use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, find_mark};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, VolumeName};
 
 use super::Copier;
-use super::mirrors::list_groups_in;
+use super::slots::list_groups_in;
 use crate::run::Agent;
 
 /// The folder in `DATA` with a manifest for each group that this node has sent.
@@ -84,15 +84,15 @@ impl Copier {
                 if places.is_empty() {
                     return Ok(OldDataOutcome::Saved(None));
                 }
-                let save = move |mirror: &Mirror| {
+                let save = move |copy: &GroupCopy| {
                     let marks = places.iter().filter_map(|(name, path)| {
                         Some((name.clone(), (*roots.get(name)?, find_mark(path)?.limit_to(last_cut))))
                     });
-                    let point = match mirror.save_data(&places, kind, marks.collect()) {
+                    let point = match copy.save_data(&places, kind, marks.collect()) {
                         Err(error @ CopyError::NoRoom(_)) => return Ok(OldDataOutcome::NoRoom(error.to_string())),
                         // The data counted as an ancestor when it was first saved.
                         Ok(earlier) if kind == PointKind::SetAside && earlier.kind != kind => {
-                            mirror.set_aside(&earlier.id)?
+                            copy.set_aside(&earlier.id)?
                         }
                         saved => saved?,
                     };
@@ -105,7 +105,7 @@ impl Copier {
                 Ok(OldDataOutcome::Remaining(found.into_iter().map(|(name, _)| name).collect()))
             }
             OldDataStep::FindPoint(id) => {
-                let exists = slot.run(Mirror::points).await?.iter().any(|point| point.id == id);
+                let exists = slot.run(GroupCopy::points).await?.iter().any(|point| point.id == id);
                 Ok(OldDataOutcome::Saved(exists.then_some(id)))
             }
         }

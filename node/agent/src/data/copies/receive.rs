@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_core::contract::{MoveFailure, Transfer};
 use dunlin_core::data::copies::verdict::{Verdict, judge_offer};
 use dunlin_core::data::copies::{Goal, InTheWay, Seal};
-use dunlin_data::{Cut, Mirror, Mirrored, PointKind};
+use dunlin_data::{CopiedRoot, Cut, GroupCopy, PointKind};
 use dunlin_drivers::{Offer, OfferError};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, VolumeName};
@@ -18,8 +18,8 @@ use tokio::sync::futures::OwnedNotified;
 
 use super::holder::describe_cut;
 use super::link::Link;
-use super::mirrors::{Slot, Turn};
 use super::peers::{MAX_MESSAGE, RECEIVE};
+use super::slots::{Slot, Turn};
 use super::{Copier, Peer};
 
 /// The records that allow a stream may arrive after its offer. It is judged this often, with this pause in between.
@@ -57,7 +57,7 @@ struct Reception {
     slot: Slot,
     turn: Turn,
     interrupted: OwnedNotified,
-    roots: Vec<Mirrored>,
+    roots: Vec<CopiedRoot>,
     /// The kind of point that the last cut becomes first, if any.
     last_point: Option<PointKind>,
     /// The age of the last cut, if the stream continues it.
@@ -66,9 +66,9 @@ struct Reception {
     seal: Option<Seal>,
 }
 
-/// The age of a mirror's last cut. None unless that is a whole copy of all these roots. Blocks.
-fn measure_copy_age(mirror: &Mirror, roots: &[Mirrored]) -> Option<Duration> {
-    let cut = mirror.cut().filter(|cut| cut.check_present().is_ok())?;
+/// The age of a copy's last cut. None unless that is a whole copy of all these roots. Blocks.
+fn measure_copy_age(copy: &GroupCopy, roots: &[CopiedRoot]) -> Option<Duration> {
+    let cut = copy.cut().filter(|cut| cut.check_present().is_ok())?;
     let has_all = roots.iter().all(|root| cut.members.iter().any(|member| member.root.name == root.name));
     clock::wall().0.checked_sub(cut.at.0).filter(|_| has_all).map(Duration::from_millis)
 }
@@ -86,7 +86,7 @@ impl Copier {
             // The stream before this one may have made a last cut since the marks were read.
             let present = self.drivers.offer_data(transfer, peer.id, offer.moving).await.map_err(MoveFailure::from)?;
             if present.data() != offer.data() {
-                return Err(MoveFailure::Passing("the last stream had not ended yet".to_owned()).into());
+                return Err(MoveFailure::Transient("the last stream had not ended yet".to_owned()).into());
             }
         }
         answer
@@ -130,7 +130,7 @@ impl Copier {
         for _ in 0..JUDGEMENTS {
             let group = offer.group;
             let data = offer.data();
-            let held = slot.mirror.cut().map(describe_cut);
+            let held = slot.copy.cut().map(describe_cut);
             let verdict = self.ask(move |agent| match agent.node.current_view() {
                 Some(view) => judge_offer(view, from, group, &data, held.as_ref()),
                 None => Verdict::NotNow("its agent is starting".to_owned()),
@@ -142,7 +142,7 @@ impl Copier {
             }
             tokio::time::sleep(JUDGEMENT_PAUSE).await;
         }
-        Err(MoveFailure::Passing(reason).into())
+        Err(MoveFailure::Transient(reason).into())
     }
 
     async fn accept(&self, from: NodeId, offer: &Offer) -> Result<Reception, Refusal> {
@@ -157,7 +157,7 @@ impl Copier {
         let in_the_way = if offer.may_replace { InTheWay::IsRenamed } else { InTheWay::Stays };
         let seal = offer.moving.map(|id| Seal { id, group: offer.group, renewed: None, in_the_way });
         let measured = roots.clone();
-        let copy_age = slot.run(move |mirror| Ok(measure_copy_age(mirror, &measured))).await?;
+        let copy_age = slot.run(move |copy| Ok(measure_copy_age(copy, &measured))).await?;
         let copy_age = copy_age.filter(|_| last_point.is_none());
         Ok(Reception { group: offer.group, slot, turn, interrupted, roots, last_point, copy_age, seal })
     }
@@ -170,9 +170,9 @@ impl Copier {
         let received = link.run(move |channel| {
             let _turn = turn;
             let record = |cut: &Cut| seal.map_or(Ok(()), |seal| drivers.seal_data(seal, &cut.members));
-            let result = slot.mirror.receive(&roots, last_point, channel, record);
+            let result = slot.copy.receive(&roots, last_point, channel, record);
             tracing::debug!(?result, "a stream of data has ended");
-            result.is_err_and(|error| slot.mirror.shares_full_disk(&error))
+            result.is_err_and(|error| slot.copy.shares_full_disk(&error))
         });
         let lacks_room = tokio::select! {
             lacks_room = received => lacks_room == Ok(true),

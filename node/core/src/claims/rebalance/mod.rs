@@ -92,7 +92,7 @@ pub(crate) enum Step {
 /// A replica to take from another node.
 pub(crate) struct Move {
     pub(crate) replica: ReplicaKey,
-    pub(crate) force: InForce,
+    pub(crate) current: InForce,
     pub(crate) from: RebalanceSource,
 }
 
@@ -280,8 +280,8 @@ impl Rebalancer {
         self.is_search_done = true;
         if let Some(me) = search.index_of(cluster.me) {
             let begin = self.searched.clone().map_or(Bound::Unbounded, Bound::Excluded);
-            for (key, force) in cluster.view.services().range((begin, Bound::Unbounded)) {
-                looked += search.scan_service(key, force, me, epoch, &mut self.found);
+            for (key, current) in cluster.view.services().range((begin, Bound::Unbounded)) {
+                looked += search.scan_service(key, current, me, epoch, &mut self.found);
                 self.searched = Some(key.clone());
                 if looked > SLICE {
                     self.is_search_done = false;
@@ -309,15 +309,16 @@ impl Rebalancer {
                     continue;
                 }
                 let Some(planned) = search.recheck(&replica, me, epoch) else { continue };
-                let Some(force) = view.services().get(&replica.service) else { continue };
-                let refused_by = view.refused_by(&replica, force.revision, now);
-                let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &refused_by };
+                let Some(current) = view.services().get(&replica.service) else { continue };
+                let refused_by = view.refused_by(&replica, current.revision, now);
+                let waiting =
+                    WaitingReplica { replica: &replica, spec: &current.service.spec, refused_by: &refused_by };
                 tries += 1;
                 if search.try_move(&mut new_ledger(&candidates, &mix), &waiting, &planned, me) {
                     let full = percent(planned.level.0);
                     let mean = percent(planned.level.1);
                     let from = RebalanceSource { node: planned.from, alloc: planned.alloc, full, mean };
-                    chosen = Some(Move { replica: planned.replica, force: force.clone(), from });
+                    chosen = Some(Move { replica: planned.replica, current: current.clone(), from });
                 }
             }
         }
@@ -340,8 +341,8 @@ fn percent(level: u64) -> u8 {
 /// Counts the own live replicas of replicated services that were claimed before an epoch, other than by a move.
 fn count_replicas(cluster: Snapshot<'_>, before: Epoch) -> usize {
     let is_replicated = |own: &&OwnAllocation| {
-        let force = cluster.view.wanted(&own.record.replica);
-        force.is_some_and(|force| matches!(force.service.mode, Mode::Replicated(_)))
+        let current = cluster.view.wanted(&own.record.replica);
+        current.is_some_and(|current| matches!(current.service.mode, Mode::Replicated(_)))
     };
     let is_older =
         |own: &&OwnAllocation| own.record.phase.is_live() && own.record.epoch < before && own.relieves.is_none();
@@ -359,7 +360,7 @@ fn is_moving(cluster: Snapshot<'_>, own: &OwnAllocation) -> bool {
 /// True if a moved replica timed out or became outdated before it was ready, and its old node can keep it.
 fn has_missed_move(cluster: Snapshot<'_>, own: &OwnAllocation, now: Instant) -> bool {
     let is_outdated =
-        || cluster.view.wanted(&own.record.replica).is_none_or(|force| force.revision != own.record.revision);
+        || cluster.view.wanted(&own.record.replica).is_none_or(|current| current.revision != own.record.revision);
     let from = own.relieves.filter(|_| !own.record.ready_once && own.record.phase.is_live());
     from.is_some_and(|from| (from.until <= now || is_outdated()) && cluster.view.is_up(from.node))
 }

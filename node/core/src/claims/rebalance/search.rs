@@ -73,8 +73,8 @@ pub(crate) struct Search<'a> {
 
 impl<'a> Search<'a> {
     pub(crate) fn new(view: &'a View, nodes: &'a [Candidate<'a>]) -> Self {
-        let needs = |(key, force): (&ServiceKey, &'a InForce)| {
-            let hard = force.service.spec.placing.affinities.iter().filter(|a| a.weight.is_none() && !a.anti);
+        let needs = |(key, current): (&ServiceKey, &'a InForce)| {
+            let hard = current.service.spec.placing.affinities.iter().filter(|a| a.weight.is_none() && !a.anti);
             hard.map(|affinity| affinity.target(&key.stack)).collect::<Vec<_>>()
         };
         let needed = view.services().iter().flat_map(needs).collect();
@@ -91,13 +91,13 @@ impl<'a> Search<'a> {
     pub(crate) fn scan_service(
         &mut self,
         key: &'a ServiceKey,
-        force: &'a InForce,
+        current: &'a InForce,
         me: usize,
         before: Epoch,
         found: &mut SearchResult,
     ) -> usize {
         let Some(mine) = self.nodes.get(me) else { return 0 };
-        match self.mobility(key, force) {
+        match self.mobility(key, current) {
             Mobility::Never => return 1,
             Mobility::NotNow => {
                 found.has_more = true;
@@ -108,7 +108,7 @@ impl<'a> Search<'a> {
         let mut count = 1;
         for (node, _, alloc) in self.view.of_service(key) {
             count += 1;
-            if self.would_help(force, node, alloc, me, before) {
+            if self.would_help(current, node, alloc, me, before) {
                 found.add(rank(replica_hash(&alloc.replica), mine.hash, mine.weight), alloc.replica.clone());
             }
         }
@@ -117,16 +117,16 @@ impl<'a> Search<'a> {
 
     /// Checks again that this node should take a replica that the search found.
     pub(crate) fn recheck(&mut self, replica: &ReplicaKey, me: usize, before: Epoch) -> Option<PlannedMove> {
-        let (key, force) = self.view.services().get_key_value(&replica.service)?;
-        if self.mobility(key, force) != Mobility::Movable || !force.service.mode.has(replica.slot) {
+        let (key, current) = self.view.services().get_key_value(&replica.service)?;
+        if self.mobility(key, current) != Mobility::Movable || !current.service.mode.has(replica.slot) {
             return None;
         }
         let mut live = self.view.of_replica(replica).filter(|(node, _, a)| a.phase.is_live() && self.view.is_up(*node));
         let (from, alloc, record) = live.next()?;
-        if live.next().is_some() || !self.would_help(force, from, record, me, before) {
+        if live.next().is_some() || !self.would_help(current, from, record, me, before) {
             return None;
         }
-        let level = (self.levels.with(me, &Default::default()), self.levels.mean(&force.service.spec, me)?);
+        let level = (self.levels.with(me, &Default::default()), self.levels.mean(&current.service.spec, me)?);
         Some(PlannedMove { replica: replica.clone(), from, alloc, level })
     }
 
@@ -159,36 +159,36 @@ impl<'a> Search<'a> {
     }
 
     /// True if a claim is healthy and predates this node's arrival, and moving it brings both nodes closer to the mean.
-    fn would_help(&mut self, force: &'a InForce, node: NodeId, alloc: &Allocation, me: usize, before: Epoch) -> bool {
+    fn would_help(&mut self, current: &'a InForce, node: NodeId, alloc: &Allocation, me: usize, before: Epoch) -> bool {
         let is_healthy = alloc.ready && alloc.ready_once && matches!(alloc.phase, Phase::Healthy | Phase::Running);
-        if !is_healthy || alloc.revision != force.revision || alloc.epoch >= before || self.view.is_drained(node) {
+        if !is_healthy || alloc.revision != current.revision || alloc.epoch >= before || self.view.is_drained(node) {
             return false;
         }
         let Some(from) = self.index_of(node).filter(|from| *from != me) else { return false };
-        let Some(mean) = self.levels.mean(&force.service.spec, me) else { return false };
+        let Some(mean) = self.levels.mean(&current.service.spec, me) else { return false };
         let is_under = planted(Bug::ShareWithoutEnd) || self.levels.with(me, &alloc.reservation) <= mean;
         is_under && (planted(Bug::ShareWithoutEnd) || self.levels.with(from, &Default::default()) > mean)
     }
 
-    fn mobility(&mut self, key: &'a ServiceKey, force: &InForce) -> Mobility {
+    fn mobility(&mut self, key: &'a ServiceKey, current: &InForce) -> Mobility {
         if let Some(known) = self.mobile.get(key) {
             return *known;
         }
-        let is_bound = !allows_moves(&force.service.spec, force.service.mode)
+        let is_bound = !allows_moves(&current.service.spec, current.service.mode)
             || self.needed.contains(key)
-            || self.view.has_implicit_data(key, &force.service.spec);
-        let mobility = if is_bound { Mobility::Never } else { self.mobility_now(key, force) };
+            || self.view.has_implicit_data(key, &current.service.spec);
+        let mobility = if is_bound { Mobility::Never } else { self.mobility_now(key, current) };
         self.mobile.insert(key, mobility);
         mobility
     }
 
     /// Only one replica of a service moves at a time in the whole cluster, and none during a rollout.
-    fn mobility_now(&self, key: &ServiceKey, force: &InForce) -> Mobility {
+    fn mobility_now(&self, key: &ServiceKey, current: &InForce) -> Mobility {
         let mut live = self.view.of_service(key).filter(|(node, _, a)| a.phase.is_live() && self.view.is_up(*node));
         let mut last = None;
         let is_busy = live.any(|(.., alloc)| {
             let slot = alloc.replica.slot;
-            alloc.revision != force.revision || last.replace(slot) == Some(slot)
+            alloc.revision != current.revision || last.replace(slot) == Some(slot)
         });
         let is_rolling = self.view.active_wave(&key.stack).is_some() || self.view.is_rolled_back(key);
         if is_busy || is_rolling { Mobility::NotNow } else { Mobility::Movable }
@@ -225,11 +225,11 @@ pub(crate) fn plan_moves<'a>(
         loop {
             let mut found = SearchResult::default();
             let before = moved.len();
-            for (key, force) in view.services() {
-                search.scan_service(key, force, me, Epoch(u64::MAX), &mut found);
+            for (key, current) in view.services() {
+                search.scan_service(key, current, me, Epoch(u64::MAX), &mut found);
             }
             for (_, replica) in &found.best {
-                let Some((known, force)) = view
+                let Some((known, current)) = view
                     .of_replica(replica)
                     .next()
                     .and_then(|(.., alloc)| Some((&alloc.replica, view.services().get(&replica.service)?)))
@@ -237,7 +237,7 @@ pub(crate) fn plan_moves<'a>(
                     continue;
                 };
                 let planned = search.recheck(replica, me, Epoch(u64::MAX)).filter(|_| !moved.contains(replica));
-                let waiting = WaitingReplica { replica: known, spec: &force.service.spec, refused_by: &[] };
+                let waiting = WaitingReplica { replica: known, spec: &current.service.spec, refused_by: &[] };
                 let Some(planned) = planned.filter(|planned| search.try_move(ledger, &waiting, planned, me)) else {
                     continue;
                 };

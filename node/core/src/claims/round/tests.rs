@@ -40,8 +40,8 @@ fn replicas_waiting_at_an_old_revision_share_one_specification() {
         node.view.set_allocation(lost.node, id, Some(Arc::new(claim)));
     }
     let open = Scheduler::default().select_unowned(node.snapshot(), replicas, Instant::ZERO, true, now);
-    let waiting = open.iter().map(|unowned| &unowned.force).filter(|force| force.revision == old);
-    let waiting: Vec<&Arc<Service>> = waiting.map(|force| &force.service).collect();
+    let waiting = open.iter().map(|unowned| &unowned.current).filter(|current| current.revision == old);
+    let waiting: Vec<&Arc<Service>> = waiting.map(|current| &current.service).collect();
     assert_eq!((open.len(), waiting.len()), (4, 3), "the first slot is due the new revision");
     assert!(waiting.windows(2).all(|pair| Arc::ptr_eq(pair[0], pair[1])));
 }

@@ -48,7 +48,7 @@ pub(crate) fn judge_all(view: &View) -> impl Iterator<Item = (&VolumeName, Cover
 
 /// The written data that no backup can have: it has no home, or is an unnamed volume of one of several replicas.
 pub(crate) fn list_uncopied(view: &View) -> BTreeSet<VolumeName> {
-    let written = view.services().iter().flat_map(|(key, force)| list_written(&key.stack, &force.service));
+    let written = view.services().iter().flat_map(|(key, current)| list_written(&key.stack, &current.service));
     let unnamed = view.volumes().iter().filter(|(name, home)| {
         home.implicit.is_some() && !is_worth_copying(view, name, home) && view.implicit_users(name).next().is_some()
     });
@@ -75,7 +75,7 @@ pub fn list_left_out(view: &View) -> Vec<String> {
     for name in view.stacks().keys().flat_map(|stack| list_homeless(view, stack)) {
         notes.insert(format!("{}: each host has its own", VolumeName(name).describe()));
     }
-    let images = view.services().values().filter_map(|force| force.service.spec.workload.image());
+    let images = view.services().values().filter_map(|current| current.service.spec.workload.image());
     for image in images.map(|container| &container.image).filter(|image| !image.contains('@')) {
         notes.insert(format!("image {image}: unless a registry has it, run `dunlin image push {image}` and deploy"));
     }

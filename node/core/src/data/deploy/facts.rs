@@ -69,10 +69,10 @@ impl Cluster {
         }
         let mut in_force = BTreeMap::new();
         let mut runs_on = BTreeMap::new();
-        for (key, force) in stack.into_iter().flat_map(|stack| view.services_of(stack)) {
-            in_force.insert(key.service.clone(), view.without_stop(key, &force.service));
-            let mut current = view.of_service(key).filter(|(.., alloc)| alloc.revision == force.revision);
-            if let Some((node, ..)) = current.find(|(.., alloc)| alloc.ready_once || alloc.endpoint.is_some()) {
+        for (key, current) in stack.into_iter().flat_map(|stack| view.services_of(stack)) {
+            in_force.insert(key.service.clone(), view.without_stop(key, &current.service));
+            let mut up_to_date = view.of_service(key).filter(|(.., alloc)| alloc.revision == current.revision);
+            if let Some((node, ..)) = up_to_date.find(|(.., alloc)| alloc.ready_once || alloc.endpoint.is_some()) {
                 runs_on.insert(key.service.clone(), node);
             }
         }

@@ -56,7 +56,7 @@ pub(crate) fn is_worth_copying(view: &View, name: &VolumeName, home: &Home) -> b
 
 /// The writable host paths and the volumes of a stack that have no home, because each node has its own.
 pub(crate) fn list_homeless(view: &View, stack: &StackName) -> BTreeSet<String> {
-    list_homeless_of(stack, &view.services_of(stack).map(|(_, force)| &*force.service).collect::<Vec<_>>())
+    list_homeless_of(stack, &view.services_of(stack).map(|(_, current)| &*current.service).collect::<Vec<_>>())
 }
 
 /// The data without a home that some services of a stack write to.
@@ -99,7 +99,7 @@ impl Decided {
     /// The notes on what this deploy changes about second copies. `view` is the cluster before the deploy.
     #[must_use]
     pub fn describe_protection(&self, view: &View, stack: &StackName, levels: &Levels) -> Vec<String> {
-        let before = MountedData::of(stack, view.services_of(stack).map(|(_, force)| &*force.service));
+        let before = MountedData::of(stack, view.services_of(stack).map(|(_, current)| &*current.service));
         let after = MountedData::of(stack, self.services.values());
         let protections = &view.copies.protections;
         let is_standby = |protection: &&Protection| protection.level != ProtectionLevel::Off;

@@ -128,7 +128,7 @@ pub(crate) fn check_takeover(view: &View, group: &DataGroup) -> Result<NodeId, U
 }
 
 /// The node with which a home should arm a group. Without the time, earlier takeovers do not count.
-pub(crate) fn find_heir(
+pub(crate) fn find_standby(
     view: &View,
     voters: &[NodeId],
     id: GroupId,
@@ -209,13 +209,13 @@ pub(super) fn binds(view: &View, voters: &[NodeId], record: &Succession) -> bool
 /// The node that has taken some of this data over from `home`, or is about to.
 pub(crate) fn find_successor(view: &View, home: NodeId, names: &[VolumeName]) -> Option<NodeId> {
     view.successions().values().find_map(|record| {
-        if let Arming::Taken(heir) = record.state
+        if let Arming::Taken(standby) = record.state
             && record.home == home
             && overlaps(&record.members, names)
             && is_in_force(view, record)
             && !is_overruled(view, record)
         {
-            return Some(heir);
+            return Some(standby);
         }
         let mut replaced = record.replaced.iter().filter(|(old, _)| names.iter().any(|it| is_within(&it.0, &old.0)));
         let is_still_here = replaced

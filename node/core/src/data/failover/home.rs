@@ -15,7 +15,7 @@ use crate::lease::terms::{HELD, LEASE, MIN_TO_START};
 use crate::snapshot::Snapshot;
 
 /// A home that has been unable to run the services for this long lets the lease expire. Cuts may have ended with the
-/// fault, so this is less than the greatest loss that an heir accepts.
+/// fault, so this is less than the greatest loss that a standby accepts.
 const FAULT_PATIENCE: Duration = Duration::from_secs(40);
 
 /// The state of a home that holds or wants the lease of a group.
@@ -27,7 +27,7 @@ pub(super) struct Duty {
     guards_since: Option<Instant>,
     /// True if another node may take over, so that the users must stop with the lease.
     pub(super) is_binding: bool,
-    /// Since when the heir or too many voters have seemed down, while this node held the lease.
+    /// Since when the standby or too many voters have seemed down, while this node held the lease.
     doubt_since: Option<Instant>,
     /// Since when a service has been down while this host has a fault.
     failing_since: Option<Instant>,
@@ -40,17 +40,18 @@ impl Duty {
         self.guards_since.is_some()
     }
 
-    /// Returns none once this node has nothing to do as the group's home. `heir` is none if nobody asks for failover.
+    /// Returns none once this node has nothing to do as the group's home. `standby` is none if nobody asks for
+    /// failover.
     pub(super) fn update(
         &mut self,
         tick: &mut Tick<'_>,
-        heir: Option<&Result<NodeId, Unarmed>>,
+        standby: Option<&Result<NodeId, Unarmed>>,
         guards: &Guards,
     ) -> Option<Wish> {
         let view = tick.situation.cluster.view;
         let now = tick.situation.now;
         let bound = tick.record.filter(|record| binds(view, tick.situation.voters, record));
-        let wanted = self.choose_arming(tick, heir, bound);
+        let wanted = self.choose_arming(tick, standby, bound);
         let all = bound.map(|record| &record.members).into_iter().chain(wanted.as_ref().map(|(_, members)| members));
         self.members.extend(all.flatten().map(|(name, since)| (name.clone(), *since)));
         let names: Vec<VolumeName> = self.members.keys().cloned().collect();
@@ -73,32 +74,34 @@ impl Duty {
                 (self.is_binding || guards.is_any_left(tick.situation.cluster, &self.members)).then_some(Wish::Hold)
             }
             (Some(_), Some(record))
-                if heir.is_some_and(Result::is_ok) && record.heir().is_some() && self.should_resign(tick, record) =>
+                if standby.is_some_and(Result::is_ok)
+                    && record.standby().is_some()
+                    && self.should_resign(tick, record) =>
             {
                 Some(Wish::Lapse)
             }
-            (Some((heir, members)), _) => Some(self.arm(tick, heir, members, guards)),
+            (Some((standby, members)), _) => Some(self.arm(tick, standby, members, guards)),
             (None, Some(record)) => Some(disarm(tick, record)),
         }
     }
 
-    /// The heir and the data with which the group should be armed.
+    /// The standby and the data with which the group should be armed.
     fn choose_arming(
         &mut self,
         tick: &mut Tick<'_>,
-        heir: Option<&Result<NodeId, Unarmed>>,
+        standby: Option<&Result<NodeId, Unarmed>>,
         bound: Option<&Succession>,
     ) -> Option<(NodeId, MovedData)> {
         let now = tick.situation.now;
         let since = self.doubt_since.take();
-        match heir? {
-            Ok(heir) => Some((*heir, tick.situation.cluster.view.data_groups().get(&tick.id)?.members.clone())),
+        match standby? {
+            Ok(standby) => Some((*standby, tick.situation.cluster.view.data_groups().get(&tick.id)?.members.clone())),
             Err(why) if why.may_be_isolation() => {
                 let is_held = tick.tenure.is_some_and(|tenure| tenure.is_held(now));
                 let since = *self.doubt_since.insert(since.filter(|_| is_held).unwrap_or(now));
                 tick.wake_at(since + LEASE);
                 let record = bound.filter(|_| now < since + LEASE)?;
-                Some((record.heir()?, record.members.clone()))
+                Some((record.standby()?, record.members.clone()))
             }
             Err(_) => None,
         }
@@ -120,10 +123,10 @@ impl Duty {
         is_failing && now.since(since) >= FAULT_PATIENCE
     }
 
-    fn arm(&mut self, tick: &mut Tick<'_>, heir: NodeId, members: MovedData, guards: &Guards) -> Wish {
+    fn arm(&mut self, tick: &mut Tick<'_>, standby: NodeId, members: MovedData, guards: &Guards) -> Wish {
         let cluster = tick.situation.cluster;
         let own = tick.record.filter(|record| record.home == cluster.me && record.members == members);
-        let is_armed = own.is_some_and(|record| record.state == Arming::Armed(heir));
+        let is_armed = own.is_some_and(|record| record.state == Arming::Armed(standby));
         if is_armed && tick.is_chosen() {
             self.members = members;
             return Wish::Hold;
@@ -136,7 +139,7 @@ impl Duty {
         let since = *self.guards_since.get_or_insert(tick.situation.now);
         let has_renewed = tick.tenure.is_some_and(|tenure| tenure.until() >= since + HELD);
         if is_armed || (has_renewed && guards.cover_all(cluster, &members)) || planted(Bug::ArmedUnguarded) {
-            let state = Arming::Armed(heir);
+            let state = Arming::Armed(standby);
             let next =
                 tick.record.map_or_else(|| first_record(cluster.me, epoch, state), |it| it.followed_by(epoch, state));
             tick.write(&Succession { home: cluster.me, members, ..next });

@@ -34,7 +34,7 @@ pub(crate) fn plan_first_write(cluster: Snapshot<'_>, written: &WrittenData, wal
     let owner = find_owner(cluster.view, written)?;
     // Only a container of version 0.2.0 reports the unnamed volume of a job. No later run gets it.
     let is_job =
-        |replica: &ReplicaKey| cluster.view.wanted(replica).is_some_and(|force| force.service.mode.job().is_some());
+        |replica: &ReplicaKey| cluster.view.wanted(replica).is_some_and(|current| current.service.mode.job().is_some());
     let is_of_job = matches!(&owner, DataOwner::Volume { replica, .. } if is_job(replica));
     // The file may have put another mount in its place before the container wrote to it.
     let is_unmounted = is_covered(cluster.view, &owner);
@@ -70,7 +70,7 @@ fn find_owner(view: &View, written: &WrittenData) -> Option<DataOwner> {
 /// True for the unnamed volume of a service that now mounts something else at its path.
 fn is_covered(view: &View, owner: &DataOwner) -> bool {
     let DataOwner::Volume { replica, target } = owner else { return false };
-    view.services().get(&replica.service).is_some_and(|force| is_provided(&force.service.spec.workload, target))
+    view.services().get(&replica.service).is_some_and(|current| is_provided(&current.service.spec.workload, target))
 }
 
 fn find_writer(cluster: Snapshot<'_>, written: &WrittenData) -> Option<ServiceName> {
@@ -170,7 +170,7 @@ pub(crate) fn warn_of_scaling(view: &View, service: &ServiceKey, replicas: u32) 
 /// Tells the driver which implicit data a replica has on this node.
 pub(crate) fn mounts_for_start(cluster: Snapshot<'_>, replica: &ReplicaKey, service: &Service) -> ImplicitMounts {
     let view = cluster.view;
-    let mode = view.services().get(&replica.service).map_or(service.mode, |force| force.service.mode);
+    let mode = view.services().get(&replica.service).map_or(service.mode, |current| current.service.mode);
     let mut recorded = BTreeMap::new();
     for owner in view.owners_of(replica, &service.spec) {
         // One of several replicas that heals on a node where it ran before finds the volume that it left there.
@@ -193,6 +193,6 @@ fn written_files(view: &View, stack: &StackName, service: &Service) -> BTreeSet<
     if own.is_empty() {
         return own;
     }
-    let all = view.services_of(stack).flat_map(|(_, force)| shipped_files(&force.service.spec));
+    let all = view.services_of(stack).flat_map(|(_, current)| shipped_files(&current.service.spec));
     all.filter(|(source, mount)| !mount.read_only && own.contains(source)).map(|(source, _)| source).collect_set()
 }

@@ -139,12 +139,13 @@ impl Step<'_> {
             return;
         }
         for service in view.data_set(me, self.order.members.keys()).services {
-            let Some(force) = view.services().get(&service) else { continue };
-            let Mode::Replicated(count) = force.service.mode else { continue };
-            let spec = &force.service.spec;
+            let Some(current) = view.services().get(&service) else { continue };
+            let Mode::Replicated(count) = current.service.mode else { continue };
+            let spec = &current.service.spec;
             for replica in (1..=count).map(|slot| ReplicaKey { service: service.clone(), slot: Slot::Number(slot) }) {
                 let is_unclaimed = !view.of_replica(&replica).any(|(node, ..)| view.is_up(node));
-                if is_unclaimed && view.is_open_slot(&replica, force) && is_only_closed(self.cluster, &replica, spec) {
+                if is_unclaimed && view.is_open_slot(&replica, current) && is_only_closed(self.cluster, &replica, spec)
+                {
                     self.effects.restarts.push(replica);
                 }
             }
@@ -166,7 +167,7 @@ impl Step<'_> {
         let why: String = why.chars().take(MAX_ERROR).collect();
         let state = MoveState::Failed(why.clone());
         if self.order.state == state {
-            return self.run.fail(MoveFailure::Passing(why), self.now);
+            return self.run.fail(MoveFailure::Transient(why), self.now);
         }
         self.effects.events.push(DesiredEvent::MoveFailed { volumes: self.names(), error: why });
         self.run.write([write_order(self.id, Some(&MoveOrder { state, ..self.order.clone() }))].into());
@@ -201,7 +202,7 @@ impl Step<'_> {
                 self.mover.arrivals.extend(services.into_iter().map(|service| (service, self.now + START_ORDER_TIME)));
                 self.run.write([write_order(self.id, None)].into());
             }
-            Phase::Failed(why) if is_withdrawn => self.run.fail(MoveFailure::Passing(why), self.now),
+            Phase::Failed(why) if is_withdrawn => self.run.fail(MoveFailure::Transient(why), self.now),
             Phase::Failed(why) => self.record_failure(&why),
             _ => {}
         }
@@ -217,7 +218,7 @@ impl Step<'_> {
             // The old home is barred, and no operator watches.
             Phase::Failed(why) if self.is_takeover() && !self.has_timed_out() => {
                 self.run.stops = 0;
-                self.run.fail(MoveFailure::Passing(why), self.now);
+                self.run.fail(MoveFailure::Transient(why), self.now);
             }
             Phase::Failed(why) => self.record_failure(&why),
             _ => {}
@@ -241,7 +242,7 @@ impl Step<'_> {
             Phase::Waiting(_) if self.is_delayed => Ok(()),
             Phase::Waiting(at) if at <= self.now && is_target_up && self.cluster.gossip.is_synced() => self.start(),
             Phase::Waiting(_) | Phase::Failed(_) => Ok(()),
-            _ if !is_target_up => Err(MoveFailure::Passing(format!("{} is down", node_name(view, self.order.to)))),
+            _ if !is_target_up => Err(MoveFailure::Transient(format!("{} is down", node_name(view, self.order.to)))),
             Phase::CaughtUp | Phase::Sealed if self.is_contested && self.order.worker() == self.order.from => Ok(()),
             Phase::CaughtUp if !self.users().any(|(_, own)| own.job().is_some()) => {
                 self.run.set = self.checked_set()?;
@@ -251,7 +252,7 @@ impl Step<'_> {
             }
             Phase::Stopping(deadline) | Phase::Sealing(deadline) if deadline <= self.now => {
                 let limit = STOP_TIMEOUT.as_secs();
-                Err(MoveFailure::Lasting(format!("the stop or the last changes took more than {limit} s")))
+                Err(MoveFailure::Permanent(format!("the stop or the last changes took more than {limit} s")))
             }
             Phase::Stopping(_) => self.stop_users(),
             Phase::Sealed => self.hand_over(),
@@ -274,14 +275,14 @@ impl Step<'_> {
             }
             MoveKind::Move | MoveKind::Restore { .. } => check_members(self.cluster.view, &set.members),
         };
-        checked.map(|()| set).map_err(MoveFailure::Lasting)
+        checked.map(|()| set).map_err(MoveFailure::Permanent)
     }
 
     fn check_target(&self) -> Result<(), MoveFailure> {
         if self.order.kind != MoveKind::Move {
             return Ok(());
         }
-        find_obstacle(self.cluster.view, &self.run.set, self.order.to).map(MoveFailure::Lasting).map_or(Ok(()), Err)
+        find_obstacle(self.cluster.view, &self.run.set, self.order.to).map(MoveFailure::Permanent).map_or(Ok(()), Err)
     }
 
     /// Checks that a move would not carry off older data than the standby has. The target could not tell.
@@ -290,9 +291,9 @@ impl Step<'_> {
         match groups.find(|group| group.members.keys().any(|name| set.members.contains_key(name))) {
             Some(group) if self.order.kind == MoveKind::Move => Err(match group.state {
                 CopyState::Diverged(_) => {
-                    MoveFailure::Lasting("its standby has later data; see `dunlin problems`".to_string())
+                    MoveFailure::Permanent("its standby has later data; see `dunlin problems`".to_string())
                 }
-                _ => MoveFailure::Passing("its node waits for the standby, which may have later data".to_string()),
+                _ => MoveFailure::Transient("its node waits for the standby, which may have later data".to_string()),
             }),
             _ => Ok(()),
         }
@@ -369,7 +370,7 @@ impl Step<'_> {
     fn hand_over(&mut self) -> Result<(), MoveFailure> {
         let members = self.checked_set()?.members;
         if members != self.run.sent {
-            return Err(MoveFailure::Passing("a deploy has changed the data of its services".to_string()));
+            return Err(MoveFailure::Transient("a deploy has changed the data of its services".to_string()));
         }
         self.check_target()?;
         let order = MoveOrder { members, ..self.order.clone() };

@@ -154,14 +154,14 @@ fn is_settled(view: &View, members: &MovedData) -> bool {
 /// False if a service is stopped or may have finished, or if its constraints exclude the home of a volume. It may then
 /// wait for that data to return to this node, which takes no copy before it has put its old data away.
 fn should_run_with(view: &View, key: &ServiceKey, volume: &VolumeName) -> bool {
-    let Some(force) = view.services().get(key) else { return false };
+    let Some(current) = view.services().get(key) else { return false };
     let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
-    let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
+    let waiting = WaitingReplica { replica: &replica, spec: &current.service.spec, refused_by: &[] };
     let home = view.volumes().get(volume).and_then(|home| view.each_candidate().find(|it| it.node == home.node));
     let is_excluded = matches!(home.and_then(|home| misfit(&waiting, &home)), Some(Misfit::Constraint(_)));
     let may_finish =
-        force.service.spec.restart.condition != RestartCondition::Any && !planted(Bug::OldHomeAwaitsOneShot);
-    matches!(force.service.mode, Mode::Replicated(1..)) && !may_finish && !is_excluded
+        current.service.spec.restart.condition != RestartCondition::Any && !planted(Bug::OldHomeAwaitsOneShot);
+    matches!(current.service.mode, Mode::Replicated(1..)) && !may_finish && !is_excluded
 }
 
 /// The command that says in each old folder where its data went. None before all homes have changed, or while a

@@ -23,11 +23,11 @@ const IMAGE_FRESH_FOR: Duration = Duration::from_secs(600);
 
 impl Node {
     /// Asks the driver for the image of the revision that follows an own allocation.
-    pub(crate) fn fetch_image(&mut self, id: AllocId, force: &InForce, now: Instant, out: &mut Outputs) {
-        let (Some(own), Workload::Docker(image)) = (self.owned.map.get_mut(&id), &force.service.spec.workload) else {
+    pub(crate) fn fetch_image(&mut self, id: AllocId, current: &InForce, now: Instant, out: &mut Outputs) {
+        let (Some(own), Workload::Docker(image)) = (self.owned.map.get_mut(&id), &current.service.spec.workload) else {
             return;
         };
-        let of = target(&self.view, &own.record.replica.service, force);
+        let of = target(&self.view, &own.record.replica.service, current);
         let requests = own.fetch.as_ref().filter(|fetch| fetch.of == of).map_or(0, |fetch| fetch.requests) + 1;
         let may_pull = image.may_pull();
         let image = image.image.clone();
@@ -78,7 +78,7 @@ impl Node {
         let Some((revision, _)) = own.fetch.as_ref().map(|fetch| fetch.of) else { return };
         let replica = own.record.replica.clone();
         // The rollout may have been undone in the meantime.
-        if self.view.wanted(&replica).is_none_or(|force| force.revision != revision) {
+        if self.view.wanted(&replica).is_none_or(|current| current.revision != revision) {
             return;
         }
         let why = revision_fault(&reason);

@@ -26,8 +26,8 @@ impl Node {
         if own.job().is_some() || planted(Bug::SignalAtOnce) {
             return Duration::ZERO;
         }
-        let force = self.view.services().get(&own.record.replica.service);
-        let specs = own.spec().into_iter().chain(force.map(|force| &force.service.spec));
+        let current = self.view.services().get(&own.record.replica.service);
+        let specs = own.spec().into_iter().chain(current.map(|current| &current.service.spec));
         let naming = specs.map(|spec| spec.naming).max_by_key(|naming| naming.ttl).unwrap_or_default();
         let most = if self.scheduler.draining().is_overdue() { OVERDUE_LINGER } else { Duration::MAX };
         let is_routed = !own.record.routed.is_empty() || own.record.route_ports.is_some();

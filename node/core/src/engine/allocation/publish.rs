@@ -245,6 +245,6 @@ impl Node {
     /// replica's turn in a rollout has come.
     fn may_be_placed(&self, replica: &ReplicaKey, revision: RevisionId) -> bool {
         let is_before = || self.view.previous_version(replica).is_some_and(|before| before.revision == revision);
-        self.view.wanted(replica).is_some_and(|force| force.revision == revision || is_before())
+        self.view.wanted(replica).is_some_and(|current| current.revision == revision || is_before())
     }
 }

@@ -13,7 +13,7 @@ use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::data::deploy::protection::has_other_host;
 use crate::data::deploy::quoted;
-use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_heir, find_successor, is_outvoted};
+use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_standby, find_successor, is_outvoted};
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
 use crate::text::{listed, node_name};
@@ -126,7 +126,7 @@ fn of_failover(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup, w
             format!("is not in use: {} has begun to take it over, and has not finished", home_name(view, successor));
         (ProblemReason::StandbyAwaited, text, format!("dunlin volume home {name} {home}"))
     } else {
-        let why = view.wants_failover(group).then(|| find_heir(view, voters, id, group, Some(wall)).err())??;
+        let why = view.wants_failover(group).then(|| find_standby(view, voters, id, group, Some(wall)).err())??;
         if matches!(why, Unarmed::NoCurrentCopy | Unarmed::Moving) {
             return None;
         }

@@ -16,16 +16,16 @@ use crate::view::implicit::{is_superseded, may_tie};
 use crate::view::mounts::is_provided;
 use crate::view::{InForce, View};
 
-pub(super) fn problems(view: &View, key: &ServiceKey, force: &InForce) -> impl Iterator<Item = ProblemRow> {
-    of_unused_data(view, key, force)
+pub(super) fn problems(view: &View, key: &ServiceKey, current: &InForce) -> impl Iterator<Item = ProblemRow> {
+    of_unused_data(view, key, current)
         .into_iter()
-        .chain(of_separate_file(view, key, force))
-        .chain(of_host_paths(view, key, force))
+        .chain(of_separate_file(view, key, current))
+        .chain(of_host_paths(view, key, current))
 }
 
 /// The problem of a service that would leave written data behind on its host.
-fn of_host_paths(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
-    let paths = list_left_behind(&key.stack, &force.service);
+fn of_host_paths(view: &View, key: &ServiceKey, current: &InForce) -> Option<ProblemRow> {
+    let paths = list_left_behind(&key.stack, &current.service);
     if paths.is_empty() || !has_other_host(view) {
         return None;
     }
@@ -35,11 +35,11 @@ fn of_host_paths(view: &View, key: &ServiceKey, force: &InForce) -> Option<Probl
 }
 
 /// The problem of a service that has written data which no service uses.
-fn of_unused_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
-    let owners = view.owners_in(key, &force.service.spec).filter(|owner| may_tie(owner, force.service.mode));
-    let all = owners.filter(|owner| is_single(view, key, force, owner)).flat_map(|owner| view.data_of(owner));
+fn of_unused_data(view: &View, key: &ServiceKey, current: &InForce) -> Option<ProblemRow> {
+    let owners = view.owners_in(key, &current.service.spec).filter(|owner| may_tie(owner, current.service.mode));
+    let all = owners.filter(|owner| is_single(view, key, current, owner)).flat_map(|owner| view.data_of(owner));
     let unused: Vec<_> = all.filter(|(volume, _)| view.implicit_users(volume).next().is_none()).collect();
-    let Some((volume, home)) = unused.first() else { return of_covered_data(view, key, force) };
+    let Some((volume, home)) = unused.first() else { return of_covered_data(view, key, current) };
     let node = home_name(view, home.node);
     let undrain = if view.is_drained(home.node) { ", once that node is undrained" } else { "" };
     let text = format!(
@@ -51,11 +51,11 @@ fn of_unused_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<Prob
 }
 
 /// The problem of a service whose last container wrote to an unnamed volume after a deploy had replaced that mount.
-fn of_covered_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
+fn of_covered_data(view: &View, key: &ServiceKey, current: &InForce) -> Option<ProblemRow> {
     let owners = view.volume_owners(key, Slot::Number(0)).map(|(_, owner)| owner);
     let covered = owners.filter(|owner| {
-        matches!(owner, DataOwner::Volume { target, .. } if is_provided(&force.service.spec.workload, target))
-            && may_tie(owner, force.service.mode)
+        matches!(owner, DataOwner::Volume { target, .. } if is_provided(&current.service.spec.workload, target))
+            && may_tie(owner, current.service.mode)
     });
     let (volume, home) = covered
         .flat_map(|owner| view.data_of(owner))
@@ -66,14 +66,14 @@ fn of_covered_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<Pro
 }
 
 /// False if a service has a copy of a file on each of its nodes. It then leaves one behind with every move.
-fn is_single(view: &View, key: &ServiceKey, force: &InForce, owner: &DataOwner) -> bool {
-    view.current_data(owner).is_none() || view.tie_of(key, &force.service.spec, owner).is_some()
+fn is_single(view: &View, key: &ServiceKey, current: &InForce, owner: &DataOwner) -> bool {
+    view.current_data(owner).is_none() || view.tie_of(key, &current.service.spec, owner).is_some()
 }
 
 /// The problem of a service that runs apart from a file that has changed.
-fn of_separate_file(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
-    let owners = view.owners_in(key, &force.service.spec).filter(|owner| may_tie(owner, force.service.mode));
-    owners.filter(|owner| !is_single(view, key, force, owner)).find_map(|owner| {
+fn of_separate_file(view: &View, key: &ServiceKey, current: &InForce) -> Option<ProblemRow> {
+    let owners = view.owners_in(key, &current.service.spec).filter(|owner| may_tie(owner, current.service.mode));
+    owners.filter(|owner| !is_single(view, key, current, owner)).find_map(|owner| {
         let DataOwner::File { source, .. } = owner else { return None };
         let (_, home) = view.current_data(owner)?;
         view.of_service(key).find(|(node, _, alloc)| alloc.phase.is_live() && *node != home.node)?;

@@ -25,8 +25,8 @@ pub(in crate::query) fn of_host(node: &Node, id: NodeId) -> Vec<ProblemRow> {
     for (fault, since) in view.faults_of(id) {
         let allocations = view.nodes().get(&id).into_iter().flat_map(|known| known.allocations.values());
         let affected = allocations.filter(|alloc| {
-            let force = view.services().get(&alloc.replica.service);
-            alloc.phase.is_live() && force.is_some_and(|force| fault.affects(&force.service.spec.workload))
+            let current = view.services().get(&alloc.replica.service);
+            alloc.phase.is_live() && current.is_some_and(|current| fault.affects(&current.service.spec.workload))
         });
         let what = match fault {
             HostFault::EngineDown => "starts no container, because its container engine does not answer",

@@ -58,21 +58,21 @@ pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
 /// earlier release deployed, and with a public address.
 fn unused_addresses(view: &View) -> Vec<ProblemRow> {
     let floating = &view.addressing().floating;
-    let publishes = |(_, force): &(&ServiceKey, &InForce)| {
-        let spec = &force.service.spec;
+    let publishes = |(_, current): &(&ServiceKey, &InForce)| {
+        let spec = &current.service.spec;
         let mut ports = spec.ports.iter().enumerate();
         let has_port = ports.any(|(index, port)| {
             port.published.is_some() && !spec.is_local_port(index) && spec.host_ips.exclusive(&port.name).is_none()
         });
-        has_port && !spec.workload.is_on_host_network() && force.service.mode.count() != Some(0)
+        has_port && !spec.workload.is_on_host_network() && current.service.mode.count() != Some(0)
     };
-    let Some((example, force)) = view.services().iter().filter(|_| !floating.is_empty()).find(publishes) else {
+    let Some((example, current)) = view.services().iter().filter(|_| !floating.is_empty()).find(publishes) else {
         return Vec::new();
     };
     let open = OpenPorts::new(view);
     let unused = floating.keys().filter(|address| !open.has_port_at(**address));
     let rows = unused.map(|address| {
-        let remedy = if force.service.spec.cluster_ports.is_empty() {
+        let remedy = if current.service.spec.cluster_ports.is_empty() {
             "deploy it again, without `mode: host` or `publish: host`"
         } else {
             "give it x-dunlin.publish: public, or name the address as its host_ip"
@@ -84,8 +84,8 @@ fn unused_addresses(view: &View) -> Vec<ProblemRow> {
 }
 
 /// The problem of a service that has a port at a floating address, and runs only outside the service network.
-pub(super) fn of_service(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
-    let spec = &force.service.spec;
+pub(super) fn of_service(view: &View, key: &ServiceKey, current: &InForce) -> Option<ProblemRow> {
+    let spec = &current.service.spec;
     if spec.cluster_ports.is_empty() || view.addressing().floating.is_empty() || !is_outside(view, key) {
         return None;
     }

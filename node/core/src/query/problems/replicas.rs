@@ -53,20 +53,20 @@ enum Source<'a> {
 pub(super) fn problems(
     node: &Node,
     key: &ServiceKey,
-    force: &InForce,
+    current: &InForce,
     waiting: &[Waiting],
     wanted: usize,
     wall: Wall,
 ) -> Vec<ProblemRow> {
     let view = node.view();
-    let placed = view.of_service(key).filter_map(|(at, id, alloc)| of_allocation(node, force, at, id, alloc, wall));
-    let ended = failed_slots(node, key, force).into_iter().map(|end| Case {
+    let placed = view.of_service(key).filter_map(|(at, id, alloc)| of_allocation(node, current, at, id, alloc, wall));
+    let ended = failed_slots(node, key, current).into_iter().map(|end| Case {
         reason: ProblemReason::JobFailed,
         replica: &end.replica,
         since: Some(end.at),
         source: Source::End(end),
     });
-    let has_failed = waiting.first().is_some_and(|first| has_start_failures(node, key, first.force.revision));
+    let has_failed = waiting.first().is_some_and(|first| has_start_failures(node, key, first.current.revision));
     let unplaced = waiting.iter().filter_map(|waiting| of_waiting(node, waiting, has_failed));
     // The first replica stays the example, so that the row changes rarely.
     let mut groups: BTreeMap<usize, (Case<'_>, usize)> = BTreeMap::new();
@@ -81,7 +81,7 @@ pub(super) fn problems(
 
 fn of_allocation<'a>(
     node: &'a Node,
-    force: &InForce,
+    current: &InForce,
     at: NodeId,
     id: AllocId,
     alloc: &'a Allocation,
@@ -97,7 +97,7 @@ fn of_allocation<'a>(
     // Without a journal entry, the crashes happened before this agent started.
     let count = crashes.map_or(if is_down { alloc.restarts } else { 0 }, |crashes| crashes.count);
     let (reason, since, why) = match alloc.phase {
-        Phase::Failed if alloc.revision == force.revision && force.service.mode.job().is_none() => {
+        Phase::Failed if alloc.revision == current.revision && current.service.mode.job().is_none() => {
             (ProblemReason::ReplicaFailed, written(), &alloc.detail)
         }
         Phase::Failed | Phase::Exited | Phase::Stopping => return None,
@@ -116,7 +116,7 @@ fn of_allocation<'a>(
         }
         _ => {
             let exit = alloc.last_exit.as_ref().filter(|exit| exit.kind != ExitKind::Unobserved)?;
-            let is_recent = wall < exit.at.plus(RESTART_SHOWN) && force.service.mode.job().is_none();
+            let is_recent = wall < exit.at.plus(RESTART_SHOWN) && current.service.mode.job().is_none();
             (ProblemReason::Restarted, Some(is_recent.then_some(exit.at)?), &exit.detail)
         }
     };
@@ -136,12 +136,12 @@ fn is_from_reboot(alloc: &Allocation, crashes: &Crashes) -> bool {
 }
 
 /// The failed slots of a job. For a cron service only the last run with results counts, so a success clears them.
-fn failed_slots<'a>(node: &'a Node, key: &ServiceKey, force: &InForce) -> Vec<&'a SlotResult> {
+fn failed_slots<'a>(node: &'a Node, key: &ServiceKey, current: &InForce) -> Vec<&'a SlotResult> {
     let view = node.view();
     if view.tally(key).failed == 0 {
         return Vec::new();
     }
-    let mut ends: Vec<&SlotResult> = match force.service.mode.cron() {
+    let mut ends: Vec<&SlotResult> = match current.service.mode.cron() {
         Some(_) => view.last_runs(key).into_iter().next().map(|(_, ends)| ends).unwrap_or_default(),
         None => view.finished(key).collect(),
     };
@@ -181,7 +181,7 @@ fn of_waiting<'a>(node: &Node, waiting: &'a Waiting, has_failed: bool) -> Option
     let refusals =
         view.refusals(replica).filter_map(|(by, _)| node.gossip().state().value(&RecordId::refusal(by, replica)));
     let refused = refusals.map(|record| record.hlc().wall()).min();
-    let since = [Some(waiting.force.hlc.wall()), lost, refused].into_iter().flatten().max();
+    let since = [Some(waiting.current.hlc.wall()), lost, refused].into_iter().flatten().max();
     Some(Case { reason, replica, since, source: Source::Waiting(waiting) })
 }
 
@@ -207,7 +207,7 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
             (Some(end.node), find_log(node, &end.replica, end.revision), end.detail.clone(), end.code, 0)
         }
         Source::Waiting(waiting) => {
-            let log = find_log(node, &waiting.replica, waiting.force.revision);
+            let log = find_log(node, &waiting.replica, waiting.current.revision);
             (None, log.filter(|_| example.reason == ProblemReason::StartFailed), waiting.reason.to_string(), None, 0)
         }
     };

@@ -44,8 +44,8 @@ fn scale(cluster: &mut Cluster, n: usize, name: &str, replicas: u32) {
 
 /// Returns the mode and `VERSION` of a service in the view of node `n`.
 fn in_force(cluster: &Cluster, n: usize, name: &str) -> Option<(Mode, Option<String>)> {
-    let force = cluster.hosts[n].node.as_ref()?.view().services().get(&key(name))?;
-    Some((force.service.mode, force.service.spec.environment.get("VERSION").cloned()))
+    let current = cluster.hosts[n].node.as_ref()?.view().services().get(&key(name))?;
+    Some((current.service.mode, current.service.spec.environment.get("VERSION").cloned()))
 }
 
 fn heal(cluster: &mut Cluster) {

@@ -13,7 +13,7 @@ use crate::contract::{CopyCommand, VolumeRejection};
 use crate::data::copies::verdict::{has_forked, is_copy_needed};
 use crate::data::copies::{HeldCut, HeldRoot};
 use crate::data::deploy::{Decided, Note};
-use crate::data::failover::conditions::{Unarmed, find_heir, is_outvoted};
+use crate::data::failover::conditions::{Unarmed, find_standby, is_outvoted};
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
 use crate::requests::copies::{SurveyedCopy, choose_copy, protect};
@@ -207,17 +207,17 @@ fn data_whose_homes_may_not_change_is_neither_armed_nor_safe() {
     vacant.vacant = true;
     view.set_home(&volume("data"), Some(vacant));
 
-    let found = find_heir(&view, &[0, 1, 2].map(id), GROUP, &view.data_groups()[&GROUP], None);
+    let found = find_standby(&view, &[0, 1, 2].map(id), GROUP, &view.data_groups()[&GROUP], None);
     assert!(matches!(found, Err(Unarmed::Immovable(_))), "{found:?}");
     assert!(!lose_with_voters(&view, |name| name == home).applications[0].survives);
 }
 
 #[test]
-fn cordoned_standby_is_no_heir() {
+fn cordoned_standby_is_not_armed() {
     let (mut view, _, name) = with_standby(&["data"]);
     let group = view.data_groups()[&GROUP].clone();
     let standby = group.standby.expect("a standby");
-    let find = |view: &View| find_heir(view, &[0, 1, 2].map(id), GROUP, &group, None);
+    let find = |view: &View| find_standby(view, &[0, 1, 2].map(id), GROUP, &group, None);
     assert_eq!(find(&view), Ok(standby));
     view.set_orders(standby, Some(NodeOrders { cordoned: true, ..NodeOrders::default() }));
     assert_eq!(find(&view), Err(Unarmed::StandbyClosed(name)));

@@ -92,7 +92,7 @@ impl World {
     }
 
     fn carry_out(&mut self, n: usize, move_id: MoveId, step: MoveStep) -> Option<MoveOutcome> {
-        let lost = Some(MoveOutcome::Failed(MoveFailure::Passing("the connection was lost".into())));
+        let lost = Some(MoveOutcome::Failed(MoveFailure::Transient("the connection was lost".into())));
         match step {
             MoveStep::Send { to, .. } => {
                 let to = (0..3).find(|other| id(*other) == to).expect("a host");
@@ -255,10 +255,10 @@ fn move_to_a_node_that_cannot_run_the_service_is_refused() {
 }
 
 #[test]
-fn lasting_failure_restarts_the_service_and_is_a_problem_until_the_retry() {
+fn permanent_failure_restarts_the_service_and_is_a_problem_until_the_retry() {
     let (mut world, home) = World::with_database();
     let to = (home + 1) % 3;
-    world.failure = Some(MoveFailure::Lasting("no room".into()));
+    world.failure = Some(MoveFailure::Permanent("no room".into()));
     written(&world.order(to));
     world.run(120);
     assert_eq!((world.writers(), world.count(&MoveStep::Finish)), (vec![home], 1));
@@ -277,7 +277,7 @@ fn service_runs_again_on_a_drained_source_after_a_failure_a_reboot_or_a_cancella
         let edit = OrderEdit::Drain { deadline: None };
         written(&world.ask(Request::Order { node: id(home), edit, ack: Ack::All, timeout: Duration::from_secs(5) }));
         world.delay = Duration::from_secs(5);
-        world.failure = Some(MoveFailure::Lasting("no room".into()));
+        world.failure = Some(MoveFailure::Permanent("no room".into()));
         written(&world.order((home + 1) % 3));
         world.run(7);
         assert_eq!(world.writers(), [0; 0]);
@@ -339,7 +339,7 @@ fn folder_does_not_move_over_data_that_is_in_use_at_the_target() {
 #[test]
 fn move_gives_up_after_three_stops_in_vain() {
     let (mut world, home) = World::with_database();
-    world.failure = Some(MoveFailure::Passing("lost".into()));
+    world.failure = Some(MoveFailure::Transient("lost".into()));
     written(&world.order((home + 1) % 3));
     world.run(300);
     assert_eq!((world.writers(), world.count(&MoveStep::Finish)), (vec![home], 3));

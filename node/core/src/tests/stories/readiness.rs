@@ -58,8 +58,8 @@ fn failover_is_ready_without_a_wait() {
     cluster.kill(cluster.placed("web")[0].1);
     cluster.until("another node runs it", 20, |f| f.placed("web").len() == 1);
     cluster.run(Duration::from_millis(10));
-    let (_, heir) = cluster.placed("web")[0];
-    assert!(cluster.hosts[heir].names[&key("web")].iter().any(|(node, _)| *node == id(heir)));
+    let (_, successor) = cluster.placed("web")[0];
+    assert!(cluster.hosts[successor].names[&key("web")].iter().any(|(node, _)| *node == id(successor)));
 }
 
 #[test]

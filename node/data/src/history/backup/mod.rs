@@ -136,7 +136,7 @@ impl Target {
         repository.location.list("")?.iter().try_for_each(|(name, _)| repository.location.remove(name))
     }
 
-    /// Sends volumes and folders of a group's snapshot to a mirror that has no cut, as one final cut.
+    /// Sends volumes and folders of a group's snapshot to a copy that has no cut, as one final cut.
     ///
     /// # Errors
     /// The snapshot is damaged or lacks one of them, or the receiver fails.

@@ -12,7 +12,7 @@ use dunlin_gossip::model::{GroupId, StoredPoint};
 use serde_json::json;
 
 use super::*;
-use crate::{Channel, Depth, Findings, Mirror, Mirrored, Target};
+use crate::{Channel, CopiedRoot, Depth, Findings, GroupCopy, Target};
 
 const GROUP: GroupId = GroupId(7);
 const KEY: &str = "secret";
@@ -96,12 +96,12 @@ fn fetch(target: &Target, snapshot: &str) -> Result<BTreeMap<PathBuf, String>, C
     let folder = tempfile::tempdir().unwrap();
     let staging = folder.path().join("staging");
     let names = [VolumeName("data".into())];
-    let root = Mirrored::passing(names[0].clone(), Hlc(0), staging.clone());
+    let root = CopiedRoot::temporary(names[0].clone(), Hlc(0), staging.clone());
     let [near, far] =
         <[_; 2]>::from(UnixStream::pair().unwrap()).map(|end| Channel::new(end.try_clone().unwrap(), end));
     std::thread::scope(|scope| {
         scope.spawn(|| target.send(GROUP, snapshot, &names, far));
-        Mirror::open(&folder.path().join("mirror"), "bergen")?.receive(&[root], None, near, |_| Ok(()))
+        GroupCopy::open(&folder.path().join("copy"), "bergen")?.receive(&[root], None, near, |_| Ok(()))
     })?;
     Ok(describe(&staging.join("data")))
 }

@@ -1,4 +1,4 @@
-//! This node's mirrors: one for each group of which it holds a copy or points of history, in `DATA/copies/GROUP`.
+//! This node's slots: one for each group of which it holds a copy or points of history, in `DATA/copies/GROUP`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::{CopyReport, Input, MoveFailure};
 use dunlin_core::data::copies::UPKEEP;
-use dunlin_data::{CopyError, Mirror, PointKind};
+use dunlin_data::{CopyError, GroupCopy, PointKind};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::model::GroupId;
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -25,21 +25,21 @@ const THAW_PAUSE: Duration = Duration::from_secs(2);
 /// The pause between two requests that a stream end.
 const INTERRUPT_PAUSE: Duration = Duration::from_millis(200);
 
-/// The mirrors by their folders. An agent that starts again within its process finds the threads of the last one.
+/// The copies by their folders. An agent that starts again within its process finds the threads of the last one.
 static OPEN: Mutex<BTreeMap<PathBuf, Slot>> = Mutex::new(BTreeMap::new());
 
-/// A mirror, and the right to change its copy.
+/// A group's copy, and the right to change it.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
-    pub(super) mirror: Arc<Mirror>,
+    pub(super) copy: Arc<GroupCopy>,
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Tells the stream that has the turn to end.
     pub(super) interrupt: Arc<Notify>,
-    /// Set once the mirror has accepted a stream in this process.
+    /// Set once the copy has accepted a stream in this process.
     pub(super) was_fed: Arc<AtomicBool>,
 }
 
-/// The right to change a mirror's copy. It goes to the thread that does so, which may outlive its task.
+/// The right to change a group's copy. It goes to the thread that does so, which may outlive its task.
 pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
 
 impl Slot {
@@ -48,7 +48,7 @@ impl Slot {
         Arc::clone(&self.turn).try_lock_owned().ok().map(Arc::new)
     }
 
-    /// Ends the stream that the mirror is receiving, and waits for the turn.
+    /// Ends the stream that the copy is receiving, and waits for the turn.
     pub(super) async fn take_turn(&self) -> Turn {
         loop {
             self.interrupt.notify_waiters();
@@ -58,13 +58,13 @@ impl Slot {
         }
     }
 
-    /// Works with the mirror on a thread of its own.
+    /// Works with the copy on a thread of its own.
     pub(super) async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Mirror) -> Result<T, CopyError> + Send + 'static,
+        work: impl FnOnce(&GroupCopy) -> Result<T, CopyError> + Send + 'static,
     ) -> Result<T, MoveFailure> {
-        let mirror = Arc::clone(&self.mirror);
-        on_thread(move || work(&mirror)).await?.map_err(judge_copy_error)
+        let copy = Arc::clone(&self.copy);
+        on_thread(move || work(&copy)).await?.map_err(judge_copy_error)
     }
 }
 
@@ -87,15 +87,15 @@ impl Copier {
             if let Some(slot) = open.get(&folder) {
                 return Ok(slot.clone());
             }
-            let mirror = Arc::new(Mirror::open(&folder, &host)?);
-            let slot = Slot { mirror, turn: Arc::default(), interrupt: Arc::default(), was_fed: Arc::default() };
+            let copy = Arc::new(GroupCopy::open(&folder, &host)?);
+            let slot = Slot { copy, turn: Arc::default(), interrupt: Arc::default(), was_fed: Arc::default() };
             open.insert(folder, slot.clone());
             Ok(slot)
         };
         on_thread(open).await?.map_err(judge_copy_error)
     }
 
-    /// The groups that have a mirror here.
+    /// The groups that have a copy here.
     pub(super) async fn list_groups(&self) -> Vec<GroupId> {
         list_groups_in(&self.folder).await
     }
@@ -105,7 +105,7 @@ impl Copier {
         static SAVING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let Ok(_alone) = SAVING.try_lock() else { return };
         for group in groups {
-            if let Err(error) = async { self.slot(group).await?.run(Mirror::save_age).await }.await {
+            if let Err(error) = async { self.slot(group).await?.run(GroupCopy::save_age).await }.await {
                 tracing::warn!(%group, %error, "cannot record the age of a copy");
             }
         }
@@ -118,9 +118,9 @@ impl Copier {
         for goal in UPKEEP {
             result = result.and(self.pursue(group, goal).await.map(drop));
         }
-        slot.mirror.set_history_error(result.as_ref().err().map(ToString::to_string));
+        slot.copy.set_history_error(result.as_ref().err().map(ToString::to_string));
 
-        let points = slot.run(Mirror::points).await?;
+        let points = slot.run(GroupCopy::points).await?;
         for point in points.into_iter().filter(|point| point.kind == PointKind::SetAside) {
             let report = CopyReport::SetAside { group, point: point.id, volumes: point.volumes };
             self.report(Input::Copy(Box::new(report))).await;
@@ -128,7 +128,7 @@ impl Copier {
         result
     }
 
-    /// Looks after the mirrors, for as long as the agent runs.
+    /// Looks after the copies, for as long as the agent runs.
     pub(crate) async fn maintain(self) {
         let mut thawing = JoinSet::new();
         let is_home = |agent: &mut Agent| agent.node.view().data_groups().values().any(|it| it.home == agent.me);

@@ -1,4 +1,4 @@
-//! The record of a mirror's last cut, and of the staging folders that hold it.
+//! The record of a copy's last cut, and of the staging folders that hold it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,9 +14,9 @@ use crate::root::{find_mark, write_mark};
 use crate::staging::{CopyId, DATA, identify};
 use crate::tree::Entry;
 
-/// A volume, folder or file that a mirror receives.
+/// A volume, folder or file that a copy receives.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Mirrored {
+pub struct CopiedRoot {
     /// Its name.
     pub name: VolumeName,
     /// The stamp of its home, which tells it from other data of that name.
@@ -36,10 +36,10 @@ pub struct Mirrored {
     pub lineage: Lineage,
 }
 
-impl Mirrored {
+impl CopiedRoot {
     /// A root without a standby, labels or options.
     #[must_use]
-    pub fn passing(name: VolumeName, since: Hlc, staging: PathBuf) -> Self {
+    pub fn temporary(name: VolumeName, since: Hlc, staging: PathBuf) -> Self {
         Self {
             name,
             since,
@@ -57,7 +57,7 @@ impl Mirrored {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
     /// The root.
-    pub root: Mirrored,
+    pub root: CopiedRoot,
     /// Identifies its copy.
     pub id: CopyId,
 }
@@ -146,13 +146,13 @@ pub(super) struct Ledger {
     pub(super) lineages: [(u64, Lineages); 2],
 }
 
-fn list_lineages<'a>(roots: impl Iterator<Item = &'a Mirrored>) -> Lineages {
+fn list_lineages<'a>(roots: impl Iterator<Item = &'a CopiedRoot>) -> Lineages {
     roots.map(|root| (root.name.clone(), root.lineage.clone())).collect()
 }
 
 impl Ledger {
     /// Records the lineages of a new stream. The last cut keeps its own until that stream brings another.
-    pub(super) fn begin_stream(&mut self, roots: &[Mirrored]) {
+    pub(super) fn begin_stream(&mut self, roots: &[CopiedRoot]) {
         let held = self.cut.iter().flat_map(|cut| &cut.members).map(|member| &member.root);
         let number = self.cut.as_ref().map_or(0, |cut| cut.number);
         self.lineages = [(0, list_lineages(held)), (number, list_lineages(roots.iter()))];

@@ -15,7 +15,7 @@ use super::apply::{Applier, label};
 use super::deletions::Amount;
 use super::journal::{JournalWriter, Record};
 use super::rehearsal::Rehearsal;
-use super::{Cut, Member, Mirror, Mirrored, lock};
+use super::{CopiedRoot, Cut, GroupCopy, Member, lock};
 use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
 use crate::error::{AtPath as _, CopyError};
@@ -40,20 +40,20 @@ struct Unapplied {
 }
 
 /// For each host path among some roots, the device to which its copy would be renamed.
-fn list_devices(roots: &[Mirrored]) -> Vec<(&Path, Option<u64>)> {
+fn list_devices(roots: &[CopiedRoot]) -> Vec<(&Path, Option<u64>)> {
     let places = roots.iter().filter(|root| root.name.is_folder()).map(|root| Path::new(&root.name.0));
     places.map(|place| (place, find_device(place))).collect()
 }
 
 pub(super) struct Receiver<'a> {
-    mirror: &'a Mirror,
+    copy: &'a GroupCopy,
     /// The thread that saves the state from before a mass deletion, while the stream goes on.
     saving: Option<ScopedJoinHandle<'a, Result<(), CopyError>>>,
     /// True if a point has the last cut.
     is_saved: bool,
     devices: Vec<(&'a Path, Option<u64>)>,
     channel: &'a mut Channel,
-    roots: &'a [Mirrored],
+    roots: &'a [CopiedRoot],
     stagings: Vec<Staging>,
     /// For each root, true if it is part of the last cut.
     is_whole: Vec<bool>,
@@ -74,16 +74,16 @@ pub(super) struct Receiver<'a> {
 
 impl<'a> Receiver<'a> {
     pub(super) fn new(
-        mirror: &'a Mirror,
+        copy: &'a GroupCopy,
         channel: &'a mut Channel,
-        roots: &'a [Mirrored],
+        roots: &'a [CopiedRoot],
         is_saved: bool,
     ) -> Result<Self, CopyError> {
-        let journal = mirror.prepare(roots)?;
-        let cut = mirror.cut();
+        let journal = copy.prepare(roots)?;
+        let cut = copy.cut();
         let members = || cut.iter().flat_map(|cut| &cut.members);
         Ok(Self {
-            mirror,
+            copy,
             saving: None,
             is_saved,
             devices: list_devices(roots),
@@ -107,7 +107,7 @@ impl<'a> Receiver<'a> {
 
     /// Returns at [`Command::Seal`].
     pub(super) fn run(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
-        self.reply(&Reply::Ready(self.mirror.cut().map_or(0, |cut| cut.number)))?;
+        self.reply(&Reply::Ready(self.copy.cut().map_or(0, |cut| cut.number)))?;
         let mut payload = Vec::new();
         for count in 1_u64.. {
             let command = read_frame(&mut self.channel.input)?;
@@ -123,7 +123,7 @@ impl<'a> Receiver<'a> {
                     self.keep_saving(scope)?;
                 }
                 Command::Suspect => {
-                    self.mirror.mark_suspect()?;
+                    self.copy.mark_suspect()?;
                     self.reply(&Reply::Done)?;
                 }
                 Command::Sync => {
@@ -131,14 +131,14 @@ impl<'a> Receiver<'a> {
                     self.reply(&Reply::Done)?;
                 }
                 Command::Summarize => {
-                    self.mirror.save_before_deletion()?;
-                    self.mirror.catch_up(&mut self.mirror.take_files())?;
+                    self.copy.save_before_deletion()?;
+                    self.copy.catch_up(&mut self.copy.take_files())?;
                     let root = self.find(Path::new(""))?.ok_or(CopyError::Protocol)?;
                     let summary = Summary::of(&root, &label(self.staging(), Path::new("")))?;
                     self.reply(&Reply::Outline(summary.outline()))?;
                 }
                 Command::Fail(why) => {
-                    lock(&self.mirror.deletions).demand_point()?;
+                    lock(&self.copy.deletions).demand_point()?;
                     return Err(CopyError::Peer(why));
                 }
                 Command::Seal if self.number.is_some() => break,
@@ -160,10 +160,9 @@ impl<'a> Receiver<'a> {
         if let Some(saving) = self.saving.take_if(|saving| saving.is_finished()) {
             saving.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         }
-        let mirror = self.mirror;
-        if self.saving.is_none() && lock(&mirror.deletions).find_unsaved().is_some() {
-            self.saving =
-                Some(Builder::new().spawn_scoped(scope, || mirror.save_before_deletion()).at(&mirror.folder)?);
+        let copy = self.copy;
+        if self.saving.is_none() && lock(&copy.deletions).find_unsaved().is_some() {
+            self.saving = Some(Builder::new().spawn_scoped(scope, || copy.save_before_deletion()).at(&copy.folder)?);
         }
         Ok(())
     }
@@ -174,7 +173,7 @@ impl<'a> Receiver<'a> {
         if !root.is_protected || self.is_saved {
             return Ok(());
         }
-        let Mirror { deletions, ledger, .. } = self.mirror;
+        let GroupCopy { deletions, ledger, .. } = self.copy;
         match change {
             Command::Remove(path) => {
                 let found = self.find(&PathBuf::from(path.clone()))?;
@@ -224,7 +223,7 @@ impl<'a> Receiver<'a> {
 
     fn commit(&mut self, Commit { number, after_reply, bytes, is_checked }: Commit) -> Result<(), CopyError> {
         let at = self.replied_at.plus(after_reply);
-        let last = self.mirror.cut();
+        let last = self.copy.cut();
         let mut members = Vec::new();
         for root in self.roots {
             members.push(Member { root: root.clone(), id: identify(&root.staging)? });
@@ -235,7 +234,7 @@ impl<'a> Receiver<'a> {
         if let Some((place, _)) = self.devices.iter().find(|(place, device)| find_device(place) != *device) {
             return Err(CopyError::Replaced(place.to_path_buf()));
         }
-        lock(&self.mirror.deletions).on_cut(self.roots)?;
+        lock(&self.copy.deletions).on_cut(self.roots)?;
         self.is_saved = false;
 
         if self.number != Some(number) {
@@ -248,28 +247,28 @@ impl<'a> Receiver<'a> {
             let checked_at = last.filter(|_| !is_checked).map_or(at, |last| last.checked_at);
             let cut = Cut { number, changed_at: at, at, checked_at, bytes, members };
             self.journal.commit(&cut)?;
-            let mut ledger = lock(&self.mirror.ledger);
+            let mut ledger = lock(&self.copy.ledger);
             ledger.cut = Some(cut);
             ledger.unapplied.end = self.journal.length();
-        } else if let Some(cut) = &mut lock(&self.mirror.ledger).cut {
+        } else if let Some(cut) = &mut lock(&self.copy.ledger).cut {
             cut.at = at;
             cut.checked_at = if is_checked { at } else { cut.checked_at };
         }
         self.number = Some(number);
         self.journal_root = None;
         self.has_barrier = false;
-        let history_error = lock(&self.mirror.history_error).clone();
+        let history_error = lock(&self.copy.history_error).clone();
         self.reply(&Reply::Committed { history_error })?;
         // While a point is being saved, the cuts wait in the journal.
-        let is_held = lock(&self.mirror.deletions).holds_cuts() && self.journal.length() <= MAX_JOURNAL;
+        let is_held = lock(&self.copy.deletions).holds_cuts() && self.journal.length() <= MAX_JOURNAL;
         if !is_held
-            && let Ok(mut files) = self.mirror.files.try_lock()
-            && self.mirror.catch_up(&mut files)?.is_none()
+            && let Ok(mut files) = self.copy.files.try_lock()
+            && self.copy.catch_up(&mut files)?.is_none()
         {
             self.unapplied = Unapplied::default();
             let length = self.journal.length();
             if length > MAX_JOURNAL || (length > 0 && self.emptied_at.elapsed() > MAX_JOURNAL_AGE) {
-                self.journal = self.mirror.empty_journal(&mut files)?;
+                self.journal = self.copy.empty_journal(&mut files)?;
                 self.emptied_at = Instant::now();
             }
         }
@@ -277,11 +276,11 @@ impl<'a> Receiver<'a> {
     }
 
     fn describe(&mut self, path: &Path, blocks: &Range<u32>, block_size: u64) -> Result<(), CopyError> {
-        if lock(&self.mirror.deletions).holds_cuts() {
+        if lock(&self.copy.deletions).holds_cuts() {
             return self.reply(&Reply::Held);
         }
-        let Ok(mut files) = self.mirror.files.try_lock() else { return self.reply(&Reply::Held) };
-        self.mirror.catch_up(&mut files)?;
+        let Ok(mut files) = self.copy.files.try_lock() else { return self.reply(&Reply::Held) };
+        self.copy.catch_up(&mut files)?;
         let described = self.find(path)?.map(|entry| Description::of(&entry, blocks, block_size)).transpose();
         drop(files);
         self.reply(&Reply::Described(described.at(&label(self.staging(), path))?))

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use dunlin_gossip::time::Wall;
 
-use super::{Cut, Mirror};
+use super::{Cut, GroupCopy};
 use crate::error::{AtPath as _, CopyError};
 
 /// The file with the number of a cut, the time of its change, and the time of its last confirmation.
@@ -21,7 +21,7 @@ pub(super) fn read_confirmation(folder: &Path, cut: &Cut) -> Option<Wall> {
     (number == cut.number && changed_at == cut.changed_at.0).then_some(Wall(at))
 }
 
-impl Mirror {
+impl GroupCopy {
     /// Writes the time of the last cut to the disk, unless it is there.
     ///
     /// # Errors

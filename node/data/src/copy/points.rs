@@ -1,4 +1,4 @@
-//! Saves the cuts of a mirror as points of history, deletes them, and sends them to another mirror.
+//! Saves the cuts of a copy as points of history, deletes them, and sends them to another copy.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use dunlin_gossip::time::{Wall, millis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Cut, Files, Mirror, lock};
+use super::{Cut, Files, GroupCopy, lock};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::backup::Target;
 use crate::history::{FolderStorage, History, Point, PointKind, Storage as _, send_volumes};
@@ -23,7 +23,7 @@ const HISTORY: &str = "history";
 /// The file in that folder with the ages of the points.
 const AGES: &str = "ages.json";
 
-/// A point that a backup reads. No point of its mirror expires meanwhile. It holds no lock, so a slow target delays
+/// A point that a backup reads. No point of its copy expires meanwhile. It holds no lock, so a slow target delays
 /// neither cuts nor a promotion.
 #[derive(Debug)]
 pub struct PinnedPoint {
@@ -43,7 +43,7 @@ impl PinnedPoint {
     }
 }
 
-impl Mirror {
+impl GroupCopy {
     /// The folder with its restic repository and the password.
     #[must_use]
     pub fn history_folder(&self) -> PathBuf {
@@ -243,7 +243,7 @@ impl Mirror {
         *lock(&self.history_error) = error;
     }
 
-    /// Deletes the mirror's folder if it has neither a copy nor a point.
+    /// Deletes the group's folder if it has neither a copy nor a point.
     ///
     /// # Errors
     /// The folder cannot be read or deleted.
@@ -255,7 +255,7 @@ impl Mirror {
         dunlin_atomic_file::ignore_missing(fs::remove_dir_all(&self.folder)).at(&self.folder)
     }
 
-    /// Sends volumes and folders of a point to a mirror that has no cut, as one final cut.
+    /// Sends volumes and folders of a point to a copy that has no cut, as one final cut.
     ///
     /// # Errors
     /// The point is damaged or lacks one of them, or the receiver fails.

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{UnfinishedDeletion, VolumeName};
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, Mirrored};
+use super::{CopiedRoot, Ledger};
 use crate::blocks::count_bytes;
 use crate::error::{AtPath as _, CopyError};
 use crate::staging::DATA;
@@ -61,7 +61,7 @@ impl Amount {
     }
 
     /// True if the removal of this much from a root is a mass deletion. The root's copy must still have it.
-    fn is_mass(self, root: &Mirrored) -> Result<bool, CopyError> {
+    fn is_mass(self, root: &CopiedRoot) -> Result<bool, CopyError> {
         if self.files >= MASS_FILES || self.weight >= MASS_BYTES {
             return Ok(true);
         }
@@ -136,7 +136,7 @@ impl Run {
     }
 }
 
-/// The deletions in the cuts of one mirror.
+/// The deletions in the cuts of one copy.
 #[derive(Debug)]
 pub(super) struct Deletions {
     file: PathBuf,
@@ -216,7 +216,7 @@ impl Deletions {
     }
 
     /// Judges a cut before it is committed.
-    pub(super) fn on_cut(&mut self, roots: &[Mirrored]) -> Result<(), CopyError> {
+    pub(super) fn on_cut(&mut self, roots: &[CopiedRoot]) -> Result<(), CopyError> {
         let written = std::mem::take(&mut self.written);
         self.recent.retain(|began, _| began.elapsed() < DAY);
         let is_mass = self.is_under_way() || self.deserves_point(roots)?;
@@ -238,7 +238,7 @@ impl Deletions {
         Ok(())
     }
 
-    fn deserves_point(&self, roots: &[Mirrored]) -> Result<bool, CopyError> {
+    fn deserves_point(&self, roots: &[CopiedRoot]) -> Result<bool, CopyError> {
         for root in roots {
             let Some(removed) = self.run.as_ref().and_then(|run| run.removed.get(&root.name)) else { continue };
             let earlier = self.recent.values().filter_map(|earlier| earlier.get(&root.name));

@@ -1,4 +1,4 @@
-//! Crashes a mirror at each step of its journal.
+//! Crashes a copy at each step of its journal.
 
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
@@ -7,7 +7,7 @@ use super::*;
 use crate::tests::model::change_some;
 use crate::tests::{Hosts, Tree, describe, make_cut};
 
-impl Mirror {
+impl GroupCopy {
     /// Returns once the files are those of the last cut.
     pub(crate) fn apply_journal(&self) {
         self.save_before_deletion().unwrap();
@@ -36,20 +36,20 @@ impl Crashed {
         // The point before a deletion would apply a part of the journal.
         hosts.is_protected = false;
         let original = hosts.path("original");
-        let mirror = Arc::clone(&hosts.mirror);
+        let copy = Arc::clone(&hosts.group_copy);
         let mut sender = hosts.connect();
-        let held = mirror.hold();
+        let held = copy.hold();
         let mut cuts = Vec::new();
         for index in 0..count {
             change(&original, index);
             make_cut(&mut sender);
-            cuts.push((describe(&original), fs::read(mirror.folder.join(JOURNAL)).unwrap().len()));
+            cuts.push((describe(&original), fs::read(copy.folder.join(JOURNAL)).unwrap().len()));
         }
         drop(sender);
         hosts.join();
         drop(held);
         copy_tree(&hosts.copy(), &hosts.path("first"));
-        let [state, journal] = [STATE, JOURNAL].map(|name| fs::read(mirror.folder.join(name)).unwrap());
+        let [state, journal] = [STATE, JOURNAL].map(|name| fs::read(copy.folder.join(name)).unwrap());
         Self { hosts, state, journal, cuts }
     }
 
@@ -60,28 +60,28 @@ impl Crashed {
         }
         let _may_lack_it = rustix::fs::removexattr(self.hosts.copy(), "user.note");
         copy_tree(&self.hosts.path("first"), &self.hosts.copy());
-        fs::write(self.hosts.mirror.folder.join(STATE), &self.state).unwrap();
-        fs::write(self.hosts.mirror.folder.join(JOURNAL), journal).unwrap();
+        fs::write(self.hosts.group_copy.folder.join(STATE), &self.state).unwrap();
+        fs::write(self.hosts.group_copy.folder.join(JOURNAL), journal).unwrap();
         self.hosts.restart();
     }
 
     /// The offset after each record.
     fn list_steps(&self) -> Vec<u64> {
-        let mut reader = JournalReader::open(&self.hosts.mirror.folder.join(JOURNAL), 0).unwrap();
+        let mut reader = JournalReader::open(&self.hosts.group_copy.folder.join(JOURNAL), 0).unwrap();
         std::iter::from_fn(|| reader.next(&mut Vec::new()).ok().map(|_| reader.offset)).collect()
     }
 
-    /// Applies the journal up to an offset, and restarts the mirror.
+    /// Applies the journal up to an offset, and restarts the copy.
     fn crash_at(&mut self, offset: u64) {
-        let mirror = &self.hosts.mirror;
-        let end = lock(&mirror.ledger).unapplied.end;
-        lock(&mirror.ledger).unapplied.end = offset;
-        mirror.apply_journal();
+        let copy = &self.hosts.group_copy;
+        let end = lock(&copy.ledger).unapplied.end;
+        lock(&copy.ledger).unapplied.end = offset;
+        copy.apply_journal();
         // A barrier has stored the shortened end.
-        let mut stored: Ledger = serde_json::from_slice(&fs::read(mirror.folder.join(STATE)).unwrap()).unwrap();
+        let mut stored: Ledger = serde_json::from_slice(&fs::read(copy.folder.join(STATE)).unwrap()).unwrap();
         if stored.unapplied.end > 0 {
             stored.unapplied.end = end;
-            fs::write(mirror.folder.join(STATE), serde_json::to_vec(&stored).unwrap()).unwrap();
+            fs::write(copy.folder.join(STATE), serde_json::to_vec(&stored).unwrap()).unwrap();
         }
         self.hosts.restart();
     }
@@ -149,7 +149,7 @@ fn torn_tail_of_the_journal_counts_for_nothing() {
         let zeroed = [&whole[..offset], &vec![0; 4_096]].concat();
         for torn in [&whole[..offset], &flipped, &zeroed].into_iter().filter(|torn| !torn.starts_with(&whole)) {
             crashed.rewind(torn);
-            assert_eq!(crashed.hosts.mirror.cut().unwrap().number, 2, "offset {offset}");
+            assert_eq!(crashed.hosts.group_copy.cut().unwrap().number, 2, "offset {offset}");
             assert_eq!(crashed.hosts.describe_copy(), second, "offset {offset}");
         }
     }
@@ -160,7 +160,7 @@ fn journal_that_was_emptied_is_not_replayed() {
     let mut crashed = Crashed::new(2, |root, cut| fs::write(root.join("file"), [cut as u8]).unwrap());
     fs::write(crashed.hosts.path("original/file"), "later").unwrap();
     crashed.hosts.connect().finish().unwrap();
-    fs::write(crashed.hosts.mirror.folder.join(JOURNAL), &crashed.journal).unwrap();
+    fs::write(crashed.hosts.group_copy.folder.join(JOURNAL), &crashed.journal).unwrap();
     crashed.hosts.restart();
     assert_eq!(crashed.hosts.describe_copy(), describe(&crashed.hosts.path("original")));
 }

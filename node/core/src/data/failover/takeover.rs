@@ -1,4 +1,4 @@
-//! Watches the silent home of one group at its heir, and takes over.
+//! Watches the silent home of one group at its standby, and takes over.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -19,22 +19,22 @@ use crate::lease::terms::{HELD, LEASE, STOP_AHEAD};
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
 
-/// An heir takes over only if its copy was at most this old when the home last renewed the lease.
+/// A standby takes over only if its copy was at most this old when the home last renewed the lease.
 pub const MAX_LOSS: Duration = Duration::from_secs(60);
-/// An heir watches at least this long, so that it notices if it is the one that is cut off.
+/// A standby watches at least this long, so that it notices if it is the one that is cut off.
 const SHORTEST_WATCH: Duration = Duration::from_secs(4);
-/// An heir counts as cut off once no majority has answered for this long.
+/// A standby counts as cut off once no majority has answered for this long.
 const SILENCE: Duration = Duration::from_millis(2_500);
-/// An heir that first hears from a majority this long after the home's last renewal has probably been cut off too.
+/// A standby that first hears from a majority this long after the home's last renewal has probably been cut off too.
 const LATE_NEWS: Duration = HELD.saturating_sub(STOP_AHEAD);
-/// After an heir was cut off or has booted, the home gets this long to return as well.
+/// After a standby was cut off or has booted, the home gets this long to return as well.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The pause between two looks at the copy.
 const INSPECTION_PAUSE: Duration = Duration::from_secs(2);
-/// The pause before an heir that cannot take over checks again.
+/// The pause before a standby that cannot take over checks again.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
-/// The state of an heir whose home is silent.
+/// The state of a standby whose home is silent.
 #[derive(Clone, Debug)]
 pub(super) struct Watch {
     booted: Instant,
@@ -67,11 +67,11 @@ impl Watch {
         self.copy = Some((copy, now));
     }
 
-    /// Returns none if this node is not the heir, or the home is well.
+    /// Returns none if this node is not the standby, or the home is well.
     pub(super) fn update(&mut self, tick: &mut Tick<'_>) -> Option<Wish> {
         let cluster = tick.situation.cluster;
         let now = tick.situation.now;
-        let record = tick.record.filter(|record| record.heir() == Some(cluster.me))?;
+        let record = tick.record.filter(|record| record.standby() == Some(cluster.me))?;
         let is_alive = cluster.gossip.member_state(record.home) == Some(MemberState::Alive);
         let is_well = is_alive && cluster.view.faults_of(record.home).next().is_none();
         if is_well || !is_in_force(cluster.view, record) {
@@ -80,7 +80,7 @@ impl Watch {
         }
         let idle = tick.tenure.and_then(|tenure| tenure.idle_for(now));
         let is_late = idle.is_some_and(|idle| !core::mem::replace(&mut self.has_heard, true) && idle > LATE_NEWS);
-        if (is_late || now.since(self.heard_at) > SILENCE) && !planted(Bug::HeirImpatient) {
+        if (is_late || now.since(self.heard_at) > SILENCE) && !planted(Bug::StandbyImpatient) {
             self.not_before = now + PATIENCE;
         }
         let Some(tenure) = tick.tenure else { return Some(Wish::Watch) };
@@ -150,7 +150,7 @@ impl Watch {
         let Some((Some(copy), reported_at)) = &self.copy else { return Err("it has no whole copy".to_string()) };
         let age = copy.age.saturating_add(tick.situation.now.since(*reported_at));
         let loss = age.saturating_sub(idle);
-        if loss > MAX_LOSS && !planted(Bug::HeirIgnoresLag) {
+        if loss > MAX_LOSS && !planted(Bug::StandbyIgnoresLag) {
             return Err(format!("its copy may lack {} s of writes", loss.as_secs()));
         }
 

@@ -27,7 +27,7 @@ use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_gossip::model::VolumeName;
 use journal::{JournalReader, JournalWriter, Record};
 use ledger::Ledger;
-pub use ledger::{Cut, Member, Mirrored};
+pub use ledger::{CopiedRoot, Cut, Member};
 pub use points::PinnedPoint;
 use receive::Receiver;
 
@@ -48,7 +48,7 @@ struct Files {
 
 /// The copy of one group, and its history. Only one may exist for a folder.
 #[derive(Debug)]
-pub struct Mirror {
+pub struct GroupCopy {
     folder: PathBuf,
     /// This host's name, for its points.
     host: String,
@@ -70,8 +70,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Mirror {
-    /// Opens the mirror in a folder, which need not exist yet.
+impl GroupCopy {
+    /// Opens the copy in a folder, which need not exist yet.
     ///
     /// # Errors
     /// Its state or its journal cannot be read.
@@ -134,7 +134,7 @@ impl Mirror {
         !lock(&self.ledger).stagings.is_empty()
     }
 
-    /// Takes the cuts of a [`Sender`](crate::Sender), or a point of another mirror, and deletes the copies of other
+    /// Takes the cuts of a [`Sender`](crate::Sender), or a point of another copy, and deletes the copies of other
     /// roots. It first saves its last cut as `last_point`, if that is set. Calls `seal` with the final cut, if one
     /// comes. The sender learns of any error.
     ///
@@ -142,7 +142,7 @@ impl Mirror {
     /// The stream ends early, a file cannot be written, or `seal` fails.
     pub fn receive(
         &self,
-        roots: &[Mirrored],
+        roots: &[CopiedRoot],
         last_point: Option<PointKind>,
         mut channel: Channel,
         seal: impl FnOnce(&Cut) -> Result<(), CopyError>,
@@ -219,7 +219,7 @@ impl Mirror {
     /// Deletes the old data that [`Self::absorb`] has taken, if its disk is too full for a copy.
     ///
     /// # Errors
-    /// A stream is using the mirror, or a file cannot be deleted.
+    /// A stream is using the copy, or a file cannot be deleted.
     pub fn clear_base_if_full(&self) -> Result<(), CopyError> {
         let Ledger { stagings, cut, .. } = lock(&self.ledger).clone();
         let room = stagings.iter().try_for_each(|staging| Staging::open(staging)?.check_room(0));
@@ -230,7 +230,7 @@ impl Mirror {
     /// have that folder, and the journal must be empty.
     ///
     /// # Errors
-    /// A stream is using the mirror, or the data cannot be renamed.
+    /// A stream is using the copy, or the data cannot be renamed.
     pub fn absorb(&self, data: &Path, staging: &Path) -> Result<(), CopyError> {
         let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
         let _files = self.take_files();
@@ -275,8 +275,8 @@ impl Mirror {
         Ok(cut)
     }
 
-    /// Makes the mirror ready for a stream of these roots, and returns the empty journal.
-    fn prepare(&self, roots: &[Mirrored]) -> Result<JournalWriter, CopyError> {
+    /// Makes the copy ready for a stream of these roots, and returns the empty journal.
+    fn prepare(&self, roots: &[CopiedRoot]) -> Result<JournalWriter, CopyError> {
         let mut files = self.take_files();
         let before = lock(&self.ledger).stagings.clone();
         if self.cut().is_some_and(|cut| cut.check_present().is_err()) {
