@@ -247,6 +247,11 @@ pub(crate) fn fits(scenario: &Scenario) -> Result<(), String> {
             "{services} services, but a stack allows at most {MAX_SERVICES}: `take` fewer tasks from the list"
         ));
     }
+    if let Some(line) =
+        scenario.services.iter().find(|it| it.stacks.is_some_and(|n| n.among(scenario.hosts) > MAX_REPLICAS))
+    {
+        return Err(format!("{} has more than {MAX_REPLICAS} `stacks`: use fewer", line.name));
+    }
     let count = |line: &ServiceLine| line.replicas.among(scenario.hosts);
     let Some(line) = scenario.services.iter().find(|line| count(line) > MAX_REPLICAS) else { return Ok(()) };
     Err(format!(

@@ -74,6 +74,8 @@ bugs! {
     UnarmedCalledSafe = "unarmed-called-safe",
     /// A takeover waits for an operator after one error of the disk (P3).
     TakeoverGivesUp = "takeover-gives-up",
+    /// Most voters stay in one zone, whose loss then stops the armed data of all zones.
+    VotersShareZone = "voters-share-zone",
     /// A point expires by its own age, although it has the state until its successor (P14).
     PointExpiresByOwnAge = "point-expires-by-own-age",
     /// The points of an expired backup are deleted while the target still lists it (P14).

@@ -465,7 +465,7 @@ impl Sender {
             self.channel.send_now(&Command::List { bytes, block_size: self.block_size })?;
             self.read_list(number)?;
         }
-        Ok(())
+        self.check_marks()
     }
 
     fn read_list(&mut self, root: usize) -> Result<(), CopyError> {

@@ -8,7 +8,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ReplicaKey, Resources, Service, ServiceKey, ServiceName, Slot, VoterList};
 
 use crate::check::node_view;
-use crate::operators::stack;
+use crate::operators::{list_keys, stack};
 use crate::scenario::ServiceLine;
 use crate::world::World;
 use crate::world::host::Host;
@@ -17,8 +17,7 @@ use crate::world::net::HostNo;
 /// The services that the cluster wants to run. Any node's view will do, since P1 makes them equal.
 pub(crate) fn wanted(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
     let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Vec::new() };
-    let names = world.scenario.services.iter().filter_map(|line| ServiceName::new(&line.name).ok());
-    let keys = names.map(|service| ServiceKey { stack: stack(), service });
+    let keys = world.scenario.services.iter().flat_map(|line| list_keys(line, world.scenario.hosts));
     keys.filter_map(|key| node_view::service(node, &key).map(|(_, service)| (key, service))).collect()
 }
 

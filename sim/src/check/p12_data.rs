@@ -38,7 +38,9 @@ pub(crate) fn record_state(world: &mut World, no: HostNo) {
 pub(crate) fn check_change(world: &mut World, no: HostNo, before: Vec<Version>) {
     record_state(world, no);
     let all = || world.store(no).versions().chain(world.hosts.iter().flat_map(|host| host.disk.data.versions()));
-    let is_kept = |version: Version| all().any(|it| it == version) || all().any(|it| world.data.includes(it, version));
+    let is_kept = |version: Version| {
+        world.store(no).versions().any(|it| it == version) || all().any(|it| world.data.includes(it, version))
+    };
     if let Some(version) = before.into_iter().find(|version| *version > 0 && !is_kept(*version)) {
         report(world, no, "destroyed", &format!("destroys the last copy of write {version}"));
     }
@@ -241,7 +243,8 @@ pub(crate) fn check_lag(world: &mut World, no: HostNo) {
         world.data.stalls.insert(no, now);
         return;
     };
-    let groups = view.volumes().keys().filter_map(|name| view.group_of(name));
+    let own = view.volumes().iter().filter(|(_, home)| home.node == host.id);
+    let groups = own.filter_map(|(name, _)| view.group_of(name));
     let current = groups.filter(|(_, group)| group.home == host.id && group.state == CopyState::Current);
     let cuts = current.map(|(id, group)| group.standby.and_then(|node| world.data.cuts.get(&(id, node))));
     let Some(oldest) = cuts.min() else { return };
@@ -302,7 +305,7 @@ pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
         let is_current = group.is_some_and(|(_, group)| group.state == CopyState::Current)
             && last_cut.is_some_and(|at| at + LAG_SLACK > world.now);
         if needs_standby && !is_current {
-            return broken(format!("{name} has no current standby: {:?}", node.view().data_groups()));
+            return broken(format!("{name} has no current standby: {group:?}"));
         }
         if needs_standby && let Some(no) = find_hidden_fork(world, node, name) {
             return broken(format!(

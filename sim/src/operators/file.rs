@@ -25,6 +25,19 @@ pub(crate) fn service_key(name: &str) -> Option<ServiceKey> {
     Some(ServiceKey { stack: stack(), service: ServiceName::new(name).ok()? })
 }
 
+/// The keys of a line's service: one in the scenario's stack, or else one in each of the stacks `sim-0`, `sim-1`, ...
+pub(crate) fn list_keys(line: &ServiceLine, hosts: u32) -> Vec<ServiceKey> {
+    let Some(key) = service_key(&line.name) else { return Vec::new() };
+    let Some(count) = line.stacks else { return vec![key] };
+    let stacks = (0..count.among(hosts)).filter_map(|number| StackName::new(&format!("sim-{number}")).ok());
+    stacks.map(|stack| ServiceKey { stack, ..key.clone() }).collect()
+}
+
+/// The host that deploys one of the numbered stacks, and on which that begins.
+pub(crate) fn find_first_host(stack: &StackName, hosts: u32) -> Option<u32> {
+    Some(stack.as_str().strip_prefix("sim-")?.parse::<u32>().ok()? % hosts)
+}
+
 /// The service that a scenario line describes, at a version.
 pub(crate) fn service(line: &ServiceLine, version: u64, replicas: u32) -> Service {
     let mut service = service_without_port(line, version, replicas);
@@ -105,7 +118,7 @@ pub(crate) fn file(
 ) -> (BTreeMap<ServiceName, Service>, BTreeMap<ServiceKey, u32>) {
     let mut services = BTreeMap::new();
     let mut counts = BTreeMap::new();
-    for line in &scenario.services {
+    for line in scenario.services.iter().filter(|line| line.stacks.is_none()) {
         let Some(key) = service_key(&line.name) else { continue };
         let replicas = line.replicas_at(at, hosts);
         services.insert(key.service.clone(), service(line, version, replicas));

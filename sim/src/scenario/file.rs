@@ -95,6 +95,8 @@ fn keys(scenario: &mut Scenario, defaults: &Scenario, keys: &mut Keys<'_>) {
     keys.always("services", &mut scenario.services, &SERVICES);
     let has_ports = scenario.services.iter().any(|line| line.port.is_some());
     keys.check("services", !has_ports || scenario.service_network.is_some(), "has a `port`, so add `service-network`");
+    let has_stacks = scenario.services.iter().any(|line| line.stacks.is_some());
+    keys.check("services", !has_stacks || scenario.start == Start::Running, "has `stacks`, so add `start: running`");
     // These two keys import services, which are then written under `services`.
     keys.on_read("tasks", &mut |value| add_services(scenario, lists::tasks(value)?, value));
     keys.on_read("compose", &mut |value| {

@@ -112,6 +112,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("failover-plugs", include_str!("../../scenarios/failover-plugs.yaml")),
     ("failover-upgrade", include_str!("../../scenarios/failover-upgrade.yaml")),
     ("failover-shaky", include_str!("../../scenarios/failover-shaky.yaml")),
+    ("failover-zone", include_str!("../../scenarios/failover-zone.yaml")),
     ("failover-random", include_str!("../../scenarios/failover-random.yaml")),
     ("conflicting-writes", include_str!("../../scenarios/conflicting-writes.yaml")),
     ("tight", include_str!("../../scenarios/tight.yaml")),
@@ -297,6 +298,8 @@ pub struct ServiceLine {
     pub model: Option<Arc<Service>>,
     /// The hosts on which the replicas initially run, in slot order. Normal placement decides for the other slots.
     pub on: Vec<u32>,
+    /// Set if the service runs in this many stacks of its own, which no action changes.
+    pub stacks: Option<Count>,
     /// The time span in which the service should run.
     pub when: Lifetime,
     /// The number of its cluster port, which is a TCP port.
@@ -319,6 +322,7 @@ impl ServiceLine {
             priority: 0,
             model: None,
             on: Vec::new(),
+            stacks: None,
             when: Lifetime::default(),
             port: None,
             publish: PublishScope::Subnet,

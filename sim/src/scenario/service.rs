@@ -95,6 +95,8 @@ fn keys(line: &mut ServiceLine, defaults: &ServiceLine, keys: &mut Keys<'_>) {
         keys.required("replicas", &mut line.replicas, &COUNT);
     }
     keys.optional("on", &mut line.on, &defaults.on, &List(&U32));
+    keys.maybe("stacks", &mut line.stacks, &COUNT);
+    keys.check("on", line.stacks.is_none(), "does not go with `stacks`, which take the hosts in turn");
     line.when.keys(keys);
     keys.maybe("port", &mut line.port, &PORT);
     keys.check("publish", line.port.is_some(), "needs a `port`");

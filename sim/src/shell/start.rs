@@ -17,7 +17,9 @@ use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
-use dunlin_gossip::model::{DeviceHold, Mode, Prefer, ReplicaKey, Requester, Slot};
+use dunlin_gossip::model::{
+    DeviceHold, Mode, Prefer, ReplicaKey, Requester, RolloutPolicy, Service, ServiceName, Slot, StackName,
+};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
@@ -28,7 +30,7 @@ use super::initial_orders;
 use crate::check::truth::Run;
 use crate::check::{p4_overcommit, subjects::Subjects};
 use crate::operators::state::{AckedWrite, WriteScope};
-use crate::operators::{file, policies, stack};
+use crate::operators::{file, find_first_host, list_keys, policies, service, stack};
 use crate::scenario::Start;
 use crate::world::World;
 use crate::world::host::Host;
@@ -53,6 +55,7 @@ pub(super) fn build_past(world: &mut World) -> Past {
     if world.scenario.start == Start::Running {
         let mut prelude = PastBuilder { world, held };
         deployed = prelude.deploy();
+        prelude.deploy_numbered_stacks();
         prelude.place_volumes();
         prelude.claim(&orders);
         prelude.start();
@@ -94,16 +97,7 @@ impl PastBuilder<'_> {
         let base = base(&self.world.hosts, self.held.clone());
         let mut agent = Agent::boot(&base, 0, self.world);
         let host = self.world.hosts.first_mut()?;
-        let deploy = Request::Deploy {
-            stack: stack(),
-            services,
-            policies,
-            waves: None,
-            options: Default::default(),
-            ack: Ack::Default,
-            timeout: MAX_ISOLATION,
-        };
-        agent.take(host, Input::Request(RequestId(0), Requester::default(), Box::new(deploy)));
+        agent.deploy(host, stack(), services, policies);
         let written = agent.written;
         let hlc = written.iter().filter(|record| record.id().kind == Kind::SERVICE).map(Record::hlc).max()?;
         for record in written {
@@ -112,6 +106,31 @@ impl PastBuilder<'_> {
         let author = Actor { node: host.id, generation: generation(host) };
         let about = WriteScope::services(counts.into_keys().collect());
         Some(AckedWrite::new(0, author, hlc.0, about))
+    }
+
+    fn deploy_numbered_stacks(&mut self) {
+        let scenario = Arc::clone(&self.world.scenario);
+        let mut stacks: BTreeMap<StackName, BTreeMap<ServiceName, Service>> = BTreeMap::new();
+        for line in scenario.services.iter().filter(|line| line.stacks.is_some()) {
+            let service = service(line, self.world.operator.versions, line.replicas.among(scenario.hosts));
+            for key in list_keys(line, scenario.hosts) {
+                stacks.entry(key.stack).or_default().insert(key.service, service.clone());
+            }
+        }
+        if stacks.is_empty() {
+            return;
+        }
+
+        let base = base(&self.world.hosts, self.held.clone());
+        for no in 0..scenario.hosts {
+            let mut agent = Agent::boot(&base, no, self.world);
+            for (stack, services) in
+                stacks.extract_if(.., |stack, _| find_first_host(stack, scenario.hosts) == Some(no))
+            {
+                agent.deploy(&mut self.world.hosts[no as usize], stack, services, BTreeMap::new());
+            }
+            agent.written.into_iter().for_each(|record| self.held.restore(record));
+        }
     }
 
     /// Puts each volume's home on the first host that the scenario lists for its service, even if no replica fits
@@ -198,7 +217,9 @@ impl PastBuilder<'_> {
     /// The node on which the scenario wants a replica to run.
     fn named(&self, replica: &ReplicaKey) -> Option<NodeId> {
         let line = self.world.scenario.services.iter().find(|line| line.name == replica.service.service.as_str())?;
+        let first_host = find_first_host(&replica.service.stack, self.world.scenario.hosts);
         let no = match replica.slot {
+            Slot::Number(_) if line.stacks.is_some() => first_host.as_ref()?,
             Slot::Number(number) => line.on.get(usize::try_from(number).ok()?.checked_sub(1)?)?,
             Slot::Node(node) => self.world.by_id.get(&node).filter(|no| line.on.contains(no))?,
             Slot::Run(..) => return None,
@@ -306,6 +327,27 @@ impl Agent {
             });
             self.take(host, input);
         }
+    }
+
+    fn deploy(
+        &mut self,
+        host: &mut Host,
+        stack: StackName,
+        services: BTreeMap<ServiceName, Service>,
+        policies: BTreeMap<ServiceName, RolloutPolicy>,
+    ) {
+        let options = Default::default();
+        let deploy = Request::Deploy {
+            stack,
+            services,
+            policies,
+            waves: None,
+            options,
+            ack: Ack::Default,
+            timeout: MAX_ISOLATION,
+        };
+        let id = RequestId(self.written.len() as u64);
+        self.take(host, Input::Request(id, Requester::default(), Box::new(deploy)));
     }
 
     fn is_all_ready(&self) -> bool {

@@ -12,7 +12,7 @@ use dunlin_gossip::model::{GroupId, Lineages, ServiceKey, VolumeName};
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::Wall;
 
-use crate::operators::{service_key, stack};
+use crate::operators::list_keys;
 use crate::scenario::Scenario;
 use crate::world::bucket::Bucket;
 use crate::world::clock::Clock;
@@ -130,8 +130,10 @@ pub(crate) struct DataWorld {
 impl DataWorld {
     pub(crate) fn new(scenario: &Scenario, seed: Seed) -> Self {
         let lines = scenario.services.iter().filter(|_| scenario.has_data());
-        let mounts = lines
-            .filter_map(|line| Some((service_key(&line.name)?, line.model.as_ref()?.spec.data(&stack()).collect())));
+        let mounts = lines.flat_map(|line| {
+            let keys = list_keys(line, scenario.hosts).into_iter();
+            keys.filter_map(|key| Some((key.clone(), line.model.as_ref()?.spec.data(&key.stack).collect())))
+        });
         Self {
             rng: seed.split("data").rng(),
             mounts: mounts.collect(),

@@ -88,12 +88,15 @@ pub struct DataGroup {
     pub state: CopyState,
     /// Other things that are wrong, each with its details.
     pub concerns: BTreeMap<Concern, String>,
-    /// The nodes that were the standby under version 0.3.0, whose cuts have no lineage. Each has the numbers of the
-    /// cuts from which the next standby went on. A copy with a higher number is a fork.
-    pub former_standbys: BTreeMap<NodeId, Option<BTreeMap<VolumeName, u64>>>,
+    /// Stands in for `ancestry` on nodes of version 0.3.0, and for the cuts that those have received.
+    pub former_standbys: FormerStandbys,
     /// The descent of each member, and of each former one that no other group has yet.
     pub ancestry: BTreeMap<VolumeName, Ancestry>,
 }
+
+/// The nodes that were the standby, each with the numbers of the cuts from which the next one went on. None until then.
+/// A copy with a higher number is a fork.
+pub type FormerStandbys = BTreeMap<NodeId, Option<BTreeMap<VolumeName, u64>>>;
 
 /// The state of a group's copy, as its home knows it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -49,6 +49,12 @@ impl Lineage {
         self.0.is_empty()
     }
 
+    /// The number of the cut from which its last branch starts.
+    #[must_use]
+    pub fn last_start(&self) -> Option<u64> {
+        self.0.last().map(|branch| branch.after)
+    }
+
     /// The cut with this number.
     #[must_use]
     pub fn mark_at(&self, number: u64) -> Mark {
@@ -64,9 +70,8 @@ impl Lineage {
     /// True if a cut lies neither on this path nor beyond its end, so that data with this lineage lacks its writes.
     #[must_use]
     pub fn has_left(&self, cut: &Mark) -> bool {
-        self.0
-            .last()
-            .is_some_and(|last| !self.contains(cut) && !cut.includes(&self.mark_at(last.after.saturating_add(1))))
+        self.last_start()
+            .is_some_and(|start| !self.contains(cut) && !cut.includes(&self.mark_at(start.saturating_add(1))))
     }
 
     fn find_branch(&self, number: u64) -> Option<Branch> {

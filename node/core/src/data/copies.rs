@@ -276,8 +276,11 @@ fn plan_release(view: &View, group: GroupId, disk: &Inventory, roots: &[VolumeNa
     let mut plan: Vec<Operation> = unseal(disk).collect();
     // The data may have changed since its point was saved, and that point may be gone.
     plan.extend(needs_point.then(|| Operation::SaveData(group, roots.to_vec(), PointKind::SetAside)));
-    if disk.cut.is_some() {
-        plan.extend([Operation::SaveCut(PointKind::Last), Operation::ForgetCut]);
+    if let Some(cut) = &disk.cut {
+        // A home that has kept its own copy has no room for a point of that either.
+        let can_spare = !needs_point && verdict::is_ancestor(view, cut);
+        plan.extend((!can_spare).then_some(Operation::SaveCut(PointKind::Last)));
+        plan.push(Operation::ForgetCut);
     }
     // An operator may return to the old data at any moment.
     let is_old = |name: &&VolumeName| view.volumes().get(*name).is_none_or(|home| home.node != view.me());

@@ -372,8 +372,8 @@ impl Failover {
         for (id, record) in view.successions().iter().filter(|_| !must_wait) {
             effects.batch.extend(takeover::overrule_late_handover(situation.cluster, record));
             let is_mine = record.home == me || (gossip.roster().is_removed(record.home) && voters.contains(&me));
-            let is_used = view.data_groups().contains_key(id) || self.duties.contains_key(id);
-            if is_mine && !is_used && !conditions::is_in_force(view, record) {
+            let is_used = || view.data_groups().contains_key(id) || self.duties.contains_key(id);
+            if is_mine && !is_used() && !conditions::is_in_force(view, record) {
                 effects.batch.push((RecordId::succession(*id), None));
             }
         }

@@ -93,6 +93,12 @@ impl Protector {
         self.is_stale = true;
     }
 
+    /// Makes an update due without the usual pause.
+    pub(crate) const fn wake(&mut self, now: Instant) {
+        self.mark_changed();
+        self.due = Some(now);
+    }
+
     /// Records that an operator has set a level. The data that could not be copied gets another try.
     pub(crate) fn on_protection(&mut self) {
         self.excluded.clear();

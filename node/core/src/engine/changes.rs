@@ -18,7 +18,9 @@ use crate::data::homes;
 use crate::dns_names;
 use crate::network::floating;
 use crate::snapshot::snapshot;
-use crate::view::headers::{header_of, is_there};
+use crate::view::headers::{
+    is_there, {header_of, zone_of},
+};
 use crate::view::{Change, ServiceChange};
 
 impl Node {
@@ -41,10 +43,7 @@ impl Node {
         let held = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| floating::held_by(&self.view, node));
         let change = self.view.apply(self.gossip.state(), id, now, wall);
         self.journal.record_change(id, &change, wall);
-        if matches!(
-            change,
-            Change::Volume { .. } | Change::Move | Change::Group { .. } | Change::Protection | Change::Orders(_)
-        ) {
+        if matches!(change, Change::Volume { .. } | Change::Move | Change::Protection | Change::Orders(_)) {
             self.failover.mark_changed(&self.view, now);
         }
         match change {
@@ -64,6 +63,10 @@ impl Node {
                 }
             }
             Change::Header(node) => {
+                // Its zone or its version may have changed.
+                if self.voters().voters.contains(&self.me) && zone_of(&self.view, node).is_some() {
+                    self.majority.schedule_check(now);
+                }
                 self.log_flaps(node, flaps.unwrap_or_default(), wall);
                 self.on_faults_changed(node, &faults.unwrap_or_default(), now, out);
                 self.log_taken_ports(node, &taken.unwrap_or_default());
@@ -92,7 +95,7 @@ impl Node {
             Change::Orders(node) => self.on_orders(node, now, out),
             Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now),
             Change::Move => self.protector.mark_changed(),
-            Change::Group { id, before } => self.on_group(id, before.as_deref()),
+            Change::Group { id, before } => self.on_group(id, before.as_deref(), now),
             Change::Protection => self.protector.on_protection(),
             Change::OldData => {
                 self.protector.mark_changed();

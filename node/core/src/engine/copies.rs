@@ -28,12 +28,13 @@ impl Node {
         }
     }
 
-    pub(super) fn on_group(&mut self, id: GroupId, before: Option<&DataGroup>) {
+    pub(super) fn on_group(&mut self, id: GroupId, before: Option<&DataGroup>, now: Instant) {
         let view = &self.view;
         let after = view.data_groups().get(&id);
         let me = Some(self.me);
         if after.is_none_or(|group| Some(group.home) == me || group.standby == me) || before.map(|it| it.home) == me {
             self.protector.mark_changed();
+            self.failover.mark_changed(view, now);
         }
         let Some(group) = after.filter(|group| !group.members.is_empty()) else { return };
         let volumes: Vec<VolumeName> = group.members.keys().cloned().collect();

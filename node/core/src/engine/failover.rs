@@ -118,8 +118,15 @@ impl Node {
 
     pub(super) fn on_succession(&mut self, id: GroupId, before: Option<&Succession>, now: Instant) {
         self.majority.on_succession(id, now);
-        self.failover.mark_changed(&self.view, now);
-        let Some(record) = self.view.successions().get(&id) else { return };
+        let after = self.view.successions().get(&id);
+        let is_own = |record: &Succession| {
+            record.home == self.me || record.standby() == Some(self.me) || self.gossip.roster().is_removed(record.home)
+        };
+        if before.into_iter().chain(after).any(is_own) || self.majority.tenures().contains_key(&id) {
+            self.failover.mark_changed(&self.view, now);
+        }
+
+        let Some(record) = after else { return };
         let names = |data: &MovedData| data.keys().cloned().collect();
         let event = match (before, record.state) {
             (Some(before), _) if before.takeovers != record.takeovers && before.home != record.home => {

@@ -38,8 +38,8 @@ impl Node {
         let holds = Holds { protector: &self.protector, failover: &self.failover };
         let effects = self.mover.update(situation!(self, now), holds, self.durable, is_overdue, wall);
         for command in effects.commands {
-            // A group's feed gives way to its move.
-            self.protector.mark_changed();
+            // A group's feed gives way to its move, before that reads the marks.
+            self.protector.wake(now);
             out.push(Output::Move(Box::new(command)));
         }
         for (id, why) in effects.stops {

@@ -45,8 +45,7 @@ pub(crate) enum Fitness {
 /// `Gone` voters are removed. Fit nodes replace `Unfit` voters; a sole voter is removed only after its successor joins.
 /// The list grows to [`MAX_VOTERS`] but never stays at an even size: four voters need a majority of three, as five do.
 ///
-/// `fit` yields all fit nodes in order of preference. It is read only up to the second non-voter, so that a large
-/// cluster is not scanned.
+/// `fit` yields all fit nodes in order of preference.
 pub(crate) fn next_change(
     list: &VoterList,
     fitness: impl Fn(NodeId) -> Fitness,

@@ -32,6 +32,7 @@ pub(crate) mod protocol;
 pub(crate) mod tenure;
 pub mod terms;
 mod voter;
+pub(crate) mod zones;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -401,10 +401,9 @@ impl View {
     /// Updates the indexes of placement rules, volumes and peers after a service changed or was removed.
     pub(super) fn update_indexes(&mut self, service: &ServiceKey) {
         self.index_routes(service);
+        self.index_mounts(service);
         let spec = self.services.get(service).map(|current| &current.service.spec);
-        if spec
-            .is_some_and(|spec| placement::has_hard_rules(&spec.placing) || spec.data(&service.stack).next().is_some())
-        {
+        if spec.is_some_and(|spec| placement::has_hard_rules(&spec.placing)) {
             self.constrained.insert(service.clone());
         } else {
             self.constrained.remove(service);
@@ -421,7 +420,7 @@ impl View {
         }
     }
 
-    /// The placement rules of the services that have hard rules or volumes.
+    /// The placement rules of the services that have hard rules.
     fn rules(&self) -> impl Iterator<Item = (&ServiceKey, &PlacementRules)> {
         self.constrained.iter().filter_map(|key| Some((key, &self.services.get(key)?.service.spec.placing)))
     }

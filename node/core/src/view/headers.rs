@@ -17,6 +17,11 @@ pub(crate) fn header_of(view: &View, node: NodeId) -> Option<&NodeHeader> {
     view.nodes().get(&node)?.stated()
 }
 
+/// A node's label `zone`, whether its agent or an operator has set that.
+pub(crate) fn zone_of(view: &View, node: NodeId) -> Option<&str> {
+    view.nodes().get(&node)?.header.as_ref()?.labels.get("zone").map(|zone| zone.as_str())
+}
+
 /// True for a node of version 0.2.0 in the service network. Outside the network it looks like any other.
 pub(crate) const fn is_older(header: &NodeHeader) -> bool {
     header.network.is_some() && header.ingress.is_none()

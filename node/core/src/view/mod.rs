@@ -89,8 +89,10 @@ pub struct View {
     settled: BTreeMap<StackName, settle::StackState>,
     waves: wave::Waves,
     services: BTreeMap<ServiceKey, InForce>,
-    /// The services that have hard affinity or spread rules, or that mount volumes.
+    /// The services that have hard affinity or spread rules.
     constrained: BTreeSet<ServiceKey>,
+    /// Forecasts clone the view, and seldom change this.
+    mounted: Arc<volume::MountIndex>,
     /// The services that use the namespaces or volumes of another service.
     with_peers: BTreeSet<ServiceKey>,
     /// The services that talk through their host.
@@ -152,6 +154,7 @@ impl View {
             waves: wave::Waves::default(),
             services: BTreeMap::new(),
             constrained: BTreeSet::new(),
+            mounted: Arc::default(),
             with_peers: BTreeSet::new(),
             together: BTreeSet::new(),
             origins: BTreeMap::new(),

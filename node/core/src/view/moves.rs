@@ -134,14 +134,21 @@ impl View {
 
     /// The data on a node that has to move with these volumes.
     pub(crate) fn data_set<'a>(&self, node: NodeId, seeds: impl Iterator<Item = &'a VolumeName>) -> DataSet {
-        let here = || self.volumes.iter().filter(|(_, home)| home.node == node);
-        let mut links = self.data_links();
+        let here: Vec<_> = self.volumes.iter().filter(|(_, home)| home.node == node).collect();
+        let together = self.groups().into_values().map(|group| (group.members.into_iter().collect(), Vec::new()));
+        let mut links: Vec<_> = self.with_peers.iter().filter_map(|key| self.find_link(key)).chain(together).collect();
         let groups = self.data_groups().values().filter(|group| group.home == node);
         links.extend(groups.map(|group| (Vec::new(), group.members.keys().cloned().collect())));
         let mut volumes: BTreeSet<VolumeName> = seeds.cloned().collect();
         let mut services = BTreeSet::new();
         loop {
             let before = volumes.len() + services.len();
+            let mounting = volumes.iter().flat_map(|name| self.services_mounting(name));
+            let implicit = volumes.iter().filter_map(|name| self.volumes.get(name)?.implicit.as_ref());
+            let owning = implicit.flat_map(|implicit| self.services_owning(&implicit.owner));
+            let near: BTreeSet<&ServiceKey> = mounting.chain(owning).chain(&services).collect_set();
+            links.extend(near.into_iter().filter_map(|key| self.find_link(key)));
+
             let is_linked = |(users, data): &mut (Vec<ServiceKey>, Vec<VolumeName>)| {
                 users.iter().any(|user| services.contains(user)) || data.iter().any(|name| volumes.contains(name))
             };
@@ -149,13 +156,13 @@ impl View {
                 services.extend(users);
                 volumes.extend(data);
             }
-            for (name, _) in here() {
+            for (name, _) in here.iter().copied() {
                 if volumes.iter().any(|other| are_nested(name, other)) {
                     volumes.insert(name.clone());
                 }
             }
             if volumes.len() + services.len() == before {
-                let members = here().filter(|(name, _)| volumes.contains(*name));
+                let members = here.into_iter().filter(|(name, _)| volumes.contains(*name));
                 return DataSet { members: members.map(|(name, home)| (name.clone(), home.since)).collect(), services };
             }
         }
@@ -170,17 +177,11 @@ impl View {
         })
     }
 
-    /// Lists services and volumes that must share a node: by their mounts, as peers, or as a group.
-    fn data_links(&self) -> Vec<(Vec<ServiceKey>, Vec<VolumeName>)> {
-        let mut links = Vec::new();
-        for (key, current) in self.services.iter().filter(|(_, current)| !current.service.mode.is_global()) {
-            let mut users = Vec::from([key.clone()]);
-            users.extend(self.single_peers(key));
-            links.push((users, self.ties(key, &current.service.spec)));
-        }
-        links.extend(self.groups().into_values().map(|group| (group.members.into_iter().collect(), Vec::new())));
-        links.retain(|(users, data)| users.len() > 1 || !data.is_empty());
-        links
+    /// A service with the peers and the volumes with which it must share a node. None for a global service.
+    fn find_link(&self, key: &ServiceKey) -> Option<(Vec<ServiceKey>, Vec<VolumeName>)> {
+        let current = self.services.get(key).filter(|current| !current.service.mode.is_global())?;
+        let users = [key.clone()].into_iter().chain(self.single_peers(key)).collect();
+        Some((users, self.ties(key, &current.service.spec)))
     }
 
     pub(super) fn apply_move(&mut self, state: &State, id: &RecordId) -> Change {

@@ -28,7 +28,7 @@ impl View {
     /// The mounted folders that have no home yet, each with the origin of its stack.
     pub(super) fn new_folders(&self) -> BTreeMap<VolumeName, NodeId> {
         let mut found = BTreeMap::new();
-        for (service, _, volumes) in self.mounts() {
+        for (service, _, volumes) in self.mounts_where(|volumes| volumes.iter().any(VolumeName::is_folder)) {
             let Some(origin) = self.origin_of(&service.stack) else { continue };
             let new = volumes.into_iter().filter(|volume| volume.is_folder() && !self.volumes.contains_key(volume));
             found.extend(new.map(|folder| (folder, origin)));

@@ -2,6 +2,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
@@ -14,7 +15,35 @@ use dunlin_placement::{Homes, Misfit};
 use super::apply::Change;
 use super::{InForce, View};
 
+/// The volumes that specifications name, in both directions.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MountIndex {
+    volumes: BTreeMap<ServiceKey, Vec<VolumeName>>,
+    users: BTreeMap<VolumeName, BTreeSet<ServiceKey>>,
+}
+
 impl View {
+    pub(super) fn index_mounts(&mut self, service: &ServiceKey) {
+        let specs = self.services.get(service).into_iter().map(|current| &current.service.spec);
+        let volumes: Vec<VolumeName> = specs.flat_map(|spec| spec.data(&service.stack)).collect();
+        if self.mounted.volumes.get(service).map_or(&[][..], Vec::as_slice) == volumes {
+            return;
+        }
+
+        let index = Arc::make_mut(&mut self.mounted);
+        for volume in index.volumes.remove(service).unwrap_or_default() {
+            let Some(users) = index.users.get_mut(&volume) else { continue };
+            users.remove(service);
+            if users.is_empty() {
+                index.users.remove(&volume);
+            }
+        }
+        for volume in volumes {
+            index.users.entry(volume.clone()).or_default().insert(service.clone());
+            index.volumes.entry(service.clone()).or_default().push(volume);
+        }
+    }
+
     /// The volumes that have a home.
     #[must_use]
     pub const fn volumes(&self) -> &BTreeMap<VolumeName, Home> {
@@ -23,7 +52,7 @@ impl View {
 
     /// The services that mount a volume, including global services, which have a copy on each node.
     pub fn services_mounting<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a ServiceKey> {
-        let by_name = self.mounts().filter(move |(.., volumes)| volumes.contains(volume)).map(|(key, ..)| key);
+        let by_name = self.mounted.users.get(volume).into_iter().flatten();
         by_name.chain(self.implicit_users(volume))
     }
 
@@ -35,10 +64,18 @@ impl View {
         })
     }
 
-    /// The services with placement rules or volumes, each with the volumes that its specification names.
+    /// The services with volumes, each with those that its specification names.
     pub(crate) fn mounts(&self) -> impl Iterator<Item = (&ServiceKey, &InForce, Vec<VolumeName>)> {
-        let all = self.constrained.iter().filter_map(|key| self.services.get_key_value(key));
-        all.map(|(key, current)| (key, current, current.service.spec.data(&key.stack).collect()))
+        self.mounts_where(|_| true)
+    }
+
+    /// Those of [`Self::mounts`] whose volumes pass a test, which spares the others a lookup and a clone.
+    pub(crate) fn mounts_where(
+        &self,
+        is_wanted: impl Fn(&[VolumeName]) -> bool,
+    ) -> impl Iterator<Item = (&ServiceKey, &InForce, Vec<VolumeName>)> {
+        let wanted = self.mounted.volumes.iter().filter(move |(_, volumes)| is_wanted(volumes));
+        wanted.filter_map(|(key, volumes)| Some((key, self.services.get(key)?, volumes.clone())))
     }
 
     /// The volumes, folders and files that tie a service to their homes, unless it is global.
@@ -49,7 +86,8 @@ impl View {
     /// The volume homes in the form that placement needs.
     pub(crate) fn homes(&self) -> Homes {
         let at = self.volumes.iter().map(|(volume, home)| (volume.clone(), home.node)).collect();
-        let tied = self.mounts().filter(|(_, current, volumes)| volumes.len() > 1 && !current.service.mode.is_global());
+        let tied =
+            self.mounts_where(|volumes| volumes.len() > 1).filter(|(_, current, _)| !current.service.mode.is_global());
         let mut tied: Vec<Vec<VolumeName>> = tied.map(|(.., volumes)| volumes).collect();
         let mut implicit = BTreeMap::new();
         for service in self.services_with_implicit_data() {

@@ -1,6 +1,8 @@
 //! Tests what a stream of cuts costs, marks and saves.
 
 use super::*;
+use crate::root::write_mark;
+use crate::tree::Entry;
 
 #[test]
 fn changed_page_of_a_large_file_costs_one_block() {
@@ -145,9 +147,8 @@ fn stream_ends_if_the_one_before_has_made_a_cut_since_its_offer() {
     hosts.branch_off(1);
     let mut sender = hosts.connect();
     hosts.branch_off(2);
-    make_cut(&mut sender);
-    drop(sender);
-    assert!(matches!(hosts.connect().cut(), Err(CopyError::Busy)));
+    write_mark(&Entry::open_root(&hosts.path("original")).unwrap(), &hosts.lineage.mark_at(1)).unwrap();
+    assert!(matches!(sender.cut(), Err(CopyError::Busy)));
 }
 
 #[test]

@@ -49,7 +49,9 @@ fn file_name(volume: &VolumeName) -> String {
 impl Arrival {
     fn list(dirs: &AllocDirs) -> impl Iterator<Item = Self> {
         let files = std::fs::read_dir(dirs.moves()).into_iter().flatten().flatten();
-        files.filter_map(|file| record::read(&dirs.moves(), file.file_name().to_str()?).ok()?)
+        // A crash can leave a temporary file beside a record.
+        let records = files.filter(|file| file.path().extension().is_some_and(|it| it == "json"));
+        records.filter_map(|file| record::read(&dirs.moves(), file.file_name().to_str()?).ok()?)
     }
 
     const fn name(&self) -> &VolumeName {

@@ -199,9 +199,8 @@ fn examine(
             // Data that has had a standby takes its mark along. Its points would otherwise look like forks.
             if let Some(mark) = dunlin_data::find_mark(path)
                 && is_move
-                && path.is_dir()
             {
-                root.data.set_mark(Some(mark), false, branch);
+                root.data.set_mark(Some(mark), !path.is_dir(), branch);
                 root.is_marked = true;
             }
             continue;

@@ -156,6 +156,14 @@ pub(super) fn is_fork(view: &View, name: &VolumeName, since: Hlc, cut: &Mark) ->
     find_lineage(view, name, since).is_some_and(|live| live.has_left(cut)) && !planted(Bug::ForkUnnoticed)
 }
 
+/// True if the published lineages prove that the live data has all writes of a cut.
+pub(super) fn is_ancestor(view: &View, held: &HeldCut) -> bool {
+    held.roots.iter().all(|(name, root)| {
+        let both = find_lineage(view, name, root.since).zip(root.mark.as_ref());
+        both.is_some_and(|(live, cut)| live.mark_at(cut.number).surely_includes(cut))
+    })
+}
+
 /// True if a root of this node's last cut of a group is a fork.
 pub(crate) fn has_forked(view: &View, group: GroupId, held: &HeldCut) -> bool {
     let former = view.data_groups().get(&group).and_then(|record| record.former_standbys.get(&view.me())?.as_ref());

@@ -176,7 +176,7 @@ impl Watch {
 /// it fell silent, so that they arrive only after the takeover.
 pub(super) fn overrule_late_handover(cluster: Snapshot<'_>, record: &Succession) -> Batch {
     let mut confirmed = Vec::new();
-    for (name, replaced) in &record.replaced {
+    for (name, replaced) in record.replaced.iter().filter(|(name, _)| cluster.view.disputed_volumes().contains(name)) {
         let (late, current): (Vec<Home>, Vec<Home>) =
             all_homes(cluster, name).into_iter().partition(|home| home.since == *replaced);
         if let ([_], [home]) = (&late[..], &current[..])

@@ -11,7 +11,8 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Ancestry, Concern, CopyState, DataGroup, DriverKind, Lineage, Lineages, MoveKind, MoveState, NodeHeader, VolumeName,
+    Ancestry, Concern, CopyState, DataGroup, DriverKind, FormerStandbys, Lineage, Lineages, MoveKind, MoveState,
+    NodeHeader, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
@@ -24,7 +25,7 @@ use crate::forecast::data_move::find_obstacle;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::View;
-use crate::view::headers::{header_of, is_older, live_headers};
+use crate::view::headers::{is_older, live_headers, zone_of};
 use crate::view::moves::Stage;
 
 /// A copy that is older than this counts as behind.
@@ -45,6 +46,8 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const SURVEY_PAUSE: Duration = Duration::from_secs(60);
 /// The most nodes that one search asks whether they could run the services.
 const MAX_TRIED: usize = 8;
+/// The most former standbys in a record.
+const MAX_FORMER: usize = 4;
 
 /// The input and the commands of one update of a feed.
 pub(super) struct Tick<'a> {
@@ -286,9 +289,7 @@ impl Feed {
         let generation = tick.record.map_or(0, |record| record.generation + u64::from(record.home != me));
         let state = self.judge(tick, standby, continued.map_or(&CopyState::Copying, |record| &record.state));
         let concerns = self.concerns.clone();
-        let mut former_standbys = tick.record.map(|record| record.former_standbys.clone()).unwrap_or_default();
-        // A node that takes cuts again has judged its old copy.
-        former_standbys.retain(|node, _| *node != me && (Some(*node) != standby || self.last_cut.is_none()));
+        let former_standbys = self.list_former(tick, standby);
         DataGroup {
             generation,
             home: me,
@@ -300,6 +301,28 @@ impl Feed {
             former_standbys,
             ancestry: self.list_ancestry(tick),
         }
+    }
+
+    /// The former standbys, for those whose cuts have no lineage. One that takes cuts again has judged its old copy.
+    fn list_former(&self, tick: &Tick<'_>, standby: Option<NodeId>) -> FormerStandbys {
+        let Some(record) = tick.record else { return FormerStandbys::new() };
+        let mut former = record.former_standbys.clone();
+        if let Some(last) = record.standby.filter(|node| Some(*node) != standby) {
+            if former.len() >= MAX_FORMER {
+                // A node that is up has judged its copy by now.
+                let dropped = former.keys().copied().max_by_key(|node| tick.cluster.view.is_up(*node));
+                former.retain(|node, _| Some(*node) != dropped);
+            }
+            former.entry(last).or_default();
+        } else if self.last_cut.is_some() {
+            former.retain(|node, _| Some(*node) != standby);
+            let starts = self.lineages.iter().filter_map(|(name, (_, it))| Some((name.clone(), it.last_start()?)));
+            for numbers in former.values_mut() {
+                numbers.get_or_insert_with(|| starts.clone().collect());
+            }
+        }
+        former.remove(&tick.cluster.me);
+        former
     }
 
     /// The descent of the members, and of former ones that still exist and have no group yet.
@@ -371,9 +394,9 @@ impl Feed {
                 && Some(*node) != current
                 && !view.awaits_release(*node, members.keys())
         };
-        let zone = header_of(view, me).and_then(|header| header.labels.get("zone"));
+        let zone = zone_of(view, me);
         let mut ranked: Vec<_> = live_headers(view).filter(is_eligible).collect();
-        ranked.sort_by_key(|(node, it)| (it.labels.get("zone") == zone, mix(tick.plan.id.0, hash64(&node.0))));
+        ranked.sort_by_cached_key(|(node, _)| (zone_of(view, *node) == zone, mix(tick.plan.id.0, hash64(&node.0))));
         let mut tried = ranked.iter().map(|(node, _)| *node).take(MAX_TRIED);
         let able = tried.find(|node| find_obstacle(view, &tick.plan.set, *node).is_none());
         let found = able.or_else(|| ranked.first().map(|(node, _)| *node).filter(|_| is_useless));

@@ -62,9 +62,9 @@ fn close_over_stacks(view: &View, first: VolumeName, protected: &BTreeSet<Volume
 }
 
 /// True while the homes of some of this data change, or the data is not in its place yet.
-fn is_changing_homes(view: &View, names: &MovedData) -> bool {
-    let mut orders = view.moves().values().filter(|it| matches!(view.stage_of(it), Stage::InTransit | Stage::AtTarget));
-    orders.any(|order| order.members.keys().any(|name| names.contains_key(name)))
+fn is_changing_homes(view: &View, is_named: impl Fn(&VolumeName) -> bool) -> bool {
+    let mut orders = view.moves().values().filter(|order| order.members.keys().any(&is_named));
+    orders.any(|order| matches!(view.stage_of(order), Stage::InTransit | Stage::AtTarget))
 }
 
 fn shares_data(group: &DataGroup, set: &DataSet) -> bool {
@@ -75,11 +75,13 @@ fn shares_data(group: &DataGroup, set: &DataSet) -> bool {
 pub(super) fn form_groups(cluster: Snapshot<'_>, excluded: &BTreeMap<VolumeName, String>, wall: Wall) -> Vec<Plan> {
     let view = cluster.view;
     let mut protected = find_protected(view);
+    // Data that arrives joins its stack's group once it is in its place. That group goes on meanwhile.
+    protected.retain(|name| !is_changing_homes(view, |other| other == name));
     let mut plans: Vec<Plan> = Vec::new();
     while let Some(first) = protected.first().cloned() {
         let set = close_over_stacks(view, first, &protected);
         let wanted: Vec<VolumeName> = protected.extract_if(.., |name| set.members.contains_key(name)).collect();
-        if is_changing_homes(view, &set.members) {
+        if is_changing_homes(view, |name| set.members.contains_key(name)) {
             continue;
         }
         // A container could put a link in the place of a folder that lies in its mount, so that is never a root.
@@ -98,8 +100,8 @@ pub(super) fn form_groups(cluster: Snapshot<'_>, excluded: &BTreeMap<VolumeName,
         });
         let left_out = left_out.collect_map();
         let earlier = view.data_groups().iter().find(|(id, group)| {
-            (group.home == cluster.me || !view.is_at_home(group))
-                && shares_data(group, &set)
+            shares_data(group, &set)
+                && (group.home == cluster.me || !view.is_at_home(group))
                 && plans.iter().all(|plan| plan.id != **id)
         });
         let new = || GroupId(mix(cluster.stamp(wall).0, hash64(&cluster.me.0) ^ plans.len() as u64));
@@ -121,7 +123,7 @@ pub(super) fn find_obsolete<'a>(view: &'a View, plans: &'a [Plan]) -> impl Itera
         };
         is_mine
             && plans.iter().all(|plan| plan.id != **id)
-            && !is_changing_homes(view, &group.members)
+            && !is_changing_homes(view, |name| group.members.contains_key(name))
             && !group.members.keys().any(awaits_new_home)
     });
     obsolete.map(|(id, _)| *id)

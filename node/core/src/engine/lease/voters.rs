@@ -20,7 +20,9 @@ use crate::lease::epochs::highest_limit;
 use crate::lease::list::{Fitness, ListPromise, next_change};
 use crate::lease::message::{Message, RefuseReason};
 use crate::lease::terms::{BACKOFF, RENEW, REPLACE_AFTER, RESET_QUIET, TURN, ms};
+use crate::lease::zones::{find_crowded, rank_by_zone};
 use crate::lease::{PendingAccept, PendingPromise, newest};
+use crate::view::headers::{header_of, zone_of};
 
 impl Node {
     /// Records a member's new state.
@@ -215,15 +217,22 @@ impl Node {
             }
         }
         let fit = self.gossip.members().filter(|(node, state)| self.fitness(*node, *state, now) == Fitness::Fit);
-        let fit = fit.map(|(node, _)| node);
+        let zone_of = |node| zone_of(&self.view, node);
+        let fit = rank_by_zone(&list.voters, fit.map(|(node, _)| node).collect(), zone_of);
         let change = if let [lone] = list.deciders() {
             // A sole decider must not stay stuck on a node that does not answer, so try another after each backoff.
-            let mut others: Vec<NodeId> = fit.filter(|node| node != lone).collect();
+            let mut others: Vec<NodeId> = fit.into_iter().filter(|node| node != lone).collect();
             let first = self.majority.backoffs % others.len().max(1);
             others.rotate_left(first);
             next_change(list, fitness, others.into_iter())
         } else {
-            next_change(list, fitness, fit)
+            // A voter of an earlier version would choose the same node again.
+            let version_of = |node| header_of(&self.view, node).map(|header| &header.version);
+            let may_spread = list.voters.iter().all(|voter| version_of(*voter) == version_of(self.me));
+            match next_change(list, fitness, fit.iter().copied()) {
+                None if may_spread && !planted(Bug::VotersShareZone) => find_crowded(&list.voters, &fit, zone_of),
+                needed => needed,
+            }
         };
         change.map(|node| list.toggled(node))
     }

@@ -20,6 +20,7 @@ impl DataNemesis {
         observe_until_decided("for the data", || self.observe(&mut read_points))?;
         for (mount, _) in self.list_mounts() {
             self.may_lack_rows.remove(mount);
+            self.restored.remove(mount);
         }
         Ok(())
     }
@@ -76,7 +77,8 @@ impl DataNemesis {
             let id = point["id"].as_str().expect("an id");
             let missing = self.ledger.list_missing(mount, file);
             let key = format!("{id} {missing:?} {mount}");
-            if missing.is_empty() || read.contains(&key) {
+            let may_have_rows = point["kind"] == "set-aside" || self.restored.contains(mount);
+            if missing.is_empty() || !may_have_rows || read.contains(&key) {
                 continue;
             }
 

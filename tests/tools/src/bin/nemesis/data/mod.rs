@@ -42,6 +42,8 @@ pub(crate) struct DataNemesis {
     has_extra_mount: bool,
     /// The mounts whose data may have lost rows to a point since their last check.
     may_lack_rows: BTreeSet<&'static str>,
+    /// Those among them that an operator may have restored. Only their rows may be in a point that expires.
+    restored: BTreeSet<&'static str>,
     /// How many faults may have caused a takeover.
     takeovers: usize,
 }
@@ -67,13 +69,23 @@ impl Nemesis for DataNemesis {
         s3::start(&site);
         site.hosts[0].deploy("shop", COMPOSE);
         site.hosts[0].sh(&format!("{} dunlin volume protect failover; dunlin backup add $BUCKET", s3::ENVIRONMENT));
-        Self { site, ledger: Ledger::default(), has_extra_mount: true, may_lack_rows: BTreeSet::new(), takeovers: 0 }
+        Self {
+            site,
+            ledger: Ledger::default(),
+            has_extra_mount: true,
+            may_lack_rows: BTreeSet::new(),
+            restored: BTreeSet::new(),
+            takeovers: 0,
+        }
     }
 
     fn play(&mut self, round: &Round, rng: &mut Rng) -> Result<(), Vec<Finding>> {
         self.check()?;
         let roles = self.find_roles().map_err(|why| vec![Check::Armed.fail(why)])?;
         report(&format!("  the home is h{}, and the standby h{}", roles.home + 1, roles.standby + 1));
+        if matches!(round.command, Some(Command::Restore | Command::Backup)) {
+            self.restored.extend(MOUNTS.map(|(mount, _)| mount));
+        }
         if round.may_set_rows_aside() {
             self.may_lack_rows.extend(MOUNTS.map(|(mount, _)| mount));
         }
