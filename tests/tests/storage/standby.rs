@@ -403,3 +403,25 @@ fn promotion_after_a_slow_removal_of_the_volume_returns_all_files() {
     assert!(site.hosts[1].log("agent").contains("a point has the state from before"));
     assert_eq!(read(home), "one / one");
 }
+
+#[test]
+#[ignore = "takes four minutes"]
+fn point_is_set_aside_once_after_its_data_was_replaced_while_it_had_no_standby() {
+    if !can_run("point_is_set_aside_once_after_its_data_was_replaced_while_it_had_no_standby") {
+        return;
+    }
+    let site = start_shop(2);
+    let home = &site.hosts[0];
+    home.sh("dunlin volume protect off; dunlin scale shop/db=0");
+    find_point(home, "saved");
+    home.sh("cd /var/lib/docker/volumes/shop_data; rm -r _data; mkdir _data; echo other >_data/rows");
+    home.sh("dunlin volume home shop_data h1 --now; dunlin volume protect standby; dunlin scale shop/db=1");
+
+    let id = find_point(home, "set-aside")["id"].as_str().unwrap().to_owned();
+    wait_for_problem(home, "writes-set-aside", true);
+    assert_eq!(home.sh(&format!("dunlin volume restore shop_data --point {id} --to lost >&2; cat lost/rows")), "one");
+
+    home.sh(&format!("dunlin volume history shop_data --delete {id}"));
+    wait_for_problem(home, "writes-set-aside", false);
+    assert_ne!(site.hosts[1].sh("cat /var/lib/dunlin/copies/*/history/dismissed"), "");
+}

@@ -7,7 +7,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Ancestry, MovedData, StackName, VolumeName};
+use super::{Lineages, MovedData, StackName, VolumeName};
 use crate::id::NodeId;
 use crate::time::Wall;
 
@@ -88,10 +88,10 @@ pub struct DataGroup {
     pub state: CopyState,
     /// Other things that are wrong, each with its details.
     pub concerns: BTreeMap<Concern, String>,
-    /// Stands in for `ancestry` on nodes of version 0.3.0, and for the cuts that those have received.
+    /// Stands in for `lineages` on nodes of version 0.3.0, and for the cuts that those have received.
     pub former_standbys: FormerStandbys,
-    /// The descent of each member, and of each former one that no other group has yet.
-    pub ancestry: BTreeMap<VolumeName, Ancestry>,
+    /// The lineage of each root, once a standby has taken a cut under its present stamp.
+    pub lineages: Lineages,
 }
 
 /// The nodes that were the standby, each with the numbers of the cuts from which the next one went on. None until then.

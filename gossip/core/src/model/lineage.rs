@@ -122,15 +122,6 @@ impl Mark {
     }
 }
 
-/// The descent of a volume or folder that is in use.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Ancestry {
-    /// The stamp of its first home with a standby. Data with an earlier one was removed, and only shares its name.
-    pub first_since: Hlc,
-    /// Its lineage. Empty until a standby has taken a cut under the present stamp.
-    pub lineage: Lineage,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,8 +178,8 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_an_ancestry_stay_the_same() {
+    fn bytes_of_a_lineage_stay_the_same() {
         let lineage = Lineage::default().mark_at(5).continue_on(BranchId(9));
-        assert_eq!(codec::encode(&Ancestry { first_since: Hlc(7), lineage }), [7, 1, 9, 5]);
+        assert_eq!(codec::encode(&lineage), [1, 9, 5]);
     }
 }

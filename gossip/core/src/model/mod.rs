@@ -75,7 +75,7 @@ pub use ingress::{
     TakenPort, is_public, is_shared,
 };
 pub use job::{Job, ServiceKind, SlotResult};
-pub use lineage::{Ancestry, BranchId, Lineage, Lineages, Mark};
+pub use lineage::{BranchId, Lineage, Lineages, Mark};
 pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{NameError, NodeName, ReplicaKey, Requester, ServiceKey, ServiceName, Slot, StackName};
 pub use naming::DnsPolicy;

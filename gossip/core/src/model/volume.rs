@@ -85,13 +85,21 @@ pub struct Home {
     pub seed: Option<u64>,
     /// Set if no specification names the data, because a container created it by writing.
     pub implicit: Option<ImplicitData>,
+    /// The stamp of its first home, if that was another.
+    pub earliest: Option<Hlc>,
 }
 
 impl Home {
     /// A home with data that a specification names.
     #[must_use]
     pub const fn new(since: Hlc, node: NodeId, stack: Option<StackName>) -> Self {
-        Self { since, node, stack, vacant: false, name: None, seed: None, implicit: None }
+        Self { since, node, stack, vacant: false, name: None, seed: None, implicit: None, earliest: None }
+    }
+
+    /// The stamp of its first home. Data with an earlier one was removed, and only shares the name.
+    #[must_use]
+    pub fn first_since(&self) -> Hlc {
+        self.earliest.map_or(self.since, |earliest| earliest.min(self.since))
     }
 }
 
@@ -139,7 +147,7 @@ impl DataOwner {
 impl Ord for Home {
     fn cmp(&self, other: &Self) -> Ordering {
         const fn key(home: &Home) -> impl Ord {
-            (home.vacant, home.since, home.node, &home.stack, &home.name, home.seed, &home.implicit)
+            (home.vacant, home.since, home.node, &home.stack, &home.name, home.seed, &home.implicit, home.earliest)
         }
         key(self).cmp(&key(other))
     }

@@ -464,7 +464,7 @@ mod tests {
             state: CopyState::Behind { since: Wall(9), why: "b".into() },
             concerns: [(Concern::MissedWrite, "c".into())].into(),
             former_standbys: [(node, Some([(VolumeName("a".into()), 5)].into()))].into(),
-            ancestry: [].into(),
+            lineages: [].into(),
         };
         let rest = [1, 1, b'a', 7, 0, 0, 3, 9, 1, b'b', 1, 6, 1, b'c', 1];
         assert_eq!(codec::encode(&group), [&[2][..], &[1; 16], &rest, &[1; 16], &[1, 1, 1, b'a', 5]].concat());

@@ -477,7 +477,7 @@ mod tests {
             standby: Some(NodeId([2; 16])),
             state: CopyState::Current,
             former_standbys: [].into(),
-            ancestry: [].into(),
+            lineages: [].into(),
             concerns: [(Concern::MissedWrite, String::new())].into(),
         };
         let lags = [Some(Duration::from_micros(1_500_001)), None];

@@ -135,6 +135,7 @@ pub(crate) fn set_home(
     let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
     let home = Home {
         name: Some(header.map_or(admitted.name, |header| header.name.clone())),
+        earliest: before.map(Home::first_since),
         seed: before.and_then(|before| before.seed),
         implicit: implicit.map(|implicit| ImplicitData { is_superseded: false, ..implicit.clone() }),
         ..Home::new(home_stamp(cluster, wall), node, before.map_or(stack, |before| before.stack.clone()))

@@ -6,7 +6,7 @@ use crate::model::{DataGroup, OldData};
 record!(DataGroup {
     fields { generation, home, members, excluded, standby, state, concerns, former_standbys }
     extensions {
-        1 => ancestry,
+        1 => lineages,
     }
 });
 

@@ -34,5 +34,6 @@ record!(Home {
     extensions {
         1 => seed,
         2 => implicit,
+        3 => earliest,
     }
 });

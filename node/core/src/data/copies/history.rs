@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::model::{CopyState, DataGroup, Mark, MoveId, Point, PointKind, UnfinishedDeletion, VolumeName};
+use dunlin_gossip::model::{CopyState, Mark, MoveId, Point, PointKind, UnfinishedDeletion, VolumeName};
 use dunlin_gossip::time::{Duration, Wall};
 
 use super::disk::State;
@@ -134,14 +134,12 @@ fn is_unkept_fork(view: &View, disk: &Inventory, point: &Point) -> bool {
 fn must_stay(view: &View, disk: &Inventory, point: &Point) -> bool {
     let is_last_resort = |name: &VolumeName| {
         let is_safe = view.group_of(name).is_some_and(|(_, it)| it.state == CopyState::Current && view.is_up(it.home));
-        let has_had = |group: &DataGroup| {
-            group.members.contains_key(name)
-                || (group.ancestry.contains_key(name) && !group.excluded.contains_key(name))
-        };
+        let was_copied =
+            point.marks.contains_key(name) || view.data_groups().values().any(|it| it.members.contains_key(name));
         !is_safe
             && view.volumes().contains_key(name)
             && view.protection_of(name).is_some()
-            && view.data_groups().values().any(has_had)
+            && was_copied
             && disk.find_root(name).is_none()
             && disk.history.points.iter().rfind(|other| other.volumes.contains(name)) == Some(point)
     };

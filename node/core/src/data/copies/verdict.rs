@@ -147,8 +147,10 @@ fn compare_with_copy(view: &View, group: GroupId, roots: &[OfferedData], held: &
 
 /// The lineage of the live data, if that is known and has once had its home with this stamp.
 pub(super) fn find_lineage<'a>(view: &'a View, name: &VolumeName, since: Hlc) -> Option<&'a Lineage> {
-    let ancestry = view.group_of(name)?.1.ancestry.get(name)?;
-    (ancestry.first_since <= since && !ancestry.lineage.is_empty()).then_some(&ancestry.lineage)
+    if since < view.volumes().get(name)?.first_since() {
+        return None;
+    }
+    view.group_of(name)?.1.lineages.get(name)
 }
 
 /// True if the live data has gone on without the writes of a cut.

@@ -22,7 +22,9 @@ pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
     let mut homes = Vec::new();
     for (volume, home) in order.members.keys().filter_map(|volume| view.volumes().get_key_value(volume)) {
         let since = order.renewed().unwrap_or(home.since);
-        homes.push((volume.clone(), Some(Home { node: order.to, name: name.clone(), since, ..home.clone() })));
+        let earliest = Some(home.first_since()).filter(|first| *first != since);
+        homes
+            .push((volume.clone(), Some(Home { node: order.to, name: name.clone(), since, earliest, ..home.clone() })));
         // The oldest data of an owner is the one in use, and this is now the newest.
         let owner = home.implicit.as_ref().filter(|_| since != home.since).map(|implicit| &implicit.owner);
         let others = owner.into_iter().flat_map(|owner| view.data_of(owner));

@@ -11,8 +11,8 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Ancestry, Concern, CopyState, DataGroup, DriverKind, FormerStandbys, Lineage, Lineages, MoveKind, MoveState,
-    NodeHeader, VolumeName,
+    Concern, CopyState, DataGroup, DriverKind, FormerStandbys, Lineage, Lineages, MoveKind, MoveState, NodeHeader,
+    VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
@@ -299,7 +299,7 @@ impl Feed {
             state,
             concerns,
             former_standbys,
-            ancestry: self.list_ancestry(tick),
+            lineages: self.list_lineages(tick),
         }
     }
 
@@ -325,32 +325,16 @@ impl Feed {
         former
     }
 
-    /// The descent of the members, and of former ones that still exist and have no group yet.
-    fn list_ancestry(&self, tick: &Tick<'_>) -> BTreeMap<VolumeName, Ancestry> {
-        let view = tick.cluster.view;
-        let members = &tick.plan.members;
-        let mut all = tick.record.map(|record| record.ancestry.clone()).unwrap_or_default();
-        all.retain(|name, _| {
-            !members.contains_key(name) && view.volumes().contains_key(name) && view.group_of(name).is_none()
+    /// The lineages of this agent's cuts. Until it has made one, those in the record still hold.
+    fn list_lineages(&self, tick: &Tick<'_>) -> Lineages {
+        let known = tick.plan.members.iter().filter_map(|(name, since)| {
+            let lineage = match self.lineages.get(name) {
+                Some((stamp, lineage)) if stamp == since => lineage,
+                _ => tick.record.filter(|record| record.members.get(name) == Some(since))?.lineages.get(name)?,
+            };
+            (!lineage.is_empty()).then(|| (name.clone(), lineage.clone()))
         });
-        all.extend(members.iter().map(|(name, since)| (name.clone(), self.trace(tick, name, *since))));
-        all
-    }
-
-    /// The descent of a member. It continues that in the last record, which may be of another group or home.
-    fn trace(&self, tick: &Tick<'_>, name: &VolumeName, since: Hlc) -> Ancestry {
-        let mut records = tick.record.into_iter().chain(tick.cluster.view.data_groups().values());
-        let record = records.find(|record| record.members.contains_key(name) || record.ancestry.contains_key(name));
-        let earlier = record.and_then(|record| record.ancestry.get(name));
-        let earlier_since = record.and_then(|record| record.members.get(name)).copied();
-
-        let lineage = match (self.lineages.get(name), earlier) {
-            (Some((stamp, lineage)), _) if *stamp == since => lineage.clone(),
-            (_, Some(earlier)) if earlier_since == Some(since) => earlier.lineage.clone(),
-            _ => Lineage::default(),
-        };
-        let first_since = earlier.map(|it| it.first_since).or(earlier_since).unwrap_or(since);
-        Ancestry { first_since: first_since.min(since), lineage }
+        known.collect()
     }
 
     fn choose_standby(&mut self, tick: &Tick<'_>) -> Option<NodeId> {

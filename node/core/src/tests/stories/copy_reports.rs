@@ -69,7 +69,7 @@ fn with_standby_among(nodes: usize, volumes: &[&str]) -> (View, String, String) 
         standby: Some(id(standby)),
         state: CopyState::Current,
         former_standbys: [].into(),
-        ancestry: [].into(),
+        lineages: [].into(),
         concerns: BTreeMap::new(),
     };
     view.copies.groups.insert(GROUP, group);

@@ -1,7 +1,7 @@
 //! The holder's plans for a history, in the cases that no scenario has: operators' deletions, and removed volumes.
 
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{Ancestry, BranchId, Lineage, Mark, Point, PointKind};
+use dunlin_gossip::model::{BranchId, Home, Lineage, Mark, Point, PointKind};
 use dunlin_gossip::time::Wall;
 
 use super::copy_reports::{GROUP, volume, with_standby};
@@ -19,8 +19,10 @@ fn branch_off(mark: Mark, run: u64) -> Lineage {
 fn fork(first_since: Hlc) -> (View, Inventory) {
     let old = branch_off(Mark::default(), 1);
     let (mut view, ..) = with_standby(&["data"]);
-    let ancestry = Ancestry { first_since, lineage: branch_off(old.mark_at(10), 2) };
-    view.copies.groups.get_mut(&GROUP).expect("a group").ancestry.insert(volume("data"), ancestry);
+    let live = branch_off(old.mark_at(10), 2);
+    view.copies.groups.get_mut(&GROUP).expect("a group").lineages.insert(volume("data"), live);
+    let home = Home { earliest: Some(first_since), ..view.volumes()[&volume("data")].clone() };
+    view.set_home(&volume("data"), Some(home));
 
     let mut disk = Inventory::default();
     for number in [10, 20, 30] {
