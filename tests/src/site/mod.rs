@@ -94,7 +94,9 @@ impl Site {
         let laptop = boot("laptop", LAPTOP, Init::Script);
         let switch = boot("switch", GATEWAY.octets()[3], Init::Script);
         let site = Self { hosts, laptop, switch, root };
-        site.switch.sh(&format!("ip link add br0 up type bridge; ip address add {GATEWAY}/24 dev br0"));
+        // A bridge without an address takes that of a port, so a boot would outdate the other hosts' ARP caches.
+        site.switch.sh("ip link add br0 up address 02:00:00:00:00:fe type bridge");
+        site.switch.sh(&format!("ip address add {GATEWAY}/24 dev br0"));
         for machine in site.hosts.iter().chain([&site.laptop]) {
             site.connect(machine);
         }
