@@ -212,7 +212,7 @@ step_api-fuzz() {
 # Simulates the scenarios of data and failover on 4 nodes
 step_sweep-data() {
   choose_binary
-  sweep 4 100 $(list_scenarios "$DUNLIN_BINARY" | grep -E '^(data|failover)-')
+  sweep 4 100 $(list_scenarios "$DUNLIN_BINARY" | grep -E '^(data|failover)-' | grep -vx failover-zone)
 }
 
 # Simulates random faults on 20 nodes
@@ -230,6 +230,12 @@ step_sweep-small() {
 # Simulates scenarios on 500 nodes
 step_sweep-large() {
   choose_binary
-  # `swarm` generates its runs for small clusters only.
-  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vx swarm)
+  # `swarm` generates its runs for small clusters only. The cost of `failover-zone` grows with the square of the size.
+  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vx -e swarm -e failover-zone)
+}
+
+# Simulates 200 nodes with 400 armed groups that lose a zone
+step_zone-loss() {
+  choose_binary
+  "$DUNLIN_BINARY" sim run failover-zone --nodes 200 --seed "$DUNLIN_SEED" --traces target/traces
 }

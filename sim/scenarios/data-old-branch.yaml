@@ -21,7 +21,7 @@ timeline:
   - {at: 220s, move-data: [0]}
   - {at: 245s, crash-hosts: [0]}
   - {at: 247s, restart: {disk: old-disk, hosts: [0]}}
-  - {at: 270s, repair-data: [4]}
+  - {at: 270s, repair-data: [3]}
   - {at: 280s, restart: kept-disk}
 settle: 130s
 end: 415s

@@ -1,12 +1,15 @@
 name: failover-zone
-about: each host has two armed groups; the zone of the first hosts, and so of most first voters, loses power
+about: each host has two armed groups; the zone that had most of the first voters loses power
 hosts: 10
 start: running
 zones: {count: 3, latency: metro}
 nodes:
-  - {count: 4, zone: a}
-  - {count: 4, zone: b}
-  - {count: 4, zone: c}
+  - {count: 3, zone: a}
+  - {count: 2, zone: b}
+  - {count: 1, zone: c}
+  - {count: 1, zone: a}
+  - {count: 2, zone: b}
+  - {count: 3, zone: c}
 services:
   - name: db
     stacks: 2/host

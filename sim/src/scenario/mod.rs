@@ -82,6 +82,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("data-former-home", include_str!("../../scenarios/data-former-home.yaml")),
     ("data-restarts", include_str!("../../scenarios/data-restarts.yaml")),
     ("data-fork", include_str!("../../scenarios/data-fork.yaml")),
+    ("data-fork-no-room", include_str!("../../scenarios/data-fork-no-room.yaml")),
     ("data-merge", include_str!("../../scenarios/data-merge.yaml")),
     ("data-two-copies", include_str!("../../scenarios/data-two-copies.yaml")),
     ("data-return", include_str!("../../scenarios/data-return.yaml")),

@@ -1,4 +1,4 @@
-//! Carries out the operations of the core's [`Holder`] on a simulated disk. Any may fail, or be the last before a crash.
+//! Carries out the operations of the core's [`Holder`] on a simulated disk. Any may fail, or end in a power cut.
 
 use std::ops::ControlFlow;
 use std::task::Poll;

@@ -35,7 +35,7 @@ pub struct Point {
     pub volumes: Vec<VolumeName>,
     /// The room that the files took on their disk, without holes.
     pub bytes: u64,
-    /// The cut of each root. Empty if it is of no cut, or an operator has given its writes up. Only its node needs them.
+    /// The cut of each root. Empty if it is of no cut, or an operator has given its writes up. No peer gets them.
     #[serde(skip)]
     pub marks: PointMarks,
 }

@@ -214,7 +214,7 @@ impl Protector {
             let record = view.data_groups().get(&plan.id);
             let feed = self.feeds.entry(plan.id).or_insert_with(|| {
                 let is_learnt_late = !is_first && record.is_some_and(|record| record.members == plan.members);
-                Feed::new(cluster, plan, if is_learnt_late { now } else { self.booted }, now)
+                Feed::new(cluster, plan, self.booted, if is_learnt_late { now } else { self.booted }, now)
             });
             let attempts = &mut self.attempts;
             let mut tick = Tick { cluster, mover, plan, record, attempts, commands: &mut effects.commands, now, wall };

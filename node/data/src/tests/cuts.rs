@@ -79,7 +79,7 @@ fn idle_cut_is_empty_and_writes_nothing() {
     hosts.assert_same();
     let first = hosts.group_copy.cut().unwrap();
     let read_stamps = || {
-        let root = tree::Entry::open_root(hosts.folder.path()).unwrap();
+        let root = Entry::open_root(hosts.folder.path()).unwrap();
         tree::Summary::of(&root, Path::new("")).unwrap().stamps()
     };
     let before = read_stamps();

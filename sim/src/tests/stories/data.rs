@@ -126,11 +126,30 @@ stories! {
             .at("1s").order(Order::Data(DataOrder::UseOldFormats), [1])
             .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
             .at("15s").inject(HostFault::SaveDisk, [0])
+            .at("20s").order(Order::Data(DataOrder::Protect), [0])
             .at("40s").crash(Crash::Hosts, [0, 1])
             .at("42s").restart(DiskState::Old, [0])
             .at("70s").order(Order::Data(DataOrder::NameStandby), [2])
             .at("150s").restart(DiskState::Kept, [1])
             .settle("80s", [])
+    }
+
+    /// Each `volume home` rewrites the record of the move's old data, and the second undoes the first.
+    data_that_an_operator_has_returned_to_is_no_ancestor_of_its_next_home {
+        Story::cluster(4)
+            .start(Start::Running)
+            .service(DB)
+            .service(&DB.replace("db", "app").replace("_data", "_files"))
+            .at("5s").order(Order::Data(DataOrder::NameStandby), [2])
+            .at("20s").order(Order::Data(DataOrder::Move), [1])
+            .at("29s").crash(Crash::Hosts, [1])
+            .at("40s").order(Order::Data(DataOrder::SetHome), [0])
+            .at("47s").cut(Cut::Clog, [0])
+            .at("50s").crash(Crash::Hosts, [0])
+            .at("75s").order(Order::Data(DataOrder::Promote), [3])
+            .at("90s").heal([0])
+            .at("91s").restart(DiskState::Kept, [0, 1])
+            .settle("150s", [])
     }
 
     /// A move gives a former standby new cuts, and is cancelled.

@@ -143,7 +143,7 @@ pub(super) struct Feed {
 
 impl Feed {
     /// A feed that continues a record from an earlier agent has the services wait, unless some have kept running.
-    pub(super) fn new(cluster: Snapshot<'_>, plan: &Plan, booted: Instant, now: Instant) -> Self {
+    pub(super) fn new(cluster: Snapshot<'_>, plan: &Plan, booted: Instant, waits_from: Instant, now: Instant) -> Self {
         let own = cluster.view.data_groups().get(&plan.id).filter(|record| record.home == cluster.me);
         let mut replicas = cluster.owned.map.values().map(|own| &own.record);
         let has_kept_running = replicas.any(|it| it.ready && plan.set.services.contains(&it.replica.service));
@@ -160,7 +160,7 @@ impl Feed {
             trusted_until: booted + STANDBY_WAIT,
             lineages: BTreeMap::new(),
             began: now,
-            waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| booted),
+            waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| waits_from),
             diverged,
             refused: BTreeMap::new(),
             unfit_since: None,

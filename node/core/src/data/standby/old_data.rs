@@ -45,14 +45,30 @@ pub(crate) fn write_old_data(id: OldDataId, old: Option<&OldData>) -> (RecordId,
 /// The writes by which a node's old data of these volumes no longer counts as old, because the node becomes their home.
 pub(crate) fn reinstate(view: &View, node: NodeId, is_named: impl Fn(&VolumeName) -> bool) -> Batch {
     let records = view.copies.old_data.iter().filter(|(_, old)| old.node == node && !old.is_released);
-    let writes = records.filter(|(_, old)| old.members.keys().any(&is_named)).map(|(id, old)| {
-        let mut old = old.clone();
-        // A point that is saved already must stay known.
-        old.is_released = old.point.is_some() && old.members.keys().all(&is_named);
-        old.members.retain(|name, _| old.is_released || !is_named(name));
-        write_old_data(*id, Some(&old))
-    });
-    writes.collect()
+    records.filter_map(|(id, old)| remove_members(*id, old, &is_named)).collect()
+}
+
+/// The write that takes some volumes out of a record. None if it has none of them.
+fn remove_members(
+    id: OldDataId,
+    old: &OldData,
+    is_named: impl Fn(&VolumeName) -> bool,
+) -> Option<(RecordId, Option<Vec<u8>>)> {
+    old.members.keys().find(|name| is_named(name))?;
+    let mut old = old.clone();
+    // A point that is saved already must stay known.
+    old.is_released = old.point.is_some() && old.members.keys().all(&is_named);
+    old.members.retain(|name, _| old.is_released || !is_named(name));
+    Some(write_old_data(id, Some(&old)))
+}
+
+/// True if a record is about earlier data than its node has in a volume's place. A concurrent write can undo
+/// [`reinstate`], and the later data would then pass for an ancestor.
+fn is_outdated(view: &View, old: &OldData, name: &VolumeName) -> bool {
+    let as_home = view.volumes().get(name).filter(|home| home.node == old.node).map(|home| &home.since);
+    let in_place = view.copies.old_data.values().filter(|other| other.node == old.node && !other.is_released);
+    let latest = in_place.filter_map(|other| other.members.get(name)).chain(as_home).max();
+    !old.is_released && latest > old.members.get(name)
 }
 
 /// The writes by which unsaved old data of these volumes counts as a fork, because the node `to` goes on with a state
@@ -228,6 +244,9 @@ impl OldDataKeeper {
     }
 
     pub(super) fn on_marked(&mut self, names: Vec<VolumeName>) {
+        if planted(Bug::OverruledDataUnlisted) || planted(Bug::ReturnHidesWrites) {
+            return;
+        }
         self.strays = names.into_iter().map(|name| (name.clone(), self.strays.contains_key(&name))).collect();
     }
 
@@ -279,6 +298,10 @@ impl OldDataKeeper {
         self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
         for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.node == cluster.me) {
             let task = self.tasks.entry(*id).or_default();
+            if let Some(write) = remove_members(*id, old, |name| is_outdated(view, old, name)) {
+                effects.batch.push(write);
+                continue;
+            }
             if !task.has_notes
                 && let Some(command) = plan_notes(cluster, old)
             {
