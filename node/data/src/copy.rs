@@ -134,7 +134,7 @@ impl GroupCopy {
         !lock(&self.ledger).stagings.is_empty()
     }
 
-    /// Takes the cuts of a [`Sender`](crate::Sender), or a point of another copy, and deletes the copies of other
+    /// Takes the cuts of a [`Sender`](crate::Sender), or a point from a history, and deletes the copies of other
     /// roots. It first saves its last cut as `last_point`, if that is set. Calls `seal` with the final cut, if one
     /// comes. The sender learns of any error.
     ///

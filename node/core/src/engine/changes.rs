@@ -18,9 +18,7 @@ use crate::data::homes;
 use crate::dns_names;
 use crate::network::floating;
 use crate::snapshot::snapshot;
-use crate::view::headers::{
-    is_there, {header_of, zone_of},
-};
+use crate::view::headers::{header_of, is_there, zone_of};
 use crate::view::{Change, ServiceChange};
 
 impl Node {

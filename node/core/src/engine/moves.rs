@@ -21,7 +21,7 @@ impl Node {
         if matches!(report.outcome, MoveOutcome::Done(_) | MoveOutcome::Failed(_)) {
             self.scheduler.sweep(now);
         }
-        // The feed of a group goes on until the download of a backup has ended.
+        // The target has cuts now, so it is no former standby any more.
         if matches!(report.outcome, MoveOutcome::CaughtUp) {
             self.protector.mark_changed();
         }

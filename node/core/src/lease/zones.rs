@@ -30,7 +30,8 @@ pub(crate) fn rank_by_zone<Z: Ord>(
 pub(crate) fn find_crowded<Z: Ord>(voters: &[NodeId], fit: &[NodeId], zone_of: impl Fn(NodeId) -> Z) -> Option<NodeId> {
     let minority = voters.len() / 2;
     let possible: usize = count_by_zone(fit, &zone_of).values().map(|nodes| minority.min(*nodes)).sum();
-    if possible < voters.len() || !voters.iter().all(|voter| fit.contains(voter)) {
+    // The voter goes before its successor comes, and two voters survive no loss.
+    if voters.len() <= 3 || possible < voters.len() || !voters.iter().all(|voter| fit.contains(voter)) {
         return None;
     }
 
@@ -65,7 +66,8 @@ mod tests {
     fn voters_leave_a_zone_only_if_that_takes_its_majority_away() {
         assert_eq!(settle("aaaaaaabbbccc", 7), "aaabbcc");
         assert_eq!(settle("aaaaaaabbbbbc", 7), "aaabbbc");
-        assert_eq!(settle("aabc", 3), "abc");
+        assert_eq!(settle("aaabbc", 5), "aabbc");
+        assert_eq!(settle("aabc", 3), "aab");
         assert_eq!(settle("aaaaaaabbbbbb", 7), "aaaaaaa");
         assert_eq!(settle("aaaaaaabc", 7), "aaaaaaa");
     }

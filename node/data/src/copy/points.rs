@@ -23,7 +23,7 @@ const HISTORY: &str = "history";
 /// The file in that folder with the ages of the points.
 const AGES: &str = "ages.json";
 
-/// A point that a backup reads. No point of its copy expires meanwhile. It holds no lock, so a slow target delays
+/// A point that a backup reads. No point of its group expires meanwhile. It holds no lock, so a slow target delays
 /// neither cuts nor a promotion.
 #[derive(Debug)]
 pub struct PinnedPoint {

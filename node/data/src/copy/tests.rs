@@ -71,7 +71,7 @@ impl Crashed {
         std::iter::from_fn(|| reader.next(&mut Vec::new()).ok().map(|_| reader.offset)).collect()
     }
 
-    /// Applies the journal up to an offset, and restarts the copy.
+    /// Applies the journal up to an offset, and reopens the copy.
     fn crash_at(&mut self, offset: u64) {
         let copy = &self.hosts.group_copy;
         let end = lock(&copy.ledger).unapplied.end;

@@ -85,7 +85,7 @@ impl Arrival {
             return copy.hold_files(|| self.install_at_mount_point(&destination, dirs));
         }
         if is_dispensable(name, self.seal.group, &destination, staging) {
-            // The services need not wait for its deletion: the copy clears it once the next standby is current.
+            // The services need not wait for its deletion: the holder clears it once the next standby is current.
             copy.absorb(&destination, &staging.with_added_extension("old")).map_err(permanent)?;
         }
 

@@ -195,7 +195,7 @@ impl Copier {
         tracing::debug!(?result, "a point of history was sent");
     }
 
-    /// Makes roots of a point a copy that serves only one order, and returns that cut.
+    /// Rebuilds roots of a point as a copy for one order, and returns that cut.
     pub(super) async fn fetch_point(
         &self,
         source: PointSource,

@@ -66,7 +66,7 @@ struct Reception {
     seal: Option<Seal>,
 }
 
-/// The age of a copy's last cut. None unless that is a whole copy of all these roots. Blocks.
+/// The age of a copy's last cut. None unless that is whole, and has all these roots. Blocks.
 fn measure_copy_age(copy: &GroupCopy, roots: &[CopiedRoot]) -> Option<Duration> {
     let cut = copy.cut().filter(|cut| cut.check_present().is_ok())?;
     let has_all = roots.iter().all(|root| cut.members.iter().any(|member| member.root.name == root.name));

@@ -82,6 +82,12 @@ impl Tick<'_> {
         })
     }
 
+    /// True if a move has copied the group to a node, and is about to end.
+    fn is_move_target(&self, node: NodeId) -> bool {
+        let mut orders = self.cluster.view.moves().iter();
+        orders.any(|(id, order)| order.group == self.plan.id && order.to == node && self.mover.has_caught_up(*id))
+    }
+
     fn has_heard_majority(&self) -> bool {
         let Snapshot { view, gossip, .. } = self.cluster;
         let members = || view.nodes().keys().filter(|node| gossip.roster().admits(**node));
@@ -308,7 +314,7 @@ impl Feed {
         let Some(record) = tick.record else { return FormerStandbys::new() };
         let mut former = record.former_standbys.clone();
         if let Some(last) = record.standby.filter(|node| Some(*node) != standby) {
-            if former.len() >= MAX_FORMER {
+            if former.len() >= MAX_FORMER && !former.contains_key(&last) {
                 // A node that is up has judged its copy by now.
                 let dropped = former.keys().copied().max_by_key(|node| tick.cluster.view.is_up(*node));
                 former.retain(|node, _| Some(*node) != dropped);
@@ -321,7 +327,7 @@ impl Feed {
                 numbers.get_or_insert_with(|| starts.clone().collect());
             }
         }
-        former.remove(&tick.cluster.me);
+        former.retain(|node, _| *node != tick.cluster.me && !tick.is_move_target(*node));
         former
     }
 
