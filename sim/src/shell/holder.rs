@@ -26,7 +26,9 @@ impl World {
         let groups = self.store(no).list_groups();
         let is_upkeep = |task: &Task| task.host == no && matches!(task.work, Work::Upkeep(..));
         if !groups.is_empty() && !self.data.tasks.values().any(is_upkeep) {
-            groups.into_iter().for_each(|group| self.start_task(no, Work::Upkeep(group, UPKEEP.into())));
+            for group in groups {
+                self.start_task(no, Work::Upkeep(group, UPKEEP.into()));
+            }
         }
     }
 

@@ -129,7 +129,9 @@ impl PastBuilder<'_> {
             {
                 agent.deploy(&mut self.world.hosts[no as usize], stack, services, BTreeMap::new());
             }
-            agent.written.into_iter().for_each(|record| self.held.restore(record));
+            for record in agent.written {
+                self.held.restore(record);
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! What the node reads from the network and from an allocation to connect the two.
+//! Reads the facts that a node needs to connect an allocation to the network.
 
 use core::net::Ipv4Addr;
 
