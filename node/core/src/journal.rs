@@ -186,7 +186,7 @@ impl Journal {
             | Change::Move
             | Change::Group { .. }
             | Change::Protection
-            | Change::OldData
+            | Change::OldData { .. }
             | Change::Stop(_)
             | Change::Sizing { .. }
             | Change::Succession { .. }

@@ -220,7 +220,7 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
 pub(crate) fn record_unheard(world: &mut World, no: HostNo) {
     let Some(view) = world.hosts[no as usize].node.as_deref().map(Node::view) else { return };
     let mut unheard = Vec::new();
-    for (id, group) in view.data_groups().iter().filter(|(_, group)| group.home == view.me()) {
+    for (id, group) in view.groups_on(view.me()) {
         let standby = group.standby.filter(|node| world.reach(no, *node).is_none());
         let Some(cut) = standby.and_then(|node| world.store(*world.by_id.get(&node)?).copies.get(id)) else {
             continue;
@@ -243,7 +243,7 @@ pub(crate) fn check_lag(world: &mut World, no: HostNo) {
         world.data.stalls.insert(no, now);
         return;
     };
-    let own = view.volumes().iter().filter(|(_, home)| home.node == host.id);
+    let own = view.volumes_on(host.id);
     let groups = own.filter_map(|(name, _)| view.group_of(name));
     let current = groups.filter(|(_, group)| group.home == host.id && group.state == CopyState::Current);
     let cuts = current.map(|(id, group)| group.standby.and_then(|node| world.data.cuts.get(&(id, node))));

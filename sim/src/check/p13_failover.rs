@@ -51,7 +51,7 @@ pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
         let mut running = world.hosts[*other as usize].processes.all.values().filter(|process| process.runs());
         *other != no && running.any(|process| world.data.volumes_in(process).contains(name))
     };
-    if let Some(other) = (0..world.host_count()).find(is_writer) {
+    if let Some(other) = world.data.failover.writers[name].iter().copied().find(is_writer) {
         return report(world, no, "writers", &format!("writes to {name} while a process on host {other} does"));
     }
     let own = world.store(no).places.get(name).map_or(0, |files| files.version);
@@ -79,7 +79,7 @@ pub(crate) fn check_takeover(world: &mut World, no: HostNo, home: HostNo) {
 /// Checks that a home arms no standby that has booted and still has an old cut. Runs once a second.
 pub(crate) fn check_arming(world: &mut World, no: HostNo) {
     let Some(view) = world.hosts[no as usize].node.as_deref().map(Node::view) else { return };
-    let own = view.successions().iter().filter(|(_, record)| record.home == view.me());
+    let own = view.successions().of_node(view.me()).filter(|(_, record)| record.home == view.me());
     let armed: Vec<_> = own.filter_map(|(id, record)| Some((*id, *world.by_id.get(&record.standby()?)?))).collect();
     let before = world.data.failover.armed.insert(no, armed.iter().map(|(id, _)| *id).collect()).unwrap_or_default();
     if world.data.stalls.get(&no).is_some_and(|at| at + ARMING_TIME > world.now) {

@@ -70,6 +70,9 @@ impl World {
 
     /// Lets a process write to each of its volumes.
     pub(crate) fn write_data(&mut self, no: HostNo, volumes: Vec<VolumeName>) {
+        for name in &volumes {
+            self.data.failover.writers.entry(name.clone()).or_default().insert(no);
+        }
         if self.data.idle.contains(&no) {
             return;
         }
@@ -225,7 +228,8 @@ impl World {
             }
             Work::Upkeep(group, mut goals) => {
                 let Some(goal) = goals.pop_front() else { return self.report_set_aside(no, group) };
-                if self.pursue(&mut task, group, goal).is_ready() {
+                if let Poll::Ready(result) = self.pursue(&mut task, group, goal.clone()) {
+                    news = matches!(goal, Goal::Retire { .. }).then(|| self.describe_retirement(no, group, result));
                     task.work = Work::Upkeep(group, goals);
                 }
             }

@@ -4,9 +4,9 @@ use std::ops::ControlFlow;
 use std::task::Poll;
 
 use dunlin_core::Node;
-use dunlin_core::contract::{CopyReport, Input, MoveFailure};
-use dunlin_core::data::copies::{Goal, Holder, InTheWay, Operation, OperationError, UPKEEP};
-use dunlin_gossip::model::{GroupId, PointKind, VolumeName};
+use dunlin_core::contract::{CopyReport, Input, MoveFailure, SetAsidePoint, StuckCopy};
+use dunlin_core::data::copies::{Goal, Holder, InTheWay, Operation, OperationError, UPKEEP, find_unlisted};
+use dunlin_gossip::model::{ChangedFiles, GroupId, PointKind, VolumeName};
 
 use crate::check::{p12_data, p14_restore};
 use crate::world::World;
@@ -33,12 +33,16 @@ impl World {
     }
 
     pub(super) fn report_set_aside(&mut self, no: HostNo, group: GroupId) {
-        for point in self.store(no).list_points(group).into_iter().filter(|point| point.kind == PointKind::SetAside) {
-            self.feed(
-                no,
-                Input::Copy(Box::new(CopyReport::SetAside { group, point: point.id, volumes: point.volumes })),
-            );
+        let Some(node) = self.hosts[no as usize].node.as_deref() else { return };
+        for (point, _) in find_unlisted(node.view(), group, &self.store(no).list_points(group)) {
+            let point = SetAsidePoint { group, id: point.id, volumes: point.volumes, changes: ChangedFiles::default() };
+            self.feed(no, Input::Copy(Box::new(CopyReport::SetAside(point))));
         }
+    }
+
+    pub(super) fn describe_retirement(&self, no: HostNo, group: GroupId, result: Result<(), MoveFailure>) -> Input {
+        let volumes = self.store(no).copies.get(&group).into_iter().flat_map(|cut| cut.roots().into_keys()).collect();
+        Input::Copy(Box::new(CopyReport::Retired(group, result.map_err(|failure| StuckCopy { volumes, failure }))))
     }
 
     /// The stream or the goal that has a host's copy for itself.

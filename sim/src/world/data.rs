@@ -66,6 +66,8 @@ pub(crate) struct FailoverTruth {
     pub(crate) is_overridden: bool,
     /// The last write to each volume, on any host.
     pub(crate) latest: BTreeMap<VolumeName, Version>,
+    /// The hosts that have ever started a process with each volume.
+    pub(crate) writers: BTreeMap<VolumeName, BTreeSet<HostNo>>,
     /// The copies that have been put in their place, and not written to yet.
     pub(crate) installed: BTreeSet<(HostNo, VolumeName)>,
     /// Each host's boot, and since when its agent has been well.

@@ -13,7 +13,7 @@ use crate::hash::{hash64, mix};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 
-/// The most branches that data remembers. Earlier cuts are compared by their numbers alone.
+/// The most branches that data remembers.
 const MAX_BRANCHES: usize = 24;
 
 /// Identifies the cuts that one run of an agent sends to one node.
@@ -72,6 +72,19 @@ impl Lineage {
     pub fn has_left(&self, cut: &Mark) -> bool {
         self.last_start()
             .is_some_and(|start| !self.contains(cut) && !cut.includes(&self.mark_at(start.saturating_add(1))))
+    }
+
+    /// True if a cut lies before all branches that this lineage still remembers.
+    #[must_use]
+    pub fn has_forgotten(&self, cut: &Mark) -> bool {
+        // The newest branch may have been dropped again, because it got no cut.
+        self.0.len() >= MAX_BRANCHES - 1 && self.find_branch(cut.number).is_none()
+    }
+
+    /// True if its next cuts belong to this branch.
+    #[must_use]
+    pub fn ends_on(&self, id: BranchId) -> bool {
+        self.0.last().is_some_and(|last| last.id == id)
     }
 
     fn find_branch(&self, number: u64) -> Option<Branch> {
@@ -169,12 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn cut_from_before_the_known_branches_counts_as_an_ancestor() {
+    fn cut_from_before_the_known_branches_is_forgotten() {
         let first = Mark::default().continue_on(BranchId(0)).mark_at(1);
         let last = (2..100).fold(first.clone(), |mark, id| mark.continue_on(BranchId(id)).mark_at(id.into()));
         assert_eq!(last.lineage.0.len(), MAX_BRANCHES);
         assert!(last.includes(&first));
         assert!(!last.surely_includes(&first));
+        assert!(last.lineage.has_forgotten(&first));
+        assert!(!last.lineage.has_forgotten(&last));
     }
 
     #[test]

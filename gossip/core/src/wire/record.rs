@@ -8,6 +8,7 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::any::Any;
 use core::fmt;
 
 use once_cell::race::OnceBox;
@@ -157,8 +158,8 @@ struct Parsed {
 
 /// Data that only some records have. It shares one box, so that it does not enlarge all other records.
 enum Extra {
-    /// The causal context of a many-writer record. It is set at construction.
-    Context(Box<Context>),
+    /// The causal context of a many-writer record, which is set at construction, and its shared payload.
+    Context(Box<Context>, OnceBox<Arc<dyn Any + Send + Sync>>),
     /// The payloads that every node reads repeatedly. They are decoded on first use.
     Header(Arc<NodeHeader>),
     Allocation(Arc<Allocation>),
@@ -190,7 +191,9 @@ impl Parsed {
     /// walk and lookup needs them.
     fn new(id: RecordId, stamp: Stamp, hlc: Hlc, payload_at: Option<usize>) -> Self {
         let (sequence, extra) = match stamp {
-            Stamp::Context(context) => (Default::default(), OnceBox::with_value(Box::new(Extra::Context(context)))),
+            Stamp::Context(context) => {
+                (Default::default(), OnceBox::with_value(Box::new(Extra::Context(context, OnceBox::new()))))
+            }
             Stamp::Sequence { generation, sequence } => ((generation, sequence), OnceBox::new()),
             Stamp::Fact { .. } => (Default::default(), OnceBox::new()),
         };
@@ -268,7 +271,7 @@ impl Record {
     /// The author and causal context of a many-writer record.
     #[must_use]
     pub fn context(&self) -> Option<&Context> {
-        if let Some(Extra::Context(context)) = self.0.extra.get() { Some(context) } else { None }
+        if let Some(Extra::Context(context, _)) = self.0.extra.get() { Some(context) } else { None }
     }
 
     /// The generation and sequence number of a one-writer record.
@@ -296,6 +299,18 @@ impl Record {
         codec::decode_known(self.payload()?).ok().map(|(value, _)| value)
     }
 
+    /// The payload of a many-writer record, decoded once. All simulated nodes that have the record share that value.
+    #[must_use]
+    pub fn read_shared<T: DeserializeOwned + Any + Send + Sync>(&self) -> Option<Arc<T>> {
+        let Extra::Context(_, cache) = self.extra() else { return self.read_as().map(Arc::new) };
+        if let Some(value) = cache.get() {
+            return Arc::clone(value).downcast().ok();
+        }
+        let value: Arc<T> = Arc::new(self.read_as()?);
+        cache.get_or_init(|| Box::new(Arc::<T>::clone(&value)));
+        Some(value)
+    }
+
     fn extra(&self) -> &Extra {
         self.0.extra.get_or_init(|| Box::new(Extra::of(self.0.id.kind, self.payload())))
     }
@@ -311,7 +326,7 @@ impl Record {
     pub(crate) fn peek_header(&self) -> Option<Arc<NodeHeader>> {
         match self.0.extra.get() {
             Some(Extra::Header(header)) => Some(Arc::clone(header)),
-            Some(Extra::Context(_) | Extra::Allocation(_) | Extra::None) => None,
+            Some(Extra::Context(..) | Extra::Allocation(_) | Extra::None) => None,
             None => decode_known_fields(self.payload()?),
         }
     }

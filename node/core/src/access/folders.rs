@@ -14,9 +14,8 @@ use dunlin_gossip::model::{Grant, MountSource, Service, ServiceName, ServiceSpec
 
 use crate::contract::{AccessRejection, DeployOptions};
 use crate::data::deploy::LocalPath;
-use crate::data::deploy::facts::lineage;
 use crate::view::View;
-use crate::view::mounts::{is_within, normalize};
+use crate::view::mounts::{is_within, list_enclosing, normalize};
 
 /// The folder that has a folder for each stack. Only root may enter it.
 pub const ROOT: &str = "/var/lib/dunlin-stacks";
@@ -69,7 +68,7 @@ pub fn relocate(
         }
     }
     for (inner, is_inner_written) in &is_written {
-        let mut outers = lineage(inner).filter(|outer| outer != inner);
+        let mut outers = list_enclosing(inner).filter(|outer| outer != inner);
         if let Some(outer) = outers.find(|outer| is_written.get(outer).is_some_and(|it| *it || *is_inner_written)) {
             return Err(AccessRejection::NestedPaths { outer: outer.to_string(), inner: inner.to_string() });
         }

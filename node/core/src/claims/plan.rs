@@ -21,6 +21,13 @@ pub(super) fn plan(
     now: Instant,
     wall: Wall,
 ) -> (Plan, BTreeMap<usize, Prospect>) {
+    let is_elsewhere = |it: &WaitingReplica<'_>| {
+        cluster.view.find_data_home(it.replica, it.spec).is_some_and(|home| home != cluster.me)
+    };
+    if waiting.iter().all(is_elsewhere) {
+        return (Plan { places: alloc::vec![None; waiting.len()], ..Plan::default() }, BTreeMap::new());
+    }
+
     let since = |index: usize| waiting.get(index).and_then(|waiting| schedule.since(waiting.replica));
     let is_old = |index| since(index).is_some_and(|since| since + rules::wait(placement::K, step) <= now);
     if !(0..waiting.len()).any(is_old)

@@ -130,8 +130,14 @@ impl Scheduler {
             let free_since = if is_held { round.isolated_until } else { round.free_since };
             let fits_nowhere = round.nowhere.binary_search(&index).is_ok();
             // Each node restarts a ladder when it learns of free room. Nodes after the first position wait longer, in
-            // case the first node learns of it late.
-            let delay = if position == Some(0) { step } else { step * 2 };
+            // case the first node learns of it late. The home of a replica's data has no rival.
+            let delay = match position {
+                Some(0) if cluster.view.find_data_home(replica, &unowned.current.service.spec).is_some() => {
+                    Duration::ZERO
+                }
+                Some(0) => step,
+                _ => step * 2,
+            };
             let since = self.schedule.record_placement(replica, fits_nowhere, delay, now).max(free_since);
             let next_look = match position.map(|position| since + rules::wait(position, step)) {
                 Some(at) if at > now => {
@@ -214,7 +220,9 @@ impl Scheduler {
             };
             // Without a majority no node could run it, so it must not take room in the plan.
             let lacks_majority = current.service.spec.prefer == Prefer::Majority && !has_majority;
-            if isolated_until > now && view.highest_epoch(&replica).is_some() {
+            if view.find_data_home(&replica, &current.service.spec).is_some_and(|home| !view.is_up(home)) {
+                self.schedule.park(&replica);
+            } else if isolated_until > now && view.highest_epoch(&replica).is_some() {
                 self.schedule.reschedule(&replica, Some(isolated_until));
             } else if lacks_majority || awaits_cluster_clock(cluster, &replica) {
                 self.schedule.reschedule(&replica, Some(now + RETRY));

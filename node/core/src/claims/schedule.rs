@@ -237,6 +237,14 @@ impl Schedule {
         from
     }
 
+    /// Records that a replica fits nowhere, whatever room becomes free. It joins no plan before the next sweep.
+    pub(super) fn park(&mut self, replica: &ReplicaKey) {
+        if let Some(wait) = self.waiting.get_mut(replica) {
+            wait.placement.has_no_node = true;
+            wait.preemptors.has_no_node = true;
+        }
+    }
+
     /// The rank of a waiting replica among those of equal priority; the lowest is placed first. A replica that once fit
     /// nowhere comes before newer ones, which could otherwise always take the room that it waits for. Slots of a job
     /// keep their order.

@@ -118,15 +118,32 @@ pub enum CopyReport {
     OldData(OldDataId, OldDataOutcome),
     /// This node's copy of a group. None if it has no whole cut, or does not know the age of that.
     Inspected(GroupId, Option<CopyAtRest>),
-    /// This node has a point that stays until an operator deletes it. The shell repeats this.
-    SetAside {
-        /// The group whose history has it.
-        group: GroupId,
-        /// Its id.
-        point: String,
-        /// Its volumes and folders.
-        volumes: Vec<VolumeName>,
-    },
+    /// This node has a point that stays until an operator deletes it. The shell repeats this until a record lists it.
+    SetAside(SetAsidePoint),
+    /// The result of the last attempt to give up a group's copy, if no node needs that.
+    Retired(GroupId, Result<(), StuckCopy>),
+}
+
+/// A point with writes that the live data may lack.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SetAsidePoint {
+    /// The group whose history has it.
+    pub group: GroupId,
+    /// Its id.
+    pub id: String,
+    /// Its volumes and folders.
+    pub volumes: Vec<VolumeName>,
+    /// The files in which it differs from the last ancestor of the live data in that history.
+    pub changes: ChangedFiles,
+}
+
+/// A copy that no node needs, and that cannot become a point. It may be a fork.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StuckCopy {
+    /// Its volumes and folders.
+    pub volumes: Vec<VolumeName>,
+    /// The cause.
+    pub failure: MoveFailure,
 }
 
 /// The last cut of a copy.

@@ -22,6 +22,7 @@ mod wait;
 
 pub use copies::{
     Comparison, CopyAtRest, CopyCommand, CopyReport, FeedOutcome, GrantHorizon, OldDataOutcome, OldDataStep,
+    SetAsidePoint, StuckCopy,
 };
 pub use driver::{
     AddressReport, Adopted, ContainerNames, DataOrigin, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit,

@@ -26,6 +26,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointKind, VolumeName};
 use dunlin_gossip::time::Wall;
+pub use history::find_unlisted;
 pub use retention::Ages;
 
 use crate::contract::MoveFailure;

@@ -82,7 +82,7 @@ pub(crate) struct FailoverEffects {
 /// True if a guard may have killed an allocation, because its data needs a lease that this node lacks.
 pub(crate) fn lacks_lease(situation: Situation<'_>, own: &OwnAllocation) -> bool {
     let Situation { cluster: Snapshot { view, .. }, voters, tenures, now } = situation;
-    let mut bound = view.successions().iter().filter(|(_, record)| binds(view, voters, record));
+    let mut bound = view.successions().of_node(view.me()).filter(|(_, record)| binds(view, voters, record));
     bound.any(|(id, record)| {
         overlaps(&record.members, &own.reach(view)) && !tenures.get(id).is_some_and(|tenure| tenure.is_held(now))
     })
@@ -256,8 +256,10 @@ impl Failover {
         };
 
         let guarded = self.duties.iter().filter(|(_, duty)| duty.is_guarding() && overlaps(&duty.members, &names));
-        let bound =
-            view.successions().iter().filter(|(_, it)| binds(view, voters, it) && overlaps(&it.members, &names));
+        let bound = view
+            .successions()
+            .of_node(view.me())
+            .filter(|(_, it)| binds(view, voters, it) && overlaps(&it.members, &names));
         find_successor(view, view.me(), &names).is_some()
             || !guarded.map(|(id, _)| id).chain(bound.map(|(id, _)| id)).all(is_safe)
     }
@@ -276,7 +278,7 @@ impl Failover {
             self.duties.get(id).is_some_and(Duty::is_guarding)
                 && tenures.get(id).is_some_and(|tenure| tenure.is_chosen(record.term, now))
         };
-        let records = view.successions().iter().filter(|(_, record)| overlaps(&record.members, &names));
+        let records = view.successions().of_node(view.me()).filter(|(_, record)| overlaps(&record.members, &names));
         let mut bound = records.filter(|(_, record)| binds(view, voters, record));
         // The new homes may arrive before the scheduler has given the claim up.
         let has_left = |name: &VolumeName| view.volumes().get(name).is_some_and(|home| home.node != view.me());
@@ -316,7 +318,7 @@ impl Failover {
             self.plan(situation, must_wait, wall, &mut effects);
         }
         let standbys = self.standbys.get_or_insert_default();
-        let own = view.successions().iter().filter(|(_, it)| it.home == cluster.me || it.standby() == Some(cluster.me));
+        let own = view.successions().of_node(cluster.me);
         let known = standbys.keys().chain(self.duties.keys()).chain(self.watches.keys());
         let ids: BTreeSet<GroupId> = own.map(|(id, _)| id).chain(known).copied().collect();
         let mut due = (!ids.is_empty() || must_wait).then(|| now + TICK);
@@ -357,7 +359,7 @@ impl Failover {
             return None;
         }
         self.save_ages_at = now + AGE_PAUSE;
-        let armed = view.successions().iter().filter(|(_, record)| record.standby() == Some(view.me()));
+        let armed = view.successions().of_node(view.me()).filter(|(_, record)| record.standby() == Some(view.me()));
         let groups: Vec<GroupId> = armed.map(|(id, _)| *id).collect();
         (!groups.is_empty()).then_some(CopyCommand::SaveAges(groups))
     }
@@ -366,14 +368,25 @@ impl Failover {
     fn plan(&mut self, situation: Situation<'_>, must_wait: bool, wall: Wall, effects: &mut FailoverEffects) {
         let Situation { cluster: Snapshot { me, view, gossip, .. }, voters, now, .. } = situation;
         self.plan_at = now + PLAN_PAUSE;
-        let own = view.data_groups().iter().filter(|(_, group)| group.home == me && view.wants_failover(group));
+        let own = view.groups_on(me).filter(|(_, group)| view.wants_failover(group));
         self.standbys =
             Some(own.map(|(id, group)| (*id, find_standby(view, voters, *id, group, Some(wall)))).collect());
-        for (id, record) in view.successions().iter().filter(|_| !must_wait) {
+        if must_wait {
+            return;
+        }
+
+        for record in view.successions().of_data(view.disputed_volumes()).into_values() {
             effects.batch.extend(takeover::overrule_late_handover(situation.cluster, record));
-            let is_mine = record.home == me || (gossip.roster().is_removed(record.home) && voters.contains(&me));
-            let is_used = || view.data_groups().contains_key(id) || self.duties.contains_key(id);
-            if is_mine && !is_used() && !conditions::is_in_force(view, record) {
+        }
+        let mut own: Vec<_> = view.successions().of_node(me).filter(|(_, record)| record.home == me).collect();
+        if voters.contains(&me) {
+            own.extend(
+                view.successions().iter().filter(|(_, it)| it.home != me && gossip.roster().is_removed(it.home)),
+            );
+        }
+        for (id, record) in own {
+            let is_used = view.data_groups().contains_key(id) || self.duties.contains_key(id);
+            if !is_used && !conditions::is_in_force(view, record) {
                 effects.batch.push((RecordId::succession(*id), None));
             }
         }

@@ -266,7 +266,7 @@ fn volumes_to_protect(cluster: Snapshot<'_>) -> BTreeSet<VolumeName> {
             volumes.into_iter().filter(|volume| current.service.mode.is_global() || has_data_here(cluster, volume)),
         );
     }
-    for (volume, home) in view.volumes().iter().filter(|(_, home)| home.node == me) {
+    for (volume, home) in view.volumes_on(me) {
         if let Some(implicit) = &home.implicit
             && view.services_owning(&implicit.owner).next().is_some()
         {
@@ -288,7 +288,7 @@ pub(crate) fn data_here(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &Serv
 /// True if `node` is down and some vacant home is on a down node. Homes on other down nodes count too, because `node`
 /// may have been responsible for releasing those homes.
 pub(crate) fn may_have_orphaned(view: &View, node: NodeId) -> bool {
-    !view.is_up(node) && view.volumes().values().any(|home| home.vacant && !view.is_up(home.node))
+    !view.is_up(node) && view.vacant_homes().any(|(_, home)| !view.is_up(home.node))
 }
 
 /// Builds the batch that releases the vacant homes of down or removed nodes. Homes with data stay.
@@ -301,7 +301,7 @@ pub(crate) fn release_orphans(cluster: Snapshot<'_>) -> Batch {
             && home.vacant
             && !claims.any(|(node, _, alloc)| node == home.node && alloc.endpoint.is_some())
     };
-    let orphans = view.volumes().iter().filter(|(volume, home)| is_orphan(volume, home));
+    let orphans = view.vacant_homes().filter(|(volume, home)| is_orphan(volume, home));
     let next =
         |volume: &VolumeName| all_homes(cluster, volume).into_iter().filter(|home| !is_orphan(volume, home)).min();
     orphans.map(|(volume, _)| (RecordId::volume(volume), next(volume).map(|home| codec::encode(&home)))).collect()

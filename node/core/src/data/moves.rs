@@ -6,7 +6,7 @@
 //! the copy is in its place. A promotion and a restore take the same steps with another copy, on one node.
 //! `docs/src/design/moves.md` has the invariants.
 
-mod handover;
+pub(crate) mod handover;
 pub(crate) mod orders;
 mod step;
 
@@ -259,7 +259,7 @@ impl Mover {
             let is_in_place = self.runs.get(id).is_some_and(|run| run.phase == Phase::Done || removes(run));
             order.to == me && order.state != MoveState::Withdrawn && !is_in_place && ties.iter().any(is_due)
         };
-        self.runs.values().any(is_leaving) || view.moves().iter().any(is_arriving)
+        self.runs.values().any(is_leaving) || view.moves().of_node(me).any(is_arriving)
     }
 
     /// True if a service has just arrived with its data, and a dependency that came with it is not far enough yet.
@@ -337,7 +337,7 @@ impl Mover {
                 false
             }
         });
-        for (id, order) in orders.iter().filter(|(_, order)| takes_part(cluster, order)) {
+        for (id, order) in list_own_orders(cluster) {
             let mut run = self.runs.remove(id).unwrap_or_else(|| Run::new(now));
             let mut step = Step {
                 cluster,
@@ -373,12 +373,15 @@ impl Mover {
     }
 }
 
-/// True if this node is the source or the target of an order, or else has its data since both were removed.
-fn takes_part(cluster: Snapshot<'_>, order: &MoveOrder) -> bool {
-    let ends = [order.from, order.to];
-    let is_here = |name| cluster.view.volumes().get(name).is_some_and(|home| home.node == cluster.me);
-    ends.contains(&cluster.me)
-        || (ends.iter().all(|node| cluster.gossip.roster().is_removed(*node)) && order.members.keys().any(is_here))
+/// The orders of which this node is the source or the target, or else has the data since both were removed.
+fn list_own_orders(cluster: Snapshot<'_>) -> BTreeMap<&MoveId, &MoveOrder> {
+    let Snapshot { me, view, gossip, .. } = cluster;
+    if view.moves().is_empty() {
+        return BTreeMap::new();
+    }
+    let of_own_data = view.volumes_on(me).flat_map(|(name, _)| view.moves_of(name));
+    let orphaned = of_own_data.filter(|(_, it)| [it.from, it.to].iter().all(|node| gossip.roster().is_removed(*node)));
+    view.moves().of_node(me).chain(orphaned).collect()
 }
 
 /// True if a run's last write removes its order.

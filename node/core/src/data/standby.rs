@@ -119,7 +119,7 @@ impl Protector {
 
     /// This node's groups of which the standby has, or may have, a later state.
     pub(crate) fn doubtful_groups<'a>(&'a self, view: &'a View, now: Instant) -> impl Iterator<Item = &'a DataGroup> {
-        let own = view.data_groups().iter().filter(|(_, group)| group.home == view.me() && group.standby.is_some());
+        let own = view.groups_on(view.me()).filter(|(_, group)| group.standby.is_some());
         let held = own.filter(move |(id, _)| match self.feeds.get(id) {
             Some(feed) => feed.holds_services(),
             None if self.plans.is_none() => now < self.booted + BOOT_WAIT,
@@ -155,10 +155,11 @@ impl Protector {
                 self.old_data.on_renamed(path);
                 true
             }
-            CopyReport::SetAside { group, point, volumes } => {
-                self.old_data.on_point(group, point, volumes);
+            CopyReport::SetAside(point) => {
+                self.old_data.on_point(point);
                 true
             }
+            CopyReport::Retired(group, result) => self.old_data.on_retired(group, result),
             CopyReport::Feed { group, attempt, outcome } => {
                 let Some(feed) = self.feeds.get_mut(&group).filter(|feed| feed.is_running(attempt)) else { return };
                 if let FeedOutcome::Excluded(volume, why) = &outcome {
@@ -224,7 +225,7 @@ impl Protector {
             }
         }
         let has_old_data = self.old_data.update(cluster, now, &mut effects);
-        let has_data = view.volumes().values().any(|home| home.node == cluster.me);
+        let has_data = view.volumes_on(cluster.me).next().is_some();
         if effects.batch.is_empty() && !self.feeds.values().any(Feed::is_waiting) {
             let pause = if has_old_data || !self.feeds.is_empty() { TICK } else { PLAN_PAUSE };
             self.due = (has_old_data || (has_data && !view.copies.is_empty())).then(|| now + pause);

@@ -95,10 +95,7 @@ impl Node {
             Change::Move => self.protector.mark_changed(),
             Change::Group { id, before } => self.on_group(id, before.as_deref(), now),
             Change::Protection => self.protector.on_protection(),
-            Change::OldData => {
-                self.protector.mark_changed();
-                self.scheduler.sweep(now);
-            }
+            Change::OldData { id, before } => self.on_old_data(id, before.as_deref(), now),
             Change::Succession { id, before } => self.on_succession(id, before.as_deref(), now),
             Change::VirtualAddress { service, from, to } => {
                 self.log.service(&service, NetworkEvent::VirtualAddressChanged { from, to });

@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{Concern, CopyState, DataGroup, GroupId, VolumeName};
+use dunlin_gossip::model::{Concern, CopyState, DataGroup, Fate, GroupId, OldData, OldDataId, VolumeName};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
@@ -25,6 +25,18 @@ impl Node {
             && let Ok((_, seq)) = self.gossip.write_internal(now, wall, effects.batch, &mut self.gossip_out)
         {
             self.protector.record_write(seq);
+        }
+    }
+
+    pub(super) fn on_old_data(&mut self, id: OldDataId, before: Option<&OldData>, now: Instant) {
+        self.protector.mark_changed();
+        self.scheduler.sweep(now);
+
+        if let Some(old @ OldData { fate: Fate::SetAside, point: Some(point), .. }) = self.view.copies.old_data.get(&id)
+            && before.is_none_or(|before| before.point.is_none())
+        {
+            let volumes = old.members.keys().cloned().collect();
+            self.log.node(old.node, DesiredEvent::WritesSetAside { volumes, point: point.clone() });
         }
     }
 

@@ -126,7 +126,10 @@ impl Node {
             self.failover.mark_changed(&self.view, now);
         }
 
-        let Some(record) = after else { return };
+        let Some(record) = after else {
+            self.majority.saved_terms.remove(&id);
+            return;
+        };
         let names = |data: &MovedData| data.keys().cloned().collect();
         let event = match (before, record.state) {
             (Some(before), _) if before.takeovers != record.takeovers && before.home != record.home => {

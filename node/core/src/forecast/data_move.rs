@@ -27,12 +27,22 @@ fn find_other_writer<'a>(view: &'a View, set: &DataSet, node: NodeId) -> Option<
     })
 }
 
+/// True if a service runs, and other replicas can keep it off a node that has room. A forecast costs as much as a plan
+/// for the whole cluster, and says nothing about replicas that wait already.
+fn needs_forecast(view: &View, key: &ServiceKey) -> bool {
+    let Some(spec) = view.services().get(key).map(|current| &current.service.spec) else { return false };
+    let has_ports = !spec.port_ranges.is_empty() || spec.ports.iter().any(|port| port.published.is_some());
+    let has_rules = placement::has_hard_rules(&spec.placing) || view.affects_placement(key);
+    view.of_service(key).any(|(node, ..)| view.is_up(node))
+        && (has_ports || has_rules || !spec.placing.devices.is_empty())
+}
+
 /// Why the services of a set could not run on a node. None if they all could.
 pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<String> {
-    let Some(candidate) = view.each_candidate().find(|candidate| candidate.node == to) else {
+    let Some(candidate) = view.find_candidate(to) else {
         return Some("the node is down".to_string());
     };
-    let mut there = view.volumes().iter().filter(|(_, home)| home.node == to).map(|(name, _)| name);
+    let mut there = view.volumes_on(to).map(|(name, _)| name);
     if let Some(other) = there.find(|other| set.members.keys().any(|name| are_nested(name, other))) {
         return Some(format!("{other} is in use there, and overlaps the data that would move"));
     }
@@ -57,6 +67,10 @@ pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<St
     if !candidate.room.holds(&needed) {
         return Some("there is no room for all its services".to_string());
     }
+    if !set.services.iter().any(|key| needs_forecast(view, key)) {
+        return None;
+    }
+
     let mut after = view.clone();
     for (volume, home) in set.members.keys().filter_map(|volume| view.volumes().get_key_value(volume)) {
         after.set_home(volume, Some(Home { node: to, ..home.clone() }));

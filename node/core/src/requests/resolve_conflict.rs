@@ -14,7 +14,8 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
 use crate::contract::{AgentRejection, Reply, RequestRejection};
-use crate::data::standby::old_data::record_choice;
+use crate::data::moves::handover::{Handover, Start};
+use crate::data::standby::old_data::record_overruled;
 use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::view;
@@ -60,11 +61,17 @@ impl Node {
                 Ok(batch)
             }
             (Class::ManyWriters, Kind::VOLUME, _) => {
-                let mut batch = Vec::from([(register.clone(), value)]);
-                if let Some(home) = kept.read_as::<Home>() {
-                    batch.extend(record_choice(self.snapshot(), &VolumeName(key.to_string()), home.node));
-                }
-                Ok(batch)
+                let Some(home) = kept.read_as::<Home>() else { return Ok(Vec::from([(register.clone(), value)])) };
+                let volume = VolumeName(key.to_string());
+                let handover = Handover {
+                    to: home.node,
+                    name: home.name.clone(),
+                    since: None,
+                    start: Start::MaybeEarlier(None),
+                    left: record_overruled(self.snapshot(), &volume, home.node),
+                    homes: [(volume, home)].into(),
+                };
+                Ok(handover.into_batch(&self.view))
             }
             (Class::ManyWriters, ..) => Ok(Vec::from([(register.clone(), value)])),
             (Class::OneWriter | Class::GrowOnly, ..) => Err(RequestRejection::CannotConflict.into()),

@@ -14,7 +14,8 @@ use crate::contract::{Rejection, Reply, VolumeRejection};
 use crate::data::failover::conditions::{find_successor, is_in_force, overlaps};
 use crate::data::homes::implicit::set_superseded;
 use crate::data::homes::{batch_of, home_of, home_stamp};
-use crate::data::standby::old_data::record_choice;
+use crate::data::moves::handover::{Handover, Start};
+use crate::data::standby::old_data::record_overruled;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::{listed, node_name};
 use crate::view::View;
@@ -133,19 +134,25 @@ pub(crate) fn set_home(
     };
     let admitted = cluster.require_member(node)?;
     let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
-    let home = Home {
-        name: Some(header.map_or(admitted.name, |header| header.name.clone())),
-        earliest: before.map(Home::first_since),
-        seed: before.and_then(|before| before.seed),
-        implicit: implicit.map(|implicit| ImplicitData { is_superseded: false, ..implicit.clone() }),
-        ..Home::new(home_stamp(cluster, wall), node, before.map_or(stack, |before| before.stack.clone()))
-    };
-    let mut homes = Vec::from([(volume.clone(), Some(home))]);
     for (other, home) in others {
         check_idle(view, other, home)?;
-        homes.extend(set_superseded(other, home, true));
     }
-    Ok([batch_of(&homes), record_choice(cluster, volume, node)].concat())
+
+    let since = home_stamp(cluster, wall);
+    let chosen = Home {
+        vacant: false,
+        implicit: implicit.map(|implicit| ImplicitData { is_superseded: false, ..implicit.clone() }),
+        ..before.cloned().unwrap_or_else(|| Home::new(since, node, stack))
+    };
+    let handover = Handover {
+        homes: [(volume.clone(), chosen)].into(),
+        to: node,
+        name: Some(header.map_or(admitted.name, |header| header.name.clone())),
+        since: Some(since),
+        start: Start::MaybeEarlier(None),
+        left: record_overruled(cluster, volume, node),
+    };
+    Ok(handover.into_batch(view))
 }
 
 /// The batch that detaches implicit data, and all other data of its owner. The next start then gets a new volume or

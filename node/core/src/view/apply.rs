@@ -9,8 +9,8 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Affinity, Allocation, DataGroup, GroupId, PlacementRules, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName,
-    SizeDecision, StackManifest, StackName, Succession, Token, TokenId, VolumeName,
+    Affinity, Allocation, DataGroup, GroupId, OldData, OldDataId, PlacementRules, ReplicaKey, RevisionId, Service,
+    ServiceKey, ServiceName, SizeDecision, StackManifest, StackName, Succession, Token, TokenId, VolumeName,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
@@ -93,18 +93,18 @@ pub(crate) enum Change {
         /// The group.
         id: GroupId,
         /// The previous value.
-        before: Option<Box<DataGroup>>,
+        before: Option<Arc<DataGroup>>,
     },
     /// The protection of a volume or of the cluster was set.
     Protection,
     /// A record of old data was added, changed or removed.
-    OldData,
+    OldData { id: OldDataId, before: Option<Arc<OldData>> },
     /// The record of a group's failover was added, changed or removed.
     Succession {
         /// The group.
         id: GroupId,
         /// The previous value.
-        before: Option<Box<Succession>>,
+        before: Option<Arc<Succession>>,
     },
     /// A service has another virtual address.
     VirtualAddress {

@@ -1,8 +1,8 @@
 //! Tracks the protection of data, the groups that have a standby, and the data that former homes still have.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
@@ -15,10 +15,10 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 use serde::de::DeserializeOwned;
 
-use super::View;
 use super::apply::Change;
 use super::moves::are_nested;
 use super::network::values;
+use super::{Table, View};
 use crate::view::headers::{header_of, is_older};
 
 /// The records about second copies.
@@ -26,9 +26,9 @@ use crate::view::headers::{header_of, is_older};
 pub(crate) struct Copies {
     /// The protection of each volume that has its own, and that of the cluster under `None`.
     pub(crate) protections: BTreeMap<Option<VolumeName>, Protection>,
-    pub(crate) groups: BTreeMap<GroupId, DataGroup>,
-    pub(crate) old_data: BTreeMap<OldDataId, OldData>,
-    pub(crate) successions: BTreeMap<GroupId, Succession>,
+    pub(crate) groups: Table<GroupId, DataGroup>,
+    pub(crate) old_data: Table<OldDataId, OldData>,
+    pub(crate) successions: Table<GroupId, Succession>,
     pub(crate) backup_targets: BTreeMap<String, BackupTarget>,
 }
 
@@ -49,13 +49,23 @@ fn replace<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Opt
 impl View {
     /// The groups of data that has a standby, or should have one.
     #[must_use]
-    pub const fn data_groups(&self) -> &BTreeMap<GroupId, DataGroup> {
+    pub const fn data_groups(&self) -> &Table<GroupId, DataGroup> {
         &self.copies.groups
+    }
+
+    /// The groups whose home is a node.
+    pub fn groups_on(&self, node: NodeId) -> impl Iterator<Item = (&GroupId, &DataGroup)> {
+        self.copies.groups.of_node(node).filter(move |(_, group)| group.home == node)
+    }
+
+    /// The records of a node's old data.
+    pub(crate) fn old_data_on(&self, node: NodeId) -> impl Iterator<Item = &OldData> {
+        self.copies.old_data.of_node(node).map(|(_, old)| old)
     }
 
     /// The records of the groups that are armed, or have been.
     #[must_use]
-    pub const fn successions(&self) -> &BTreeMap<GroupId, Succession> {
+    pub const fn successions(&self) -> &Table<GroupId, Succession> {
         &self.copies.successions
     }
 
@@ -107,8 +117,8 @@ impl View {
     #[must_use]
     pub fn group_of(&self, volume: &VolumeName) -> Option<(GroupId, &DataGroup)> {
         let home = self.volumes.get(volume)?;
-        let mut groups = self.copies.groups.iter().map(|(id, group)| (*id, group));
-        groups.find(|(_, group)| group.home == home.node && group.members.get(volume) == Some(&home.since))
+        let mut groups = self.groups_on(home.node).map(|(id, group)| (*id, group));
+        groups.find(|(_, group)| group.members.get(volume) == Some(&home.since))
     }
 
     /// The protection of a volume, unless it is off.
@@ -132,11 +142,16 @@ impl View {
 
     /// The group on a node whose home starts no replica of a service for now, as its record says.
     pub(crate) fn holding_group(&self, node: NodeId, service: &ServiceKey, spec: &ServiceSpec) -> Option<&DataGroup> {
-        self.copies.groups.values().find(|group| {
+        self.groups_on(node).map(|(_, group)| group).find(|group| {
             (matches!(group.state, CopyState::Diverged(_)) || group.concerns.contains_key(&Concern::Waiting))
-                && group.home == node
                 && self.ties(service, spec).iter().any(|name| group.members.contains_key(name))
         })
+    }
+
+    /// True if a record lists a set-aside point of this node, or has no point yet and may be about to get this one.
+    pub(crate) fn lists_point(&self, group: GroupId, point: &str) -> bool {
+        let mut own = self.old_data_on(self.me).filter(|old| old.group == group && old.fate == Fate::SetAside);
+        own.any(|old| old.point.as_ref().map_or(!old.is_released, |known| known == point))
     }
 
     /// The members of old data that its node has not become the home of again.
@@ -148,7 +163,7 @@ impl View {
     /// A folder in or around old data whose home its node still is. `volume home` changes one home at a time.
     pub(crate) fn find_live_overlap(&self, old: &OldData) -> Option<&VolumeName> {
         let members = self.old_members(old);
-        let mut there = self.volumes.iter().filter(|(_, home)| home.node == old.node).map(|(live, _)| live);
+        let mut there = self.volumes_on(old.node).map(|(live, _)| live);
         there.find(|live| members.keys().any(|name| are_nested(name, live)))
     }
 
@@ -157,8 +172,7 @@ impl View {
         // Data that only waits for an operator's look may lie in or around data that is in use.
         let is_home = self.volumes.get(volume).is_some_and(|home| home.node == node);
         let is_harmless = |old: &OldData| is_home && (old.is_overruled || old.group == RENAMED);
-        let on_node = self.copies.old_data.values().filter(|old| old.node == node);
-        let mut in_place = on_node.filter(|old| !old.is_released && !is_harmless(old));
+        let mut in_place = self.old_data_on(node).filter(|old| !old.is_released && !is_harmless(old));
         in_place.find(|old| self.old_members(old).keys().any(|name| are_nested(name, volume)))
     }
 
@@ -189,31 +203,32 @@ impl View {
 
     pub(super) fn apply_group(&mut self, state: &State, id: &RecordId) -> Change {
         let Some((id, value)) = read_of_group(state, id) else { return Change::Unreadable };
-        let before = replace(&mut self.copies.groups, id, value);
-        Change::Group { id, before: before.map(Box::new) }
+        Change::Group { id, before: self.copies.groups.set(id, value) }
     }
 
     pub(super) fn apply_succession(&mut self, state: &State, id: &RecordId) -> Change {
         let Some((id, value)) = read_of_group(state, id) else { return Change::Unreadable };
-        let before = replace(&mut self.copies.successions, id, value);
-        Change::Succession { id, before: before.map(Box::new) }
+        Change::Succession { id, before: self.copies.successions.set(id, value) }
     }
 
     pub(super) fn apply_old_data(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
-        let value = record.map(Record::read_as);
+        let value = record.map(Record::read_shared);
         let (Ok(key), None | Some(Some(_))) = (<[u8; 8]>::try_from(&*id.key), &value) else {
             return Change::Unreadable;
         };
-        replace(&mut self.copies.old_data, OldDataId(u64::from_be_bytes(key)), value.flatten());
-        Change::OldData
+        let id = OldDataId(u64::from_be_bytes(key));
+        Change::OldData { id, before: self.copies.old_data.set(id, value.flatten()) }
     }
 }
 
 /// The group that a register is about, and the greatest of its concurrent values. None if any is unreadable.
-fn read_of_group<T: DeserializeOwned + Ord>(state: &State, id: &RecordId) -> Option<(GroupId, Option<T>)> {
+fn read_of_group<T: DeserializeOwned + Ord + Send + Sync + 'static>(
+    state: &State,
+    id: &RecordId,
+) -> Option<(GroupId, Option<Arc<T>>)> {
     let key = <[u8; 8]>::try_from(&*id.key).ok()?;
     let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
-    let values: Vec<T> = live.map(Record::read_as).collect::<Option<_>>()?;
+    let values: Vec<Arc<T>> = live.map(Record::read_shared).collect::<Option<_>>()?;
     Some((GroupId(u64::from_be_bytes(key)), values.into_iter().max()))
 }
 

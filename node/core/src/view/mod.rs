@@ -29,6 +29,7 @@ mod rollout;
 mod settle;
 mod sizes;
 mod stops;
+mod table;
 mod volume;
 mod wave;
 
@@ -60,6 +61,7 @@ pub(crate) use refusal::ActiveRefusals;
 pub use refusal::RefusalView;
 pub(crate) use rollout::merged_rollout;
 pub(crate) use sizes::merge_sizings;
+pub use table::{Subjects, Table};
 
 use self::claims::{Claim, Claims};
 use self::rollout::Rollouts;
@@ -101,7 +103,7 @@ pub struct View {
     origins: BTreeMap<StackName, NodeId>,
     stops: stops::Stops,
     sizings: BTreeMap<ServiceKey, Arc<Sizing>>,
-    moves: BTreeMap<MoveId, MoveOrder>,
+    moves: Table<MoveId, MoveOrder>,
     pub(crate) copies: copies::Copies,
     /// Services with `depends_on` whose revision in force has no known claim yet. True once they may start.
     dependents: BTreeMap<ServiceKey, bool>,
@@ -122,6 +124,9 @@ pub struct View {
     /// The nodes whose headers list a fault of their host.
     faulted: BTreeSet<NodeId>,
     volumes: BTreeMap<VolumeName, Home>,
+    volumes_by_node: BTreeSet<(NodeId, VolumeName)>,
+    /// The volumes whose home has no data yet.
+    vacant: BTreeSet<VolumeName>,
     /// The volumes with several concurrent homes.
     disputed: BTreeSet<VolumeName>,
     implicit: implicit::Index,
@@ -160,7 +165,7 @@ impl View {
             origins: BTreeMap::new(),
             stops: stops::Stops::default(),
             sizings: BTreeMap::new(),
-            moves: BTreeMap::new(),
+            moves: Table::default(),
             copies: copies::Copies::default(),
             dependents: BTreeMap::new(),
             nodes: PagedMap::new(),
@@ -175,6 +180,8 @@ impl View {
             drained: BTreeSet::new(),
             faulted: BTreeSet::new(),
             volumes: BTreeMap::new(),
+            volumes_by_node: BTreeSet::new(),
+            vacant: BTreeSet::new(),
             disputed: BTreeSet::new(),
             implicit: BTreeMap::new(),
             addressing: network::Addressing::default(),
@@ -385,7 +392,12 @@ impl View {
 
     /// This node as a placement candidate.
     pub(crate) fn own_candidate(&self) -> Option<Candidate<'_>> {
-        self.candidate(self.me, self.nodes.get(&self.me)?)
+        self.find_candidate(self.me)
+    }
+
+    /// A node as a placement candidate, if it is one.
+    pub(crate) fn find_candidate(&self, node: NodeId) -> Option<Candidate<'_>> {
+        self.candidate(node, self.nodes.get(&node)?)
     }
 
     fn candidate<'a>(&'a self, node: NodeId, known: &'a KnownNode) -> Option<Candidate<'a>> {

@@ -104,6 +104,11 @@ pub fn is_within(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || folder == "/")
 }
 
+/// A path and the folders above it, outermost first, without the root. The path may begin with a volume's name.
+pub(crate) fn list_enclosing(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').filter(|(end, _)| *end > 0).filter_map(|(end, _)| path.get(..end)).chain([path])
+}
+
 /// True if a mount's source is the socket of a container engine.
 #[must_use]
 pub fn is_engine_socket(mount: &Mount) -> bool {

@@ -2,6 +2,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
@@ -14,8 +15,8 @@ use dunlin_gossip::model::{
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
-use super::View;
 use super::apply::Change;
+use super::{Table, View};
 use crate::contract::Transfer;
 use crate::view::mounts::{is_engine_socket, is_within, normalize};
 
@@ -52,8 +53,15 @@ pub(crate) fn roots_of(members: &MovedData) -> MovedData {
 
 impl View {
     /// The orders to move data.
-    pub(crate) const fn moves(&self) -> &BTreeMap<MoveId, MoveOrder> {
+    pub(crate) const fn moves(&self) -> &Table<MoveId, MoveOrder> {
         &self.moves
+    }
+
+    /// The orders of which a volume is a member.
+    pub(crate) fn moves_of(&self, name: &VolumeName) -> BTreeMap<&MoveId, &MoveOrder> {
+        let mut orders = self.moves.of_data([name]);
+        orders.retain(|_, order| order.members.contains_key(name));
+        orders
     }
 
     /// True if this very data has its home on a node.
@@ -134,11 +142,10 @@ impl View {
 
     /// The data on a node that has to move with these volumes.
     pub(crate) fn data_set<'a>(&self, node: NodeId, seeds: impl Iterator<Item = &'a VolumeName>) -> DataSet {
-        let here: Vec<_> = self.volumes.iter().filter(|(_, home)| home.node == node).collect();
+        let here: Vec<_> = self.volumes_on(node).collect();
         let together = self.groups().into_values().map(|group| (group.members.into_iter().collect(), Vec::new()));
         let mut links: Vec<_> = self.with_peers.iter().filter_map(|key| self.find_link(key)).chain(together).collect();
-        let groups = self.data_groups().values().filter(|group| group.home == node);
-        links.extend(groups.map(|group| (Vec::new(), group.members.keys().cloned().collect())));
+        links.extend(self.groups_on(node).map(|(_, group)| (Vec::new(), group.members.keys().cloned().collect())));
         let mut volumes: BTreeSet<VolumeName> = seeds.cloned().collect();
         let mut services = BTreeSet::new();
         loop {
@@ -195,11 +202,7 @@ impl View {
             merged.members.extend(other.members);
             MoveOrder { state: merged.state.max(other.state), ..merged }
         });
-        let id = MoveId(u64::from_be_bytes(key));
-        match merged {
-            Some(order) => self.moves.insert(id, order),
-            None => self.moves.remove(&id),
-        };
+        self.moves.set(MoveId(u64::from_be_bytes(key)), merged.map(Arc::new));
         Change::Move
     }
 }

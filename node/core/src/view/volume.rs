@@ -1,7 +1,7 @@
 //! Tracks the home of each named volume.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -48,6 +48,23 @@ impl View {
     #[must_use]
     pub const fn volumes(&self) -> &BTreeMap<VolumeName, Home> {
         &self.volumes
+    }
+
+    /// The volumes whose home is a node.
+    pub fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = (&VolumeName, &Home)> {
+        let entries = self.volumes_by_node.range((node, VolumeName(String::new()))..);
+        entries.take_while(move |(home, _)| *home == node).filter_map(|(_, name)| self.volumes.get_key_value(name))
+    }
+
+    /// The homes that have no data yet.
+    pub(crate) fn vacant_homes(&self) -> impl Iterator<Item = (&VolumeName, &Home)> {
+        self.vacant.iter().filter_map(|name| self.volumes.get_key_value(name))
+    }
+
+    /// The node that has the data of a replica, and so is the only one that can run it.
+    pub(crate) fn find_data_home(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
+        let mut homes = placement::required_volumes(replica, spec).filter_map(|name| self.volumes.get(&name));
+        homes.find(|home| !home.vacant).map(|home| home.node)
     }
 
     /// The services that mount a volume, including global services, which have a copy on each node.
@@ -127,10 +144,20 @@ impl View {
     /// Sets or removes a volume's home. Returns true if its node changed.
     pub(crate) fn set_home(&mut self, volume: &VolumeName, home: Option<Home>) -> bool {
         let node = home.as_ref().map(|home| home.node);
+        if home.as_ref().is_some_and(|home| home.vacant) {
+            self.vacant.insert(volume.clone());
+        } else {
+            self.vacant.remove(volume);
+        }
+
         let before = match home {
             Some(home) => self.volumes.insert(volume.clone(), home),
             None => self.volumes.remove(volume),
         };
+        if let Some(before) = &before {
+            self.volumes_by_node.remove(&(before.node, volume.clone()));
+        }
+        self.volumes_by_node.extend(node.map(|node| (node, volume.clone())));
         self.index_implicit(volume, before.as_ref());
         before.map(|home| home.node) != node
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, TryLockError};
 use std::time::UNIX_EPOCH;
 
-use dunlin_gossip::model::{GroupId, PointMarks, UnfinishedDeletion, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, GroupId, PointMarks, UnfinishedDeletion, VolumeName};
 use dunlin_gossip::time::{Wall, millis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -213,6 +213,14 @@ impl GroupCopy {
     /// The point is gone, or the repository cannot be written.
     pub fn set_aside(&self, id: &str) -> Result<Point, CopyError> {
         self.change_history(|history| history.set_aside(id, &self.host))
+    }
+
+    /// The files in which a point differs from another. Without another, these are all its files.
+    ///
+    /// # Errors
+    /// A point is gone or damaged.
+    pub fn compare_points(&self, point: &Point, other: Option<&str>) -> Result<ChangedFiles, CopyError> {
+        self.change_history(|history| history.compare(point, other))
     }
 
     /// Lists these points without their marks from now on.

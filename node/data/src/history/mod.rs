@@ -8,6 +8,7 @@
 
 pub(crate) mod backup;
 mod crypto;
+mod diff;
 mod format;
 mod packs;
 mod prune;
@@ -25,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dunlin_atomic_file::ignore_missing;
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{ChangedFiles, VolumeName};
 pub use dunlin_gossip::model::{Point, PointKind};
 use dunlin_gossip::time::Wall;
 
@@ -224,6 +225,12 @@ impl History {
             self.write_ids(SUSPECT, |other| other.is_suspect || other.id == id)?;
         }
         Ok(Point { id, ..point })
+    }
+
+    pub(crate) fn compare(&self, point: &Point, other: Option<&str>) -> Result<ChangedFiles, CopyError> {
+        let read_tree = |id| self.load_snapshot(parse_id(id)?).map(|snapshot| snapshot.tree);
+        let trees = [Some(read_tree(&point.id)?), other.map(read_tree).transpose()?];
+        diff::list_changes(&packs::Index::load(&self.repository)?, trees, &point.volumes)
     }
 
     /// Emits the commands that build a root of a point, or a folder or file within a host path, where nothing is yet.

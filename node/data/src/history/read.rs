@@ -93,7 +93,7 @@ pub(super) fn read_volume(
 }
 
 /// Finds the folder or file at an absolute path, with the tree that lists it. It follows no links.
-fn find_root(index: &Index<'_>, top: Id, path: &Path) -> Result<Option<(Id, Node)>, CopyError> {
+pub(super) fn find_root(index: &Index<'_>, top: Id, path: &Path) -> Result<Option<(Id, Node)>, CopyError> {
     let mut found = None;
     let mut next = Some(top);
     for name in path.iter().skip(1) {

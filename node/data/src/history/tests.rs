@@ -416,3 +416,22 @@ fn set_aside_point_keeps_its_marks_and_files_after_the_original_is_dismissed_and
     fixture.history.remove(&original).unwrap();
     fixture.assert_restores_data(&kept);
 }
+
+#[test]
+fn comparison_names_the_files_with_other_content() {
+    let mut fixture = Fixture::new();
+    fs::create_dir(fixture.path("data/sub")).unwrap();
+    for name in ["same", "gone", "sub/edited"] {
+        fs::write(fixture.path("data").join(name), "old").unwrap();
+    }
+    let ancestor = fixture.save();
+    fs::remove_file(fixture.path("data/gone")).unwrap();
+    for (name, text) in [("same", "old"), ("sub/edited", "later"), ("sub/new", "")] {
+        fs::write(fixture.path("data").join(name), text).unwrap();
+    }
+    let fork = fixture.save();
+
+    let compare = |ancestor| fixture.history.compare(&fork, ancestor).unwrap().to_string();
+    assert_eq!(compare(Some(&ancestor.id)), r#""data/gone", "data/sub/edited", "data/sub/new""#);
+    assert_eq!(compare(None), r#""data/same", "data/sub/edited", "data/sub/new""#);
+}

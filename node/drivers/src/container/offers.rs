@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, SystemInfo, Volume};
@@ -18,7 +18,7 @@ use dunlin_data::{
 };
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{BranchId, GroupId, MoveId, MovedData, VolumeName};
+use dunlin_gossip::model::{BranchId, GroupId, Lineage, MoveId, MovedData, VolumeName};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -185,6 +185,19 @@ fn check_nested(roots: &MovedData, nested: &[VolumeName]) -> Result<(), MoveFail
     Ok(())
 }
 
+/// Lets a file that an editor has replaced go on with the lineage of its last offer. Within one branch, its disk cannot
+/// have returned to a snapshot.
+fn recall_lineage(file: &mut OfferedData, branch: BranchId) {
+    static OFFERED: Mutex<BTreeMap<VolumeName, Lineage>> = Mutex::new(BTreeMap::new());
+    let mut offered = OFFERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let last = offered.entry(file.name.clone()).or_default();
+    if file.mark.is_none() && last.ends_on(branch) {
+        file.lineage.clone_from(last);
+    } else {
+        last.clone_from(&file.lineage);
+    }
+}
+
 /// Reads the marks of the protected roots, and decides which of them get one. Blocks.
 fn examine(
     roots: &mut [OfferedRoot],
@@ -215,11 +228,17 @@ fn examine(
             }
             Err(error) => return Err(OfferError::Unfit(root.data.name.clone(), error.to_string())),
         }
+        if root.data.is_file {
+            recall_lineage(&mut root.data, branch);
+        }
     }
     // A mark changes a file's stamp, so the next cut reads it again. Files get one only in a group without a folder.
     let has_folder = roots.iter().any(|root| root.is_protected && !root.data.is_file);
     for root in roots {
         root.is_marked |= root.is_protected && !(root.data.is_file && has_folder);
+        if !root.is_marked && root.data.mark.is_none() {
+            root.data.lineage = Lineage::default();
+        }
     }
     Ok(())
 }

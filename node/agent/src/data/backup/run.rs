@@ -154,7 +154,7 @@ impl Backups {
     /// Deletes backups, and then the points that no backup names. With `sweeps`, interrupted uploads go too.
     async fn remove(&self, target: &Opened, ids: Vec<String>, sweeps: bool) -> Result<(), Failure> {
         let live: BTreeSet<GroupId> =
-            self.copier.agent.run(|it| it.node.view().data_groups().keys().copied().collect()).await?;
+            self.copier.agent.run(|it| it.node.view().data_groups().iter().map(|(id, _)| *id).collect()).await?;
         // A backup whose save has failed for this node may have arrived, so the list is read again.
         let catalog = target.read_catalog().await?;
         let remove = move |target: &Target| {

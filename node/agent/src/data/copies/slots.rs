@@ -6,11 +6,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dunlin_core::contract::{CopyReport, Input, MoveFailure};
-use dunlin_core::data::copies::UPKEEP;
-use dunlin_data::{CopyError, GroupCopy, PointKind};
+use dunlin_core::contract::{CopyReport, Input, MoveFailure, SetAsidePoint, StuckCopy};
+use dunlin_core::data::copies::{Goal, UPKEEP, find_unlisted};
+use dunlin_data::{CopyError, GroupCopy};
 use dunlin_drivers::{judge_copy_error, on_thread};
-use dunlin_gossip::model::GroupId;
+use dunlin_gossip::model::{ChangedFiles, GroupId};
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -116,13 +116,25 @@ impl Copier {
         let slot = self.slot(group).await?;
         let mut result = Ok(());
         for goal in UPKEEP {
-            result = result.and(self.pursue(group, goal).await.map(drop));
+            let reached = self.pursue(group, goal.clone()).await.map(drop);
+            if matches!(goal, Goal::Retire { .. }) {
+                let volumes = slot.copy.cut().into_iter().flat_map(|cut| cut.members).map(|it| it.root.name).collect();
+                let retired = reached.clone().map_err(|failure| StuckCopy { volumes, failure });
+                self.report(Input::Copy(Box::new(CopyReport::Retired(group, retired)))).await;
+            }
+            result = result.and(reached);
         }
         slot.copy.set_history_error(result.as_ref().err().map(ToString::to_string));
 
         let points = slot.run(GroupCopy::points).await?;
-        for point in points.into_iter().filter(|point| point.kind == PointKind::SetAside) {
-            let report = CopyReport::SetAside { group, point: point.id, volumes: point.volumes };
+        for (point, ancestor) in self.ask(move |agent| find_unlisted(agent.node.view(), group, &points)).await? {
+            let fork = point.clone();
+            let changes = slot.run(move |copy| copy.compare_points(&fork, ancestor.as_deref())).await;
+            let changes = changes.unwrap_or_else(|error| {
+                tracing::warn!(%group, point.id, %error, "cannot name the files of a set-aside point");
+                ChangedFiles::default()
+            });
+            let report = CopyReport::SetAside(SetAsidePoint { group, id: point.id, volumes: point.volumes, changes });
             self.report(Input::Copy(Box::new(report))).await;
         }
         result

@@ -56,6 +56,8 @@ coded_enum! {
         "move-error" => MoveFailed { volumes: Vec<VolumeName>, error: String },
         /// Moved data has taken the place of other data, which now has this path.
         "data-replaced" => DataReplaced { path: String },
+        /// A node has saved writes that the live data may lack.
+        "writes-set-aside" => WritesSetAside { volumes: Vec<VolumeName>, point: String },
         /// A home begins to copy its data to a standby.
         "copy-started" => StandbyChosen { volumes: Vec<VolumeName>, standby: String },
         /// A standby has a current copy.
@@ -116,6 +118,7 @@ impl DesiredEvent {
             | Self::WaveFailed { .. }
             | Self::MoveFailed { .. }
             | Self::DataReplaced { .. }
+            | Self::WritesSetAside { .. }
             | Self::StandbyBehind { .. }
             | Self::StandbyMissing { .. }
             | Self::StandbyFull { .. }
@@ -161,6 +164,9 @@ impl fmt::Display for DesiredEvent {
             Self::VolumeUnbound { volume } => write!(f, "volume {volume} has no home any more"),
             Self::MoveFailed { volumes, error } => write!(f, "the move of {} failed: {error}", list(volumes)),
             Self::DataReplaced { path } => write!(f, "data that was in the way of a move is now at {path}"),
+            Self::WritesSetAside { volumes, point } => {
+                write!(f, "the point {point:.8} keeps writes that {} may lack", list(volumes))
+            }
             Self::StandbyChosen { volumes, standby } => write!(f, "copies {} to {standby}", list(volumes)),
             Self::StandbyCurrent { volumes, standby } => write!(f, "{standby} has a current copy of {}", list(volumes)),
             Self::StandbyBehind { volumes, standby, why } => {

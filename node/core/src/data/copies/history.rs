@@ -4,11 +4,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::model::{CopyState, Mark, MoveId, Point, PointKind, UnfinishedDeletion, VolumeName};
+use dunlin_gossip::model::{CopyState, GroupId, Mark, MoveId, Point, PointKind, UnfinishedDeletion, VolumeName};
 use dunlin_gossip::time::{Duration, Wall};
 
 use super::disk::State;
-use super::verdict::{find_lineage, is_fork};
+use super::verdict::{find_lineage, is_forgotten, is_fork, is_in_live_data};
 use super::{Cause, HeldHistory, Inventory, Operation};
 use crate::view::View;
 use crate::view::mounts::is_within;
@@ -53,7 +53,8 @@ pub(super) fn plan_deletion(view: Option<&View>, disk: &Inventory, id: &str) -> 
     let Some(deleted) = points.iter().find(|point| point.id == id) else { return Vec::from_iter(remove_folder(disk)) };
     let is_given_up = |point: &&Point| {
         let mut doubtful = point.marks.iter().filter(|(name, (since, mark))| {
-            view.and_then(|view| find_lineage(view, name, *since)).is_none_or(|live| live.has_left(mark))
+            view.and_then(|view| find_lineage(view, name, *since))
+                .is_none_or(|live| live.has_left(mark) || live.has_forgotten(mark))
         });
         let is_included = |(name, (_, mark)): (&VolumeName, &(_, Mark))| includes(deleted, name, mark);
         point.kind != PointKind::SetAside && doubtful.next().is_some_and(is_included) && doubtful.all(is_included)
@@ -87,6 +88,24 @@ pub(super) fn plan_undo(disk: &Inventory, order: MoveId) -> Vec<Operation> {
         plan.push(Operation::Rebuild(order, deletion.point.clone()));
     }
     plan
+}
+
+/// The set-aside points that no record lists, each with the id of its last ancestor that the live data has too.
+#[must_use]
+pub fn find_unlisted(view: &View, group: GroupId, points: &[Point]) -> Vec<(Point, Option<String>)> {
+    let unlisted = points.iter().filter(|it| it.kind == PointKind::SetAside && !view.lists_point(group, &it.id));
+    unlisted.map(|fork| (fork.clone(), find_common_ancestor(view, points, fork))).collect()
+}
+
+fn find_common_ancestor(view: &View, points: &[Point], fork: &Point) -> Option<String> {
+    let mut marked = points.iter().filter(|point| point.id != fork.id && !point.marks.is_empty());
+    let ancestor = marked.rfind(|point| {
+        point
+            .marks
+            .iter()
+            .all(|(name, (since, mark))| includes(fork, name, mark) && is_in_live_data(view, name, *since, mark))
+    });
+    ancestor.map(|point| point.id.clone())
 }
 
 fn delete(ids: Vec<String>, cause: Cause) -> Option<Operation> {
@@ -125,8 +144,16 @@ fn is_unkept_fork(view: &View, disk: &Inventory, point: &Point) -> bool {
         disk.history.points.iter().any(|other| other.kind == PointKind::SetAside && includes(other, name, mark))
             || disk.find_root(name).and_then(|root| root.mark.as_ref()).is_some_and(|own| own.surely_includes(mark))
     };
+    // Each hourly point leads to the copy or to a last point, which are judged in its place.
+    let is_doubtful = |name, since, mark: &Mark| {
+        let mut later = disk.history.points.iter().filter_map(|it| it.marks.get(name)).filter(|(_, it)| it != mark);
+        point.kind == PointKind::Last
+            && is_forgotten(view, name, since, mark)
+            && !later.any(|(_, it)| it.surely_includes(mark))
+    };
+    let mut unkept = point.marks.iter().filter(|(name, (_, mark))| !is_kept(name, mark));
     point.kind != PointKind::SetAside
-        && point.marks.iter().any(|(name, (since, mark))| is_fork(view, name, *since, mark) && !is_kept(name, mark))
+        && unkept.any(|(name, (since, mark))| is_fork(view, name, *since, mark) || is_doubtful(name, *since, mark))
         && !(planted(Bug::ForkedPointExpires) || planted(Bug::ReplacedWritesExpire))
 }
 

@@ -41,14 +41,12 @@ impl OfferedData {
         Self { name, since, mark: None, is_file: false, lineage: Lineage::default() }
     }
 
-    /// Adds what the disk says about a root with a standby. Its next cuts belong to `branch`.
+    /// Adds what the disk says about a root with a standby. Its next cuts belong to `branch`. Without a mark, they
+    /// descend from nothing.
     pub fn set_mark(&mut self, mark: Option<Mark>, is_file: bool, branch: BranchId) {
         self.mark = mark.as_ref().map(|mark| mark.number);
         self.is_file = is_file;
-        // A folder without a mark descends from nothing. The descent of such a file is unknown.
-        if mark.is_some() || !is_file {
-            self.lineage = mark.unwrap_or_default().continue_on(branch);
-        }
+        self.lineage = mark.unwrap_or_default().continue_on(branch);
     }
 
     fn read_mark(&self) -> Mark {
@@ -131,18 +129,20 @@ fn compare_with_copy(view: &View, group: GroupId, roots: &[OfferedData], held: &
         if mark.includes(cut) || (mark.number >= cut.number && planted(Bug::BranchIgnored)) {
             // Without a lineage, cuts for other nodes may have raised the number of a home that has lost writes.
             needs_point |= !mark.surely_includes(cut) && (is_new_standby || mark.number > cut.number + 1);
+            drops_writes |= root.lineage.has_forgotten(cut);
         } else if root.since != own.since || is_fork(view, name, own.since, cut) {
             // An operator has chosen that data, or it has long been in use with another standby.
             drops_writes |= !planted(Bug::ReplacedWritesExpire);
         } else if root.is_file && root.mark.is_none() {
             needs_point = true;
+            drops_writes |= !root.lineage.contains(cut);
         } else if !planted(Bug::StaleHomeOverwrites) {
             return Verdict::Diverged(name.clone());
         }
     }
 
     let kind = if drops_writes { PointKind::SetAside } else { PointKind::Last };
-    Verdict::Accept { last_point: (needs_point && !planted(Bug::LastCutUnsaved)).then_some(kind) }
+    Verdict::Accept { last_point: ((needs_point || drops_writes) && !planted(Bug::LastCutUnsaved)).then_some(kind) }
 }
 
 /// The lineage of the live data, if that is known and has once had its home with this stamp.
@@ -158,20 +158,29 @@ pub(super) fn is_fork(view: &View, name: &VolumeName, since: Hlc, cut: &Mark) ->
     find_lineage(view, name, since).is_some_and(|live| live.has_left(cut)) && !planted(Bug::ForkUnnoticed)
 }
 
-/// True if the published lineages prove that the live data has all writes of a cut.
-pub(super) fn is_ancestor(view: &View, held: &HeldCut) -> bool {
-    held.roots.iter().all(|(name, root)| {
-        let both = find_lineage(view, name, root.since).zip(root.mark.as_ref());
-        both.is_some_and(|(live, cut)| live.mark_at(cut.number).surely_includes(cut))
-    })
+/// True if a cut is too old for the live data to tell whether it is a fork.
+pub(super) fn is_forgotten(view: &View, name: &VolumeName, since: Hlc, cut: &Mark) -> bool {
+    find_lineage(view, name, since).is_some_and(|live| live.has_forgotten(cut))
 }
 
-/// True if a root of this node's last cut of a group is a fork.
+/// True if the published lineage proves that the live data has all writes of a root's cut.
+pub(super) fn is_in_live_data(view: &View, name: &VolumeName, since: Hlc, cut: &Mark) -> bool {
+    find_lineage(view, name, since).is_some_and(|live| live.mark_at(cut.number).surely_includes(cut))
+}
+
+/// True if the live data surely has all writes of a copy.
+pub(super) fn is_ancestor(view: &View, held: &HeldCut) -> bool {
+    held.roots
+        .iter()
+        .all(|(name, root)| root.mark.as_ref().is_some_and(|cut| is_in_live_data(view, name, root.since, cut)))
+}
+
+/// True if a root of this node's last cut of a group is a fork, or too old to tell.
 pub(crate) fn has_forked(view: &View, group: GroupId, held: &HeldCut) -> bool {
     let former = view.data_groups().get(&group).and_then(|record| record.former_standbys.get(&view.me())?.as_ref());
     held.roots.iter().any(|(name, root)| match &root.mark {
         Some(cut) if cut.lineage.is_empty() => former.and_then(|it| it.get(name)).is_some_and(|at| *at < cut.number),
-        Some(cut) => is_fork(view, name, root.since, cut),
+        Some(cut) => is_fork(view, name, root.since, cut) || is_forgotten(view, name, root.since, cut),
         None => false,
     })
 }
@@ -214,7 +223,7 @@ pub(crate) fn is_copy_needed(view: &View, group: GroupId) -> bool {
     let is_needed = view.data_groups().get(&group).is_some_and(|record| {
         record.standby == Some(view.me()) || !(has_successor(view, record) || record.members.is_empty())
     });
-    let mut own_old_data = view.copies.old_data.values().filter(|old| old.node == view.me() && !old.is_released);
+    let mut own_old_data = view.old_data_on(view.me()).filter(|old| !old.is_released);
     // An order may build a copy under its own id.
     let is_ordered = view.moves().iter().any(|(id, order)| order.group == group || id.0 == group.0);
     is_needed || is_ordered || own_old_data.any(|old| old.group == group)

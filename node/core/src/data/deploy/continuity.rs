@@ -13,7 +13,7 @@ use dunlin_gossip::model::{
     DataOwner, Home, Mount, MountSource, ReplicaKey, Service, ServiceKey, ServiceName, ServiceSpec, Slot, VolumeName,
 };
 
-use super::facts::{Cluster, Finding, Kind, Survey, lineage};
+use super::facts::{Cluster, Finding, Kind, Survey};
 use super::holders::holders;
 use super::last_deploy::LastDeploy;
 use super::layout::Stack;
@@ -21,12 +21,14 @@ use super::{Deploy, Note, Obstacle};
 use crate::access::folders::find_written_path;
 use crate::contract::{DeployOptions, Rejection};
 use crate::view::View;
-use crate::view::mounts::{binds, is_cache, is_within, mount_at, mounts_implicitly, normalize, shipped_files};
+use crate::view::mounts::{
+    binds, is_cache, is_within, list_enclosing, mount_at, mounts_implicitly, normalize, shipped_files,
+};
 
 impl Deploy {
     /// True if the user lets services switch from this volume or path to other data.
     pub(super) fn is_switched(&self, name: &str) -> bool {
-        lineage(name).any(|name| self.switch_data.contains(&VolumeName(name.to_string())))
+        list_enclosing(name).any(|name| self.switch_data.contains(&VolumeName(name.to_string())))
     }
 
     /// Redirects each relative path that replaces the same relative path of another checkout.

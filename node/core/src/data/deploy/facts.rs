@@ -14,6 +14,7 @@ use dunlin_gossip::model::{DataOwner, DriverKind, FileTree, Home, Service, Servi
 use serde::{Deserialize, Serialize};
 
 use crate::view::View;
+use crate::view::mounts::list_enclosing;
 
 /// The maximum number of characters of a file's name that appear in the name of its copy.
 const COPY_STEM: usize = 40;
@@ -91,7 +92,7 @@ impl Cluster {
 
     /// The home of a volume, or that of the outermost folder which holds a path.
     pub(super) fn home_of(&self, name: &str) -> Option<&Home> {
-        lineage(name).find_map(|name| self.homes.get(&VolumeName(name.to_string())))
+        list_enclosing(name).find_map(|name| self.homes.get(&VolumeName(name.to_string())))
     }
 }
 
@@ -248,11 +249,6 @@ pub fn copy_name(target: &str) -> String {
     let stem = target.rsplit('/').next().unwrap_or_default().chars();
     let stem: String = stem.filter(|c| c.is_ascii_alphanumeric() || "._-".contains(*c)).take(COPY_STEM).collect();
     format!("{:016x}-{stem}", hash64(target.as_bytes()))
-}
-
-/// A path and the folders above it, outermost first, without the root. The path may begin with a volume's name.
-pub(crate) fn lineage(path: &str) -> impl Iterator<Item = &str> {
-    path.match_indices('/').filter(|(end, _)| *end > 0).filter_map(|(end, _)| path.get(..end)).chain([path])
 }
 
 /// A volume or folder that already exists on a node, which becomes its home.

@@ -6,8 +6,8 @@ use alloc::string::{String, ToString};
 
 use dunlin_gossip::model::{Constraint, FileTree, HostPathFacts, Purpose, Service};
 
-use super::facts::{Cluster, lineage};
-use crate::view::mounts::binds;
+use super::facts::Cluster;
+use crate::view::mounts::{binds, list_enclosing};
 
 /// The decisions of the last deploy, by path.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ impl<'a> LastDeploy<'a> {
 
     /// True if a path is, or lies in, a folder that has a home or gets one at its first start.
     pub(super) fn has_home(&self, path: &str) -> bool {
-        lineage(path).any(|folder| self.data.contains(folder))
+        list_enclosing(path).any(|folder| self.data.contains(folder))
     }
 }
 

@@ -12,12 +12,12 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_FOLDER;
 use dunlin_gossip::model::{DataOwner, FileTree, VolumeName};
 
-use super::facts::{Cluster, Finding, Kind, LocalPath, Survey, lineage};
+use super::facts::{Cluster, Finding, Kind, LocalPath, Survey};
 use super::holders::{holders, is_missing_somewhere, is_same, refuse_old_copy, sole_holder};
 use super::host_paths::{PathOwner, is_pinned, is_single};
 use super::last_deploy::LastDeploy;
 use super::{Deploy, Obstacle};
-use crate::view::mounts::{binds, is_cache, is_within};
+use crate::view::mounts::{binds, is_cache, is_within, list_enclosing};
 
 /// The first bytes of an SQLite database.
 const SQLITE: &[u8] = b"SQLite format 3\0";
@@ -176,7 +176,7 @@ impl<'a> Rules<'a> {
     /// Treats a path that is, or lies in, a folder with a home.
     fn in_folder_with_home(&self, path: &str) -> Option<Treatment> {
         let mut folders: BTreeSet<String> =
-            lineage(path).filter(|folder| self.folders.contains(*folder)).map(ToString::to_string).collect_set();
+            list_enclosing(path).filter(|folder| self.folders.contains(*folder)).map(ToString::to_string).collect_set();
         if folders.is_empty() {
             return None;
         }
@@ -185,7 +185,7 @@ impl<'a> Rules<'a> {
             let tree = self.before.seeds.get(folder).copied().or_else(|| self.new_seeds.get(folder))?;
             Some((folder.to_string(), tree.clone()))
         };
-        Some(Treatment::Data { folders, seed: lineage(path).find_map(seed_of) })
+        Some(Treatment::Data { folders, seed: list_enclosing(path).find_map(seed_of) })
     }
 
     /// Treats a path that the running stack mounts from each node.
@@ -235,7 +235,7 @@ impl<'a> Rules<'a> {
 
     /// False for a path inside a folder with a home. It stays with that folder, however it is mounted.
     pub(super) fn can_become_content(&self, path: &str) -> bool {
-        lineage(path).all(|folder| folder == path || !self.folders.contains(folder))
+        list_enclosing(path).all(|folder| folder == path || !self.folders.contains(folder))
     }
 
     /// The digest of the content with which an earlier deploy has filled a folder.

@@ -142,12 +142,12 @@ pub(crate) fn find_standby(
     if let Some(older) = voters.iter().find(|node| header_of(view, **node).is_some_and(is_older)) {
         return Err(Unarmed::OlderVoter(node_name(view, *older)));
     }
-    let is_moved = |members: &MovedData| members.keys().any(|name| group.members.contains_key(name));
     // The standby goes on getting cuts while the data moves there.
     let feeds_standby = |order: &MoveOrder| {
         order.kind == MoveKind::Move && group.standby == Some(order.to) && view.stage_of(order) == Stage::AtSource
     };
-    let mut orders = view.moves().values().filter(|order| is_moved(&order.members) && !feeds_standby(order));
+    let orders = group.members.keys().flat_map(|name| view.moves_of(name).into_values());
+    let mut orders = orders.filter(|order| !feeds_standby(order));
     if orders.any(|order| order.state == MoveState::Wanted && view.stage_of(order) != Stage::Void) {
         return Err(Unarmed::Moving);
     }
@@ -208,7 +208,7 @@ pub(super) fn binds(view: &View, voters: &[NodeId], record: &Succession) -> bool
 
 /// The node that has taken some of this data over from `home`, or is about to.
 pub(crate) fn find_successor(view: &View, home: NodeId, names: &[VolumeName]) -> Option<NodeId> {
-    view.successions().values().find_map(|record| {
+    view.successions().of_data(names).into_values().find_map(|record| {
         if let Arming::Taken(standby) = record.state
             && record.home == home
             && overlaps(&record.members, names)

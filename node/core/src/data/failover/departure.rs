@@ -62,7 +62,7 @@ pub(super) struct Departure {
 impl Departure {
     pub(super) fn new(view: &View, is_shutdown: bool, now: Instant) -> Self {
         let mut groups = BTreeMap::new();
-        for (id, record) in view.successions() {
+        for (id, record) in view.successions().iter() {
             if let Arming::Armed(standby) = record.state
                 && is_shutdown
                 && record.home == view.me()

@@ -1,9 +1,14 @@
-//! The one write by which data gets its new home.
+//! The one write by which data gets its new home: in a move, a takeover, a promotion, a restore or `volume home`.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use dunlin_gossip::hash::mix;
-use dunlin_gossip::model::{CutId, Fate, Home, MoveId, MoveKind, MoveOrder, MovedData, OldData, OldDataId, VolumeName};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    CutId, Fate, Home, MoveId, MoveKind, MoveOrder, MovedData, NodeName, OldData, OldDataId, VolumeName,
+};
 
 use super::write_order;
 use crate::data::homes::batch_of;
@@ -15,25 +20,63 @@ use crate::view::headers::header_of;
 use crate::view::mounts::is_within;
 use crate::view::moves::roots_of;
 
+/// The state from which the new home goes on.
+#[derive(Clone, Copy)]
+pub(crate) enum Start {
+    /// It has all writes of the old home, or a restore has saved those.
+    Current,
+    /// It may lack writes. This is the number of its cut, if it has one.
+    MaybeEarlier(Option<u64>),
+}
+
+/// A change of homes, for which the caller has the authority.
+pub(crate) struct Handover {
+    /// The data, with its homes so far.
+    pub(crate) homes: BTreeMap<VolumeName, Home>,
+    pub(crate) to: NodeId,
+    pub(crate) name: Option<NodeName>,
+    /// The stamp of the new homes. None if they keep theirs.
+    pub(crate) since: Option<Hlc>,
+    pub(crate) start: Start,
+    /// The records about the data that stays behind.
+    pub(crate) left: Batch,
+}
+
+impl Handover {
+    pub(crate) fn into_batch(self, view: &View) -> Batch {
+        let is_member = |name: &VolumeName| self.homes.contains_key(name);
+        let mut homes = Vec::new();
+        for (volume, home) in &self.homes {
+            let since = self.since.unwrap_or(home.since);
+            let earliest = Some(home.first_since()).filter(|first| *first != since);
+            let next = Home { node: self.to, name: self.name.clone(), since, earliest, ..home.clone() };
+            homes.push((volume.clone(), Some(next)));
+            // The oldest data of an owner is the one in use, and this is now the newest.
+            if let Some(implicit) = &home.implicit
+                && self.since.is_some()
+            {
+                let others = view.data_of(&implicit.owner).filter(|(other, _)| !is_member(other));
+                homes.extend(others.filter_map(|(other, home)| set_superseded(other, home, true)));
+            }
+        }
+
+        let mut batch = batch_of(&homes);
+        batch.extend(reinstate(view, self.to, is_member));
+        if let Start::MaybeEarlier(cut) = self.start {
+            batch.extend(doubt_ancestors(view, self.to, cut, is_member));
+        }
+        batch.extend(self.left);
+        batch
+    }
+}
+
 /// The batch with the new homes, the order, and the records of the data that stays on the old home.
 /// `cut` is the number of the cut that becomes the data.
 pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<u64>) -> Batch {
-    let name = header_of(view, order.to).map(|header| header.name.clone());
-    let mut homes = Vec::new();
-    for (volume, home) in order.members.keys().filter_map(|volume| view.volumes().get_key_value(volume)) {
-        let since = order.renewed().unwrap_or(home.since);
-        let earliest = Some(home.first_since()).filter(|first| *first != since);
-        homes
-            .push((volume.clone(), Some(Home { node: order.to, name: name.clone(), since, earliest, ..home.clone() })));
-        // The oldest data of an owner is the one in use, and this is now the newest.
-        let owner = home.implicit.as_ref().filter(|_| since != home.since).map(|implicit| &implicit.owner);
-        let others = owner.into_iter().flat_map(|owner| view.data_of(owner));
-        let others = others.filter(|(other, _)| !order.members.contains_key(*other));
-        homes.extend(others.filter_map(|(other, home)| set_superseded(other, home, true)));
-    }
+    let mut batch = Batch::new();
     let (saved, fate, left) = match &order.kind {
         MoveKind::Promotion { without, .. } => {
-            homes.extend(without.keys().map(|volume| (volume.clone(), None)));
+            batch.extend(without.keys().flat_map(|volume| batch_of(&[(volume.clone(), None)])));
             (order.members.clone(), Fate::SetAside, without.clone())
         }
         MoveKind::Move | MoveKind::Restore { .. } => {
@@ -46,12 +89,7 @@ pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
             (saved, Fate::Point, left)
         }
     };
-    let mut batch = batch_of(&homes);
     batch.push(write_order(id, Some(order)));
-    batch.extend(reinstate(view, order.to, |name| order.members.contains_key(name)));
-    if matches!(order.kind, MoveKind::Promotion { .. }) {
-        batch.extend(doubt_ancestors(view, order.to, cut, |name| order.members.contains_key(name)));
-    }
     for (members, fate) in [(saved, fate), (left, Fate::Left)] {
         if order.from != order.to && !members.is_empty() {
             let base = cut.map(|number| CutId { node: order.to, number });
@@ -59,5 +97,15 @@ pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
             batch.push(write_old_data(OldDataId(mix(id.0, fate as u64)), Some(&old)));
         }
     }
-    batch
+
+    let homes = order.members.keys().filter_map(|name| Some((name.clone(), view.volumes().get(name)?.clone())));
+    let handover = Handover {
+        homes: homes.collect(),
+        to: order.to,
+        name: header_of(view, order.to).map(|header| header.name.clone()),
+        since: order.renewed(),
+        start: if fate == Fate::SetAside { Start::MaybeEarlier(cut) } else { Start::Current },
+        left: batch,
+    };
+    handover.into_batch(view)
 }

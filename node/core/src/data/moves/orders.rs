@@ -143,8 +143,8 @@ pub(crate) fn cancel(cluster: Snapshot<'_>, volume: &VolumeName) -> Result<Batch
 
 /// The order that is about a volume. A promotion comes before the move that it will void.
 pub(crate) fn find_order<'a>(view: &'a View, volume: &VolumeName) -> Option<(MoveId, &'a MoveOrder)> {
-    let orders = view.moves().iter().map(|(id, order)| (*id, order));
-    let open = orders.filter(|(_, order)| order.members.contains_key(volume) && view.stage_of(order) != Stage::Void);
+    let orders = view.moves_of(volume).into_iter().map(|(id, order)| (*id, order));
+    let open = orders.filter(|(_, order)| view.stage_of(order) != Stage::Void);
     open.min_by_key(|(_, order)| order.kind == MoveKind::Move)
 }
 

@@ -70,7 +70,7 @@ impl Tick<'_> {
     /// True if a move, a promotion or a restore works on the data. Only one stream at a time may cut it.
     fn is_moving(&self) -> bool {
         let view = self.cluster.view;
-        view.moves().iter().any(|(id, order)| {
+        view.moves().of_node(view.me()).any(|(id, order)| {
             // A download from a backup may take hours, and does not touch the data.
             let is_from_backup = matches!(&order.kind, MoveKind::Restore { point, .. } if point.target.is_some());
             order.state == MoveState::Wanted
@@ -84,7 +84,7 @@ impl Tick<'_> {
 
     /// True if a move has copied the group to a node, and is about to end.
     fn is_move_target(&self, node: NodeId) -> bool {
-        let mut orders = self.cluster.view.moves().iter();
+        let mut orders = self.cluster.view.moves().of_node(node);
         orders.any(|(id, order)| order.group == self.plan.id && order.to == node && self.mover.has_caught_up(*id))
     }
 

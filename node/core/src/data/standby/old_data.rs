@@ -5,7 +5,7 @@
 //! the data leaves its place only once its point is known. Only an ancestor on a full disk goes without a point.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
@@ -22,7 +22,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_placement::{Misfit, WaitingReplica, misfit};
 
 use super::{CopyEffects, shorten};
-use crate::contract::{Comparison, CopyCommand, OldDataOutcome, OldDataStep};
+use crate::contract::{Comparison, CopyCommand, OldDataOutcome, OldDataStep, SetAsidePoint, StuckCopy};
 use crate::data::failover::conditions::overlaps;
 use crate::data::homes::{all_homes, batch_of};
 use crate::forecast::misses::home_name;
@@ -44,7 +44,7 @@ pub(crate) fn write_old_data(id: OldDataId, old: Option<&OldData>) -> (RecordId,
 
 /// The writes by which a node's old data of these volumes no longer counts as old, because the node becomes their home.
 pub(crate) fn reinstate(view: &View, node: NodeId, is_named: impl Fn(&VolumeName) -> bool) -> Batch {
-    let records = view.copies.old_data.iter().filter(|(_, old)| old.node == node && !old.is_released);
+    let records = view.copies.old_data.of_node(node).filter(|(_, old)| !old.is_released);
     records.filter_map(|(id, old)| remove_members(*id, old, &is_named)).collect()
 }
 
@@ -66,7 +66,7 @@ fn remove_members(
 /// [`reinstate`], and the later data would then pass for an ancestor.
 fn is_outdated(view: &View, old: &OldData, name: &VolumeName) -> bool {
     let as_home = view.volumes().get(name).filter(|home| home.node == old.node).map(|home| &home.since);
-    let in_place = view.copies.old_data.values().filter(|other| other.node == old.node && !other.is_released);
+    let in_place = view.old_data_on(old.node).filter(|other| !other.is_released);
     let latest = in_place.filter_map(|other| other.members.get(name)).chain(as_home).max();
     !old.is_released && latest > old.members.get(name)
 }
@@ -80,12 +80,13 @@ pub(crate) fn doubt_ancestors(
     is_named: impl Fn(&VolumeName) -> bool,
 ) -> Batch {
     let mut batch = Batch::new();
-    for (id, old) in &view.copies.old_data {
+    for (id, old) in view.copies.old_data.iter() {
         let is_doubtful = match old.base {
             Some(base) => old.fate != Fate::Left && cut < Some(base.number),
             None => old.fate == Fate::Point,
         };
-        if is_doubtful && old.node != to && old.point.is_none() && old.members.keys().any(&is_named) {
+        if is_doubtful && old.node != to && old.point.is_none() && !old.is_released && old.members.keys().any(&is_named)
+        {
             batch.push(write_old_data(*id, Some(&OldData { fate: Fate::SetAside, base: None, ..old.clone() })));
         }
     }
@@ -100,12 +101,11 @@ fn record_replaced(volume: &VolumeName, home: &Home, group: GroupId, fate: Fate)
     write_old_data(id, Some(&old))
 }
 
-/// The writes that go with an operator's choice of a volume's data on the node `to`. They list the data of its other
-/// homes. That stays in its place unless `to` has old data, because the operator may be about to copy it by hand.
-pub(crate) fn record_choice(cluster: Snapshot<'_>, volume: &VolumeName, to: NodeId) -> Batch {
+/// The records of a volume's data on its other homes, once an operator has chosen that on the node `to`. It stays in
+/// its place unless `to` has old data, because the operator may be about to copy it by hand.
+pub(crate) fn record_overruled(cluster: Snapshot<'_>, volume: &VolumeName, to: NodeId) -> Batch {
     let view = cluster.view;
-    let mut batch = reinstate(view, to, |name| name == volume);
-    batch.extend(doubt_ancestors(view, to, None, |name| name == volume));
+    let mut batch = Batch::new();
 
     // Data without a standby may lie on a share, where all hosts see the same files.
     let is_copied = view.data_groups().values().any(|group| group.members.contains_key(volume));
@@ -158,7 +158,7 @@ pub(crate) fn forget_removed(view: &View, is_gone: impl Fn(NodeId) -> bool) -> B
 
 /// True if the data is in its place at its new home, or has been removed, and its services are ready.
 fn is_settled(view: &View, members: &MovedData) -> bool {
-    let is_moving = view.moves().values().any(|order| order.members.keys().any(|name| members.contains_key(name)));
+    let is_moving = members.keys().any(|name| !view.moves_of(name).is_empty());
     let are_ready = members.keys().all(|name| {
         let is_ready =
             |key| view.of_service(key).any(|(node, _, it)| it.ready && node != view.me() && view.is_up(node));
@@ -173,7 +173,7 @@ fn should_run_with(view: &View, key: &ServiceKey, volume: &VolumeName) -> bool {
     let Some(current) = view.services().get(key) else { return false };
     let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
     let waiting = WaitingReplica { replica: &replica, spec: &current.service.spec, refused_by: &[] };
-    let home = view.volumes().get(volume).and_then(|home| view.each_candidate().find(|it| it.node == home.node));
+    let home = view.volumes().get(volume).and_then(|home| view.find_candidate(home.node));
     let is_excluded = matches!(home.and_then(|home| misfit(&waiting, &home)), Some(Misfit::Constraint(_)));
     let may_finish =
         current.service.spec.restart.condition != RestartCondition::Any && !planted(Bug::OldHomeAwaitsOneShot);
@@ -220,7 +220,8 @@ struct Task {
 pub(super) struct OldDataKeeper {
     tasks: BTreeMap<OldDataId, Task>,
     /// The set-aside points that the shell has reported since the last update, by their ids.
-    points: BTreeMap<String, (GroupId, Vec<VolumeName>)>,
+    points: BTreeMap<String, SetAsidePoint>,
+    stuck: BTreeMap<GroupId, StuckCopy>,
     /// The folders with files of their own that the shell has renamed since the last update.
     renamed: Vec<String>,
     /// The data that the shell has found, and that no record explains. True if it was so in the report before, too.
@@ -235,8 +236,16 @@ impl OldDataKeeper {
         }
     }
 
-    pub(super) fn on_point(&mut self, group: GroupId, point: String, volumes: Vec<VolumeName>) {
-        self.points.insert(point, (group, volumes));
+    pub(super) fn on_point(&mut self, point: SetAsidePoint) {
+        self.points.insert(point.id.clone(), point);
+    }
+
+    /// Returns true if a record has to appear or go.
+    pub(super) fn on_retired(&mut self, group: GroupId, result: Result<(), StuckCopy>) -> bool {
+        match result {
+            Err(stuck) if !stuck.volumes.is_empty() => self.stuck.insert(group, stuck).is_none(),
+            _ => self.stuck.remove(&group).is_some(),
+        }
     }
 
     pub(super) fn on_renamed(&mut self, path: String) {
@@ -254,7 +263,7 @@ impl OldDataKeeper {
     fn record_strays(&mut self, view: &View, batch: &mut Batch) {
         let me = view.me();
         self.strays.retain(|name, _| {
-            let is_used = view.volumes().iter().any(|(other, home)| home.node == me && are_nested(name, other));
+            let is_used = view.volumes_on(me).any(|(other, _)| are_nested(name, other));
             !is_used && view.group_of(name).is_some() && view.old_data_at(me, name).is_none()
         });
         for (name, _) in self.strays.extract_if(.., |_, is_confirmed| *is_confirmed) {
@@ -275,16 +284,33 @@ impl OldDataKeeper {
 
     /// Gives each set-aside point of a copy a record, which makes it a problem. A point of old data has one already.
     fn record_points(&mut self, view: &View, batch: &mut Batch) {
-        for (point, (group, volumes)) in core::mem::take(&mut self.points) {
-            let mut own = view.copies.old_data.values().filter(|old| old.node == view.me() && old.group == group);
-            // A record without a point may be about to get this one.
-            if own.any(|old| old.fate == Fate::SetAside && old.point.as_ref().is_none_or(|known| *known == point)) {
+        for (point, SetAsidePoint { group, volumes, changes, .. }) in core::mem::take(&mut self.points) {
+            if view.lists_point(group, &point) {
                 continue;
             }
             let id = OldDataId(hash64(point.as_bytes()));
             let members = volumes.into_iter().map(|name| (name, Hlc::default())).collect_map();
             let old = OldData::new(view.me(), group, members, Fate::SetAside);
-            batch.push(write_old_data(id, Some(&OldData { point: Some(point), is_released: true, ..old })));
+            batch.push(write_old_data(id, Some(&OldData { point: Some(point), is_released: true, changes, ..old })));
+        }
+    }
+
+    /// Gives each copy that cannot be put away a record, which makes it a problem for as long as that lasts.
+    fn record_stuck(&self, view: &View, batch: &mut Batch) {
+        let me = view.me();
+        let id_of = |group: GroupId| OldDataId(mix(group.0, hash64(&me.0)));
+        for (id, old) in view.copies.old_data.of_node(me) {
+            if *id == id_of(old.group) && !self.stuck.contains_key(&old.group) {
+                batch.push(write_old_data(*id, None));
+            }
+        }
+
+        for (group, stuck) in self.stuck.iter().filter(|(group, _)| !view.copies.old_data.contains_key(&id_of(**group)))
+        {
+            let members = stuck.volumes.iter().map(|name| (name.clone(), Hlc::default())).collect_map();
+            let error = Some(shorten(&stuck.failure.to_string()));
+            let old = OldData { is_released: true, error, ..OldData::new(me, *group, members, Fate::Point) };
+            batch.push(write_old_data(id_of(*group), Some(&old)));
         }
     }
 
@@ -292,11 +318,12 @@ impl OldDataKeeper {
     pub(super) fn update(&mut self, cluster: Snapshot<'_>, now: Instant, effects: &mut CopyEffects) -> bool {
         let view = cluster.view;
         self.record_points(view, &mut effects.batch);
+        self.record_stuck(view, &mut effects.batch);
         self.record_strays(view, &mut effects.batch);
         self.record_renamed(cluster.me, &mut effects.batch);
         effects.batch.extend(overrule_old_homes(cluster));
         self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
-        for (id, old) in view.copies.old_data.iter().filter(|(_, old)| old.node == cluster.me) {
+        for (id, old) in view.copies.old_data.of_node(cluster.me) {
             let task = self.tasks.entry(*id).or_default();
             if let Some(write) = remove_members(*id, old, |name| is_outdated(view, old, name)) {
                 effects.batch.push(write);

@@ -35,7 +35,7 @@ fn find_protected(view: &View) -> BTreeSet<VolumeName> {
         let is_begun = view.group_of(name).is_some_and(|(_, group)| group.standby != Some(group.home));
         protection.is_some_and(|it| it.size_limit.is_none() || is_useful || is_begun)
     };
-    let here = view.volumes().iter().filter(|(_, home)| home.node == view.me());
+    let here = view.volumes_on(view.me());
     here.filter(|(name, home)| is_wanted(name) && is_worth_copying(view, name, home))
         .map(|(name, _)| name.clone())
         .collect_set()
@@ -62,8 +62,8 @@ fn close_over_stacks(view: &View, first: VolumeName, protected: &BTreeSet<Volume
 }
 
 /// True while the homes of some of this data change, or the data is not in its place yet.
-fn is_changing_homes(view: &View, is_named: impl Fn(&VolumeName) -> bool) -> bool {
-    let mut orders = view.moves().values().filter(|order| order.members.keys().any(&is_named));
+fn is_changing_homes<'a>(view: &View, names: impl IntoIterator<Item = &'a VolumeName>) -> bool {
+    let mut orders = names.into_iter().flat_map(|name| view.moves_of(name)).map(|(_, order)| order);
     orders.any(|order| matches!(view.stage_of(order), Stage::InTransit | Stage::AtTarget))
 }
 
@@ -76,12 +76,12 @@ pub(super) fn form_groups(cluster: Snapshot<'_>, excluded: &BTreeMap<VolumeName,
     let view = cluster.view;
     let mut protected = find_protected(view);
     // Data that arrives joins its stack's group once it is in its place. That group goes on meanwhile.
-    protected.retain(|name| !is_changing_homes(view, |other| other == name));
+    protected.retain(|name| !is_changing_homes(view, [name]));
     let mut plans: Vec<Plan> = Vec::new();
     while let Some(first) = protected.first().cloned() {
         let set = close_over_stacks(view, first, &protected);
         let wanted: Vec<VolumeName> = protected.extract_if(.., |name| set.members.contains_key(name)).collect();
-        if is_changing_homes(view, |name| set.members.contains_key(name)) {
+        if is_changing_homes(view, set.members.keys()) {
             continue;
         }
         // A container could put a link in the place of a folder that lies in its mount, so that is never a root.
@@ -99,7 +99,7 @@ pub(super) fn form_groups(cluster: Snapshot<'_>, excluded: &BTreeMap<VolumeName,
             (name.clone(), excluded.get(name).cloned().or_else(inside).unwrap_or_else(too_many))
         });
         let left_out = left_out.collect_map();
-        let earlier = view.data_groups().iter().find(|(id, group)| {
+        let earlier = view.data_groups().of_data(set.members.keys()).into_iter().find(|(id, group)| {
             shares_data(group, &set)
                 && (group.home == cluster.me || !view.is_at_home(group))
                 && plans.iter().all(|plan| plan.id != **id)
@@ -114,8 +114,8 @@ pub(super) fn form_groups(cluster: Snapshot<'_>, excluded: &BTreeMap<VolumeName,
 /// The groups that this node should remove: its own without a plan, and those of which it is the standby, once their
 /// data has left their home. A group stays while a new home may still continue it.
 pub(super) fn find_obsolete<'a>(view: &'a View, plans: &'a [Plan]) -> impl Iterator<Item = GroupId> + 'a {
-    let obsolete = view.data_groups().iter().filter(move |(id, group)| {
-        let is_mine = group.home == view.me() || (group.standby == Some(view.me()) && !view.is_at_home(group));
+    let obsolete = view.data_groups().of_node(view.me()).filter(move |(id, group)| {
+        let is_mine = group.home == view.me() || !view.is_at_home(group);
         let awaits_new_home = |name: &VolumeName| {
             view.volumes().get(name).is_some_and(|home| home.node != group.home)
                 && view.protection_of(name).is_some()
@@ -123,7 +123,7 @@ pub(super) fn find_obsolete<'a>(view: &'a View, plans: &'a [Plan]) -> impl Itera
         };
         is_mine
             && plans.iter().all(|plan| plan.id != **id)
-            && !is_changing_homes(view, |name| group.members.contains_key(name))
+            && !is_changing_homes(view, group.members.keys())
             && !group.members.keys().any(awaits_new_home)
     });
     obsolete.map(|(id, _)| *id)

@@ -172,7 +172,6 @@ impl Node {
         let term = self.term_of(group);
         let saved = &mut self.majority.saved_terms;
         if term != Term::default() && saved.get(&group).is_none_or(|(before, _)| *before != term) {
-            saved.retain(|group, _| self.view.successions().contains_key(group));
             // An empty batch acts as a barrier: once it is on disk, so is everything merged before it.
             saved.insert(group, (term, self.gossip.publish(now, wall, Vec::new(), &mut self.gossip_out)));
         }

@@ -34,7 +34,7 @@ pub(super) fn problems(view: &View, voters: &[NodeId], wall: Wall) -> Vec<Proble
         }
         rows.extend(own);
     }
-    for (id, old) in &view.copies.old_data {
+    for (id, old) in view.copies.old_data.iter() {
         rows.extend(of_old_data(view, old).map(|row| ProblemRow { key: format!("{}:{:x}", row.key, id.0), ..row }));
     }
     rows

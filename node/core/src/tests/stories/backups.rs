@@ -312,9 +312,9 @@ fn single_node_gives_up_its_own_copy_with_the_last_target() {
     let mut cluster = running(1, mounting(&["data"], &[]));
     edit(&mut cluster, 0, BackupEdit::RestoreSetting(Setting::Protection(None, Encoded(Protection::OF_NEW_CLUSTER))));
     add_target(&mut cluster);
-    assert_eq!(node(&cluster, 0).view().data_groups().len(), 1);
+    assert_eq!(node(&cluster, 0).view().data_groups().iter().count(), 1);
     edit(&mut cluster, 0, BackupEdit::RemoveTarget("s3".into()));
-    assert_eq!(node(&cluster, 0).view().data_groups().len(), 0);
+    assert_eq!(node(&cluster, 0).view().data_groups().iter().count(), 0);
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn with_standby_among(nodes: usize, volumes: &[&str]) -> (View, String, String) 
         lineages: [].into(),
         concerns: BTreeMap::new(),
     };
-    view.copies.groups.insert(GROUP, group);
+    view.copies.groups.set(GROUP, Some(group.into()));
     (view, format!("n{home}"), format!("n{standby}"))
 }
 
@@ -83,7 +83,9 @@ fn lose(view: &View, nodes: &str) -> Vec<DataChange> {
 #[test]
 fn loss_of_a_home_names_the_copy_and_the_data_without_one() {
     let (mut view, home, standby) = with_standby(&["data", "films"]);
-    view.copies.groups.get_mut(&GROUP).expect("a group").concerns.insert(Concern::CannotRun, "no GPU".into());
+    view.copies.groups.edit(GROUP, |group| {
+        group.concerns.insert(Concern::CannotRun, "no GPU".into());
+    });
     let [lost, promoted] = &lose(&view, &home)[..] else { panic!("two changes") };
     assert_eq!((lost.action.as_str(), lost.volumes.join(",")), ("lose", "films".into()));
     assert_eq!((promoted.action.as_str(), &promoted.other), ("promote", &standby));
@@ -96,7 +98,7 @@ fn standby_that_is_lost_or_incomplete_is_no_copy() {
     let (mut view, home, standby) = with_standby(&["data"]);
     assert_eq!(lose(&view, &standby)[0].action, "unprotect");
     assert_eq!(lose(&view, &format!("{home},{standby}"))[0].why, format!("its standby {standby} would be lost too"));
-    view.copies.groups.get_mut(&GROUP).expect("a group").state = CopyState::Copying;
+    view.copies.groups.edit(GROUP, |group| group.state = CopyState::Copying);
     assert_eq!(lose(&view, &home)[0].action, "lose");
 }
 
@@ -111,7 +113,7 @@ fn arm(view: &mut View) {
         replaced: BTreeMap::new(),
         takeovers: Vec::new(),
     };
-    view.copies.successions.insert(GROUP, record);
+    view.copies.successions.set(GROUP, Some(record.into()));
 }
 
 fn lose_with_voters(view: &View, is_lost: impl Fn(&str) -> bool) -> Supposed {
@@ -151,9 +153,10 @@ fn verdict_names_the_pause_after_three_takeovers() {
     let (mut view, home, _) = with_standby(&["data"]);
     view.copies.protections.insert(None, Protection { level: ProtectionLevel::Failover, ..Protection::OF_NEW_CLUSTER });
     arm(&mut view);
-    let record = view.copies.successions.get_mut(&GROUP).expect("a record");
-    record.takeovers = [1_000, 2_000, 3_000].map(Wall).into();
-    record.state = Arming::Off;
+    view.copies.successions.edit(GROUP, |record| {
+        record.takeovers = [1_000, 2_000, 3_000].map(Wall).into();
+        record.state = Arming::Off;
+    });
     let supposed = lose_with_voters(&view, |name| name == home);
     assert_eq!(supposed.applications[0].risks[0].why, format!("data would not fail over: {}", Unarmed::Flapping));
 }
@@ -193,7 +196,7 @@ fn promotion_prefers_the_standby_among_equal_copies_and_needs_force_once_that_is
     assert_eq!(choose(&view, false), Ok(standby));
 
     let behind = CopyState::Behind { since: Wall(0), why: String::new() };
-    view.copies.groups.get_mut(&GROUP).expect("a group").state = behind;
+    view.copies.groups.edit(GROUP, |group| group.state = behind);
     let refusal = VolumeRejection::CopyIsOld { volume: volume("data"), node: name, seconds: 0 };
     assert_eq!(choose(&view, false), Err(refusal.into()));
     assert_eq!(choose(&view, true), Ok(standby));
@@ -255,7 +258,7 @@ fn former_standby_of_version_0_3_has_forked_only_if_a_volume_of_its_own_copy_has
     let held = HeldCut { changed_at: Wall(0), roots: [(volume("data"), root)].into() };
     for (marks, is_forked) in [([("data", 500), ("added", 30)], false), ([("data", 0), ("added", 500)], true)] {
         let marks = marks.map(|(name, mark)| (volume(name), mark)).into();
-        view.copies.groups.get_mut(&GROUP).expect("a group").former_standbys = [(me, Some(marks))].into();
+        view.copies.groups.edit(GROUP, |group| group.former_standbys = [(me, Some(marks))].into());
         assert_eq!(has_forked(&view, GROUP, &held), is_forked);
     }
 }
@@ -267,7 +270,7 @@ fn drain_moves_a_replica_only_if_its_data_has_a_standby() {
     let Supposed { changes, data, .. } = drain(&view);
     assert_eq!((changes[0].action.as_str(), &changes[0].to), ("move", &standby));
     assert_eq!((data[0].action.as_str(), &data[0].other), ("move", &standby));
-    view.copies.groups.clear();
+    view.copies.groups.set(GROUP, None);
     assert_eq!(drain(&view).changes[0].action, "stay");
 }
 
@@ -350,9 +353,10 @@ fn standby_is_asked_for_a_host_path_as_soon_as_a_deploy_adds_it() {
 fn former_standby_keeps_its_copy_while_only_the_home_has_another() {
     let (mut view, ..) = with_standby(&["data"]);
     for (standby, is_needed) in [(1, true), (2, false)] {
-        let group = view.copies.groups.get_mut(&GROUP).expect("the group");
-        group.home = id(1);
-        group.standby = Some(id(standby));
+        view.copies.groups.edit(GROUP, |group| {
+            group.home = id(1);
+            group.standby = Some(id(standby));
+        });
         assert_eq!(is_copy_needed(&view, GROUP), is_needed);
     }
 }

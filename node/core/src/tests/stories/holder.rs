@@ -2,11 +2,13 @@
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{BranchId, Home, Lineage, Mark, Point, PointKind};
-use dunlin_gossip::time::Wall;
+use dunlin_gossip::time::{Duration, Wall};
 
 use super::copy_reports::{GROUP, volume, with_standby};
-use super::id;
-use crate::data::copies::{Goal, Holder, Inventory, Operation};
+use super::{Cluster, id};
+use crate::contract::{CopyReport, Input, MoveFailure, StuckCopy};
+use crate::data::copies::{Goal, Holder, Inventory, Operation, find_unlisted};
+use crate::query;
 use crate::view::View;
 
 const SINCE: Hlc = Hlc(5);
@@ -20,7 +22,9 @@ fn fork(first_since: Hlc) -> (View, Inventory) {
     let old = branch_off(Mark::default(), 1);
     let (mut view, ..) = with_standby(&["data"]);
     let live = branch_off(old.mark_at(10), 2);
-    view.copies.groups.get_mut(&GROUP).expect("a group").lineages.insert(volume("data"), live);
+    view.copies.groups.edit(GROUP, |group| {
+        group.lineages.insert(volume("data"), live);
+    });
     let home = Home { earliest: Some(first_since), ..view.volumes()[&volume("data")].clone() };
     view.set_home(&volume("data"), Some(home));
 
@@ -81,4 +85,41 @@ fn full_disk_takes_no_fork_that_is_not_set_aside() {
     assert_eq!(pursue(&view, &mut disk, Goal::MakeRoom), ["10", "20", "30"]);
     pursue(&view, &mut disk, Goal::KeepHistory);
     assert_eq!(pursue(&view, &mut disk, Goal::MakeRoom), ["10", "30", "kept 30"]);
+}
+
+#[test]
+fn unlisted_fork_is_compared_with_the_last_point_that_the_live_data_has() {
+    let (view, mut disk) = fork(SINCE);
+    pursue(&view, &mut disk, Goal::KeepHistory);
+    let [(point, ancestor)] = &find_unlisted(&view, GROUP, &disk.history.points)[..] else { panic!("not one") };
+    assert_eq!((point.id.as_str(), ancestor.as_deref()), ("kept 30", Some("10")));
+}
+
+#[test]
+fn last_point_from_before_all_known_branches_is_set_aside_once() {
+    let (mut view, mut disk) = fork(SINCE);
+    view.copies.groups.edit(GROUP, |group| {
+        let live = group.lineages.get_mut(&volume("data")).expect("a lineage");
+        for run in 100..130 {
+            *live = branch_off(live.mark_at(run), run);
+        }
+    });
+    disk.history.points[2].kind = PointKind::Last;
+    assert_eq!(pursue(&view, &mut disk, Goal::KeepHistory), ["10", "20", "30", "kept 30"]);
+
+    pursue(&view, &mut disk, Goal::DeletePoint("kept 30".into()));
+    assert_eq!(pursue(&view, &mut disk, Goal::KeepHistory), ["10", "20", "30"]);
+}
+
+#[test]
+fn copy_that_cannot_become_a_point_is_a_problem_until_it_has() {
+    let mut cluster = Cluster::new(2);
+    let stuck = StuckCopy { volumes: vec![volume("data")], failure: MoveFailure::Transient("no room".into()) };
+    let text = "has old data on n0, which cannot be put away: no room";
+    for (result, expected) in [(Err(stuck), vec![text]), (Ok(()), vec![])] {
+        cluster.enqueue(0, Duration::ZERO, Input::Copy(Box::new(CopyReport::Retired(GROUP, result))));
+        cluster.run(Duration::from_secs(3));
+        let problems = query::problems(cluster.hosts[1].node.as_ref().expect("it runs"), cluster.wall());
+        assert_eq!(problems.iter().map(|row| &row.text).collect::<Vec<_>>(), expected);
+    }
 }
