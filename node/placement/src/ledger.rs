@@ -27,7 +27,7 @@ use super::fit::{self, ScoredCandidate};
 use super::home::Homes;
 use super::mix::{self as mixture, WorkloadMix};
 use super::rank::{Rank, rank, replica_hash};
-use super::room::Room;
+use super::room::{Room, firm_reservation};
 use super::{K, WaitingReplica};
 
 /// The input of placement.
@@ -55,7 +55,7 @@ pub struct PlanLedger<'a> {
     order: ByWeight,
     summaries: Vec<NodeSummary>,
     taken: BTreeMap<usize, Assignments>,
-    /// True while learnt reservations still count as used room.
+    /// True while learnt or default reservations still count as used room.
     counts_learnt: bool,
     /// The homes of volumes, including those that this plan creates.
     homes: Cow<'a, Homes>,
@@ -170,6 +170,8 @@ impl<'a> PlanLedger<'a> {
             return Vec::new();
         };
         summary.left = summary.left.minus(&Room::needed(waiting.spec));
+        summary.soft = summary.soft.plus(&waiting.spec.reservation.minus(&firm_reservation(waiting.spec)));
+        self.counts_learnt |= summary.soft != Resources::default();
         let has_ports = self.specs.get(spec_id).is_some_and(|info| info.has_ports);
         let requests = &waiting.spec.placing.devices;
         let mut holds = Vec::new();

@@ -47,7 +47,7 @@ pub use ledger::{PlanInput, PlanLedger, PreparedReplica};
 pub use mix::{DEVICE_PARTS, WorkloadMix};
 pub use ports::HeldPorts;
 use rank::replica_hash;
-pub use room::Room;
+pub use room::{Room, find_defaults, firm_reservation};
 pub use waiting::{K, WaitingReplica};
 
 /// The order in which waiting replicas choose their nodes.

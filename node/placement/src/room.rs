@@ -1,6 +1,32 @@
 //! Amounts of node resources other than devices.
 
-use dunlin_gossip::model::{ExtraResources, Resources, ServiceSpec};
+use dunlin_gossip::model::{ExtraResources, Resources, ServiceSpec, Workload};
+
+/// The part of the default reservation that a container keeps on a full node.
+const LEAST_DEFAULT: Resources = Resources { cpu_milli: 10, memory_bytes: 16 << 20 };
+
+/// Whether CPU and memory have reservations that nobody wrote.
+#[must_use]
+pub fn find_defaults(spec: &ServiceSpec) -> (bool, bool) {
+    let default = Resources::DEFAULT_REQUEST;
+    (
+        spec.reservation.cpu_milli == default.cpu_milli && !spec.firm_cpu,
+        spec.reservation.memory_bytes == default.memory_bytes && !spec.firm_memory,
+    )
+}
+
+/// The part of its reservation that a replica never gives up for one that fits nowhere else.
+#[must_use]
+pub fn firm_reservation(spec: &ServiceSpec) -> Resources {
+    if !matches!(spec.workload, Workload::Docker(_)) {
+        return spec.reservation;
+    }
+    let (cpu, memory) = find_defaults(spec);
+    Resources {
+        cpu_milli: if cpu { LEAST_DEFAULT.cpu_milli } else { spec.reservation.cpu_milli },
+        memory_bytes: if memory { LEAST_DEFAULT.memory_bytes } else { spec.reservation.memory_bytes },
+    }
+}
 
 /// An amount of free or required resources.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

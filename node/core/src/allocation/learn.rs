@@ -8,6 +8,7 @@ use alloc::collections::VecDeque;
 
 use dunlin_gossip::model::{Resources, ServiceKey, ServiceSpec};
 use dunlin_gossip::time::{Duration, Instant};
+use dunlin_placement::{find_defaults, firm_reservation};
 
 use super::OwnAllocation;
 use crate::view::View;
@@ -19,20 +20,10 @@ const SPANS: usize = 6;
 /// Learnt amounts are multiples of these steps, so that they rarely change.
 const STEP: Resources = Resources { cpu_milli: 50, memory_bytes: 32 << 20 };
 
-/// Whether CPU and memory have their default values and can therefore be learnt.
-fn learnable(spec: &ServiceSpec) -> (bool, bool) {
-    let default = Resources::DEFAULT_REQUEST;
-    let stated = &spec.reservation;
-    (
-        stated.cpu_milli == default.cpu_milli && !spec.firm_cpu,
-        stated.memory_bytes == default.memory_bytes && !spec.firm_memory,
-    )
-}
-
 /// True if the CPU or memory reservation of a specification can be learnt.
 #[must_use]
 pub(crate) fn is_learnable(spec: &ServiceSpec) -> bool {
-    learnable(spec) != (false, false)
+    find_defaults(spec) != (false, false)
 }
 
 /// The observed usage of one allocation.
@@ -79,7 +70,7 @@ impl Learning {
 
 /// Limits a wanted reservation to the amounts that can be learnt and to the capacity that is `left`.
 pub(crate) fn limit_to_free(spec: &ServiceSpec, now: Resources, wish: Resources, left: Resources) -> Resources {
-    let (cpu, memory) = learnable(spec);
+    let (cpu, memory) = find_defaults(spec);
     let amount = |may: bool, now: u64, wish: u64, left: u64| match (may, wish.checked_sub(now)) {
         (false, _) => now,
         (true, None) => wish,
@@ -98,17 +89,24 @@ pub(crate) fn initial_reservation(view: &View, service: &ServiceKey, spec: &Serv
         return spec.reservation;
     }
     let claims = view.of_service(service).filter(|(.., alloc)| alloc.holds_resources());
-    let known = claims.map(|(.., alloc)| alloc.reservation).reduce(|a, b| a.max_each(&b)).unwrap_or(spec.reservation);
+    // A claim that has shrunk for others says nothing about its usage.
+    let amounts = claims.map(|(.., alloc)| alloc.reservation).filter(|amount| *amount != firm_reservation(spec));
+    let known = amounts.reduce(|a, b| a.max_each(&b)).unwrap_or(spec.reservation);
     limit_to_free(spec, spec.reservation, known, left.minus(&spec.reservation))
 }
 
 impl OwnAllocation {
-    /// Sets the reservation and records how much of it is learnt. Returns true if that changes the record.
+    /// The part of its reservation that it never gives up. The default of a job limits how many slots run at once.
+    pub(crate) fn firm_reservation(&self) -> Option<Resources> {
+        self.spec().map(|spec| if self.job().is_some() { spec.reservation } else { firm_reservation(spec) })
+    }
+
+    /// Sets the reservation and records how much of it is not firm. Returns true if that changes the record.
     pub(crate) fn reserve(&mut self, amount: Resources) -> bool {
-        let stated = self.spec().map_or(amount, |spec| spec.reservation);
+        let firm = self.firm_reservation().unwrap_or(amount);
         let before = (self.record.reservation, self.record.learnt);
         self.record.reservation = amount;
-        self.record.learnt = amount.minus(&stated);
+        self.record.learnt = amount.minus(&firm);
         before != (self.record.reservation, self.record.learnt)
     }
 }

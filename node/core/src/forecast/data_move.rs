@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Home, Mode, ReplicaKey, ServiceKey, Slot};
 use dunlin_placement as placement;
-use dunlin_placement::{Room, WaitingReplica};
+use dunlin_placement::{Candidate, Room, WaitingReplica};
 
 use super::misses::describe_misfit;
 use super::whatif::predict_moves;
@@ -39,7 +39,7 @@ fn needs_forecast(view: &View, key: &ServiceKey) -> bool {
 
 /// Why the services of a set could not run on a node. None if they all could.
 pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<String> {
-    let Some(candidate) = view.find_candidate(to) else {
+    let Some(candidate) = view.find_candidate(to).map(Candidate::without_learnt) else {
         return Some("the node is down".to_string());
     };
     let mut there = view.volumes_on(to).map(|(name, _)| name);
@@ -50,12 +50,16 @@ pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<St
         return Some(format!("{service} has its own {path} there, which the data would replace"));
     }
     let mut needed = Room::default();
+    // The last replica needs its whole reservation, and the others shrink for it.
+    let mut soft = Room::default();
     // This also covers the services that do not run now, such as scheduled jobs.
     for key in &set.services {
         let Some(service) = view.services().get(key).map(|current| &current.service) else { continue };
         let spec = &service.spec;
         if let Mode::Replicated(count) = service.mode {
-            needed = (0..count).fold(needed, |sum, _| sum.plus(&Room::needed(spec)));
+            let firm = Room { base: placement::firm_reservation(spec), ..Room::needed(spec) };
+            needed = (0..count).fold(needed, |sum, _| sum.plus(&firm));
+            soft = soft.max_each(&Room::needed(spec).minus(&firm));
         }
         let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
         if let Some(misfit) =
@@ -64,7 +68,7 @@ pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<St
             return Some(format!("{key} cannot run there: {}", describe_misfit(&misfit, spec, &candidate.room)));
         }
     }
-    if !candidate.room.holds(&needed) {
+    if !candidate.room.holds(&needed.plus(&soft)) {
         return Some("there is no room for all its services".to_string());
     }
     if !set.services.iter().any(|key| needs_forecast(view, key)) {

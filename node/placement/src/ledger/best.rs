@@ -32,9 +32,8 @@ impl PlanLedger<'_> {
     fn fits_without_learnt(&self, prepared: &PreparedReplica<'_>) -> bool {
         let needed = Room::needed(prepared.waiting.spec);
         let eligible = self.eligible_set(prepared);
-        let mut all = self.input.nodes.iter().zip(&self.summaries).enumerate();
-        all.any(|(index, (candidate, summary))| {
-            let left = Room { base: summary.left.base.plus(&candidate.learnt), ..summary.left };
+        self.summaries.iter().enumerate().any(|(index, summary)| {
+            let left = Room { base: summary.left.base.plus(&summary.soft), ..summary.left };
             left.holds(&needed)
                 && eligible.is_some_and(|set| set.suits(index))
                 && self.has_devices(prepared, index)
@@ -43,8 +42,8 @@ impl PlanLedger<'_> {
     }
 
     fn release_learnt(&mut self) {
-        for (summary, candidate) in self.summaries.iter_mut().zip(self.input.nodes) {
-            summary.left.base = summary.left.base.plus(&candidate.learnt);
+        for summary in &mut self.summaries {
+            summary.left.base = summary.left.base.plus(&core::mem::take(&mut summary.soft));
         }
         self.counts_learnt = false;
         self.demands.clear_indexes();

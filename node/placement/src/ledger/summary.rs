@@ -15,6 +15,8 @@ use super::super::room::Room;
 pub(super) struct NodeSummary {
     /// Its free room.
     pub(super) left: Room,
+    /// The reserved resources that its replicas would give up.
+    pub(super) soft: Resources,
     /// Its allocatable resources.
     pub(super) all: Resources,
     pub(super) has_devices: bool,
@@ -28,6 +30,7 @@ impl NodeSummary {
     pub(super) fn of(candidate: &Candidate<'_>) -> Self {
         Self {
             left: candidate.room,
+            soft: candidate.learnt,
             all: candidate.header.allocatable,
             has_devices: !candidate.units.is_empty(),
             has_replicas: !candidate.services.is_empty(),

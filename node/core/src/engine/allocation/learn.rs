@@ -27,15 +27,14 @@ impl Node {
         }
     }
 
-    /// Shrinks learnt reservations to the amounts in the specifications, so that learning never makes a replica stop or
+    /// Shrinks learnt and default reservations to their firm parts, so that a guess never makes a replica stop or
     /// wait. Amounts that are still in use are learnt again.
     pub(crate) fn release_learnt(&mut self, now: Instant) {
         let mut given = Vec::new();
         for (id, own) in &mut self.owned.map {
-            let Some(service) = own.service.as_ref() else { continue };
-            let stated = service.spec.reservation;
+            let (Some(service), Some(firm)) = (own.service.as_ref(), own.firm_reservation()) else { continue };
             let reserved = own.record.reservation;
-            let least = limit_to_free(&service.spec, reserved, stated, Resources::default());
+            let least = limit_to_free(&service.spec, reserved, firm, Resources::default());
             if own.reserve(least) {
                 given.push(*id);
             }

@@ -1,12 +1,13 @@
 //! Learnt reservations: a service that states no reservation gets one from its usage. Every node sees it, and it never
 //! stops or delays a replica.
 
-use dunlin_gossip::model::{AllocId, Resources, Service};
+use dunlin_gossip::model::{AllocId, Mode, Resources, Service};
 use dunlin_gossip::time::Duration;
 
 use crate::contract::{DriverEvent, Input};
 use crate::query::{self, AllocationRow, ask};
 use crate::tests::stories::cluster::{Cluster, service};
+use crate::tests::stories::failures::{container, with_engines};
 
 const MIB: u64 = 1 << 20;
 const SPAN: Duration = Duration::from_secs(301);
@@ -102,4 +103,16 @@ fn learnt_reservation_does_not_block_new_replicas() {
     assert!(left(&cluster).iter().all(Option::is_some), "no node is overcommitted");
     let still_runs = |id: &AllocId| cluster.hosts.iter().any(|host| host.running.contains_key(id));
     assert!(before.iter().all(still_runs), "no replica is preempted: {}", cluster.describe());
+}
+
+#[test]
+fn default_reservations_keep_no_container_off_the_survivors() {
+    let mut cluster = with_engines(3);
+    cluster.deploy(0, &[("web", Service { mode: Mode::Replicated(70), ..container() })]);
+    cluster.until("all are up", 20, |f| f.is_up("web", 70));
+    let view = cluster.hosts[0].node.as_ref().expect("it runs").view();
+    assert_eq!(ask::suppose(view, &[], &[ask::Change::Lose("node=n2".into())]).expect("a node").unplaceable, 0);
+
+    cluster.kill(2);
+    cluster.until("all are back", 20, |f| f.hosts[0].running.len() + f.hosts[1].running.len() == 70);
 }
