@@ -53,6 +53,8 @@ pub struct Homes {
     preferred: BTreeMap<ReplicaKey, NodeId>,
     /// The node that becomes the home of a new folder if it can, and of the volumes that are tied to the folder.
     intended: BTreeMap<VolumeName, NodeId>,
+    /// The node that has a stack's data, and gets its new volumes if it can. They then share their cuts and their fate.
+    of_stacks: BTreeMap<StackName, NodeId>,
     /// The services of each stack that run on one node.
     groups: BTreeMap<StackName, Group>,
 }
@@ -65,6 +67,7 @@ impl Homes {
         implicit: BTreeMap::new(),
         preferred: BTreeMap::new(),
         intended: BTreeMap::new(),
+        of_stacks: BTreeMap::new(),
         groups: BTreeMap::new(),
     };
 
@@ -97,6 +100,11 @@ impl Homes {
         Self { intended: Self::new(folders, self.tied.clone()).at, ..self }
     }
 
+    /// Adds the node that has the data of each of these stacks, or is about to get it.
+    pub fn with_stacks(self, of_stacks: BTreeMap<StackName, NodeId>) -> Self {
+        Self { of_stacks, ..self }
+    }
+
     /// Adds the rule that the members of each group run on one node.
     pub fn with_groups(self, groups: BTreeMap<StackName, Group>) -> Self {
         Self { groups, ..self }
@@ -116,16 +124,22 @@ impl Homes {
         self.preferred.get(replica).copied().or_else(|| self.intended_node(replica, spec))
     }
 
-    /// The node on which a replica should make its new folders.
+    /// The node on which a replica should make its new folders and volumes.
     pub(super) fn intended_node(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
-        // The preferences that the file states count for more than the place of a new folder.
-        if self.intended.is_empty() || spec.placing.affinities.iter().any(|affinity| affinity.weight.is_some()) {
+        // The preferences that the file states count for more than the place of new data.
+        let has_preferences = spec.placing.affinities.iter().any(|affinity| affinity.weight.is_some());
+        if has_preferences || (self.intended.is_empty() && self.of_stacks.is_empty()) {
             return None;
         }
         let of_users = self.of_users.get(&replica.service).into_iter().flatten();
         let of_group = self.group_of(&replica.service).into_iter().flat_map(|group| &group.volumes);
         let mut volumes = required_volumes(replica, spec).chain(of_users.chain(of_group).cloned());
-        volumes.find_map(|volume| self.intended.get(&volume)).copied()
+        if let Some(node) = volumes.find_map(|volume| self.intended.get(&volume)) {
+            return Some(*node);
+        }
+
+        required_volumes(replica, spec).find(|volume| !self.at.contains_key(volume))?;
+        self.of_stacks.get(&replica.service.stack).copied()
     }
 
     /// Why a replica cannot be on a node, if its data or its group is on another.
@@ -151,6 +165,7 @@ impl Homes {
             self.at.entry(volume).or_insert(node);
         }
         if self.at.len() != before {
+            self.of_stacks.entry(replica.service.stack.clone()).or_insert(node);
             self.propagate();
         }
     }

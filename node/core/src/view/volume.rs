@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Home, ReplicaKey, ServiceKey, ServiceSpec, VolumeName};
+use dunlin_gossip::model::{Home, ReplicaKey, ServiceKey, ServiceSpec, StackName, VolumeName};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 use dunlin_placement as placement;
@@ -127,7 +127,20 @@ impl View {
         let groups = self.groups();
         tied.extend(groups.values().map(|group| group.volumes.clone()));
         let homes = Homes::new(at, tied).with_peers(of_users).with_implicit_data(implicit, self.preferred_nodes());
-        homes.with_new_folders(self.new_folders()).with_groups(groups)
+        let new_folders = self.new_folders();
+        homes.with_stacks(self.locate_growing_stacks(&new_folders)).with_new_folders(new_folders).with_groups(groups)
+    }
+
+    /// The stacks that mount data without a home, each with the node of its other data or of its new folders.
+    fn locate_growing_stacks(&self, new_folders: &BTreeMap<VolumeName, NodeId>) -> BTreeMap<StackName, NodeId> {
+        let growing = self.mounts_where(|volumes| volumes.iter().any(|name| !self.volumes.contains_key(name)));
+        let stacks: BTreeSet<&StackName> = growing.map(|(key, ..)| &key.stack).collect();
+        let located = stacks.into_iter().filter_map(|stack| {
+            let mounted = || self.services_of(stack).filter_map(|(key, _)| self.mounted.volumes.get(key)).flatten();
+            let home = mounted().find_map(|name| self.volumes.get(name)).map(|home| home.node);
+            Some((stack.clone(), home.or_else(|| mounted().find_map(|name| new_folders.get(name).copied()))?))
+        });
+        located.collect()
     }
 
     /// Why a replica cannot be on a node, if its data is on another.

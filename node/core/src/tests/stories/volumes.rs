@@ -500,3 +500,21 @@ fn global_service_has_separate_volume_on_each_node() {
     cluster.until("it is everywhere", 10, |f| f.is_up("agent", 3));
     assert_eq!(home(&cluster, 0), None);
 }
+
+#[test]
+fn new_volumes_of_a_stack_get_one_home_where_they_fit() {
+    let mut cluster = Cluster::new(5);
+    let mut services = ["a", "b", "c", "d", "large"].map(|name| {
+        let mut service = service(1);
+        service.spec.constraints.push(Constraint::on_volume(name));
+        (name, service)
+    });
+    services[4].1.spec.reservation.cpu_milli = 950;
+    for deployed in [&services[..3], &services] {
+        cluster.deploy(0, deployed);
+        cluster.until("all are up", 5, |f| deployed.iter().all(|(name, _)| f.is_up(name, 1)));
+    }
+
+    let hosts = services.map(|(name, _)| cluster.placed(name)[0].1);
+    assert_eq!(hosts.map(|host| host == hosts[0]), [true, true, true, true, false]);
+}
