@@ -186,7 +186,7 @@ impl OwnAllocation {
     /// Resumes the readiness checks of an adopted run. Does nothing if its service is not known here.
     pub(crate) fn begin_checks(&mut self, now: Instant) {
         if self.spec().is_some_and(|spec| spec.health.is_some()) {
-            self.health = Some(Health::begin(now, self.record.ready));
+            self.health = Some(Health::begin(now, self.record.ready, self.has_had_data()));
         } else if self.service.is_some() && !self.record.ready {
             self.begin_unchecked(now);
         } else if self.service.is_some() {
@@ -248,6 +248,20 @@ impl OwnAllocation {
         }
     }
 
+    /// True if it starts with data. Such a container keeps its host name, also for an unnamed volume.
+    pub(crate) fn has_had_data(&self) -> bool {
+        self.record.host_name.is_some()
+    }
+
+    /// When an unhealthy run is restarted.
+    pub(crate) fn restart_due(&self) -> Option<Instant> {
+        if self.killing {
+            return None;
+        }
+        let due = self.unhealthy_since? + self.unhealthy_timeout();
+        Some(self.health.as_ref().map_or(due, |health| due.max(health.spared_until())))
+    }
+
     /// When its next timer is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let port_scan = self.port_scan.as_ref().map(|port_scan| port_scan.due());
@@ -262,17 +276,14 @@ impl OwnAllocation {
             Phase::Running | Phase::Healthy => {
                 earliest(earliest(looks, self.resend), earliest(expires, self.uptime.due()))
             }
-            Phase::Unhealthy => {
-                let restart = self.unhealthy_since.map(|at| at + self.unhealthy_timeout()).filter(|_| !self.killing);
-                earliest(earliest(looks, restart), earliest(self.resend, expires))
-            }
+            Phase::Unhealthy => earliest(earliest(looks, self.restart_due()), earliest(self.resend, expires)),
             Phase::Exited | Phase::Failed => None,
         };
         earliest(earliest(work, self.publish), self.fetch_due())
     }
 
     /// How long a replica may stay unhealthy before it is restarted.
-    pub(crate) fn unhealthy_timeout(&self) -> Duration {
+    fn unhealthy_timeout(&self) -> Duration {
         let interval = self.spec().and_then(|s| s.health.as_ref()).map_or(Duration::ZERO, |h| h.interval);
         let patience = interval.saturating_mul(3).max(Duration::from_secs(10));
         if planted(Bug::HungLeftAlone) { Duration::MAX } else { patience }

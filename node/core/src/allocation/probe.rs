@@ -15,6 +15,13 @@ const PASSES: u32 = 2;
 /// The shortest interval. A zero in another node's record must not cause a busy loop.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A run with data is not restarted for its health within this time, unless it has passed a probe. A database that
+/// replays its log would begin again.
+const RECOVERY_TIME: Duration = Duration::from_hours(1);
+/// The longest pause between its probes is this, or else a part of the time that it has run.
+const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
+const RECOVERY_PAUSE_PART: u32 = 30;
+
 /// The effect of a probe result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HealthChange {
@@ -37,11 +44,13 @@ pub(crate) struct Health {
     failures: u32,
     passes: u32,
     counted: Instant,
+    /// True for a run with data, until its first pass.
+    may_be_recovering: bool,
 }
 
 impl Health {
     /// Starts tracking a run. `well` is true for an adopted run that was healthy.
-    pub(crate) const fn begin(now: Instant, well: bool) -> Self {
+    pub(crate) const fn begin(now: Instant, well: bool, has_data: bool) -> Self {
         let known = if well { Some(true) } else { None };
         Self {
             started: now,
@@ -52,7 +61,13 @@ impl Health {
             failures: 0,
             passes: 0,
             counted: now,
+            may_be_recovering: has_data && !well,
         }
+    }
+
+    /// The earliest time at which failed probes may restart the run.
+    pub(crate) fn spared_until(&self) -> Instant {
+        if self.may_be_recovering { self.started + RECOVERY_TIME } else { self.started }
     }
 
     /// When the next probe, or the timeout of the pending one, is due.
@@ -92,6 +107,9 @@ impl Health {
         let quick = self.well != Some(true);
         let longest = start_interval.filter(|_| self.is_starting(check, now)).unwrap_or(interval).max(MIN_INTERVAL);
         self.next = now + if quick { self.pause.min(longest) } else { interval };
+        if self.may_be_recovering {
+            self.next = self.next.min(now + RECOVERY_PAUSE.max(now.since(self.started) / RECOVERY_PAUSE_PART));
+        }
         self.pause = self.pause.saturating_mul(2).min(interval);
         if passed { self.pass(now + interval) } else { self.fail(check, interval, now) }
     }
@@ -111,9 +129,10 @@ impl Health {
     fn pass(&mut self, next: Instant) -> HealthChange {
         self.failures = 0;
         self.passes = self.passes.saturating_add(1);
+        let has_recovered = core::mem::take(&mut self.may_be_recovering);
         match self.well {
             Some(true) => HealthChange::Unchanged,
-            Some(false) if self.passes < PASSES => HealthChange::Unchanged,
+            Some(false) if self.passes < PASSES && !has_recovered => HealthChange::Unchanged,
             Some(false) | None => {
                 self.well = Some(true);
                 self.next = next;
@@ -167,7 +186,7 @@ mod tests {
 
     #[test]
     fn first_probe_is_immediate_and_retried_quickly() {
-        let mut health = Health::begin(Instant::ZERO, false);
+        let mut health = Health::begin(Instant::ZERO, false, false);
         assert_eq!(probe(&mut health, false), (HealthChange::Unchanged, Instant::ZERO));
         assert_eq!(probe(&mut health, true), (HealthChange::Healthy, Instant::from_millis(50)));
         assert_eq!(health.due(), Instant::from_millis(10_050));
@@ -176,7 +195,7 @@ mod tests {
     #[test]
     fn start_interval_bounds_the_pauses_during_the_start_period_only() {
         let check = HealthCheck { start_period: Duration::from_secs(60), ..check() };
-        let mut health = Health::begin(Instant::ZERO, false);
+        let mut health = Health::begin(Instant::ZERO, false, false);
         let mut pause_after_failure = |at: Instant| {
             assert!(health.begin_probe(1, check.timeout, at));
             health.record_result(1, false, &check, Some(Duration::from_secs(1)), at);
@@ -189,7 +208,7 @@ mod tests {
 
     #[test]
     fn quick_failures_do_not_use_up_the_retries() {
-        let mut health = Health::begin(Instant::ZERO, false);
+        let mut health = Health::begin(Instant::ZERO, false, false);
         let at = loop {
             if let (HealthChange::Unhealthy, at) = probe(&mut health, false) {
                 break at;
@@ -200,7 +219,7 @@ mod tests {
 
     #[test]
     fn run_is_unhealthy_after_its_retries_and_healthy_after_two_passes() {
-        let mut health = Health::begin(Instant::ZERO, true);
+        let mut health = Health::begin(Instant::ZERO, true, false);
         assert_eq!(probe(&mut health, false).0, HealthChange::Unchanged);
         assert_eq!(probe(&mut health, false).0, HealthChange::Unhealthy);
         assert_eq!(probe(&mut health, true).0, HealthChange::Unchanged);
@@ -208,8 +227,22 @@ mod tests {
     }
 
     #[test]
+    fn recovery_is_spared_and_its_end_is_noticed_within_seconds() {
+        let mut health = Health::begin(Instant::ZERO, false, true);
+        while health.due() < Instant::from_millis(60_000) {
+            probe(&mut health, false);
+        }
+        assert_eq!(health.spared_until(), Instant::ZERO + RECOVERY_TIME);
+
+        let (change, at) = probe(&mut health, true);
+        assert_eq!(change, HealthChange::Healthy);
+        assert!(at <= Instant::from_millis(62_000), "{at:?}");
+        assert_eq!(health.spared_until(), Instant::ZERO, "a run that hangs later is restarted");
+    }
+
+    #[test]
     fn result_with_another_token_is_ignored() {
-        let mut health = Health::begin(Instant::ZERO, false);
+        let mut health = Health::begin(Instant::ZERO, false, false);
         assert!(health.begin_probe(1, check().timeout, Instant::ZERO));
         assert_eq!(health.record_result(2, true, &check(), None, Instant::ZERO), HealthChange::Unchanged);
         assert_eq!(health.overdue(Instant::from_millis(1_500)), Some(1));

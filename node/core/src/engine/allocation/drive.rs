@@ -80,7 +80,7 @@ impl Node {
         }
         own.set_endpoint(instance, &self.config.header, now);
         if own.spec().is_some_and(|s| s.health.is_some()) {
-            own.health = Some(Health::begin(now, false));
+            own.health = Some(Health::begin(now, false, own.has_had_data()));
             self.on_own_changed(id, now, false);
         } else {
             own.begin_unchecked(now);
@@ -236,10 +236,7 @@ impl Node {
         self.send_port_probe(id, now, out);
         let can_restart = self.fault_of_own(id).is_none();
         let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.record.phase == Phase::Unhealthy
-            && !own.killing
-            && own.unhealthy_since.is_some_and(|at| at + own.unhealthy_timeout() <= now)
-        {
+        if own.record.phase == Phase::Unhealthy && own.restart_due().is_some_and(|at| at <= now) {
             if can_restart {
                 own.killing = true;
                 self.send_stop(id, now, out);
