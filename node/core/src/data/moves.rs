@@ -6,6 +6,7 @@
 //! the copy is in its place. A promotion and a restore take the same steps with another copy, on one node.
 //! `docs/src/design/moves.md` has the invariants.
 
+mod arrivals;
 pub(crate) mod handover;
 pub(crate) mod orders;
 mod step;
@@ -15,10 +16,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use arrivals::Arrivals;
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{
-    AllocId, Dependency, MoveId, MoveOrder, MoveState, MovedData, ReplicaKey, ServiceKey, ServiceSpec, StartCondition,
-    VolumeName,
+    AllocId, MoveId, MoveOrder, MoveState, MovedData, ReplicaKey, ServiceKey, ServiceSpec, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -40,8 +41,6 @@ const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// A move fails for good once it has stopped its services this often in vain.
 const MAX_STOPS: u32 = 3;
-/// For this long after their data has arrived, services wait for the dependencies that came with them.
-const START_ORDER_TIME: Duration = Duration::from_secs(60);
 /// The pause before a write or a claim that was refused is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -193,6 +192,8 @@ pub(crate) struct MoveEffects {
     pub(crate) stops: Vec<(AllocId, String)>,
     /// The replicas to claim again, although this node takes no new ones.
     pub(crate) restarts: Vec<ReplicaKey>,
+    /// The services whose data is now in its place here.
+    pub(crate) arrived: Vec<ServiceKey>,
     /// The engine passes the result of each write to [`Mover::record_write`].
     pub(crate) writes: Vec<(MoveId, Batch)>,
     pub(crate) events: Vec<DesiredEvent>,
@@ -209,8 +210,7 @@ pub(crate) struct Holds<'a> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mover {
     runs: BTreeMap<MoveId, Run>,
-    /// The services whose data has just arrived, each with the end of its wait for dependencies.
-    arrivals: BTreeMap<ServiceKey, Instant>,
+    pub(crate) arrivals: Arrivals,
     /// The number of attempts since the boot.
     attempts: u64,
     next_deadline: Option<Instant>,
@@ -262,25 +262,6 @@ impl Mover {
         self.runs.values().any(is_leaving) || view.moves().of_node(me).any(is_arriving)
     }
 
-    /// True if a service has just arrived with its data, and a dependency that came with it is not far enough yet.
-    pub(crate) fn awaits_dependency(
-        &self,
-        view: &View,
-        service: &ServiceKey,
-        spec: &ServiceSpec,
-        now: Instant,
-    ) -> bool {
-        let has_arrived = |service: &ServiceKey| self.arrivals.get(service).is_some_and(|until| now < *until);
-        let is_awaited = |dependency: &Dependency| {
-            let first = ServiceKey { stack: service.stack.clone(), service: dependency.service.clone() };
-            // A job that has finished does not run again.
-            dependency.until != StartCondition::Finished
-                && has_arrived(&first)
-                && !view.is_dependency_met(&service.stack, dependency)
-        };
-        has_arrived(service) && spec.depends_on.iter().any(is_awaited)
-    }
-
     /// Records a report of the shell. [`Self::update`] acts on it.
     pub(crate) fn on_report(&mut self, report: MoveReport, now: Instant) -> Vec<DesiredEvent> {
         let Some(run) = self.runs.get_mut(&report.id).filter(|run| run.attempt == report.attempt) else {
@@ -328,7 +309,7 @@ impl Mover {
         let Situation { cluster, now, .. } = situation;
         let mut effects = MoveEffects::default();
         let orders = cluster.view.moves();
-        self.arrivals.retain(|_, until| now < *until);
+        self.arrivals.expire(now);
         self.runs.retain(|id, run| match run.phase {
             Phase::Writing { seq, .. } => seq.is_none() || seq > durable,
             _ if orders.contains_key(id) => true,

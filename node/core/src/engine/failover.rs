@@ -82,7 +82,10 @@ impl Node {
             self.log.node(self.me, event);
         }
         if effects.allows_starts {
-            self.start_held(now, out);
+            self.start_arrivals(now, out);
+            for id in self.owned.map.keys().copied().collect::<Vec<AllocId>>() {
+                self.hasten_start(id, now, out);
+            }
         }
     }
 
@@ -105,14 +108,12 @@ impl Node {
         self.send_stop(fence.alloc, now, out);
     }
 
-    /// Tries the waiting allocations now, instead of within a second. A longer restart delay stays.
-    fn start_held(&mut self, now: Instant, out: &mut Outputs) {
-        for id in self.owned.map.keys().copied().collect::<Vec<AllocId>>() {
-            let Some(own) = self.owned.map.get_mut(&id) else { continue };
-            if own.record.phase == Phase::Pending && own.start_at <= now + LAZY_DELAY {
-                own.start_at = now;
-                self.try_start(id, now, out);
-            }
+    /// Tries a waiting allocation now, instead of within a second. A longer restart delay stays.
+    pub(super) fn hasten_start(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        if own.record.phase == Phase::Pending && own.start_at <= now + LAZY_DELAY {
+            own.start_at = now;
+            self.try_start(id, now, out);
         }
     }
 

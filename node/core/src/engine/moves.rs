@@ -30,6 +30,13 @@ impl Node {
         }
     }
 
+    /// Gives the next services their turn, after one whose data has just arrived may have started or become ready.
+    pub(super) fn start_arrivals(&mut self, now: Instant, out: &mut Outputs) {
+        for id in self.mover.arrivals.list_waiting(self.snapshot()) {
+            self.hasten_start(id, now, out);
+        }
+    }
+
     pub(super) fn update_moves(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         if !self.may_move_data() {
             return;
@@ -45,6 +52,9 @@ impl Node {
         for (id, why) in effects.stops {
             // No other replica could take its clients, so waiting for their cached names would only delay the move.
             self.stop_at_once(id, &why, now, out);
+        }
+        for service in &effects.arrived {
+            self.scheduler.mark_service(snapshot!(self), service);
         }
         for replica in effects.restarts {
             self.claim_here(&replica, now, wall);

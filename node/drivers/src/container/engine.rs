@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::errors::Error;
-use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, SystemInfo};
 use bollard::query_parameters::{
     KillContainerOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions, WaitContainerOptions,
 };
@@ -96,8 +96,10 @@ pub(crate) struct Engine {
     pub(crate) resolvers: Arc<Resolvers>,
     pub(crate) dirs: AllocDirs,
     pub(crate) new_volumes: Mutex<volumes::NewVolumes>,
-    /// Held while moved data is installed or discarded.
-    pub(super) installing: tokio::sync::Mutex<()>,
+    /// Shared while moved data is installed, exclusive while seals are ended.
+    pub(super) installing: tokio::sync::RwLock<()>,
+    /// The engine's last answer to `GET /info` for a copy of data, and its time.
+    pub(super) info_for_copies: tokio::sync::Mutex<Option<(Instant, SystemInfo)>>,
     pub(crate) freezes: Freezes,
     pub(crate) implicit: ImplicitData,
     /// Limits the number of concurrent health checks inside containers.
@@ -191,7 +193,8 @@ impl Engine {
             implicit: ImplicitData::new(&dirs),
             dirs,
             new_volumes,
-            installing: tokio::sync::Mutex::default(),
+            installing: tokio::sync::RwLock::default(),
+            info_for_copies: tokio::sync::Mutex::default(),
             freezes: Freezes::default(),
             checks,
             networks: Networks::default(),

@@ -160,7 +160,7 @@ impl Drivers {
         copy: &Arc<GroupCopy>,
     ) -> Result<Option<RenamedData>, MoveFailure> {
         let engine = &self.shared.engine;
-        let _alone = engine.installing.lock().await;
+        let _sealed = engine.installing.read().await;
         let arrival = engine.read_arrival(name).await.map_err(permanent)?;
         let arrival = arrival.ok_or_else(|| permanent(format!("the copy of {} is gone", name.describe())))?;
         let may_matter = name.is_folder() || arrival.member.root.is_protected;
@@ -177,7 +177,7 @@ impl Engine {
     }
 
     async fn remove_arrivals(&self, is_meant: impl Fn(&Arrival) -> bool + Send + 'static) -> Result<(), MoveFailure> {
-        let _alone = self.installing.lock().await;
+        let _alone = self.installing.write().await;
         let dirs = self.dirs.clone();
         let remove = move || {
             Arrival::list(&dirs).filter(|it| !it.is_installed && is_meant(it)).try_for_each(|it| it.remove(&dirs))

@@ -550,10 +550,17 @@ impl Engine {
     pub(super) async fn connect_for_copy(&self) -> Result<(Docker, SystemInfo), MoveFailure> {
         let docker =
             self.client().map_err(|_| MoveFailure::Transient("the container engine does not answer".into()))?;
+        // The engine runs several programs for each answer, and a takeover asks for each volume.
+        let mut last = call(async { Ok(self.info_for_copies.lock().await) }).await.map_err(engine_failure)?;
+        if let Some((_, info)) = last.as_ref().filter(|(at, _)| at.elapsed().as_secs() < 10) {
+            return Ok((docker, info.clone()));
+        }
+
         let info = call(docker.info()).await.map_err(engine_failure)?;
         if !sees_host(&info).await {
             return Err(permanent("the agent does not see the files of its container engine"));
         }
+        *last = Some((tokio::time::Instant::now(), info.clone()));
         Ok((docker, info))
     }
 }

@@ -13,9 +13,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_placement::orders_misfit;
 
 use super::handover::hand_over;
-use super::{
-    MoveEffects, Mover, Phase, Run, START_ORDER_TIME, check_members, check_undisputed, list_due_stops, write_order,
-};
+use super::{MoveEffects, Mover, Phase, Run, check_members, check_undisputed, list_due_stops, write_order};
 use crate::allocation::OwnAllocation;
 use crate::claims::judge::cannot_stay;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
@@ -199,7 +197,10 @@ impl Step<'_> {
             Phase::Done if is_withdrawn => self.run.write([write_order(self.id, None)].into()),
             Phase::Done => {
                 let services = self.cluster.view.data_set(self.cluster.me, self.order.members.keys()).services;
-                self.mover.arrivals.extend(services.into_iter().map(|service| (service, self.now + START_ORDER_TIME)));
+                for service in services {
+                    self.mover.arrivals.record(service.clone(), self.now);
+                    self.effects.arrived.push(service);
+                }
                 self.run.write([write_order(self.id, None)].into());
             }
             Phase::Failed(why) if is_withdrawn => self.run.fail(MoveFailure::Transient(why), self.now),

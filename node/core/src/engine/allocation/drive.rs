@@ -55,6 +55,7 @@ impl Node {
             DriverEvent::Host(report) => self.health.set_report(report),
             DriverEvent::Addresses(report) => self.on_addresses(&report, now, out),
         }
+        self.start_arrivals(now, out);
     }
 
     fn on_started(
@@ -272,6 +273,7 @@ impl Node {
                 durable.push(*id);
             }
         }
+        self.start_arrivals(now, out);
         for id in durable {
             if self.owned.map.get(&id).is_some_and(|own| !own.record.holds_resources()) {
                 out.push(Output::Driver(DriverCommand::Clear { alloc: id }));
@@ -301,12 +303,9 @@ impl Node {
                 && self.owned.has_free_ports_and_devices(id)
                 && offered(&self.config.header).holds(&sum)
         };
-        let is_held = |spec| {
-            let service = &own.record.replica.service;
-            self.protector.holds(&self.view, service, spec, now)
-                || self.mover.awaits_dependency(&self.view, service, spec, now)
-        };
+        let is_held = |spec| self.protector.holds(&self.view, &own.record.replica.service, spec, now);
         let may_start = (!own.is_leased() || self.lease_to_start(id, now).is_some())
+            && !self.mover.arrivals.holds(self.snapshot(), own, now)
             && has_room()
             && !implicit::has_other_writer(self.snapshot(), id)
             && !own.spec().is_some_and(is_held)

@@ -435,3 +435,17 @@ fn no_write_is_lost_under_crashes_partitions_and_competing_orders() {
         assert!(result.is_ok(), "seed {seed}");
     }
 }
+
+#[test]
+fn services_that_arrive_together_start_a_few_at_a_time_and_slow_starts_give_way() {
+    let services = ["db", "a", "b", "c", "d", "e", "f", "g"].map(|name| (name, mounting(&["data"])));
+    let (mut world, home) = World::new(&services);
+    let to = (home + 1) % 3;
+    world.cluster.hosts[to].pulling = true;
+    written(&world.order(to));
+
+    world.run(2);
+    assert_eq!(world.cluster.hosts[to].starts.len(), 6);
+    world.run(3);
+    assert_eq!(world.cluster.hosts[to].starts.len(), 8);
+}
