@@ -1,5 +1,6 @@
 // The first view: what is wrong, what is rolling out, then all applications, services and nodes.
 
+import { hasRole } from '../api.js';
 import { connection, countSteady, rows } from '../cluster.js';
 import { h } from '../dom.js';
 import { count, number } from '../format.js';
@@ -9,6 +10,7 @@ import { nodeMap } from './node_map.js';
 import { problemList, worstTone } from './problems.js';
 import { rolloutCard } from './rollout.js';
 import { serviceTable } from './services.js';
+import { pollVolumes } from './volumes.js';
 
 const ROLLOUTS_PER_PAGE = 4;
 
@@ -24,6 +26,17 @@ function verdict(problems) {
       `${number(alive.length)} of ${count(nodes.length, 'node')} alive`));
 }
 
+/** Offers the command that returns its data to each host that is back after a takeover. */
+function moveBackOffers() {
+  const taken = (pollVolumes().value ?? []).filter((row) => row.taken_from && row.mounted_by.length > 0);
+  const byNode = Map.groupBy(taken, (row) => row.taken_from);
+  const returned = rows('nodes').filter(({ id, state, drained }) => state === 'alive' && !drained && byNode.has(id));
+  const offer = ({ id, name }) =>
+    h('p', `${name} is back. Return its ${count(byNode.get(id).length, 'volume')}, one application at a time, with `,
+      h('code', `dunlin volume move --back ${name}`));
+  return returned.length > 0 && section('After a takeover', returned.map(offer));
+}
+
 export function overview() {
   const problems = rows('problems');
   // A new service and a running job are `updating` too, but they have no previous revision.
@@ -32,6 +45,7 @@ export function overview() {
   return [
     verdict(problems),
     problemList(problems),
+    hasRole('admin') && moveBackOffers(),
     shown.length > 0 && section('Rollouts', shown.map(rolloutCard), pager),
     applications(),
     section('Services', filterBox('Filter services'), serviceTable()),

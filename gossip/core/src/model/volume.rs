@@ -87,13 +87,25 @@ pub struct Home {
     pub implicit: Option<ImplicitData>,
     /// The stamp of its first home, if that was another.
     pub earliest: Option<Hlc>,
+    /// The node that lost the data in a takeover or a promotion, unless the data has moved since.
+    pub taken_from: Option<NodeId>,
 }
 
 impl Home {
     /// A home with data that a specification names.
     #[must_use]
     pub const fn new(since: Hlc, node: NodeId, stack: Option<StackName>) -> Self {
-        Self { since, node, stack, vacant: false, name: None, seed: None, implicit: None, earliest: None }
+        Self {
+            since,
+            node,
+            stack,
+            vacant: false,
+            name: None,
+            seed: None,
+            implicit: None,
+            earliest: None,
+            taken_from: None,
+        }
     }
 
     /// The stamp of its first home. Data with an earlier one was removed, and only shares the name.
@@ -147,7 +159,17 @@ impl DataOwner {
 impl Ord for Home {
     fn cmp(&self, other: &Self) -> Ordering {
         const fn key(home: &Home) -> impl Ord {
-            (home.vacant, home.since, home.node, &home.stack, &home.name, home.seed, &home.implicit, home.earliest)
+            (
+                home.vacant,
+                home.since,
+                home.node,
+                &home.stack,
+                &home.name,
+                home.seed,
+                &home.implicit,
+                home.earliest,
+                home.taken_from,
+            )
         }
         key(self).cmp(&key(other))
     }

@@ -680,6 +680,13 @@ fn address_of_an_allocation_keeps_its_bytes() {
 }
 
 #[test]
+fn former_node_of_a_home_keeps_its_bytes() {
+    let tails: [fn(&mut Home); 2] = [|home| home.vacant = true, |home| home.name = NodeName::new("n1").ok()];
+    let expected = "eeeeef0104110111111111111111111111111111111111";
+    extends(&Home::new(Hlc(5), NODE, None), &tails, |home| home.taken_from = Some(NODE), expected);
+}
+
+#[test]
 fn last_exit_of_an_allocation_keeps_its_bytes() {
     use crate::model::{ExitKind, LastExit};
     for (kind, byte) in [

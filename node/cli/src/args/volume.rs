@@ -20,7 +20,8 @@ pub(crate) enum Volume {
     /// history. A directory, and data without a standby, stay there until you remove them.
     ///
     /// The move goes on if you interrupt this command, and resumes after a fault.
-    #[command(after_help = "Examples:\n  dunlin volume move shop_data n2\n  dunlin volume move ./data --cancel")]
+    #[command(after_help = "Examples:\n  dunlin volume move shop_data n2\n  dunlin volume move ./data --cancel\n  \
+                            dunlin volume move --back n1")]
     Move(VolumeMove),
     /// Set whether data has a second copy on another node
     ///
@@ -105,7 +106,8 @@ pub(crate) enum Volume {
 #[derive(Debug, clap::Args)]
 pub(crate) struct VolumeMove {
     /// A volume name, or a directory path that starts with `/` or `.`
-    pub(crate) name: String,
+    #[arg(required_unless_present = "back")]
+    pub(crate) name: Option<String>,
     /// The node's name, id, or id prefix; without it, dunlin chooses one that can run the services
     pub(crate) node: Option<String>,
     /// If that node has other data under this name, keep that under another name instead of failing
@@ -117,6 +119,12 @@ pub(crate) struct VolumeMove {
     /// End a move that has not finished, and delete its partial copy
     #[arg(long, conflicts_with_all = ["node", "replace", "detach"])]
     pub(crate) cancel: bool,
+    /// Move back all data that other nodes took over from this node, one application at a time
+    ///
+    /// Each application gets 5 minutes to become ready. The command stops at the first failure; repeat it to move the
+    /// rest.
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["name", "node", "detach", "cancel", "json"])]
+    pub(crate) back: Option<String>,
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
@@ -170,7 +178,8 @@ pub(crate) struct VolumePromote {
 #[derive(Debug, clap::Args)]
 pub(crate) struct VolumeHistory {
     /// A volume name, or a directory path that starts with `/` or `.`
-    pub(crate) name: String,
+    #[arg(required_unless_present = "delete_set_aside")]
+    pub(crate) name: Option<String>,
     /// Save the present state as a point
     #[arg(long, conflicts_with_all = ["delete", "purge"])]
     pub(crate) save: bool,
@@ -180,6 +189,12 @@ pub(crate) struct VolumeHistory {
     /// Delete the copy and all points of a volume that has been removed
     #[arg(long)]
     pub(crate) purge: bool,
+    /// List the set-aside points of this volume, or of all volumes, and delete them once you confirm
+    #[arg(long, conflicts_with_all = ["save", "delete", "purge", "json"])]
+    pub(crate) delete_set_aside: bool,
+    /// Delete the set-aside points without asking
+    #[arg(short, long, requires = "delete_set_aside")]
+    pub(crate) yes: bool,
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,

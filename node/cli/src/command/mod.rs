@@ -53,6 +53,7 @@ mod volume;
 mod volume_copy;
 mod volume_history;
 mod volume_move;
+mod volume_move_back;
 mod wait;
 mod watch;
 mod write;

@@ -1,11 +1,14 @@
 //! `dunlin volume history` and `restore`: earlier states of data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, stderr, stdin};
 use std::process::ExitCode;
 
-use dunlin_api::{DeletePoints, History, ListHistory, PointRow, RestoreBody, SavePoint, StartRestore, VolumeRow};
+use dunlin_api::{
+    DeletePoints, History, ListHistory, ListProblems, PointRow, RestoreBody, SavePoint, StartRestore, VolumeRow,
+};
 use dunlin_core::amount::{Dialect, parse_duration};
+use dunlin_core::contract::ProblemReason;
 use dunlin_core::text::listed;
 use dunlin_gossip::model::VolumeName;
 use dunlin_gossip::time::millis;
@@ -109,7 +112,10 @@ pub(super) fn save_last_states(client: &Client, rows: &[VolumeRow]) {
 }
 
 pub(super) fn history(client: &Client, args: &VolumeHistory) -> CommandResult {
-    let name = parse_name(&args.name);
+    if args.delete_set_aside {
+        return delete_set_aside(client, args);
+    }
+    let name = parse_name(args.name.as_deref().unwrap_or_default());
     let id = name.0.clone();
     let deletes = args.delete.is_some() || args.purge;
     let history = if args.save {
@@ -137,12 +143,54 @@ pub(super) fn history(client: &Client, args: &VolumeHistory) -> CommandResult {
             remedy,
         ));
     } else {
-        print_points(&name, &history.points)?;
+        let hint = "its standby saves a point within a minute of the first copy";
+        tabulate(history.points.iter()).print(&cell(&format!("{} has no history; {hint}", name.describe())))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_points(name: &VolumeName, points: &[PointRow]) -> Result<(), Failure> {
+/// Deletes by id, so a point that appears after the listing stays.
+fn delete_set_aside(client: &Client, args: &VolumeHistory) -> CommandResult {
+    let mut problems = client.get(ListProblems)?;
+    problems.retain(|row| row.reason == ProblemReason::WritesSetAside.code());
+    let volumes: BTreeSet<String> = match &args.name {
+        Some(name) => [parse_name(name).0].into(),
+        None => problems.iter().map(|row| row.subject.clone()).collect(),
+    };
+    let mut points = BTreeMap::new();
+    for volume in &volumes {
+        let history = client.call(ListHistory { id: volume.clone() }, SURVEY_TIMEOUT)?;
+        warn_of_silent(&history);
+        for point in history.points.into_iter().filter(|point| point.kind == "set-aside") {
+            points.insert(point.id.clone(), (volume, point));
+        }
+    }
+
+    tabulate(points.values().map(|(_, point)| point)).print("no point is set aside")?;
+    if points.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    for row in problems.iter().filter(|row| points.values().any(|(_, point)| point.volumes.contains(&row.subject))) {
+        eprintln!("{}", cell(&format!("note: {} {}", row.subject, row.text)));
+    }
+    if !args.yes {
+        if !stdin().is_terminal() {
+            return Err(Failure::usage(
+                "these points may have the only copy of some writes",
+                "add --yes to delete them",
+            ));
+        }
+        input::confirm("These points may have the only copy of some writes. Delete them?")?;
+    }
+
+    for (id, (volume, point)) in points {
+        client.call(DeletePoints { id: volume.clone(), point: Some(id) }, READ_TIMEOUT)?;
+        render::print_line(&cell(&format!("deleted {}", short_id(&point))))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn tabulate<'a>(points: impl Iterator<Item = &'a PointRow>) -> Table {
     let mut table = Table::new(&["POINT", "TIME", "AGE", "KIND", "NODE", "SIZE", "VOLUMES"]);
     for point in points {
         table.row(vec![
@@ -155,10 +203,7 @@ fn print_points(name: &VolumeName, points: &[PointRow]) -> Result<(), Failure> {
             cell(&point.volumes.join(", ")),
         ]);
     }
-    table.print(&cell(&format!(
-        "{} has no history; its standby saves a point within a minute of the first copy",
-        name.describe()
-    )))
+    table
 }
 
 /// The newest point that is not later than a time. A point with writes that a promotion has set aside never was the

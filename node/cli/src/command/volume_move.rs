@@ -12,7 +12,7 @@ use dunlin_core::text::bytes;
 use dunlin_gossip::model::{ProtectionLevel, VolumeName};
 
 use super::volume::parse_name;
-use super::{CommandResult, write};
+use super::{CommandResult, volume_move_back, write};
 use crate::args::VolumeMove;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
@@ -20,10 +20,13 @@ use crate::render::table::{Table, cell};
 use crate::render::{self, progress};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) fn run(client: &Client, args: &VolumeMove) -> CommandResult {
-    let name = parse_name(&args.name);
+    if let Some(node) = &args.back {
+        return volume_move_back::run(client, node, args.replace);
+    }
+    let name = parse_name(args.name.as_deref().unwrap_or_default());
     let before = find_home(client, &name.0)?.unwrap_or_default();
     if args.cancel {
         return cancel(client, &name, &before, args.json);
@@ -151,7 +154,12 @@ fn warn_of_not_copied(row: &MoveRow) {
     }
 }
 
-fn start(client: &Client, volume: &str, node: Option<String>, replace: bool) -> Result<WrittenBody, Failure> {
+pub(super) fn start(
+    client: &Client,
+    volume: &str,
+    node: Option<String>,
+    replace: bool,
+) -> Result<WrittenBody, Failure> {
     client.send(StartMove, &MoveBody { volume: volume.to_owned(), node, replace }, WRITE_TIMEOUT)
 }
 
@@ -166,7 +174,7 @@ fn find_move(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> 
 }
 
 /// Shows the progress of a volume's move until it has ended, and returns its last row.
-fn follow(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> {
+pub(super) fn follow(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> {
     let line = Mutex::new(String::new());
     let text = || line.lock().map(|line| line.clone()).unwrap_or_default();
     progress::with_progress(text, || {

@@ -67,6 +67,9 @@ pub struct VolumeRow {
     /// The standby's own figures. None unless they were asked for, and the standby has a whole copy and answers.
     #[serde(default)]
     pub copy: Option<CopyFigures>,
+    /// The id of the node that lost it in a takeover or a promotion, unless it has moved since.
+    #[serde(default)]
+    pub taken_from: Option<String>,
 }
 
 /// Why a node does not start an allocation with its data, if the reason is its standby.
@@ -210,6 +213,7 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
             copy_state: copy_state.to_string(),
             notes,
             copy: None,
+            taken_from: home.taken_from.map(|node| node.to_string()),
             volume: volume.to_string(),
             stack: home.stack.as_ref().map(ToString::to_string),
             node: home_name(view, home.node),

@@ -140,6 +140,7 @@ pub(crate) fn set_home(
 
     let since = home_stamp(cluster, wall);
     let chosen = Home {
+        taken_from: None,
         vacant: false,
         implicit: implicit.map(|implicit| ImplicitData { is_superseded: false, ..implicit.clone() }),
         ..before.cloned().unwrap_or_else(|| Home::new(since, node, stack))

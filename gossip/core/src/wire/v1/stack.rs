@@ -35,5 +35,6 @@ record!(Home {
         1 => seed,
         2 => implicit,
         3 => earliest,
+        4 => taken_from,
     }
 });

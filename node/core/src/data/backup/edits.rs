@@ -92,7 +92,8 @@ pub(crate) fn plan(cluster: Snapshot<'_>, edit: BackupEdit, wall: Wall) -> Resul
                     return Err(BackupRejection::Exists { what: volume.describe() });
                 }
                 let name = published_name(view, node).cloned();
-                let restored = Home { since: home_stamp(cluster, wall), earliest: None, node, name, ..home };
+                let restored =
+                    Home { since: home_stamp(cluster, wall), earliest: None, taken_from: None, node, name, ..home };
                 batch.push((id, Some(codec::encode(&restored))));
             }
             batch

@@ -98,7 +98,10 @@ pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
         }
     }
 
-    let homes = order.members.keys().filter_map(|name| Some((name.clone(), view.volumes().get(name)?.clone())));
+    let homes = order.members.keys().filter_map(|name| {
+        let home = view.volumes().get(name)?;
+        Some((name.clone(), Home { taken_from: find_taken_from(order, home.taken_from), ..home.clone() }))
+    });
     let handover = Handover {
         homes: homes.collect(),
         to: order.to,
@@ -108,4 +111,39 @@ pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
         left: batch,
     };
     handover.into_batch(view)
+}
+
+/// The node to which `dunlin volume move --back` returns the data after this order.
+fn find_taken_from(order: &MoveOrder, before: Option<NodeId>) -> Option<NodeId> {
+    if order.from == order.to {
+        return before;
+    }
+    let is_promotion = matches!(order.kind, MoveKind::Promotion { .. });
+    (is_promotion && before != Some(order.to)).then_some(order.from)
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_gossip::model::{GroupId, MoveState};
+
+    use super::*;
+
+    #[test]
+    fn home_names_its_former_node_from_a_promotion_until_it_moves_or_returns() {
+        let [a, b, c] = [1, 2, 3].map(|byte| NodeId([byte; 16]));
+        let order = |from, to, kind| MoveOrder {
+            from,
+            to,
+            group: GroupId(1),
+            members: MovedData::new(),
+            may_replace: false,
+            kind,
+            state: MoveState::Wanted,
+        };
+        let promotion = || MoveKind::Promotion { since: Hlc(1), without: MovedData::new() };
+        assert_eq!(find_taken_from(&order(a, b, promotion()), None), Some(a));
+        assert_eq!(find_taken_from(&order(b, b, promotion()), Some(a)), Some(a));
+        assert_eq!(find_taken_from(&order(b, a, promotion()), Some(a)), None);
+        assert_eq!(find_taken_from(&order(b, c, MoveKind::Move), Some(a)), None);
+    }
 }
