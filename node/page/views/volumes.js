@@ -38,7 +38,7 @@ const COLUMNS = [
   ['Volume', nameCell, 'wrapped'],
   ['Node', (row) => nodeLink(row.node), 'wide'],
   ['Protection', (row) => badge(...protection(row)), 'wide'],
-  ['Behind', ({ copy }) => copy && roundUp(copy.behind_ms), 'number wide'],
+  ['Behind', ({ copy, idle }) => copy && (idle ? 'current' : roundUp(copy.behind_ms)), 'number wide'],
   ['Checked', ({ copy }) => copy && `${duration(copy.checked_ago_ms)} ago`, 'wide'],
   ['History', ({ copy }) => copy?.history_ms != null && duration(copy.history_ms), 'wide'],
   ['Size', ({ copy }) => copy && bytes(copy.bytes), 'number wide'],

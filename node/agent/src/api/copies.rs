@@ -163,6 +163,8 @@ pub(super) async fn list_with_figures(context: &Context) -> Result<Vec<VolumeRow
                 history_ms: it.copy.points.first().map(|point| it.age_ms(point.at)),
                 bytes: it.copy.bytes,
             });
+            let is_fed = row.copy_state == "current" && row.state.as_deref() == Some("alive");
+            row.idle = is_fed && held.iter().find(is_copy).is_some_and(|it| it.copy.is_idle);
         }
         rows
     };

@@ -10,7 +10,8 @@ pub(crate) enum Volume {
     /// List volumes and mounted directories, with their home nodes, standbys and services
     ///
     /// The home is the node that holds the data. Only volumes and directories that have a home are listed. The standby
-    /// has all writes that are older than BEHIND. SIZE is that of all data that is copied together.
+    /// has all writes that are older than BEHIND, which is `current` for idle data. SIZE is that of all data that is
+    /// copied together.
     #[command(after_help = "Example:\n  dunlin volume ls")]
     Ls(Listing),
     /// Move a volume or directory to another node, with the services that use it

@@ -94,6 +94,7 @@ pub(super) fn describe_copy(row: &VolumeRow) -> [String; 6] {
     let copy = row.copy.as_ref();
     let behind = match (copy, row.copy_state.as_str()) {
         (_, "diverged") | (None, "copying") => row.copy_state.clone(),
+        (Some(_), _) if row.idle => "current".to_owned(),
         (Some(copy), _) => span(copy.behind_ms),
         (None, _) if row.standby.is_some() => "unknown".to_owned(),
         (None, _) => String::new(),

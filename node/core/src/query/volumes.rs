@@ -67,6 +67,9 @@ pub struct VolumeRow {
     /// The standby's own figures. None unless they were asked for, and the standby has a whole copy and answers.
     #[serde(default)]
     pub copy: Option<CopyFigures>,
+    /// True if the home is alive, and has recently told the standby that nothing has changed. False without `copy`.
+    #[serde(default)]
+    pub idle: bool,
     /// The id of the node that lost it in a takeover or a promotion, unless it has moved since.
     #[serde(default)]
     pub taken_from: Option<String>,
@@ -213,6 +216,7 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
             copy_state: copy_state.to_string(),
             notes,
             copy: None,
+            idle: false,
             taken_from: home.taken_from.map(|node| node.to_string()),
             volume: volume.to_string(),
             stack: home.stack.as_ref().map(ToString::to_string),

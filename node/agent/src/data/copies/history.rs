@@ -46,6 +46,9 @@ pub(crate) struct HeldCopy {
     /// True if that cut is from the middle of a mass deletion.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_half_deleted: bool,
+    /// True if recent cuts have found no change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_idle: bool,
     pub(crate) points: Vec<Point>,
     /// The folder with the repository and its password.
     pub(crate) history: PathBuf,
@@ -67,6 +70,17 @@ pub(crate) fn covers<'a>(mut roots: impl Iterator<Item = &'a VolumeName>, volume
     roots.any(|root| is_within(&volume.0, &root.0))
 }
 
+/// True if data had rested for a while at its last cut, and the next cut is not overdue.
+fn is_idle(changed_at: Wall, cut_at: Wall, now: Wall) -> bool {
+    /// A shorter rest is only a pause between writes (a guess).
+    const MIN_REST_MS: u64 = 5_000;
+    /// A home confirms idle data about every 10 s.
+    const MAX_AGE_MS: u64 = 15_000;
+
+    cut_at.0.saturating_sub(changed_at.0) >= MIN_REST_MS
+        && now.0.checked_sub(cut_at.0).is_some_and(|age| age <= MAX_AGE_MS)
+}
+
 fn describe(group: GroupId, copy: &GroupCopy) -> HeldCopy {
     let cut = copy.cut().filter(|cut| cut.check_present().is_ok());
     let members = cut.iter().flat_map(|cut| &cut.members);
@@ -79,6 +93,7 @@ fn describe(group: GroupId, copy: &GroupCopy) -> HeldCopy {
         now: clock::wall(),
         bytes: cut.as_ref().map_or(0, |cut| cut.bytes),
         is_half_deleted: copy.is_half_deleted(),
+        is_idle: cut.as_ref().is_some_and(|cut| is_idle(cut.changed_at, cut.at, clock::wall())),
         // The home learns of a history that cannot be read.
         points: copy.points().unwrap_or_default(),
         history: copy.history_folder(),
@@ -257,5 +272,18 @@ impl Copier {
             slot.copy.clear()
         };
         dunlin_drivers::on_thread(install).await?.map_err(judge_copy_error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_is_idle_only_after_a_recent_cut_without_changes() {
+        assert!(is_idle(Wall(0), Wall(60_000), Wall(71_000)));
+        assert!(!is_idle(Wall(60_000), Wall(60_000), Wall(61_000)), "the cut had changes");
+        assert!(!is_idle(Wall(0), Wall(60_000), Wall(80_000)), "the home is silent");
+        assert!(!is_idle(Wall(0), Wall(60_000), Wall(50_000)), "the clock has gone back");
     }
 }
