@@ -1,7 +1,7 @@
 // The entry point: logs in, follows the cluster, and draws the frame around the view that the address names.
 
 import { currentUser, forgetUnusedPolls, isDirect, logIn, session } from './api.js';
-import { connection, followCluster, rows } from './cluster.js';
+import { connection, followCluster } from './cluster.js';
 import { h, patch, redrawNow, redrawSoon, setDrawFunction } from './dom.js';
 import { clock, number } from './format.js';
 import { handleKey, showHelp } from './keys.js';
@@ -11,7 +11,7 @@ import { logOut, loginView } from './views/login.js';
 import { closeLog, logsView, scrollLog } from './views/logs.js';
 import { nodeView, nodesView } from './views/nodes.js';
 import { overview } from './views/overview.js';
-import { worstTone } from './views/problems.js';
+import { rootProblems, worstTone } from './views/problems.js';
 import { replicaView, replicasView } from './views/replicas.js';
 import { serviceView } from './views/services.js';
 import { volumesView } from './views/volumes.js';
@@ -49,7 +49,7 @@ function showUser({ name, role, stacks, expires_ms: expiry }) {
 }
 
 function header(currentTab) {
-  const problems = rows('problems');
+  const problems = rootProblems();
   const user = currentUser();
   const counter = problems.length > 0 && h('span.counter', { class: worstTone(problems) }, number(problems.length));
   const tab = (name) =>

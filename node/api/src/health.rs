@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_core::query::ModelObject;
-pub use dunlin_core::query::ProblemRow;
+pub use dunlin_core::query::{NodeLoss, ProblemRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

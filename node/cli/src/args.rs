@@ -23,6 +23,7 @@ mod network;
 mod node;
 mod notify;
 mod placement;
+mod problems;
 mod project;
 mod registry;
 mod replicas;
@@ -60,6 +61,7 @@ pub(crate) use network::Network;
 pub(crate) use node::{Node, NodeDrain, NodeEditOptions, NodeEntries};
 pub(crate) use notify::{Notify, NotifyAdd, NotifyFormat};
 pub(crate) use placement::{Explain, Plan, Whatif};
+pub(crate) use problems::Problems;
 pub(crate) use project::ProjectOptions;
 pub(crate) use registry::{Registry, RegistryLogin};
 pub(crate) use replicas::{Restart, Scale};
@@ -391,7 +393,7 @@ pub(crate) enum Command {
     ///
     /// Each problem comes with a command that tells more or solves it.
     #[command(after_help = "Example:\n  dunlin problems")]
-    Problems(Listing),
+    Problems(Problems),
     /// Send lasting problems and their ends to a webhook, ntfy, Slack or Discord
     ///
     /// One node sends for the whole cluster, and another takes over if it fails. URLs are stored encrypted, and no

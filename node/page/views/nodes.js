@@ -11,7 +11,7 @@ import {
 } from '../widgets.js';
 import { eventTable } from './events.js';
 import { fullness, isGone, isOverloaded, loadTone, nodeMap, percent } from './node_map.js';
-import { problemList } from './problems.js';
+import { problemList, problemsOfNode } from './problems.js';
 import { replicaTable } from './replicas.js';
 import { RESOURCES, hostCharts, pollHosts } from './usage.js';
 
@@ -89,7 +89,7 @@ export function nodeView({ name }) {
       ['Taints', node.taints.join(', ')],
       ['Labels', Object.entries(node.labels).map((label) => label.join('=')).join(', ')],
     ]),
-    problemList(rows('problems').filter(({ kind, subject }) => kind === 'node' && subject === name)),
+    problemList(problemsOfNode(name)),
     isGone(node)
       ? section('Replicas that it had', replicaTable(replicas().filter((row) => names.has(row.replica))))
       : [hostCharts(node), section('Replicas', filterBox('Filter replicas'), replicaTable(own))],

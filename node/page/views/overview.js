@@ -7,7 +7,7 @@ import { count, number } from '../format.js';
 import { filterBox, paginate, section } from '../widgets.js';
 import { applications } from './applications.js';
 import { nodeMap } from './node_map.js';
-import { problemList, worstTone } from './problems.js';
+import { problemList, rootProblems, worstTone } from './problems.js';
 import { rolloutCard } from './rollout.js';
 import { serviceTable } from './services.js';
 import { pollVolumes } from './volumes.js';
@@ -38,7 +38,7 @@ function moveBackOffers() {
 }
 
 export function overview() {
-  const problems = rows('problems');
+  const problems = rootProblems();
   // A new service and a running job are `updating` too, but they have no previous revision.
   const isActive = (rollout) => rollout.from && !['done', 'rolled-back'].includes(rollout.state);
   const { shown, pager } = paginate(rows('rollouts').filter(isActive), 'rollouts', ROLLOUTS_PER_PAGE);

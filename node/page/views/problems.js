@@ -12,6 +12,17 @@ import { replicaTone, stateOf } from './replicas.js';
 const EXCERPTS = 3;
 const PAGE_SIZE = 8;
 
+/** The problems without those that a lost node causes. */
+export const rootProblems = () => rows('problems').filter((problem) => !problem.caused_by);
+
+const effectsOf = ({ key }) => rows('problems').filter((problem) => problem.caused_by === key);
+
+/** The problems of a node, followed by those that its loss causes. */
+export function problemsOfNode(name) {
+  const own = rows('problems').filter(({ kind, subject }) => kind === 'node' && subject === name);
+  return [...own, ...own.flatMap(effectsOf)];
+}
+
 export const problemTone = (problem) => (problem.severity === 'error' ? 'bad' : 'warn');
 
 export const worstTone = (problems) => (problems.some((problem) => problem.severity === 'error') ? 'bad' : 'warn');
@@ -41,6 +52,20 @@ function whereabouts(name) {
   return lost.size > 0 && h('ul.whereabouts', homelessFirst.slice(0, PAGE_SIZE).map(item), more);
 }
 
+/** Says which applications of a lost node answer. */
+function lossSummary(problem) {
+  const { down, degraded, moved, blocks_failover: blocksFailover } = problem.loss;
+  const line = (tone, label, stacks) => stacks.length > 0 && h('p', badge(tone, label), ` ${stacks.join(', ')}`);
+  const effects = effectsOf(problem).length;
+  return [
+    line('bad', 'Not answering:', down),
+    line('warn', 'Answering with fewer replicas:', degraded),
+    line('ok', 'Moved and answering:', moved),
+    blocksFailover && h('p', 'Nothing more can fail over until it is back.'),
+    effects > 0 && h('p', link('node', { name: problem.subject }, `It causes ${count(effects, 'more problem')}`)),
+  ];
+}
+
 function problemCard(problem, hasExcerpt) {
   const { kind, subject, replica, node, since_ms: since } = problem;
   const views = { node: ['node', { name: subject }], service: ['service', { name: subject }] };
@@ -54,6 +79,7 @@ function problemCard(problem, hasExcerpt) {
       since ? h('span.since', 'for ', age(since), h('span.wide', `, since ${clock(since)}`)) : null),
     h('p', needsSubject ? `${subject} ${problem.text}` : capitalize(problem.text)),
     hasExcerpt && excerpt(problem),
+    problem.loss && lossSummary(problem),
     problem.reason === 'node-down' && whereabouts(subject),
     h('div.actions',
       problem.allocation && logsLink(logs, 'Open the log', 'button'),

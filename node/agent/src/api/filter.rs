@@ -126,11 +126,21 @@ impl RowFilter {
         }
     }
 
+    /// Removes arguments from a row, and other users' stacks from the problem of a lost node.
+    fn redact(&self, row: &mut Value) {
+        hide_arguments(row);
+        if let Some(Value::Object(loss)) = row.get_mut("loss") {
+            for stacks in loss.values_mut().filter_map(Value::as_array_mut) {
+                stacks.retain(|stack| stack.as_str().is_some_and(|name| self.grant.covers(name)));
+            }
+        }
+    }
+
     /// Filters a listing in JSON.
     pub(super) fn filter_list(&self, text: &[u8]) -> Vec<Value> {
         let mut rows: Vec<Value> = serde_json::from_slice(text).unwrap_or_default();
         rows.retain(|row| self.has_row(row));
-        rows.iter_mut().for_each(hide_arguments);
+        rows.iter_mut().for_each(|row| self.redact(row));
         rows
     }
 
@@ -140,7 +150,7 @@ impl RowFilter {
             && let Some(rows) = data["put"].as_object_mut()
         {
             rows.retain(|_, row| self.has_row(row));
-            rows.values_mut().for_each(hide_arguments);
+            rows.values_mut().for_each(|row| self.redact(row));
         }
     }
 }

@@ -5,20 +5,27 @@ use dunlin_core::text::problem_name;
 
 use super::CommandResult;
 use super::listing::{fetch, show};
-use crate::args::Listing;
+use crate::args::Problems;
 use crate::client::Client;
 use crate::render::age;
 use crate::render::table::{Table, cell};
 
-pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
-    show(&fetch(client, ListProblems, args)?, args, |rows: Vec<ProblemRow>| {
+pub(super) fn run(client: &Client, args: &Problems) -> CommandResult {
+    show(&fetch(client, ListProblems, &args.listing)?, &args.listing, |mut rows: Vec<ProblemRow>| {
+        let total = rows.len();
+        rows.retain(|row| args.all || row.caused_by.is_none());
+
         let mut table = Table::new(&["SEVERITY", "PROBLEM", "SUBJECT", "SINCE", "DETAIL"]).optional_columns(&["SINCE"]);
         for row in &rows {
             let since = row.since_ms.map(age).unwrap_or_default();
             let remedy = if row.remedy.is_empty() { String::new() } else { format!("; try `{}`", row.remedy) };
-            let detail = format!("{}{remedy}", row.text);
+            let detail = format!("{}{remedy}", row.describe());
             table.row([&row.severity, problem_name(&row.reason), &row.subject, &since, &detail].map(cell).into());
         }
-        table.print("no problems")
+        table.print("no problems")?;
+        if rows.len() < total {
+            eprintln!("note: `dunlin problems --all` lists {} more that a lost host causes", total - rows.len());
+        }
+        Ok(())
     })
 }

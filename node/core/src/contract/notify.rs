@@ -33,6 +33,8 @@ pub struct Sighting {
     pub since: Option<Wall>,
     /// False if it only keeps an incident open, and begins none: a suspect node may be down, but is not known to be.
     pub is_certain: bool,
+    /// True while the problem of a lost node stands for it. That time does not count toward a target's interval.
+    pub is_effect: bool,
     /// Its description.
     pub problem: ProblemSummary,
 }

@@ -46,7 +46,7 @@ impl Watch {
     pub(super) fn observe(&mut self, problems: Vec<Sighting>, reach: Reach, now: Instant) {
         for sighting in &problems {
             let unbroken = self.spans.get(&sighting.key).filter(|span| span.last >= self.checked_at);
-            let first = unbroken.map_or(now, |span| span.first);
+            let first = if sighting.is_effect { now } else { unbroken.map_or(now, |span| span.first) };
             self.spans.insert(sighting.key, Span { first, last: now });
         }
         self.spans.retain(|_, span| now.since(span.last) <= 2 * *INTERVALS.end());
@@ -117,5 +117,5 @@ impl Watch {
 fn concerns(sighting: &Sighting, name: &str, target: &NotifyTarget) -> bool {
     let problem = &sighting.problem;
     let is_own_failure = problem.reason == ProblemReason::NotifyFailed.code() && problem.subject == name;
-    sighting.is_certain && !is_own_failure && (problem.is_error || !target.is_errors_only)
+    sighting.is_certain && !sighting.is_effect && !is_own_failure && (problem.is_error || !target.is_errors_only)
 }

@@ -120,6 +120,9 @@ impl Feed {
 
     /// Marks the services that wait, update, crash or run on a schedule, and the stacks that are in their first wave.
     pub fn mark_unsettled(&mut self, node: &Node) {
+        // The problem of a lost node follows the replicas and the data on other nodes.
+        let lost = node.view().nodes().keys().filter(|id| problems::loss::find_cause(node, [**id]).is_some());
+        self.stale.extend(lost.copied().map(Subject::Node));
         // Certificates expire and backups become late although no record changes.
         self.stale.extend((!node.view().http().is_unused()).then_some(Subject::Routes));
         self.stale.extend((!node.view().backup_targets().is_empty()).then_some(Subject::Backups));

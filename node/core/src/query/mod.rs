@@ -58,6 +58,7 @@ pub use named::{NamedRow, named};
 pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
 pub use notify::{NotifyRow, notify_targets, sightings};
 pub use problems::hosts::host_problems;
+pub use problems::loss::NodeLoss;
 pub use problems::network::network_problems;
 pub use problems::ports::port_problems;
 pub use problems::{ProblemRow, problems};

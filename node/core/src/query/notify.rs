@@ -133,16 +133,18 @@ fn to_sighting(row: ProblemRow) -> Sighting {
     // After its boot, a node suspects the nodes that are down. Their incidents must stay open meanwhile.
     let suspected = row.key.strip_prefix(ProblemReason::NodeSuspect.code());
     let key = suspected.map_or_else(|| row.key.clone(), |node| format!("{}{node}", ProblemReason::NodeDown.code()));
+    let text = shorten(&row.describe());
     Sighting {
         key: hash64(key.as_bytes()),
         since: row.since_ms.map(Wall),
         is_certain: suspected.is_none(),
+        is_effect: row.caused_by.is_some(),
         problem: ProblemSummary {
             reason: row.reason,
             is_error: row.severity == "error",
             kind: row.kind,
             subject: shorten(&row.subject),
-            text: shorten(&row.text),
+            text,
             remedy: shorten(&row.remedy),
         },
     }

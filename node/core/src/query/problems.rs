@@ -7,6 +7,7 @@ pub(super) mod addresses;
 mod copies;
 mod data;
 pub(super) mod hosts;
+pub(super) mod loss;
 pub(super) mod network;
 pub(super) mod ports;
 mod replicas;
@@ -23,6 +24,7 @@ use dunlin_gossip::time::{Duration, Wall};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use self::loss::NodeLoss;
 use super::allocations::{Waiting, waiting_replicas};
 use super::waves::wave_row;
 use super::{ConflictRow, MoveProgress, MoveRow, RolloutRow, conflicts, moves, rollouts};
@@ -73,9 +75,21 @@ pub struct ProblemRow {
     pub allocation: Option<String>,
     /// True if that allocation is gone, so that `dunlin logs` needs `--previous`.
     pub previous: bool,
+    /// The key of the `node-down` problem that causes this one, and that stands for it in tables and notifications.
+    #[serde(default)]
+    pub caused_by: Option<String>,
+    /// For `node-down`: the state of the stacks that the node had.
+    #[serde(default)]
+    pub loss: Option<NodeLoss>,
 }
 
 impl ProblemRow {
+    /// The text, followed by the effects of a lost node.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        self.loss.as_ref().map_or_else(|| self.text.clone(), |loss| format!("{}{loss}", self.text))
+    }
+
     pub(super) fn new(reason: &ProblemReason, kind: &'static str, subject: String, text: String) -> Self {
         Self {
             key: format!("{}:{subject}", reason.code()),
@@ -94,6 +108,8 @@ impl ProblemRow {
             restarts: 0,
             allocation: None,
             previous: false,
+            caused_by: None,
+            loss: None,
         }
     }
 }
@@ -127,7 +143,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
 
 /// The failed moves, and the problems of second copies.
 pub(super) fn of_data(node: &Node) -> impl Iterator<Item = ProblemRow> {
-    of_moves(node).chain(copies::problems(node.view(), &node.voters().voters, node.gossip().state().clock().wall()))
+    of_moves(node).chain(copies::problems(node, node.gossip().state().clock().wall()))
 }
 
 fn of_moves(node: &Node) -> impl Iterator<Item = ProblemRow> {
@@ -168,6 +184,7 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
         key: format!("{}:{name}:{id}", reason.code()),
         node: Some(name.clone()),
         remedy: suggest_doctor(&name),
+        loss: (reason == ProblemReason::NodeDown).then(|| loss::summarize(node, id)),
         since_ms: node.journal.absent_since(id).map(|since| since.0),
         ..ProblemRow::new(&reason, "node", name, text)
     })

@@ -101,6 +101,9 @@ impl Cluster {
                 || subject.service() == Some(row.subject.as_str())
         };
         let mut rows: Vec<_> = self.problems.iter().filter(|(_, row)| concerns(row)).collect();
+        if *subject == Subject::Cluster {
+            rows.retain(|(_, row)| row.caused_by.is_none());
+        }
         rows.sort_by_key(|(_, row)| row.rank);
         rows
     }

@@ -79,7 +79,7 @@ pub(super) fn cells(topic: Tab, item: &Item, cluster: &Cluster, clock: &Clock) -
 fn problem(row: &ProblemRow, clock: &Clock) -> Vec<Cell> {
     let subject = Tone::of_state(&row.severity).cell(&row.subject);
     let since = plain(clock.age(row.since_ms.unwrap_or(0)));
-    vec![state(&row.severity), subject, since, plain(problem_name(&row.reason)), plain(&row.text)]
+    vec![state(&row.severity), subject, since, plain(problem_name(&row.reason)), plain(row.describe())]
 }
 
 fn stack(row: &StackRow, cluster: &Cluster) -> Vec<Cell> {

@@ -75,7 +75,7 @@ fn problems(subject: &Subject, cluster: &Cluster, clock: &Clock) -> Vec<PageLine
     let rows = cluster.problems_of(subject).into_iter().take(MAX_SECTION_ROWS);
     rows.flat_map(|(_, row)| {
         fields([
-            (&row.reason, Tone::of_state(&row.severity).cell(format!("{}: {}", row.subject, row.text))),
+            (&row.reason, Tone::of_state(&row.severity).cell(format!("{}: {}", row.subject, row.describe()))),
             ("  since", moment(row.since_ms.unwrap_or(0), clock)),
             ("  try", plain(&row.remedy)),
         ])

@@ -5,15 +5,16 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::slice;
 
-use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Concern, CopyState, DataGroup, Fate, GroupId, OldData};
 use dunlin_gossip::time::Wall;
 
 use super::ProblemRow;
+use super::loss::find_cause;
 use crate::contract::ProblemReason;
 use crate::data::deploy::protection::has_other_host;
 use crate::data::deploy::quoted;
 use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_standby, find_successor, is_outvoted};
+use crate::engine::Node;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
 use crate::text::{listed, node_name};
@@ -21,26 +22,53 @@ use crate::view::View;
 use crate::view::copies::RENAMED;
 
 /// The problems of all groups and all old data.
-pub(super) fn problems(view: &View, voters: &[NodeId], wall: Wall) -> Vec<ProblemRow> {
+pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
+    let view = node.view();
+    let voters = &node.voters().voters;
     let mut rows = Vec::new();
     for (id, group) in view.data_groups().iter().filter(|(_, group)| view.is_at_home(group)) {
-        let mut own = of_group(view, *id, group);
+        let mut own = of_group(node, *id, group);
         if let Some(first) = group.members.keys().next().filter(|_| is_outvoted(view, voters, *id, group)) {
             own.retain(|row| row.reason != ProblemReason::HomeDown.code());
             let row = ProblemRow::new(&ProblemReason::NoMajority, "volume", first.to_string(), OUTVOTED.to_string());
             own.push(ProblemRow { remedy: "dunlin nodes".to_string(), ..row });
         } else {
-            own.extend(of_failover(view, voters, *id, group, wall));
+            own.extend(of_failover(node, *id, group, wall));
         }
         rows.extend(own);
     }
     for (id, old) in view.copies.old_data.iter() {
-        rows.extend(of_old_data(view, old).map(|row| ProblemRow { key: format!("{}:{:x}", row.key, id.0), ..row }));
+        let Some(row) = of_old_data(view, old) else { continue };
+        let caused_by = if awaits_comparison(old) { find_cause(node, [old.node]) } else { None };
+        rows.push(ProblemRow { key: format!("{}:{:x}", row.key, id.0), caused_by, ..row });
     }
     rows
 }
 
-fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
+/// True if a former home has yet to compare its data with the copy, so that nothing shows a lost write so far.
+fn awaits_comparison(old: &OldData) -> bool {
+    old.fate == Fate::SetAside && old.point.is_none() && old.error.is_none() && old.changes.count == 0
+}
+
+/// The lost node's problem that explains the state of a group's copy.
+fn find_cause_of_state(node: &Node, group: &DataGroup) -> Option<String> {
+    let view = node.view();
+    if matches!(group.state, CopyState::Diverged(_)) || view.is_home_downgraded(group) {
+        return None;
+    }
+    if let Some(standby) = group.standby.filter(|standby| *standby != group.home) {
+        return find_cause(node, [if view.is_up(group.home) { standby } else { group.home }]);
+    }
+    // Any other live node has a reason of its own for not being the standby.
+    if view.count_candidates() > 1 {
+        return None;
+    }
+    let former_homes = group.members.keys().filter_map(|name| view.volumes().get(name)?.taken_from);
+    find_cause(node, former_homes.chain(group.former_standbys.keys().copied()))
+}
+
+fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
+    let view = node.view();
     let home = home_name(view, group.home);
     let row = |reason: ProblemReason, volume: String, text: String, remedy: String| ProblemRow {
         node: Some(home.clone()),
@@ -61,7 +89,7 @@ fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
         |reason, text: String, remedy: &str| row(reason, first.clone(), format!("{with}{text}"), remedy.to_string());
     let standby = group.standby.map(|node| node_name(view, node)).unwrap_or_default();
     let list = "dunlin volume ls";
-    rows.extend(match &group.state {
+    let of_state = match &group.state {
         _ if awaits_takeover(view, id, group) => {
             let text = format!("is on {home}, which is down; {standby} takes over, unless an event says why not");
             let remedy = format!("dunlin events # on {standby}; if it refuses: dunlin volume promote {first}");
@@ -94,7 +122,9 @@ fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
             );
             Some(row(ProblemReason::DataDiverged, name.to_string(), text, String::new()))
         }
-    });
+    };
+    rows.extend(of_state.map(|row| ProblemRow { caused_by: find_cause_of_state(node, group), ..row }));
+
     let check = format!("dunlin volume check {first}");
     for (concern, text) in group.concerns.iter().filter(|_| view.is_up(group.home)) {
         let problem = match concern {
@@ -116,23 +146,35 @@ fn of_group(view: &View, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
 }
 
 /// A copy that is not current and a home that is down are problems of their own.
-fn of_failover(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup, wall: Wall) -> Option<ProblemRow> {
+fn of_failover(node: &Node, id: GroupId, group: &DataGroup, wall: Wall) -> Option<ProblemRow> {
+    let view = node.view();
+    let voters = &node.voters().voters;
     let home = home_name(view, group.home);
     let first = group.members.keys().next().filter(|_| view.is_up(group.home))?;
     let mut names = group.members.keys();
     let barred = names.find_map(|name| Some((name, find_successor(view, group.home, slice::from_ref(name))?)));
-    let (reason, text, remedy) = if let Some((name, successor)) = barred {
+    let (reason, text, remedy, caused_by) = if let Some((name, successor)) = barred {
         let text =
             format!("is not in use: {} has begun to take it over, and has not finished", home_name(view, successor));
-        (ProblemReason::StandbyAwaited, text, format!("dunlin volume home {name} {home}"))
+        (ProblemReason::StandbyAwaited, text, format!("dunlin volume home {name} {home}"), None)
     } else {
         let why = view.wants_failover(group).then(|| find_standby(view, voters, id, group, Some(wall)).err())??;
         if matches!(why, Unarmed::NoCurrentCopy | Unarmed::Moving) {
             return None;
         }
-        (ProblemReason::NoFailover, format!("would not fail over: {why}"), why.remedy(&first.0))
+        let caused_by = match why {
+            Unarmed::StandbyDown(_) => find_cause(node, group.standby),
+            Unarmed::VotersDown => find_cause(node, voters.iter().copied()),
+            _ => None,
+        };
+        (ProblemReason::NoFailover, format!("would not fail over: {why}"), why.remedy(&first.0), caused_by)
     };
-    Some(ProblemRow { node: Some(home), remedy, ..ProblemRow::new(&reason, "volume", first.to_string(), text) })
+    Some(ProblemRow {
+        node: Some(home),
+        remedy,
+        caused_by,
+        ..ProblemRow::new(&reason, "volume", first.to_string(), text)
+    })
 }
 
 fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
@@ -174,4 +216,22 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         (None, _) => return None,
     };
     Some(ProblemRow { node: Some(node), remedy, ..ProblemRow::new(&reason, "volume", first, text) })
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_gossip::id::NodeId;
+    use dunlin_gossip::model::MovedData;
+
+    use super::*;
+
+    #[test]
+    fn evidence_of_lost_writes_is_no_effect_of_a_lost_node() {
+        let node = NodeId([1; 16]);
+        let mut old = OldData::new(node, GroupId(1), MovedData::new(), Fate::SetAside);
+        assert!(awaits_comparison(&old));
+        assert!(!awaits_comparison(&OldData { point: Some("e69fa246".into()), ..old.clone() }));
+        old.changes.add("data/rows");
+        assert!(!awaits_comparison(&old));
+    }
 }

@@ -12,6 +12,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::RecordId;
 
+use super::loss::find_cause_of_wait;
 use super::{ProblemRow, count_of};
 use crate::allocation::ending::{describe_past_wait, exit_code_in, is_lease_stop};
 use crate::contract::{ProblemReason, WaitReason};
@@ -38,6 +39,7 @@ struct Case<'a> {
     reason: ProblemReason,
     replica: &'a ReplicaKey,
     since: Option<Wall>,
+    caused_by: Option<String>,
     source: Source<'a>,
 }
 
@@ -64,6 +66,7 @@ pub(super) fn problems(
         reason: ProblemReason::JobFailed,
         replica: &end.replica,
         since: Some(end.at),
+        caused_by: None,
         source: Source::End(end),
     });
     let has_failed = waiting.first().is_some_and(|first| has_start_failures(node, key, first.current.revision));
@@ -72,8 +75,12 @@ pub(super) fn problems(
     let mut groups: BTreeMap<usize, (Case<'_>, usize)> = BTreeMap::new();
     for case in placed.chain(ended).chain(unplaced) {
         let since = case.since;
+        let has_own_cause = case.caused_by.is_none();
         let (example, count) = groups.entry(case.reason.rank()).or_insert((case, 0));
         example.since = example.since.into_iter().chain(since).min();
+        if has_own_cause {
+            example.caused_by = None;
+        }
         *count += 1;
     }
     groups.into_values().map(|(example, count)| row(node, &example, count, wanted)).collect()
@@ -120,7 +127,13 @@ fn of_allocation<'a>(
             (ProblemReason::Restarted, Some(is_recent.then_some(exit.at)?), &exit.detail)
         }
     };
-    Some(Case { reason, replica: &alloc.replica, since, source: Source::Allocation(at, id, alloc, why) })
+    Some(Case {
+        reason,
+        replica: &alloc.replica,
+        since,
+        caused_by: None,
+        source: Source::Allocation(at, id, alloc, why),
+    })
 }
 
 /// How long a series of crashes stays listed after its last one. A slow loop must not end between two crashes.
@@ -182,7 +195,8 @@ fn of_waiting<'a>(node: &Node, waiting: &'a Waiting, has_failed: bool) -> Option
         view.refusals(replica).filter_map(|(by, _)| node.gossip().state().value(&RecordId::refusal(by, replica)));
     let refused = refusals.map(|record| record.hlc().wall()).min();
     let since = [Some(waiting.current.hlc.wall()), lost, refused].into_iter().flatten().max();
-    Some(Case { reason, replica, since, source: Source::Waiting(waiting) })
+    let caused_by = if has_failed { None } else { find_cause_of_wait(node, waiting) };
+    Some(Case { reason, replica, since, caused_by, source: Source::Waiting(waiting) })
 }
 
 /// The newest allocation of a replica that ran this revision.
@@ -235,6 +249,7 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
     ProblemRow {
         count,
         replica: Some(replica),
+        caused_by: example.caused_by.clone(),
         node: at.map(|at| node_name(view, at)),
         remedy,
         since_ms: example.since.map(|since| since.0),

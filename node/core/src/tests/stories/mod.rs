@@ -22,6 +22,7 @@ mod holder;
 mod implicit_data;
 mod jobs;
 mod learnt_reservations;
+mod lost_host;
 mod moves;
 mod network;
 mod notify;

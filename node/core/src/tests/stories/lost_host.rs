@@ -1,0 +1,58 @@
+//! One lost host is one problem.
+
+use super::copy_reports::{mounting, running};
+use super::failures::container;
+use super::*;
+use crate::engine::Node;
+use crate::query;
+use crate::query::feed::{Feed, Topic};
+
+fn node(cluster: &Cluster, n: usize) -> &Node {
+    cluster.hosts[n].node.as_ref().expect("it runs")
+}
+
+/// Cuts the power of the host of `db`, and returns another host once that has found it down.
+fn lose_host(cluster: &mut Cluster) -> usize {
+    let (_, lost) = cluster.placed("db")[0];
+    let other = (lost + 1) % 3;
+    cluster.kill(lost);
+    cluster.until("it is down", 120, |f| !node(f, other).view().is_up(id(lost)));
+    other
+}
+
+#[test]
+fn lost_host_causes_the_wait_for_its_data_but_not_an_unrelated_wait() {
+    let mut cluster = running(3, mounting(&["data"], &[]));
+    let mut huge = container();
+    huge.spec.reservation.memory_bytes = 1 << 50;
+    cluster.deploy(0, &[("db", mounting(&["data"], &[])), ("huge", huge)]);
+    cluster.run(Duration::from_secs(2));
+    let other = lose_host(&mut cluster);
+    cluster.run(Duration::from_secs(30));
+
+    let rows = query::problems(node(&cluster, other), cluster.wall());
+    let find = |name: &str| rows.iter().find(|row| row.subject == key(name).to_string()).expect("a problem");
+    assert_eq!(rows[0].loss.as_ref().expect("a loss").down, [stack().to_string()]);
+    assert_eq!(find("db").caused_by.as_ref(), Some(&rows[0].key));
+    assert_eq!(find("huge").caused_by, None);
+
+    let sightings = query::sightings(node(&cluster, other), cluster.wall());
+    assert!(sightings[0].problem.text.contains("not answering"));
+    assert!(sightings.iter().any(|sighting| sighting.is_effect));
+}
+
+#[test]
+fn feed_updates_the_problem_of_a_lost_host_once_its_application_has_moved() {
+    let mut cluster = running(3, container());
+    let other = lose_host(&mut cluster);
+    let mut feed = Feed::default();
+    feed.mark_all(node(&cluster, other));
+    while feed.step(node(&cluster, other), cluster.wall()) {}
+
+    cluster.run(Duration::from_secs(60));
+    feed.mark_unsettled(node(&cluster, other));
+    while feed.step(node(&cluster, other), cluster.wall()) {}
+    let expected = format!(r#""moved":["{}"],"blocks_failover":false"#, stack());
+    let rows = feed.tables().rows().get(&Topic::Problems).expect("problems");
+    assert!(rows.values().flatten().any(|row| row.contains(&expected)));
+}
