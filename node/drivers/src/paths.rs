@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dunlin_core::data::deploy::{Finding, Kind};
+use dunlin_core::data::deploy::{Finding, Kind, may_ship_unasked};
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
 
@@ -50,6 +50,20 @@ pub fn inspect(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
         ..Finding::new(kind, identity)
     };
     Ok(Some((finding, tree)))
+}
+
+/// Reads a file or folder that every user of this host may read. None if it must not or cannot be shipped.
+///
+/// # Errors
+/// The path cannot be inspected.
+pub fn read_public(path: &Path) -> io::Result<Option<FileTree>> {
+    let path = fs::canonicalize(path)?;
+    for folder in path.ancestors().skip(1) {
+        if fs::metadata(folder)?.mode() & 0o001 == 0 {
+            return Ok(None);
+        }
+    }
+    Ok(read_tree(&path, &fs::metadata(&path)?).filter(may_ship_unasked))
 }
 
 /// True if [`inspect`] made a finding on another machine.
@@ -177,6 +191,14 @@ mod tests {
             assert_eq!((finding.kind, tree), (kind, None), "{name}");
         }
         assert_eq!(inspect(&root.path().join("large/below")).unwrap(), None);
+    }
+
+    #[test]
+    fn readable_file_in_a_private_folder_is_not_public() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("password"), "a").unwrap();
+        fs::set_permissions(root.path(), fs::Permissions::from_mode(0o700)).unwrap();
+        assert_eq!(read_public(&root.path().join("password")).unwrap(), None);
     }
 
     #[test]

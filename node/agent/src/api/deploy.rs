@@ -338,13 +338,17 @@ async fn decide(
     };
     let services = context.handle.read(resolve).await?;
     let changed = unnamed::select_changed(&cluster, &services);
-    let deploy = Deploy::new(stack.clone(), services, paths, options, &cluster);
+    let mut deploy = Deploy::new(stack.clone(), services, paths, options, &cluster);
     let survey = async {
         let Some(inquiry) = deploy.inquiry(&cluster) else { return Survey::new() };
         let nodes = cluster.nodes.keys().copied().filter(|node| !cluster.down.contains(node)).collect();
         survey::ask(context.me, &context.net, &context.drivers, nodes, &inquiry).await
     };
     let (survey, unnamed) = tokio::join!(survey, unnamed::describe(context, &cluster, stack, changed));
+    // The right to mount a host's path is no right to spread it.
+    if by.grant.is_admin() {
+        survey::fetch_contents(context.me, &context.net, &mut deploy, &cluster, &survey).await;
+    }
     let refuse = |obstacles: Vec<_>| Rejection::Several(obstacles.iter().map(Rejection::from).collect());
     let decided = deploy.decide(&cluster, &survey).map_err(refuse)?;
     check_found(&by.grant, stack, &decided.homes)?;

@@ -1,14 +1,17 @@
 //! Asks the nodes which volumes and folders they have, and answers that question for this node.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::data::deploy::{Inquiry, Report, Survey};
-use dunlin_drivers::Drivers;
+use dunlin_core::data::deploy::{Cluster, Deploy, Inquiry, Report, Survey};
+use dunlin_drivers::{Drivers, on_thread, paths};
 use dunlin_gossip::id::NodeId;
-use dunlin_peer::{Endpoint, Incoming};
+use dunlin_gossip::model::FileTree;
+use dunlin_peer::{Endpoint, Incoming, Query};
 use dunlin_transport::Net;
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -22,6 +25,9 @@ const MAX_MESSAGE: u64 = 4 << 20;
 /// Once the peer accepts, the [`Inquiry`] follows as one line of JSON. The [`Report`] is JSON up to the end of the
 /// stream. An older agent refuses the request, and counts as not answering.
 pub(crate) const SURVEY: Endpoint<()> = Endpoint::new("survey");
+/// Asks for the content of a path. Its timeout fits into the time that a client waits beyond [`TIMEOUT`].
+pub(crate) const PATH_CONTENT: Query<String, Option<FileTree>> =
+    Query::new("path-content", MAX_MESSAGE, Duration::from_secs(3));
 
 /// Sends the inquiry to `nodes`, and returns the reports that arrive in time.
 pub(crate) async fn ask(me: NodeId, net: &Net, drivers: &Drivers, nodes: Vec<NodeId>, inquiry: &Inquiry) -> Survey {
@@ -59,4 +65,25 @@ pub(crate) async fn serve(drivers: Arc<Drivers>, incoming: Incoming) -> io::Resu
         stream.write_json(&report).await
     };
     timeout(TIMEOUT, answered).await?
+}
+
+/// Gives a deploy the content of the absolute paths that go along with its services.
+pub(crate) async fn fetch_contents(me: NodeId, net: &Net, deploy: &mut Deploy, cluster: &Cluster, survey: &Survey) {
+    let fetch = |(path, node): (String, NodeId)| async move {
+        let answer =
+            if node == me { Ok(read_content(path.clone()).await) } else { PATH_CONTENT.ask(net, node, &path).await };
+        (path, answer)
+    };
+    let sources = deploy.list_sources(cluster, survey);
+    for (path, answer) in join_all(sources.into_iter().map(fetch)).await {
+        match answer {
+            Ok(tree) => deploy.record_content(path, tree),
+            Err(error) => tracing::warn!("cannot fetch {path} from its host: {error}"),
+        }
+    }
+}
+
+/// Answers [`PATH_CONTENT`]. An unreadable path counts as withheld, and the deploy warns of it.
+pub(crate) async fn read_content(path: String) -> Option<FileTree> {
+    on_thread(move || paths::read_public(Path::new(&path))).await.ok()?.ok()?
 }

@@ -35,13 +35,14 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_SPEC;
-use dunlin_gossip::model::{Home, Service, ServiceName, StackName, VolumeName, Workload};
+use dunlin_gossip::model::{FileTree, Home, Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
 pub use facts::{
     Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
 };
 pub use notes::{Note, check_home, quoted};
 pub use obstacles::Obstacle;
+pub use paths::portable::may_ship_unasked;
 use paths::{Rules, Treatment};
 pub use unnamed::{UnnamedVolumes, describe_unnamed};
 
@@ -59,6 +60,8 @@ pub struct Deploy {
     /// The deploying host's content at each mounted path, by [`normalize`]d path. A path that is not listed is mounted
     /// unchanged, unless it has a home.
     paths: BTreeMap<String, LocalPath>,
+    /// The nodes' answers about the portable paths. `None` for content that must not or cannot be shipped.
+    fetched: BTreeMap<String, Option<FileTree>>,
     /// The project's folder, if the command line named it.
     folder: Option<String>,
     /// The volumes and paths whose services may get other data.
@@ -120,7 +123,8 @@ impl Deploy {
         // Over SSH, the folder is written as `HOST:/PATH`.
         let folder = options.folder.as_ref().and_then(|folder| folder.get(folder.find('/')?..)).map(normalize);
         let switch_data = options.switch_data.clone();
-        let mut deploy = Self { stack, services, paths, folder, switch_data, notes: Vec::new() };
+        let mut deploy =
+            Self { stack, services, paths, fetched: BTreeMap::new(), folder, switch_data, notes: Vec::new() };
         deploy.keep_paths(cluster);
         deploy
     }
@@ -140,6 +144,17 @@ impl Deploy {
             names,
             images: BTreeSet::new(),
         })
+    }
+
+    /// The absolute paths whose content should go along with their services, each with the node to fetch it from.
+    #[must_use]
+    pub fn list_sources(&self, cluster: &Cluster, survey: &Survey) -> BTreeMap<String, NodeId> {
+        Rules::new(self, cluster, survey).list_sources()
+    }
+
+    /// Records a node's answer about a path of [`Self::list_sources`]. `None` if the node withholds the content.
+    pub fn record_content(&mut self, path: String, tree: Option<FileTree>) {
+        self.fetched.insert(path, tree);
     }
 
     /// Decides how to treat each mounted path and named volume.
@@ -183,14 +198,17 @@ impl Deploy {
             let services = apply::apply(&self.services, &treatments, &facts);
             let oversized = services.values().filter(|service| codec::encode(&service.spec).len() > MAX_SPEC);
             let largest = oversized.filter_map(|service| {
-                service.spec.workload.shipments().iter().max_by_key(|shipment| codec::encode(shipment).len())
+                // Portable paths give way first, because the deploy can do without them.
+                let shipments = service.spec.workload.shipments().iter();
+                shipments.max_by_key(|it| (self.fetched.contains_key(&it.source), codec::encode(it).len()))
             });
             let largest: BTreeSet<&str> = largest.map(|shipment| shipment.source.as_str()).collect_set();
             if largest.is_empty() {
                 return Ok((treatments, services));
             }
             for path in largest {
-                if self.paths.get_mut(path).and_then(|local| local.tree.take()).is_none() {
+                let fetched = self.fetched.get_mut(path).and_then(Option::take);
+                if fetched.is_none() && self.paths.get_mut(path).and_then(|local| local.tree.take()).is_none() {
                     return Err(Vec::from([Obstacle::cannot_ship(path, false, cluster, survey)]));
                 }
             }

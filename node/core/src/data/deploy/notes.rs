@@ -46,6 +46,12 @@ pub enum Note {
     EachNodesOwn { service: ServiceKey, path: String },
     /// A relative path is missing on the deploying host, so the content from the last deploy is kept.
     CopyKept { path: String },
+    /// The content of an absolute path on this node is shipped.
+    Fetched { path: String, node: String },
+    /// The content of an absolute path could not be fetched, so that of the last deploy is kept.
+    NotFetched { path: String },
+    /// An absolute path is not shipped, although some nodes lack it or the last deploy has shipped it.
+    Withheld { path: String },
     /// A service may write to shipped files, which then become data.
     MayChange { service: ServiceKey, targets: Vec<String> },
     /// A relative file or read-only folder is not shipped, because containers have changed the data at `kept`.
@@ -143,7 +149,15 @@ fn about_path(rules: &Rules<'_>, path: String, treatment: &Treatment, local: &Lo
     let is_nowhere = was_asked && local.found.is_none() && rules.holders(&path).is_empty();
     let looks_like_file = path.rsplit_once('.').is_some_and(|(_, ending)| FILE_ENDINGS.contains(&ending));
     let is_filled = matches!(kind(local), Some(Kind::File | Kind::Folder));
+    let has_answer = rules.deploy.fetched.contains_key(&path);
+    let was_fetched = !local.usage.is_beside && rules.before.copies.contains_key(path.as_str());
     let home = match treatment {
+        Treatment::Own if has_answer || was_fetched => return Some(Note::Withheld { path }),
+        Treatment::Copied(_) if has_answer => {
+            let node = rules.cluster.name(rules.find_source(&path)?);
+            return Some(Note::Fetched { path, node });
+        }
+        Treatment::Copied(_) if was_fetched => return Some(Note::NotFetched { path }),
         Treatment::Own => return is_nowhere.then_some(Note::Missing { path }),
         Treatment::Copied(_) if local.found.is_none() => return Some(Note::CopyKept { path }),
         Treatment::Copied(shipped) => return about_copy(rules, path, shipped, local),
@@ -342,6 +356,15 @@ impl fmt::Display for Note {
                 quoted(path)
             ),
             Self::CopyKept { path } => write!(f, "{path} does not exist here, so the content of the last deploy stays"),
+            Self::Fetched { path, node } => write!(
+                f,
+                "{path} is copied from {node}, so changes there need a deploy; to mount each host's own, give the \
+                 mount `x-dunlin: {{shared: true}}`"
+            ),
+            Self::NotFetched { path } => write!(f, "no host has sent {path}, so the content of the last deploy stays"),
+            Self::Withheld { path } => {
+                write!(f, "{path} is not copied, so only hosts with it can run its services; a relative path is copied")
+            }
             Self::MayChange { service, targets } => write!(
                 f,
                 "if {service} changes {}, it keeps the change and then runs only on that host; `:ro` prevents that",

@@ -1,6 +1,7 @@
 //! Decides how to treat each mounted host path. `docs/src/design/storage.md` shows the rules as a table.
 
 mod existing;
+pub(super) mod portable;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -147,6 +148,9 @@ impl<'a> Rules<'a> {
         }
         if let Some(unchanged) = self.in_folder_with_home(path) {
             return Ok(unchanged);
+        }
+        if let Some(portable) = self.treat_portable(path) {
+            return Ok(portable);
         }
         if let Some(unchanged) = self.as_before(path) {
             let home = self.find_writing_node(path).filter(|node| self.holders(path).iter().any(|(it, _)| it == node));

@@ -15,6 +15,7 @@ use crate::view::mounts::{self, is_within};
 
 mod continuity;
 mod existing;
+mod portable;
 
 const BESIDE: PathUse = PathUse { is_beside: true, may_create: true, is_shared: false };
 const ABSOLUTE: PathUse = PathUse { is_beside: false, ..BESIDE };
@@ -55,6 +56,8 @@ struct World {
     deploy: Deploy,
     cluster: Cluster,
     survey: Survey,
+    /// The content that a node sends for a path. `None` if it is too large.
+    contents: BTreeMap<String, Option<FileTree>>,
 }
 
 impl World {
@@ -64,6 +67,7 @@ impl World {
             deploy: Deploy::new(shop(), BTreeMap::new(), BTreeMap::new(), &DeployOptions::default(), &Cluster::empty()),
             cluster: Cluster { me: node(1), nodes, ..Cluster::empty() },
             survey: (1..=3).map(|n| (node(n), Report::default())).collect(),
+            contents: BTreeMap::new(),
         }
     }
 
@@ -85,6 +89,7 @@ impl World {
     /// Puts a file or folder on node `n`.
     fn on(mut self, n: u8, path: &str, kind: Kind, content: &[u8]) -> Self {
         self.survey.get_mut(&node(n)).unwrap().findings.insert(volume(path), Some(finding(n, kind, content)));
+        self.contents.insert(path.into(), (content.len() <= MAX_SPEC).then(|| tree(kind, content)));
         self
     }
 
@@ -124,6 +129,9 @@ impl World {
                 let found = |name: &VolumeName| (name.clone(), report.findings.get(name).cloned().flatten());
                 survey.insert(*node, Report { findings: inquiry.names.iter().map(found).collect(), ..report.clone() });
             }
+        }
+        for path in deploy.list_sources(&self.cluster, &survey).into_keys() {
+            deploy.record_content(path.clone(), self.contents[&path].clone());
         }
         deploy.decide(&self.cluster, &survey)
     }

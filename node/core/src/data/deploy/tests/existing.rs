@@ -18,7 +18,7 @@ impl World {
         self
     }
 
-    fn pin(self, service: &str, n: u8) -> Self {
+    pub(super) fn pin(self, service: &str, n: u8) -> Self {
         let op = dunlin_gossip::model::ConstraintOp::Equal;
         let constraint = Constraint { attribute: "node.hostname".into(), op, value: format!("n{n}") };
         self.with(service, |service| service.spec.constraints.push(constraint))
