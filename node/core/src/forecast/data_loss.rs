@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Concern, CopyState, DataGroup, GroupId, Home};
+use dunlin_gossip::model::{Concern, CopyState, DataGroup, GroupId, Home, VolumeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -101,8 +101,8 @@ pub(super) fn predict_loss(
     let mut changes = Vec::new();
     for node in gone {
         let here = view.volumes().iter().filter(|(_, home)| home.node == *node && !home.vacant && !is_superseded(home));
-        let volumes: Vec<String> =
-            here.filter(|(name, _)| view.group_of(name).is_none()).map(|(name, _)| name.to_string()).collect();
+        let lost = here.filter(|(name, _)| view.group_of(name).is_none() && !is_cache_of_group(view, *node, name));
+        let volumes: Vec<String> = lost.map(|(name, _)| name.to_string()).collect();
         if !volumes.is_empty() {
             let action = DataChange::LOSE.to_string();
             changes.push(DataChange { volumes, action, home: node_name(view, *node), ..DataChange::default() });
@@ -125,6 +125,12 @@ pub(super) fn predict_loss(
         }
     }
     changes
+}
+
+/// True if the promotion of a group would start the services of a folder without it.
+fn is_cache_of_group(view: &View, home: NodeId, name: &VolumeName) -> bool {
+    view.is_expendable(name)
+        && view.data_set(home, [name].into_iter()).members.keys().any(|tied| view.group_of(tied).is_some())
 }
 
 /// Makes the standby of a group its home, if the services could run there.

@@ -20,6 +20,7 @@ use super::moves::are_nested;
 use super::network::values;
 use super::{Table, View};
 use crate::view::headers::{header_of, is_older};
+use crate::view::mounts::is_cache_folder;
 
 /// The records about second copies.
 #[derive(Clone, Debug, Default)]
@@ -99,7 +100,15 @@ impl View {
     pub(crate) fn find_uncopied(&self, group: &DataGroup) -> Vec<VolumeName> {
         let tied = self.data_set(group.home, group.members.keys()).members.into_keys();
         let has_data = |name: &VolumeName| self.volumes.get(name).is_some_and(|home| !home.vacant);
-        tied.filter(|name| !group.members.contains_key(name) && has_data(name)).collect()
+        tied.filter(|name| !group.members.contains_key(name) && has_data(name) && !self.is_expendable(name)).collect()
+    }
+
+    /// True for an unprotected folder that all its services list as a cache. A promotion starts them without it.
+    pub(crate) fn is_expendable(&self, name: &VolumeName) -> bool {
+        let mut users = self.services_mounting(name).filter_map(|key| self.services.get(key)).peekable();
+        self.protection_of(name).is_none()
+            && users.peek().is_some()
+            && users.all(|current| is_cache_folder(&current.service.spec, &name.0))
     }
 
     /// The data that the containers of a service can write to: its own, and that of its peers.

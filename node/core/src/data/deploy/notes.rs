@@ -15,7 +15,7 @@ use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle};
 use crate::contract::Message;
 use crate::text::listed;
-use crate::view::mounts::{binds, is_cache, mount_at, shipped_files};
+use crate::view::mounts::{binds, is_cache, is_cache_folder, mount_at, shipped_files};
 
 /// File extensions that make a missing path look like a file.
 const FILE_ENDINGS: [&str; 16] =
@@ -136,7 +136,9 @@ fn about_writes(rules: &Rules<'_>, name: &ServiceName, service: &Service) -> Vec
     }
     for (path, _, mount) in binds(spec).filter(|(.., mount)| !mount.read_only) {
         let is_listed = spec.caches.iter().any(|cache| is_cache(core::slice::from_ref(&mount.target), cache));
-        if is_listed && spec.data(&key.stack).any(|volume| volume.0 == path) {
+        // The key has an effect if the service can fail over with other data.
+        let has_effect = is_cache_folder(spec, &path) && spec.data(&key.stack).any(|volume| volume.0 != path);
+        if is_listed && !has_effect && spec.data(&key.stack).any(|volume| volume.0 == path) {
             notes.push(Note::NoCache { service: key.clone(), target: mount.target.clone() });
         }
     }

@@ -61,6 +61,9 @@ impl Unarmed {
             Self::TooFewVoters => "dunlin token create".to_string(),
             Self::OlderVoter(_) => "dunlin upgrade FILE --all".to_string(),
             Self::NoCurrentCopy | Self::Immovable(_) | Self::Moving => "dunlin volume ls".to_string(),
+            Self::NotCopied(name) if name.is_folder() => format!(
+                "dunlin volume protect failover {name} # or start without it: x-dunlin.cache with `protect: off`"
+            ),
             Self::NotCopied(name) => format!("dunlin volume protect failover {name}"),
             Self::Concern(_) => format!("dunlin volume protect failover {volume} --on NODE # or remove that cause"),
             Self::StandbyClosed(_) => format!("dunlin volume protect failover {volume} --on NODE"),

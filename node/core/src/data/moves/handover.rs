@@ -72,11 +72,22 @@ impl Handover {
 
 /// The batch with the new homes, the order, and the records of the data that stays on the old home.
 /// `cut` is the number of the cut that becomes the data.
-pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<u64>) -> Batch {
+pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<u64>) -> Batch {
     let mut batch = Batch::new();
+    let mut arriving = order.members.clone();
+    let mut leaves_cache = false;
     let (saved, fate, left) = match &order.kind {
         MoveKind::Promotion { without, .. } => {
-            batch.extend(without.keys().flat_map(|volume| batch_of(&[(volume.clone(), None)])));
+            for (volume, since) in without {
+                let is_cache = view.is_expendable(volume);
+                leaves_cache |= is_cache;
+                // Old data bars its services from starting, so the target's earlier cache becomes the data again.
+                if is_cache && view.old_data_at(order.to, volume).is_some_and(|old| old.members.contains_key(volume)) {
+                    arriving.insert(volume.clone(), *since);
+                } else {
+                    batch.extend(batch_of(&[(volume.clone(), None)]));
+                }
+            }
             (order.members.clone(), Fate::SetAside, without.clone())
         }
         MoveKind::Move | MoveKind::Restore { .. } => {
@@ -93,14 +104,19 @@ pub(super) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
     for (members, fate) in [(saved, fate), (left, Fate::Left)] {
         if order.from != order.to && !members.is_empty() {
             let base = cut.map(|number| CutId { node: order.to, number });
-            let old = OldData { base, ..OldData::new(order.from, order.group, members, fate) };
+            // No operator has given the cache up, and it has no copy. So it is a problem, and no note calls it old.
+            let is_overruled = leaves_cache && fate == Fate::Left;
+            let old = OldData { base, is_overruled, ..OldData::new(order.from, order.group, members, fate) };
             batch.push(write_old_data(OldDataId(mix(id.0, fate as u64)), Some(&old)));
         }
     }
 
-    let homes = order.members.keys().filter_map(|name| {
-        let home = view.volumes().get(name)?;
-        Some((name.clone(), Home { taken_from: find_taken_from(order, home.taken_from), ..home.clone() }))
+    let homes = arriving.into_keys().filter_map(|name| {
+        let mut home = view.volumes().get(&name)?.clone();
+        // The target's cache has data even if the old home never started with its own.
+        home.vacant &= order.members.contains_key(&name);
+        home.taken_from = find_taken_from(order, home.taken_from);
+        Some((name, home))
     });
     let handover = Handover {
         homes: homes.collect(),

@@ -196,7 +196,7 @@ pub(crate) fn order_promotion(
         set.members.clone().into_iter().partition(|(name, _)| is_held(name));
     let is_needed = |name: &&VolumeName| {
         let has_data = view.volumes().get(*name).is_some_and(|home| !home.vacant);
-        has_data && !without.iter().any(|other| is_within(&name.0, &other.0))
+        has_data && !view.is_expendable(name) && !without.iter().any(|other| is_within(&name.0, &other.0))
     };
     if let Some(missing) = missing.keys().find(is_needed) {
         let standby = node_name(view, *to);

@@ -2,10 +2,12 @@
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Arming, Concern, ContainerOption, CopyState, DataGroup, GroupId, HostPath, Lineage, Mount, MountSource, NodeOrders,
-    Protection, ProtectionLevel, Service, Succession, Term, VolumeName, Workload,
+    Arming, Concern, ContainerOption, CopyState, DataGroup, Fate, GroupId, HostPath, Lineage, Mount, MountSource,
+    MoveId, MoveKind, MoveOrder, MoveState, NodeOrders, OldData, OldDataId, Protection, ProtectionLevel, Service,
+    Succession, Term, VolumeName, Workload,
 };
 use dunlin_gossip::time::Wall;
+use dunlin_gossip::wire::{RecordId, codec};
 
 use super::failures::{container, with_engines};
 use super::*;
@@ -14,6 +16,7 @@ use crate::data::copies::verdict::{has_forked, is_copy_needed};
 use crate::data::copies::{HeldCut, HeldRoot};
 use crate::data::deploy::{Decided, Note};
 use crate::data::failover::conditions::{Unarmed, find_standby, is_outvoted};
+use crate::data::moves::handover::hand_over;
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
 use crate::requests::copies::{SurveyedCopy, choose_copy, protect};
@@ -57,7 +60,11 @@ pub(super) fn with_standby(volumes: &[&str]) -> (View, String, String) {
 }
 
 fn with_standby_among(nodes: usize, volumes: &[&str]) -> (View, String, String) {
-    let cluster = running(nodes, mounting(volumes, &[]));
+    with_standby_for(nodes, mounting(volumes, &[]))
+}
+
+fn with_standby_for(nodes: usize, db: Service) -> (View, String, String) {
+    let cluster = running(nodes, db);
     let (_, home) = cluster.placed("db")[0];
     let standby = (home + 1) % nodes;
     let mut view = view_of(&cluster);
@@ -132,6 +139,54 @@ fn application_survives_the_loss_of_its_home_only_if_it_is_armed() {
     assert!(applications[0].survives);
     assert_eq!(applications[0].taken_over, ["data"]);
     assert_eq!(changes[0].to, standby);
+}
+
+/// An armed view in which `db` also mounts the unprotected folder `/films`. Also returns the home.
+fn with_films(cache: &str) -> (View, String) {
+    let mut db = mounting(&["data", "/films"], &["/films"]);
+    db.spec.caches = vec![cache.to_string()];
+    let (mut view, home, _) = with_standby_for(3, db);
+    view.copies.protections.clear();
+    arm(&mut view);
+    (view, home)
+}
+
+#[test]
+fn application_survives_without_an_uncopied_folder_only_if_it_lists_that_as_a_cache() {
+    for (cache, survives) in [("/films", true), ("/films/thumbnails", false), ("/", false)] {
+        let (view, home) = with_films(cache);
+        assert_eq!(lose_with_voters(&view, |name| name == home).applications[0].survives, survives, "{cache}");
+    }
+}
+
+#[test]
+fn takeover_lists_the_cache_that_it_leaves_and_reuses_that_of_the_target() {
+    let (mut view, _) = with_films("/films");
+    let films = volume("/films");
+    let group = view.data_groups()[&GROUP].clone();
+    let to = group.standby.expect("a standby");
+    let home = view.volumes()[&films].clone();
+    let without = BTreeMap::from([(films.clone(), home.since)]);
+    let kind = MoveKind::Promotion { since: home.since, without: without.clone() };
+    let order = MoveOrder {
+        from: group.home,
+        to,
+        group: GROUP,
+        members: group.members,
+        may_replace: true,
+        kind,
+        state: MoveState::Wanted,
+    };
+
+    let first = hand_over(&view, MoveId(1), &order, None);
+    let left = OldData { is_overruled: true, ..OldData::new(group.home, GROUP, without, Fate::Left) };
+    assert!(first.contains(&(RecordId::volume(&films), None)));
+    assert!(first.iter().any(|(_, value)| *value == Some(codec::encode(&left))));
+
+    view.copies.old_data.set(OldDataId(1), Some(OldData { node: to, ..left }.into()));
+    let second = hand_over(&view, MoveId(1), &order, None);
+    assert!(second.iter().any(|(record, value)| *record == RecordId::volume(&films) && value.is_some()));
+    assert!(second.contains(&(RecordId::old_data(OldDataId(1)), None)));
 }
 
 #[test]
