@@ -76,5 +76,6 @@ pub use boot::Base;
 pub use counts::Counts;
 pub use dunlin_placement::TOGETHER;
 pub use engine::Node;
+pub use forecast::host_paths::NeededPaths;
 pub use journal::Touched;
 pub use poison::PLANTED_PANIC;

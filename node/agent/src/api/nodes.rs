@@ -7,14 +7,22 @@ use dunlin_api::{
     AppointVoters, DataChange, ExportCluster, ListNodes, ListRisks, OrderNode, OrderNodeBody, OrderWord, OrderedNode,
     Risk, RiskRow, Supposed, WhatIf, WhatIfBody, WrittenBody,
 };
-use dunlin_core::Node;
 use dunlin_core::contract::{NodeRejection, OrderEdit, Rejection, Request};
 use dunlin_core::query::{self, ask};
+use dunlin_core::{NeededPaths, Node};
 use dunlin_gossip::model::{Taint, TaintEffect};
+use dunlin_peer::PeerError;
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
-use super::context::write_timeout;
+use super::context::{Context, write_timeout};
 use super::copies::list_with_figures;
 use super::router::{ApiCall, Router};
+use crate::data::copies::host_paths::{find_bare_mount_point, list_missing};
+use crate::data::copies::peers::{BARE_MOUNT_POINT, MISSING_PATHS};
+
+/// How long a forecast waits for a host to look at its paths. A guess.
+const PATHS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn add_routes(router: &mut Router) {
     router.add_listing::<ListNodes>(query::nodes);
@@ -28,7 +36,8 @@ pub(super) fn add_routes(router: &mut Router) {
 async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let WhatIfBody { changes } = call.read_body().await?;
     let suppose = move |node: &Node| ask::suppose(node.view(), &node.voters().voters, &changes);
-    let mut supposed = call.context.handle.read(suppose).await??;
+    let supposed = call.context.handle.read(suppose).await??;
+    let mut supposed = check_host_paths(&call.context, supposed).await?;
     let is_promotion = |change: &DataChange| [DataChange::PROMOTE, DataChange::TAKE_OVER].contains(&&*change.action);
     if supposed.data.iter().any(is_promotion) {
         let rows = list_with_figures(&call.context).await?;
@@ -51,6 +60,7 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
         else {
             continue;
         };
+        let supposed = check_host_paths(&call.context, supposed).await?;
         for application in supposed.applications {
             for Risk { why, remedy } in application.risks {
                 let row = RiskRow { stack: application.stack.clone(), nodes: Vec::new(), why, remedy };
@@ -61,6 +71,44 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
         }
     }
     Ok(rows.into_values().collect())
+}
+
+/// Adds a risk for each service whose next host lacks a path that it mounts.
+async fn check_host_paths(context: &Context, supposed: Supposed) -> Result<Supposed, Rejection> {
+    let (needs, mut supposed) =
+        context.handle.read(move |node| (supposed.list_needed_paths(node.view()), supposed)).await?;
+    let mut questions = Vec::new();
+    for need in &needs {
+        questions.push(timeout(PATHS_TIMEOUT, find_missing_path(context, need)));
+    }
+
+    let answers = join_all(questions).await;
+    for (need, answer) in needs.iter().zip(answers) {
+        match answer {
+            Ok(Ok(None)) => {}
+            Ok(Ok(Some(path))) => supposed.record_missing_path(need, Some(&path)),
+            Ok(Err(_)) | Err(_) => supposed.record_missing_path(need, None),
+        }
+    }
+    Ok(supposed)
+}
+
+/// Asks a host for a path that it lacks, or a mount point that is bare there.
+async fn find_missing_path(context: &Context, need: &NeededPaths) -> Result<Option<String>, PeerError> {
+    if need.node == context.me {
+        let missing = list_missing(need.paths.clone()).await.pop_first();
+        return Ok(missing.or(find_bare_mount_point(need.mount_points.clone()).await));
+    }
+
+    let missing = MISSING_PATHS.ask(&context.net, need.node, &need.paths).await?.pop_first();
+    if missing.is_some() || need.mount_points.is_empty() {
+        return Ok(missing);
+    }
+    match BARE_MOUNT_POINT.ask(&context.net, need.node, &need.mount_points).await {
+        // Version 0.3.0 does not check mount points.
+        Err(PeerError::Refused(_)) => Ok(None),
+        answer => answer,
+    }
 }
 
 async fn appoint_voters(call: ApiCall<AppointVoters>) -> Result<WrittenBody, Rejection> {

@@ -190,6 +190,22 @@ fn takeover_lists_the_cache_that_it_leaves_and_reuses_that_of_the_target() {
 }
 
 #[test]
+fn service_without_data_does_not_survive_if_its_next_host_lacks_a_path() {
+    let mut db = mounting(&[], &["/srv/pages"]);
+    db.spec.workload.mounts_mut()[0].read_only = true;
+    let cluster = running(3, db);
+    let (_, host) = cluster.placed("db")[0];
+    let view = view_of(&cluster);
+    let mut supposed = lose_with_voters(&view, |name| name == format!("n{host}"));
+
+    let needs = supposed.list_needed_paths(&view);
+    assert_ne!(needs[0].node, id(host));
+    assert!(needs[0].paths.contains("/srv/pages"));
+    supposed.record_missing_path(&needs[0], Some("/srv/pages"));
+    assert!(!supposed.applications[0].survives);
+}
+
+#[test]
 fn verdict_on_unarmed_data_names_the_cause_and_its_remedy() {
     let causes = [(2, Unarmed::TooFewVoters, "dunlin token create"), (3, Unarmed::NewNodes, "dunlin nodes")];
     for (nodes, cause, remedy) in causes {

@@ -1,0 +1,82 @@
+//! Adds to a forecast the host paths that replicas would miss. No record has those, so the agent asks the hosts.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::ServiceKey;
+
+use super::{Risk, Supposed};
+use crate::text::node_name;
+use crate::view::View;
+use crate::view::headers::live_headers;
+use crate::view::mounts::list_mount_points;
+use crate::view::moves::DataSet;
+
+/// The paths that an interrupted service needs on the node where it would start.
+#[derive(Clone, Debug)]
+pub struct NeededPaths {
+    service: ServiceKey,
+    host: String,
+    /// The node to ask.
+    pub node: NodeId,
+    /// The files, folders and devices.
+    pub paths: BTreeSet<String>,
+    /// The paths that lie on a share or disk, each with its mount point.
+    pub mount_points: BTreeMap<String, String>,
+}
+
+impl Supposed {
+    /// Lists the needs of the services without data that would lose all their replicas. Arming checks those with data.
+    #[must_use]
+    pub fn list_needed_paths(&self, view: &View) -> Vec<NeededPaths> {
+        let is_left = |node| view.is_up(node) && !self.gone.contains(&node_name(view, node));
+        let mut needs = Vec::new();
+        for (key, current) in view.services() {
+            let spec = &current.service.spec;
+            let paths = view.host_paths_of(&DataSet { services: [key.clone()].into(), ..DataSet::default() });
+            if paths.is_empty()
+                || !view.ties(key, spec).is_empty()
+                || view.of_service(key).any(|(node, _, alloc)| alloc.ready && is_left(node))
+            {
+                continue;
+            }
+
+            let name = key.to_string();
+            let moves = self.changes.iter().filter(|it| it.replica.rsplit_once('.').is_some_and(|it| it.0 == name));
+            let Some(host) = moves.map(|it| it.to.clone()).find(|to| !to.is_empty()) else { continue };
+            if let Some((node, _)) = live_headers(view).find(|(node, _)| node_name(view, *node) == host) {
+                needs.push(NeededPaths {
+                    service: key.clone(),
+                    host,
+                    node,
+                    paths,
+                    mount_points: list_mount_points(spec),
+                });
+            }
+        }
+        needs
+    }
+
+    /// Records that a stack would not survive, because a host lacks a path. `None` if the host has not answered.
+    pub fn record_missing_path(&mut self, need: &NeededPaths, path: Option<&str>) {
+        let NeededPaths { service, host, .. } = need;
+        let stack = service.stack.to_string();
+        let Some(application) = self.applications.iter_mut().find(|it| it.stack == stack) else { return };
+
+        application.survives = false;
+        application.restarts_after_s = 0;
+        application.risks.push(match path {
+            Some(path) => Risk {
+                why: format!("{service} could not start on {host}: that host has no {path}"),
+                remedy: format!("copy or mount {path} on the other hosts"),
+            },
+            None => Risk {
+                why: format!("{host} did not say whether it has the paths that {service} mounts"),
+                remedy: "dunlin nodes".to_string(),
+            },
+        });
+    }
+}
