@@ -54,6 +54,16 @@ pub struct ClusterPort {
     pub rank: u32,
 }
 
+/// A port that a container binds on its host, and that private floating addresses forward there: one with `mode: host`,
+/// or of a container with `network_mode: host`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ForwardedPort {
+    /// The port.
+    pub port: Port,
+    /// Among forwarded ports with the same number, the lowest rank wins. A cluster port wins over all of them.
+    pub rank: u32,
+}
+
 /// The containers that a service sees through the engine's socket, if it mounts that: `x-dunlin.docker`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum DockerView {
@@ -67,12 +77,26 @@ pub enum DockerView {
 }
 
 impl ServiceSpec {
+    /// The entry of `forwarded_ports` for a port.
+    #[must_use]
+    pub fn find_forwarded(&self, port: Port) -> Option<&ForwardedPort> {
+        self.forwarded_ports.iter().find(|forwarded| forwarded.port == port)
+    }
+
     /// The cluster ports, each with its number and its entry in `ports`.
     pub fn each_cluster_port(&self) -> impl Iterator<Item = (Port, &ClusterPort, &PortSpec)> {
         self.cluster_ports.iter().filter_map(|cluster| {
             let spec = self.ports.get(usize::try_from(cluster.port).ok()?)?;
             Some((Port { protocol: spec.protocol, number: spec.published? }, cluster, spec))
         })
+    }
+}
+
+impl PortSpec {
+    /// The number that clients use, with the protocol. `None` if each node chooses one.
+    #[must_use]
+    pub fn fixed(&self) -> Option<Port> {
+        Some(Port { protocol: self.protocol, number: self.published? })
     }
 }
 

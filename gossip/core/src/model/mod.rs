@@ -71,8 +71,8 @@ pub use http::{
     RouteFault, RoutePorts, RouteSettings, SiteCertificate,
 };
 pub use ingress::{
-    ClusterPort, DockerView, FloatingAddress, FloatingStatus, InterfaceAddress, NodeIngress, Port, PublishScope,
-    TakenPort, is_public, is_shared,
+    ClusterPort, DockerView, FloatingAddress, FloatingStatus, ForwardedPort, InterfaceAddress, NodeIngress, Port,
+    PublishScope, TakenPort, is_public, is_shared,
 };
 pub use job::{Job, ServiceKind, SlotResult};
 pub use lineage::{BranchId, Lineage, Lineages, Mark};

@@ -117,6 +117,8 @@ pub struct ServiceSpec {
     pub caches: Vec<String>,
     /// The ports that other nodes open too, in the order of `ports`.
     pub cluster_ports: Vec<ClusterPort>,
+    /// The ports on its hosts to which floating addresses lead.
+    pub forwarded_ports: Vec<super::ForwardedPort>,
     /// The containers that it sees through the engine's socket.
     pub docker_view: DockerView,
     /// `container_name` as written, if `networks` lacks that spelling: it has upper-case letters, or is the service's
@@ -167,6 +169,7 @@ impl ServiceSpec {
             caches: Vec::new(),
             host_paths: BTreeMap::new(),
             cluster_ports: Vec::new(),
+            forwarded_ports: Vec::new(),
             docker_view: DockerView::default(),
             cased_container_name: None,
             http: Vec::new(),

@@ -1014,6 +1014,12 @@ fn autoscaling_keeps_its_bytes() {
 }
 
 #[test]
+fn forwarded_ports_keep_their_bytes() {
+    let forwarded = ForwardedPort { port: Port { protocol: Protocol::Tcp, number: 80 }, rank: 2 };
+    extends(&hello(), &[], |s| s.forwarded_ports = vec![forwarded], "eeeeef01090401005002");
+}
+
+#[test]
 fn host_name_and_facts_about_host_paths_keep_their_bytes() {
     extends(&claim(), &[], |a| a.host_name = Some(AllocId(7)), "eeeeef0106020107");
     let facts = HostPathFacts { is_shared: false, is_on_network: true, mount_point: Some("/".into()) };

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 
-use dunlin_core::network::cluster_ports::can_have_cluster_ports;
+use dunlin_core::network::cluster_ports::{can_have_cluster_ports, can_have_forwarded_ports};
 use dunlin_gossip::model::{EndpointMode, NetworkRef, Protocol, PublishScope, Service, ServiceSpec};
 use serde_json::Value;
 
@@ -14,16 +14,19 @@ use super::mapping::Mapping;
 
 pub(super) fn write_ports(service: &Service, out: &mut Mapping) {
     let spec = &service.spec;
+    let mut has_bound_port = false;
+    let mut has_cluster_port = false;
     for (index, port) in spec.ports.iter().enumerate() {
         let range = spec.port_range(index).map(|range| format!("{}-{}", range.first, range.last));
         let mut addresses = spec.host_ips.of(&port.name).to_vec();
         if addresses.is_empty() && spec.is_local_port(index) {
             addresses.push(Ipv4Addr::LOCALHOST.into());
         }
-        let is_host_mode = port.published.is_some()
-            && addresses.iter().all(IpAddr::is_unspecified)
-            && can_have_cluster_ports(service)
-            && spec.cluster_ports.iter().all(|cluster| usize::try_from(cluster.port) != Ok(index));
+        let is_open = port.published.is_some() && addresses.iter().all(IpAddr::is_unspecified);
+        let is_bound = is_open && spec.cluster_ports.iter().all(|cluster| usize::try_from(cluster.port) != Ok(index));
+        has_bound_port |= is_bound;
+        has_cluster_port |= is_open && !is_bound;
+        let is_host_mode = is_bound && can_have_cluster_ports(service);
         let item = Mapping::default()
             .with("name", port.name.clone())
             .with("target", port.target)
@@ -42,7 +45,9 @@ pub(super) fn write_ports(service: &Service, out: &mut Mapping) {
         PublishScope::Private => Some("private"),
         PublishScope::Public => Some("public"),
     });
-    out.put("x-dunlin.publish", scope);
+    let is_host_only =
+        has_bound_port && !has_cluster_port && spec.forwarded_ports.is_empty() && can_have_forwarded_ports(service);
+    out.put("x-dunlin.publish", if is_host_only { Some("host") } else { scope });
 }
 
 /// Declares the networks that are named after the stack.

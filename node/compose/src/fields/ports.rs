@@ -32,7 +32,7 @@ pub(crate) struct Port {
     pub(crate) range: Option<Span>,
     /// True if the port is reachable only from its own host.
     pub(crate) is_local: bool,
-    /// True for `mode: host`: only the hosts of its replicas open the port.
+    /// True for `mode: host`: the engine binds the port on the hosts of its replicas.
     pub(crate) is_host_mode: bool,
     /// The `host_ip` of each item that publishes the port. Empty if none is set.
     pub(crate) host_ips: Vec<IpAddr>,

@@ -16,7 +16,7 @@ use super::depends::Dependencies;
 use super::networks::{Networks, cased_container_name};
 use super::placement::RulePlaces;
 use super::ports::{Port, PortContext, Span, address_constraints, expose, host_ips, ports, service_range};
-use super::publish::cluster_ports;
+use super::publish::publish_ports;
 use super::volumes::{self, Declarations};
 use super::{
     autoscale, deploy, dns_ttl, environment, health, http, job, labels, limits, placement, rollout, schedule, workload,
@@ -130,8 +130,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     }
     limits::check_against_limits(&fields, &spec, log);
     let mut service = Service { mode: deploy.mode, spec };
-    service.spec.cluster_ports =
-        cluster_ports(&service, &ports, dunlin_fields.as_ref().and_then(|f| f.get("publish")), log);
+    publish_ports(&mut service, &ports, dunlin_fields.as_ref().and_then(|f| f.get("publish")), log);
     if let Some(at) = routes.filter(|_| service.mode.job().is_some()) {
         at.error(log, "a job cannot have routes", "remove 'http', or let the service run all the time");
     }

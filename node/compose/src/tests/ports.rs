@@ -236,6 +236,18 @@ fn fixed_ports_of_a_container_without_a_host_address_are_cluster_ports() {
 }
 
 #[test]
+fn ports_bound_on_the_host_are_forwarded_unless_the_file_restricts_them() {
+    let numbers = |body: &str| Vec::from_iter(image(body).spec.forwarded_ports.iter().map(|it| it.port.number));
+    assert_eq!(numbers("ports: [{target: 80, published: 81, mode: host}, {target: 82, mode: host}, '83:83']"), [81]);
+    let on_host = "network_mode: host\nports: ['80', '127.0.0.1:81:81', '10.0.0.1:82:82']";
+    assert_eq!(numbers(on_host), [80]);
+    for other in ["x-dunlin: {publish: host}", "deploy: {mode: replicated-job}"] {
+        assert_eq!(numbers(&format!("{on_host}\n{other}")), [0_u16; 0], "{other}");
+    }
+    assert!(process("ports: ['80:80']").spec.forwarded_ports.is_empty());
+}
+
+#[test]
 fn publish_sets_the_scope_or_is_reported() {
     use dunlin_gossip::model::PublishScope::{Private, Public, Subnet};
     for (value, scope) in [("subnet", Subnet), ("private", Private), ("public", Public)] {

@@ -80,7 +80,7 @@ fn list_admin_settings(stack: &StackName, spec: &ServiceSpec) -> BTreeSet<&'stat
     let ServiceSpec {
         workload, priority, placing, labels, docker_view,
         // `ownership` checks these.
-        ports: _, port_ranges: _, local_ports: _, host_ips: _, networks: _, cased_container_name: _,
+        ports: _, port_ranges: _, local_ports: _, host_ips: _, networks: _, cased_container_name: _, forwarded_ports: _,
         http: _, constraints: _, environment: _,
         // These concern only the service itself.
         health: _, restart: _, stop: _, reservation: _, limits: _, prefer: _, pids_limit: _, firm_cpu: _,

@@ -56,7 +56,9 @@ pub(super) fn widened_ports(view: &View, stack: &StackName, services: &BTreeMap<
             spec.each_cluster_port().map(|(port, cluster, _)| (port, cluster.scope)).collect()
         };
         let old = scopes(before);
-        if scopes(&service.spec).iter().any(|(port, scope)| old.get(port) < Some(scope)) {
+        if scopes(&service.spec).iter().any(|(port, scope)| old.get(port) < Some(scope))
+            || service.spec.forwarded_ports.iter().any(|it| before.find_forwarded(it.port).is_none())
+        {
             widened.push((key, before, service));
         }
     }
@@ -73,7 +75,8 @@ pub(super) fn widened_ports(view: &View, stack: &StackName, services: &BTreeMap<
     let mut warnings = Vec::new();
     for (key, before, service) in &widened {
         for new in open_after.of(key, &service.spec) {
-            let Some(port) = new.cluster_port() else { continue };
+            let number = if new.is_forwarded { new.spec.fixed() } else { new.cluster_port() };
+            let Some(port) = number else { continue };
             let is_same =
                 |old: &ServicePort<'_>| (old.spec.protocol, old.spec.published) == (port.protocol, Some(port.number));
             let Some(old) = open_before.of(key, before).find(is_same) else { continue };
@@ -98,7 +101,8 @@ fn finish_rollout(view: &View, after: &mut View, key: &ServiceKey) {
 /// Names each port of a floating address that a deploy of `stack` takes from another stack.
 pub(super) fn displaced_ports(view: &View, after: &View, stack: &StackName) -> Vec<String> {
     let names_address = |spec: &ServiceSpec| (0..spec.ports.len()).any(|index| is_floating_only(spec, index));
-    if !after.services_of(stack).any(|(_, current)| names_address(&current.service.spec)) {
+    let has_forwarded = view.services().values().any(|current| !current.service.spec.forwarded_ports.is_empty());
+    if !has_forwarded && !after.services_of(stack).any(|(_, current)| names_address(&current.service.spec)) {
         return Vec::new();
     }
     let open_before = OpenPorts::new(view);
@@ -107,7 +111,7 @@ pub(super) fn displaced_ports(view: &View, after: &View, stack: &StackName) -> V
     for (key, current) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
         let spec = &current.service.spec;
         for (old, new) in open_before.of(key, spec).zip(open_after.of(key, spec)) {
-            let Some(port) = old.cluster_port() else { continue };
+            let Some(port) = old.spec.fixed() else { continue };
             for address in old.assigned_floating().into_iter().filter(|it| !new.assigned_floating().contains(it)) {
                 warnings.push(format!(
                     "{key} loses port {port} at {address} to this stack; to keep it, add another address"

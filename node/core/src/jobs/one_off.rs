@@ -48,6 +48,7 @@ pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Ve
     // The service's names and addresses lead to its replicas only.
     spec.cased_container_name = None;
     spec.http.clear();
+    spec.forwarded_ports.clear();
     spec.autoscale = None;
     spec.networks.container_name = None;
     for attachment in &mut spec.networks.attachments {

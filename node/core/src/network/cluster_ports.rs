@@ -30,12 +30,21 @@ pub fn can_have_cluster_ports(service: &Service) -> bool {
         && (networks.is_empty() || networks.iter().any(|network| !network.is_internal))
 }
 
+/// True if floating addresses can lead to the ports that a service binds on its hosts.
+#[must_use]
+pub fn can_have_forwarded_ports(service: &Service) -> bool {
+    let workload = &service.spec.workload;
+    can_have_cluster_ports(service)
+        || workload.is_on_host_network() && workload.image().is_some() && service.mode.job().is_none()
+}
+
 /// Makes cluster ports of the ports that name floating addresses, and ranks all cluster ports. `services` are all
 /// services that the stack has after the deploy. A second call changes nothing.
 pub fn resolve(view: &View, stack: &StackName, services: &mut BTreeMap<ServiceName, Service>) {
     for service in services.values_mut().filter(|service| can_have_cluster_ports(service)) {
         add_floating_ports(view, &mut service.spec);
     }
+    rank_forwarded_ports(view, stack, services);
     if services.values().all(|service| service.spec.cluster_ports.is_empty()) {
         return;
     }
@@ -70,6 +79,22 @@ pub fn resolve(view: &View, stack: &StackName, services: &mut BTreeMap<ServiceNa
         let first = u32::from(has_routes && [HTTP, HTTPS].contains(&port));
         cluster.rank = ranks.rivals(port, &claim).map(|rival| rival.rank.saturating_add(1)).max().unwrap_or(first);
         ranks.add(port, PortClaim { rank: cluster.rank, ..claim });
+    }
+}
+
+/// Gives each forwarded port the rank that it has already, or else the next free one.
+fn rank_forwarded_ports(view: &View, stack: &StackName, services: &mut BTreeMap<ServiceName, Service>) {
+    for (name, service) in services {
+        for forwarded in &mut service.spec.forwarded_ports {
+            for (key, other) in view.deployed_specs() {
+                let Some(deployed) = other.spec.find_forwarded(forwarded.port) else { continue };
+                if key.stack == *stack && key.service == *name {
+                    forwarded.rank = deployed.rank;
+                    break;
+                }
+                forwarded.rank = forwarded.rank.max(deployed.rank.saturating_add(1));
+            }
+        }
     }
 }
 

@@ -15,6 +15,9 @@ use super::floating;
 use crate::http::upstreams;
 use crate::view::View;
 
+/// dunlin's own DNS has this port at each host's pool address, so it is never forwarded.
+pub(crate) const DNS_PORT: u16 = 53;
+
 /// Builds the map for these services, which are the deployed ones and the removed ones that still run.
 pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceKey> + Clone) -> IngressMap {
     let mut ranked: BTreeMap<Port, Vec<(u32, Publication)>> = BTreeMap::new();
@@ -30,9 +33,12 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
             ranked.entry(port).or_default().push((0, proxy.clone()));
         }
     }
+    if !view.addressing().floating.is_empty() {
+        add_forwarded_ports(view, &mut ranked);
+    }
     for (port, mut publications) in ranked {
         // The sort is stable, so the service's name decides between equal ranks.
-        publications.sort_by_key(|(rank, _)| *rank);
+        publications.sort_by_key(|(rank, publication)| (publication.is_forwarded, *rank));
         map.ports.insert(port, publications.into_iter().map(|(_, publication)| publication).collect());
     }
     let headers = || view.nodes().iter().filter_map(|(node, known)| Some((*node, known.stated()?)));
@@ -50,6 +56,41 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
     map
 }
 
+/// Adds the forwarded ports of all services. A replica gets clients only if its own revision forwards the port too.
+fn add_forwarded_ports(view: &View, ranked: &mut BTreeMap<Port, Vec<(u32, Publication)>>) {
+    for (key, current) in view.services() {
+        let spec = &current.service.spec;
+        for named in &spec.ports {
+            let Some(port) = named.fixed().filter(|port| port.number != DNS_PORT) else { continue };
+            let Some(forwarded) = spec.find_forwarded(port) else { continue };
+            let publications = ranked.entry(port).or_default();
+            // During an update, an earlier revision may still have it as a cluster port.
+            if publications.iter().any(|(_, other)| other.service == *key) {
+                continue;
+            }
+
+            let mut targets = BTreeMap::new();
+            for (_, id, alloc) in view.of_service(key).filter(|(.., alloc)| alloc.holds_resources()) {
+                if alloc.revision == current.revision
+                    || view.at_revision(key, alloc.revision).is_some_and(|old| old.spec.find_forwarded(port).is_some())
+                {
+                    targets.extend(alloc.ports.iter().find(|it| it.port() == port).map(|it| (id, it.inner)));
+                }
+            }
+            let publication = Publication {
+                service: key.clone(),
+                scope: PublishScope::Subnet,
+                host_ips: spec.host_ips.of(&named.name).to_vec(),
+                prefers_own_host: true,
+                targets,
+                is_http_proxy: false,
+                is_forwarded: true,
+            };
+            publications.push((forwarded.rank, publication));
+        }
+    }
+}
+
 /// The HTTP proxy's use of its ports, while there are routes. A route with a public name asks for public addresses.
 fn publish_proxy(http: &HttpMap) -> Option<Publication> {
     let is_public = http.routes.iter().map(|mapped| mapped.route.faces_internet()).max()?;
@@ -60,6 +101,7 @@ fn publish_proxy(http: &HttpMap) -> Option<Publication> {
         prefers_own_host: false,
         targets: BTreeMap::new(),
         is_http_proxy: true,
+        is_forwarded: false,
     })
 }
 
@@ -77,6 +119,7 @@ fn publications(view: &View, key: &ServiceKey) -> BTreeMap<Port, (u32, Publicati
                     prefers_own_host: service.mode == Mode::Global,
                     targets: BTreeMap::new(),
                     is_http_proxy: false,
+                    is_forwarded: false,
                 };
                 (cluster.rank, publication)
             });

@@ -6,7 +6,7 @@
 
 pub mod cluster_ports;
 pub(crate) mod floating;
-mod ingress;
+pub(crate) mod ingress;
 pub(crate) mod map;
 mod moves;
 mod namespace;

@@ -44,6 +44,12 @@ impl<'a> OpenPorts<'a> {
         live.iter().filter(|candidate| are_all_drained || !candidate.is_drained).map(|it| it.node).collect()
     }
 
+    /// True if some floating address is private.
+    pub(crate) fn has_private_address(&self) -> bool {
+        let Some(NetworkMap { ingress, .. }) = &self.map else { return false };
+        ingress.floating.keys().any(|address| !ingress.faces_internet(*address))
+    }
+
     /// True if some service has a port at this floating address.
     pub(crate) fn has_port_at(&self, address: IpAddr) -> bool {
         let Some(NetworkMap { ingress, .. }) = &self.map else { return false };
@@ -82,10 +88,11 @@ pub(crate) struct ServicePort<'a> {
     all: &'a OpenPorts<'a>,
     key: &'a ServiceKey,
     pub(crate) spec: &'a PortSpec,
-    /// Set for a cluster port.
+    /// Set for a cluster port and for a forwarded port.
     survey: Option<PortSurvey<'a>>,
+    pub(crate) is_forwarded: bool,
     /// True if no firewall can send clients to a replica, although some run.
-    is_outside: bool,
+    pub(crate) is_outside: bool,
     /// The live hosts whose replicas have the port, each with its bindings in the engine or of a process.
     pub(crate) hosts: BTreeMap<NodeId, BTreeSet<SocketAddr>>,
 }
@@ -94,7 +101,9 @@ impl<'a> ServicePort<'a> {
     fn new(all: &'a OpenPorts<'a>, key: &'a ServiceKey, service: &ServiceSpec, spec: &'a PortSpec) -> Self {
         let view = all.view;
         let cluster = service.each_cluster_port().find(|(.., other)| other.name == spec.name);
-        let survey = cluster.zip(all.map.as_ref()).map(|((port, ..), map)| PortSurvey::new(map, port));
+        let forwarded = spec.fixed().filter(|port| service.find_forwarded(*port).is_some());
+        let surveyed = cluster.map(|(port, ..)| port).or(forwarded);
+        let survey = surveyed.zip(all.map.as_ref()).map(|(port, map)| PortSurvey::new(map, port));
         let mut hosts: BTreeMap<NodeId, BTreeSet<SocketAddr>> = BTreeMap::new();
         // An older revision may have another number under this name.
         let is_same = |port: &&PublishedPort| port.name == spec.name && spec.published.is_none_or(|n| n == port.outer);
@@ -112,13 +121,17 @@ impl<'a> ServicePort<'a> {
                 bindings.insert(SocketAddr::new(address, port.outer));
             }
         }
-        Self { all, key, spec, is_outside: survey.is_some() && is_outside(view, key), survey, hosts }
+        let is_outside = if service.workload.is_on_host_network() {
+            !hosts.is_empty() && hosts.keys().filter_map(|node| header_of(view, *node)).all(|it| it.network.is_none())
+        } else {
+            survey.is_some() && is_outside(view, key)
+        };
+        Self { all, key, spec, is_forwarded: forwarded.is_some(), is_outside, survey, hosts }
     }
 
     /// The port's number, if other nodes open it too.
     pub(crate) fn cluster_port(&self) -> Option<Port> {
-        self.survey.as_ref()?;
-        Some(Port { protocol: self.spec.protocol, number: self.spec.published? })
+        if self.survey.is_none() || self.is_forwarded { None } else { self.spec.fixed() }
     }
 
     /// The floating addresses at which this service has the port, whether or not they work.
@@ -130,9 +143,21 @@ impl<'a> ServicePort<'a> {
 
     /// The floating addresses that have an owner and lead to the service.
     pub(crate) fn floating(&self) -> Vec<SocketAddr> {
-        let Some(port) = self.cluster_port().filter(|_| !self.is_outside) else { return Vec::new() };
+        let Some(port) = self.spec.fixed().filter(|_| !self.is_outside) else { return Vec::new() };
         let owned = self.assigned_floating().into_iter().filter(|address| self.all.owners.contains_key(address));
-        owned.map(|address| SocketAddr::new(address, port.number)).collect()
+        let open = owned.filter(|address| !self.yields_at(*address, port));
+        open.map(|address| SocketAddr::new(address, port.number)).collect()
+    }
+
+    /// True if the port is forwarded, and some node that could own the address leaves it to another listener.
+    fn yields_at(&self, address: IpAddr, port: Port) -> bool {
+        let Some(survey) = &self.survey else { return false };
+        self.is_forwarded
+            && self.all.successors(address).into_iter().any(|node| {
+                let mut taken = header_of(self.all.view, node).into_iter().flat_map(|header| &header.taken_ports);
+                !survey.is_forwarded_to(node)
+                    && (survey.is_bound_on(node) || taken.any(|it| it.port == port && listener(it).covers(address)))
+            })
     }
 
     /// A live host's own addresses at which the port is open, the most useful first. Loopback addresses come last.

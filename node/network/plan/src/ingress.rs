@@ -16,7 +16,7 @@ use ipnet::Ipv4Net;
 
 use crate::floating::Ownership;
 use crate::http::{self, HttpMap};
-use crate::map::{Host, NetworkMap, Readiness, Service};
+use crate::map::{Host, Location, NetworkMap, Readiness, Replica, Service};
 
 /// The UDP port of every host's VXLAN device. Its packets travel inside the tunnel.
 pub const VXLAN_PORT: u16 = 7403;
@@ -47,7 +47,8 @@ pub struct IngressMap {
 
 impl IngressMap {
     /// True if clients on the internet may reach a floating address.
-    fn faces_internet(&self, address: IpAddr) -> bool {
+    #[must_use]
+    pub fn faces_internet(&self, address: IpAddr) -> bool {
         is_public(address) || self.behind_nat.contains(&address)
     }
 
@@ -78,13 +79,15 @@ pub struct Publication {
     pub targets: BTreeMap<AllocId, u16>,
     /// True if each host's HTTP proxy gets the clients. `service` is then only a name.
     pub is_http_proxy: bool,
+    /// True if the replicas bind the port on their hosts, and only floating addresses are translated.
+    pub is_forwarded: bool,
 }
 
 impl Publication {
-    /// True if the port is open only at the floating addresses that it names.
+    /// True if the firewall opens the port only at floating addresses.
     #[must_use]
     pub fn is_floating_only(&self) -> bool {
-        !self.host_ips.is_empty() && !self.host_ips.iter().any(IpAddr::is_unspecified)
+        self.is_forwarded || !self.host_ips.is_empty() && !self.host_ips.iter().any(IpAddr::is_unspecified)
     }
 
     fn names_wildcard_of(&self, address: IpAddr) -> bool {
@@ -206,6 +209,18 @@ impl IngressPlan {
             };
             let holder = |address| planner.map.ingress.holder_of_floating(address, survey.publications);
             open.addresses.retain(|address| holder(*address) == Some(publication));
+            if publication.is_forwarded && !survey.is_forwarded_to(planner.me) {
+                // The host's own listeners answer at a floating address that it holds, and keep those clients.
+                if survey.is_bound_on(planner.me) {
+                    continue;
+                }
+                for listener in listeners {
+                    if open.addresses.iter().any(|address| listener.covers(*address)) {
+                        open.addresses.retain(|address| !listener.covers(*address));
+                        self.yielded_to.insert(*listener);
+                    }
+                }
+            }
             if let Some((_, hosts)) = on_host.filter(|(holder, _)| holder.service == publication.service) {
                 for address in planner.host_addresses(publication, hosts) {
                     match listeners.iter().find(|listener| listener.covers(address)) {
@@ -276,6 +291,18 @@ impl<'a> PortSurvey<'a> {
         self.publications
     }
 
+    /// True if a host has given the port to its agent, to a process or to a binding in the engine.
+    #[must_use]
+    pub fn is_bound_on(&self, node: NodeId) -> bool {
+        self.map.ingress.bound.contains(&(node, self.port))
+    }
+
+    /// True if a replica on this host has the port as a forwarded port.
+    #[must_use]
+    pub fn is_forwarded_to(&self, node: NodeId) -> bool {
+        self.publications.iter().zip(&self.hosts).any(|(it, hosts)| it.is_forwarded && hosts.contains(&node))
+    }
+
     /// A host's own addresses at which the port opens for a service, unless another program listens there.
     #[must_use]
     pub fn addresses(&self, node: NodeId, service: &ServiceKey) -> Vec<IpAddr> {
@@ -313,7 +340,7 @@ impl<'a> Planner<'a> {
     /// The service that has a port at the host's own addresses, with the hosts of its replicas: one that runs here, or
     /// else the one with the lowest rank.
     fn holder_of_host<'s>(&self, survey: &'s PortSurvey<'_>) -> Option<(&'s Publication, &'s BTreeSet<NodeId>)> {
-        if self.map.ingress.bound.contains(&(self.me, survey.port)) {
+        if survey.is_bound_on(self.me) {
             return None;
         }
         let all = survey.publications.iter().zip(&survey.hosts);
@@ -368,9 +395,7 @@ impl<'a> Planner<'a> {
     fn backends(&self, publication: &Publication) -> Vec<SocketAddrV4> {
         let Some(service) = self.map.services.get(&publication.service) else { return Vec::new() };
         let mut with_port = Service { replicas: service.replicas.clone(), ..Service::default() };
-        with_port.replicas.retain(|replica| {
-            publication.targets.contains_key(&replica.alloc) && self.map.address_from(self.me, replica).is_some()
-        });
+        with_port.replicas.retain(|replica| self.find_backend(publication, replica).is_some());
         if with_port.serving().next().is_none() {
             // A replica that is given up still answers until its stop signal, which waits for the other hosts.
             for replica in with_port.replicas.iter_mut().filter(|replica| replica.readiness == Readiness::Stopping) {
@@ -379,18 +404,34 @@ impl<'a> Planner<'a> {
         }
         let is_own_only = publication.prefers_own_host && with_port.serving().any(|replica| replica.node == self.me);
         let serving = with_port.serving().filter(|replica| !is_own_only || replica.node == self.me);
-        let backends: BTreeSet<SocketAddrV4> = serving
-            .filter_map(|replica| {
-                Some(SocketAddrV4::new(replica.address()?, *publication.targets.get(&replica.alloc)?))
-            })
-            .collect();
+        let backends: BTreeSet<SocketAddrV4> =
+            serving.filter_map(|replica| self.find_backend(publication, replica)).collect();
         backends.into_iter().collect()
+    }
+
+    /// The address to which this host translates the clients of a replica.
+    fn find_backend(&self, publication: &Publication, replica: &Replica) -> Option<SocketAddrV4> {
+        let address = if !publication.is_forwarded || replica.location != Location::Host {
+            self.map.address_from(self.me, replica)?
+        } else if replica.node == self.me
+            && let IpAddr::V4(own) = self.host.service_address
+        {
+            // A UDP server with a wildcard socket answers the LAN from this address.
+            own
+        } else {
+            self.map.hosts.get(&replica.node)?.pool_address()?
+        };
+        Some(SocketAddrV4::new(address, *publication.targets.get(&replica.alloc)?))
     }
 
     fn own_targets(&self, publication: &Publication) -> impl Iterator<Item = SocketAddrV4> {
         let replicas = self.map.services.get(&publication.service).into_iter().flat_map(|service| &service.replicas);
         let own = replicas.filter(|replica| replica.node == self.me);
-        own.filter_map(|replica| Some(SocketAddrV4::new(replica.address()?, *publication.targets.get(&replica.alloc)?)))
+        own.filter_map(|replica| {
+            let is_on_host = publication.is_forwarded && replica.location == Location::Host;
+            let address = if is_on_host { self.host.pool_address() } else { replica.address() };
+            Some(SocketAddrV4::new(address?, *publication.targets.get(&replica.alloc)?))
+        })
     }
 
     fn vxlan_peers(&self) -> BTreeMap<Ipv4Net, Ipv4Addr> {

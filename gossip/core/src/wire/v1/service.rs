@@ -52,6 +52,7 @@ record!(ServiceSpec {
         6 => http,
         7 => autoscale,
         8 => host_paths,
+        9 => forwarded_ports,
     }
 });
 

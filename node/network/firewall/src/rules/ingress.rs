@@ -240,6 +240,8 @@ impl Builder<'_> {
         self.contents.add_set("mark_of_subnet", "type ipv4_addr : mark; flags interval", marks);
         // Containers and nodes take the plain tunnel: a reply to a node's own address would never leave that node.
         let mut wrap = rules!["iifname {bridges} return", "iifname @engine_bridges return"];
+        // VXLAN leads only to containers with their own address. A server on a host's network would reply past it.
+        wrap.push("ip daddr @hosts return".to_owned());
         wrap.push(format!("ip saddr != @nodes ct mark set {FROM_OUTSIDE:#x} ct mark set ip daddr map @mark_of_subnet"));
         self.contents.add_chain("choose_path", wrap);
         let is_cluster_port = is_marked("ct");

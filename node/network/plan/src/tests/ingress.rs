@@ -68,6 +68,7 @@ impl Cluster {
         all.push(Publication {
             service: key(name),
             is_http_proxy: false,
+            is_forwarded: false,
             scope,
             host_ips: Vec::new(),
             prefers_own_host: false,
@@ -101,6 +102,35 @@ fn port_opens_on_the_replicas_subnet_and_the_floating_address() {
     assert_eq!(cluster.open("shop/web"), ["192.168.1.1", "192.168.1.2", FLOATING]);
     assert_eq!(cluster.backends(2), ["10.176.1.10:8080"]);
     assert!(cluster.plan(3).find(ip("127.0.0.1"), tcp(80)).is_some(), "localhost works on every node");
+}
+
+#[test]
+fn forwarded_port_opens_only_at_private_floating_addresses() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.add_floating(FLOATING);
+    cluster.add_floating("203.0.113.50");
+    cluster.publish("shop/web", 80, &[1]).is_forwarded = true;
+    cluster.0.ingress.bound.insert((node(1), tcp(80)));
+    assert_eq!(cluster.open("shop/web"), [FLOATING]);
+    assert_eq!(cluster.backends(2), ["10.176.1.10:8080"]);
+
+    cluster.0.services.get_mut(&key("shop/web")).unwrap().replicas[0].location = crate::Location::Host;
+    assert_eq!(cluster.backends(1), ["192.168.1.1:8080"]);
+    assert_eq!(cluster.backends(2), ["10.176.1.1:8080"]);
+}
+
+#[test]
+fn forwarded_port_yields_to_a_program_and_to_a_binding() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.add_floating(FLOATING);
+    cluster.publish("shop/web", 80, &[1]).is_forwarded = true;
+    let listeners = BTreeSet::from([Listener { port: tcp(80), address: ip("0.0.0.0") }]);
+    let plan = IngressPlan::new(&cluster.0, node(2), &listeners);
+    assert!(plan.ports.is_empty());
+    assert_eq!(plan.yielded_to, listeners);
+
+    cluster.0.ingress.bound.insert((node(2), tcp(80)));
+    assert!(cluster.plan(2).ports.is_empty());
 }
 
 #[test]
