@@ -9,6 +9,7 @@ pub(crate) mod host_paths;
 pub(crate) mod misses;
 mod plan;
 pub(crate) mod ports;
+mod reach;
 mod survival;
 mod together;
 mod turns;

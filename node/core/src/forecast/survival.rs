@@ -11,9 +11,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::data_loss::DataChange;
-use super::{Move, UrlChange};
+use super::{Move, UrlChange, reach};
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::data::failover::conditions::{Unarmed, find_standby, is_armed};
+use crate::http::routes;
 use crate::lease::terms::LEASE;
 use crate::view::View;
 
@@ -121,6 +122,7 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
             }
         }
     }
+    let refusals = routes::list_refusals(view, &routes::resolve(view));
     let has_data_risk: BTreeSet<&StackName> =
         stacks.iter().filter(|(_, row)| !row.risks.is_empty()).map(|(stack, _)| *stack).collect();
     for (key, current) in view.services().iter().filter(|(key, _)| !has_data_risk.contains(&key.stack)) {
@@ -143,12 +145,10 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
                 why: format!("{name} has no ready replica even now"),
                 remedy: format!("dunlin explain {name}.1"),
             })
+        } else if let Some((_, why)) = refusals.iter().find(|((service, _), _)| *service == key) {
+            Some(Risk { why: why.clone(), remedy: "dunlin route ls".to_string() })
         } else {
-            let lost = effects.urls.iter().find(|url| url.service == name && !url.returns);
-            lost.map(|url| Risk {
-                why: format!("{} would stop answering", url.url),
-                remedy: "dunlin address add IP".to_string(),
-            })
+            reach::find_risk(view, key, &current.service, effects)
         };
         if is_interrupted || risk.is_some() {
             let row = stacks.entry(&key.stack).or_default();

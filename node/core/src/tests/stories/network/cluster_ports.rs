@@ -34,7 +34,7 @@ fn cluster_opening(nodes: usize, opening: usize) -> Cluster {
     cluster
 }
 
-/// A service with `"80:8080"`, as an earlier version or `mode: host` makes it.
+/// A service with `"80:8080"`, as an earlier version or `publish: host` makes it.
 fn bound_web(replicas: u32) -> Service {
     let mut web = containers(replicas);
     web.spec.ports =

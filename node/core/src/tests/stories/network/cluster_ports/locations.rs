@@ -1,7 +1,8 @@
 //! Where cluster ports are open: the rows that `deploy` and `ps` print, forecasts, problems and events.
 
 use dunlin_gossip::model::{
-    ConstraintOp, FloatingStatus, InterfaceAddress, Port, PortHolder, RestartCondition, TakenPort,
+    ConstraintOp, ContainerOption, FloatingStatus, ForwardedPort, InterfaceAddress, Port, PortHolder, RestartCondition,
+    TakenPort, Workload,
 };
 
 use super::*;
@@ -269,5 +270,51 @@ fn replica_that_is_not_restarted_keeps_its_host_in_the_row() {
         let row = query::locations(node(&cluster), None).remove(0);
         let hosts = (row.exited_on.concat(), row.failed_on.concat());
         assert_eq!((hosts.0.as_str(), hosts.1.as_str()), if code == 0 { ("n2", "") } else { ("", "n2") });
+    }
+}
+
+/// A service whose port has `mode: host`.
+fn forwarded_web() -> Service {
+    let mut web = bound_web(1);
+    web.spec.forwarded_ports = vec![ForwardedPort { port: HTTP, rank: 0 }];
+    web
+}
+
+fn on_host_network(mut service: Service) -> Service {
+    let Workload::Docker(image) = &mut service.spec.workload else { panic!("it is a container") };
+    image.options.push(ContainerOption::HostNetwork);
+    service
+}
+
+#[test]
+fn whatif_calls_a_forwarded_port_safe_and_has_a_remedy_for_other_bound_ports() {
+    let mut without_ports = containers(1);
+    without_ports.spec.ports.clear();
+    for (service, remedy) in [
+        (forwarded_web(), None),
+        (on_host_network(forwarded_web()), None),
+        (bound_web(1), Some("deploy shop/web again, without x-dunlin.publish: host")),
+        (on_host_network(without_ports), Some("list the ports of shop/web under 'ports'")),
+    ] {
+        let mut cluster = lan();
+        add_floating_address(&mut cluster);
+        written(&cluster.deploy(0, &[("web", constrained(service, ConstraintOp::NotEqual, "n0"))]));
+        cluster.run(Duration::from_secs(10));
+        let (_, host) = cluster.placed("web")[0].clone();
+        let lost = suppose(&cluster, ask::Change::Lose(format!("node=n{host}")));
+        assert_eq!(lost.applications[0].risks.first().map(|risk| risk.remedy.as_str()), remedy);
+    }
+}
+
+#[test]
+fn newer_forwarded_port_leaves_the_floating_address_to_the_older_service() {
+    for older in [web(1), forwarded_web()] {
+        let mut cluster = lan();
+        add_floating_address(&mut cluster);
+        deploy_and_wait(&mut cluster, on("n2", older), 1);
+        deploy_blog(&mut cluster, on("n1", forwarded_web()));
+        cluster.run(Duration::from_secs(5));
+        assert_eq!(port_of(&cluster, "shop/web").floating, ["10.0.0.51:80"]);
+        assert_eq!(port_of(&cluster, "blog/web").floating, [""; 0]);
     }
 }

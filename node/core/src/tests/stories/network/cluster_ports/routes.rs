@@ -211,3 +211,13 @@ fn way_around_a_guard_is_a_warning_of_its_first_deploy() {
         assert!(!deploy_blog(&mut cluster, service).concat().contains(warning), "{warning}");
     }
 }
+
+#[test]
+fn whatif_does_not_call_a_stack_with_a_refused_route_safe() {
+    let mut cluster = cluster_opening(2, 2);
+    read_labels(&mut cluster);
+    deploy_blog(&mut cluster, labelled(&[("routers.a.rule", "Host(`a.io`)"), ("routers.a.middlewares", "lan@file")]));
+    cluster.run(Duration::from_secs(10));
+    let lost = ask::suppose(view(&cluster), &[], &[ask::Change::Lose("node=n1".into())]).expect("known nodes");
+    assert!(lost.applications[0].risks[0].why.contains("a.io is not served"), "{:?}", lost.applications);
+}
