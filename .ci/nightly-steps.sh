@@ -94,7 +94,14 @@ step_lints() {
 step_data() {
   prepare_hosts
   install_from_conda rclone
-  DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${data_tests[@]}" --skip storage::versions::
+  DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${data_tests[@]}" --skip storage::versions:: --skip storage::corpus::
+}
+
+# Power cuts under 30 Compose projects of DUNLIN_DATA; each returns if `whatif` has said so
+step_corpus() {
+  install_tools
+  choose_binary
+  DUNLIN_DATA=$(realpath -m "${DUNLIN_DATA:-../shared/data}") test_on_hosts --ignored --nocapture storage::corpus::
 }
 
 # All tests of the service network and of ports
