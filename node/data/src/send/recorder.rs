@@ -41,13 +41,12 @@ impl Recorder {
         }
     }
 
-    /// Logs a cut that the receiver has confirmed. The log is synced once the same cut is seen again: data that is
-    /// still changing will differ from it anyway.
+    /// Logs a cut that the receiver has confirmed. Without a sync, a power cut would make copied writes look lost.
     pub(super) fn on_cut(&mut self, number: u64, sources: &[Source], block_size: u64) {
         if Instant::now() < self.retry_at {
             return;
         }
-        match self.write_cut(number, sources, block_size) {
+        match self.write_cut(number, sources, block_size).and_then(|mut log| log.sync().map(|()| log)) {
             Ok(log) => self.log = Some((log, number)),
             Err(error) => {
                 tracing::warn!(path = ?self.manifest.path, %error, "cannot record the digests of a cut");
@@ -59,7 +58,7 @@ impl Recorder {
     fn write_cut(&mut self, number: u64, sources: &[Source], block_size: u64) -> io::Result<ManifestLog> {
         let changed = std::mem::take(&mut self.changed);
         match self.log.take() {
-            Some((mut log, logged)) if logged == number => log.sync().map(|()| log),
+            Some((log, logged)) if logged == number => Ok(log),
             Some((mut log, _)) if !log.is_bloated() => {
                 for ((root, path), was_removed) in changed {
                     if was_removed {
