@@ -94,7 +94,17 @@ step_lints() {
 step_data() {
   prepare_hosts
   install_from_conda rclone
-  DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${data_tests[@]}" --skip storage::versions:: --skip storage::corpus::
+  DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${data_tests[@]}" \
+    --skip storage::versions:: --skip storage::corpus:: --skip storage::brokers::
+}
+
+# RabbitMQ and Mosquitto fail over with their messages
+step_brokers() {
+  install_tools
+  choose_binary
+  export DUNLIN_BROKERS_IMAGE=$PWD/target/debian-brokers.tar
+  .ci/debian-apps "$DUNLIN_BROKERS_IMAGE" brokers
+  DUNLIN_SYSTEMD=1 test_on_hosts --ignored storage::brokers::
 }
 
 # Power cuts under 30 Compose projects of DUNLIN_DATA; each returns if `whatif` has said so

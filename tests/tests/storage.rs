@@ -1,6 +1,7 @@
 //! Tests the folders, files and volumes of a Compose project, on three agents with real engines.
 
 mod backups;
+mod brokers;
 mod corpus;
 mod databases;
 mod failover;
