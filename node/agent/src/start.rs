@@ -452,6 +452,8 @@ fn first_header(
         ingress: network.ingress(),
         floating: network.held_addresses(),
         can_notify: true,
+        can_leave_caches: true,
+        can_forward_ports: true,
         ..NodeHeader::named(name)
     }
 }

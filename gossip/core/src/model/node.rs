@@ -104,6 +104,10 @@ pub struct NodeHeader {
     pub can_notify: bool,
     /// The routes whose requests keep failing at its HTTP proxy.
     pub failing_routes: FailingRoutes,
+    /// True if its agent takes data over without the cache folders of its services. That of 0.3.0 refuses.
+    pub can_leave_caches: bool,
+    /// True if its agent forwards the ports that are bound on a host from floating addresses. That of 0.3.0 does not.
+    pub can_forward_ports: bool,
 }
 
 impl NodeHeader {
@@ -134,6 +138,8 @@ impl NodeHeader {
             floating: BTreeMap::new(),
             can_notify: false,
             failing_routes: FailingRoutes::new(),
+            can_leave_caches: false,
+            can_forward_ports: false,
         }
     }
 

@@ -660,6 +660,12 @@ fn ability_to_notify_keeps_its_bytes() {
 }
 
 #[test]
+fn abilities_for_failover_keep_their_bytes() {
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.can_leave_caches = true, "eeeeef01090101");
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.can_forward_ports = true, "eeeeef010a0101");
+}
+
+#[test]
 fn host_faults_keep_their_bytes() {
     use crate::model::HostFault::{DiskFull, DiskHung, EngineDiskFull, EngineDown};
     let faults = [(EngineDown, Wall(5)), (DiskFull, Wall(6)), (DiskHung, Wall(7)), (EngineDiskFull, Wall(8))];

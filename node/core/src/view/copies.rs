@@ -100,7 +100,7 @@ impl View {
     pub(crate) fn find_uncopied(&self, group: &DataGroup) -> Vec<VolumeName> {
         let tied = self.data_set(group.home, group.members.keys()).members.into_keys();
         let has_data = |name: &VolumeName| self.volumes.get(name).is_some_and(|home| !home.vacant);
-        tied.filter(|name| !group.members.contains_key(name) && has_data(name) && !self.is_expendable(name)).collect()
+        tied.filter(|name| !group.members.contains_key(name) && has_data(name)).collect()
     }
 
     /// True for an unprotected folder that all its services list as a cache. A promotion starts them without it.

@@ -38,6 +38,8 @@ record!(NodeHeader {
         6 => floating,
         7 => can_notify,
         8 => failing_routes,
+        9 => can_leave_caches,
+        10 => can_forward_ports,
     }
 });
 

@@ -30,8 +30,8 @@ pub(crate) enum Unarmed {
     TooFewVoters,
     /// The cluster has enough live nodes, but has not made them voters yet.
     NewNodes,
-    /// This voter runs an older version.
-    OlderVoter(String),
+    /// This voter or standby runs a version that cannot do its part.
+    OlderNode(String),
     NoCurrentCopy,
     /// The services also need this data, which has no copy.
     NotCopied(VolumeName),
@@ -59,7 +59,7 @@ impl Unarmed {
     pub(crate) fn remedy(&self, volume: &str) -> String {
         match self {
             Self::TooFewVoters => "dunlin token create".to_string(),
-            Self::OlderVoter(_) => "dunlin upgrade FILE --all".to_string(),
+            Self::OlderNode(_) => "dunlin upgrade FILE --all".to_string(),
             Self::NoCurrentCopy | Self::Immovable(_) | Self::Moving => "dunlin volume ls".to_string(),
             Self::NotCopied(name) if name.is_folder() => format!(
                 "dunlin volume protect failover {name} # or start without it: x-dunlin.cache with `protect: off`"
@@ -78,7 +78,7 @@ impl fmt::Display for Unarmed {
         match self {
             Self::TooFewVoters => f.write_str("that needs three nodes; any small third one will do"),
             Self::NewNodes => f.write_str("nodes have just joined, and need half a minute to become voters"),
-            Self::OlderVoter(node) => write!(f, "{node} runs an older dunlin"),
+            Self::OlderNode(node) => write!(f, "{node} runs an older dunlin"),
             Self::NoCurrentCopy => f.write_str("it has no current copy on another node"),
             Self::NotCopied(name) => write!(f, "its services also need {name}, which has no copy"),
             Self::Concern(text) | Self::Immovable(text) => f.write_str(text),
@@ -123,8 +123,12 @@ pub(crate) fn check_takeover(view: &View, group: &DataGroup) -> Result<NodeId, U
     if !is_same_data || view.is_home_downgraded(group) {
         return Err(Unarmed::NoCurrentCopy);
     }
-    if let Some(name) = view.find_uncopied(group).into_iter().next() {
-        return Err(Unarmed::NotCopied(name));
+    let uncopied = view.find_uncopied(group);
+    if let Some(name) = uncopied.iter().find(|name| !view.is_expendable(name)) {
+        return Err(Unarmed::NotCopied(name.clone()));
+    }
+    if header_of(view, standby).is_some_and(|header| !header.can_leave_caches) && !uncopied.is_empty() {
+        return Err(Unarmed::OlderNode(node_name(view, standby)));
     }
     check_members(view, &group.members).map_err(Unarmed::Immovable)?;
     Ok(standby)
@@ -143,7 +147,7 @@ pub(crate) fn find_standby(
         return Err(if has_enough { Unarmed::NewNodes } else { Unarmed::TooFewVoters });
     }
     if let Some(older) = voters.iter().find(|node| header_of(view, **node).is_some_and(is_older)) {
-        return Err(Unarmed::OlderVoter(node_name(view, *older)));
+        return Err(Unarmed::OlderNode(node_name(view, *older)));
     }
     // The standby goes on getting cuts while the data moves there.
     let feeds_standby = |order: &MoveOrder| {

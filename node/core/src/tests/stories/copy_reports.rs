@@ -2,9 +2,9 @@
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Arming, Concern, ContainerOption, CopyState, DataGroup, Fate, GroupId, HostPath, Lineage, Mount, MountSource,
-    MoveId, MoveKind, MoveOrder, MoveState, NodeOrders, OldData, OldDataId, Protection, ProtectionLevel, Service,
-    Succession, Term, VolumeName, Workload,
+    Arming, Concern, ContainerOption, CopyState, DataGroup, DriverKind, Fate, GroupId, HostPath, Lineage, Mount,
+    MountSource, MoveId, MoveKind, MoveOrder, MoveState, NodeOrders, OldData, OldDataId, Protection, ProtectionLevel,
+    Service, Succession, Term, VolumeName, Workload,
 };
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
@@ -60,14 +60,13 @@ pub(super) fn with_standby(volumes: &[&str]) -> (View, String, String) {
 }
 
 fn with_standby_among(nodes: usize, volumes: &[&str]) -> (View, String, String) {
-    with_standby_for(nodes, mounting(volumes, &[]))
+    with_standby_in(&running(nodes, mounting(volumes, &[])))
 }
 
-fn with_standby_for(nodes: usize, db: Service) -> (View, String, String) {
-    let cluster = running(nodes, db);
+fn with_standby_in(cluster: &Cluster) -> (View, String, String) {
     let (_, home) = cluster.placed("db")[0];
-    let standby = (home + 1) % nodes;
-    let mut view = view_of(&cluster);
+    let standby = (home + 1) % cluster.hosts.len();
+    let mut view = view_of(cluster);
     let group = DataGroup {
         generation: 1,
         home: id(home),
@@ -141,11 +140,23 @@ fn application_survives_the_loss_of_its_home_only_if_it_is_armed() {
     assert_eq!(changes[0].to, standby);
 }
 
-/// An armed view in which `db` also mounts the unprotected folder `/films`. Also returns the home.
-fn with_films(cache: &str) -> (View, String) {
+/// A cluster in which `db` mounts `data` and the folder `/films`, and lists a path as a cache.
+fn run_with_films(cache: &str, can_leave_caches: bool) -> Cluster {
     let mut db = mounting(&["data", "/films"], &["/films"]);
     db.spec.caches = vec![cache.to_string()];
-    let (mut view, home, _) = with_standby_for(3, db);
+    let mut cluster = Cluster::prepared(3, |_, host| {
+        host.header.drivers.push(DriverKind::Docker);
+        host.header.can_leave_caches = can_leave_caches;
+    });
+    cluster.deploy(0, &[("db", db)]);
+    cluster.until("it is up", 20, |f| f.is_up("db", 1));
+    cluster.run(Duration::from_secs(1));
+    cluster
+}
+
+/// An armed view of [`run_with_films`], in which `/films` has no protection. Also returns the home.
+fn with_films(cluster: &Cluster) -> (View, String) {
+    let (mut view, home, _) = with_standby_in(cluster);
     view.copies.protections.clear();
     arm(&mut view);
     (view, home)
@@ -154,14 +165,22 @@ fn with_films(cache: &str) -> (View, String) {
 #[test]
 fn application_survives_without_an_uncopied_folder_only_if_it_lists_that_as_a_cache() {
     for (cache, survives) in [("/films", true), ("/films/thumbnails", false), ("/", false)] {
-        let (view, home) = with_films(cache);
+        let (view, home) = with_films(&run_with_films(cache, true));
         assert_eq!(lose_with_voters(&view, |name| name == home).applications[0].survives, survives, "{cache}");
     }
 }
 
 #[test]
+fn application_with_a_cache_folder_does_not_survive_with_an_older_standby() {
+    let (view, home) = with_films(&run_with_films("/films", false));
+    assert!(!lose_with_voters(&view, |name| name == home).applications[0].survives);
+    let standby = find_standby(&view, &[0, 1, 2].map(id), GROUP, &view.data_groups()[&GROUP], None);
+    assert!(matches!(standby, Err(Unarmed::OlderNode(_))), "{standby:?}");
+}
+
+#[test]
 fn takeover_lists_the_cache_that_it_leaves_and_reuses_that_of_the_target() {
-    let (mut view, _) = with_films("/films");
+    let (mut view, _) = with_films(&run_with_films("/films", true));
     let films = volume("/films");
     let group = view.data_groups()[&GROUP].clone();
     let to = group.standby.expect("a standby");

@@ -26,6 +26,7 @@ fn lan_with(prepare: impl Fn(usize, &mut Host)) -> Cluster {
         host.header.ingress = Some(NodeIngress { addresses: vec![interface], opens_loopback: true, has_vxlan: true });
         host.header.floating.extend((n == 1).then_some((FLOATING, FloatingStatus::Owner)));
         host.header.drivers.push(DriverKind::Docker);
+        host.header.can_forward_ports = true;
         add_tunnel(host);
         prepare(n, host);
     });
@@ -317,4 +318,13 @@ fn newer_forwarded_port_leaves_the_floating_address_to_the_older_service() {
         assert_eq!(port_of(&cluster, "shop/web").floating, ["10.0.0.51:80"]);
         assert_eq!(port_of(&cluster, "blog/web").floating, [""; 0]);
     }
+}
+
+#[test]
+fn whatif_calls_no_forwarded_port_safe_while_a_node_cannot_forward() {
+    let mut cluster = lan_with(|n, host| host.header.can_forward_ports = n != 0);
+    add_floating_address(&mut cluster);
+    deploy_and_wait(&mut cluster, on("n2", forwarded_web()), 1);
+    let lost = suppose(&cluster, ask::Change::Lose("node=n1".to_string()));
+    assert_eq!(lost.applications[0].risks[0].remedy, "dunlin upgrade FILE --all");
 }
