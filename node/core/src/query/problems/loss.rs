@@ -117,7 +117,7 @@ pub(in crate::query) fn find_cause(node: &Node, candidates: impl IntoIterator<It
     Some(format!("{}:{}:{lost}", ProblemReason::NodeDown.code(), node_name(view, lost)))
 }
 
-/// The cause for a replica that fits no node, if a lost node has its data or ran this revision of it.
+/// The cause for a replica that fits no node, if a lost node has its data or was the last to run this revision.
 pub(super) fn find_cause_of_wait(node: &Node, waiting: &Waiting) -> Option<String> {
     let view = node.view();
     let Waiting { replica, current, reason } = waiting;
@@ -130,7 +130,12 @@ pub(super) fn find_cause_of_wait(node: &Node, waiting: &Waiting) -> Option<Strin
     if !data.is_empty() {
         return find_cause(node, homes);
     }
-    let runs =
-        view.of_replica(replica).filter(|(.., alloc)| alloc.phase.is_live() && alloc.revision == current.revision);
-    find_cause(node, runs.map(|(at, ..)| at))
+
+    // A lost node keeps its claim after the replica has moved. An outage after that move is news.
+    let (at, _, last) = view.of_replica(replica).max_by_key(|(.., alloc)| alloc.epoch)?;
+    let has_moved = node.past.iter().any(|past| past.replica == *replica && past.epoch > last.epoch);
+    if has_moved || !last.phase.is_live() || last.revision != current.revision {
+        return None;
+    }
+    find_cause(node, [at])
 }

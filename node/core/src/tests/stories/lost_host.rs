@@ -56,3 +56,24 @@ fn feed_updates_the_problem_of_a_lost_host_once_its_application_has_moved() {
     let rows = feed.tables().rows().get(&Topic::Problems).expect("problems");
     assert!(rows.values().flatten().any(|row| row.contains(&expected)));
 }
+
+#[test]
+fn outage_after_a_service_has_moved_is_no_effect_of_the_lost_host() {
+    let mut cluster = running(3, container());
+    let other = lose_host(&mut cluster);
+    let survivors = [other, (other + 1) % 3];
+    cluster.until("it has moved", 60, |f| survivors.iter().any(|n| !f.hosts[*n].running.is_empty()));
+
+    let timeout = Duration::from_secs(5);
+    for n in survivors {
+        cluster.request(n, Request::Order { node: id(n), edit: OrderEdit::Cordon, ack: Ack::Default, timeout });
+    }
+    for replicas in [0, 1] {
+        cluster.request(other, Request::Scale { service: key("db"), replicas, ack: Ack::Default, timeout });
+        cluster.run(Duration::from_secs(30));
+    }
+
+    let rows = query::problems(node(&cluster, other), cluster.wall());
+    let outage = rows.iter().find(|row| row.subject == key("db").to_string()).expect("a problem");
+    assert_eq!(outage.caused_by, None);
+}
