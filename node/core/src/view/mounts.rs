@@ -36,13 +36,18 @@ pub fn is_cache(caches: &[String], target: &str) -> bool {
     caches.iter().any(|cache| is_within(&normalize(target), &normalize(cache)))
 }
 
+/// True if a path of the container lies in a cache that is listed by its path. `cache: true` lists none.
+#[must_use]
+pub fn is_listed_cache(caches: &[String], target: &str) -> bool {
+    caches.iter().any(|cache| cache != "/" && is_within(&normalize(target), &normalize(cache)))
+}
+
 /// True if a service can start without a host's folder, because it lists each mount of it as a cache. `cache: true`
 /// covers no folder, and a bare mount point would fail the start.
 pub(crate) fn is_cache_folder(spec: &ServiceSpec, folder: &str) -> bool {
-    let listed: Vec<String> = spec.caches.iter().filter(|cache| *cache != "/").cloned().collect();
     let mut mounts = binds(spec).filter(|(path, ..)| is_within(path, folder) || is_within(folder, path)).peekable();
     mounts.peek().is_some()
-        && mounts.all(|(.., mount)| is_cache(&listed, &mount.target))
+        && mounts.all(|(.., mount)| is_listed_cache(&spec.caches, &mount.target))
         && !list_mount_points(spec).contains_key(folder)
 }
 

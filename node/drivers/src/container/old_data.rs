@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dunlin_core::access::folders;
 use dunlin_core::contract::{MoveFailure, StartSpec};
 use dunlin_core::data::deploy::quoted;
-use dunlin_core::view::mounts::normalize;
+use dunlin_core::view::mounts::{is_listed_cache, normalize};
 use dunlin_data::{GroupCopy, old_copy};
 use dunlin_gossip::model::{GroupId, MountSource, Slot, VolumeName};
 
@@ -33,7 +33,7 @@ fn format_note(name: &VolumeName, host: &str, to: &str) -> String {
 }
 
 /// Refuses a start that would write to an old copy. If an operator has made that copy the data again, its note goes.
-/// Blocks.
+/// A cache folder may start from an old copy, and then loses its note too. Blocks.
 pub(super) fn check_old_copies(spec: &StartSpec) -> io::Result<()> {
     let homes = || spec.data.iter().filter(|name| name.is_folder());
     for name in homes() {
@@ -51,6 +51,13 @@ pub(super) fn check_old_copies(spec: &StartSpec) -> io::Result<()> {
             && !matches!(spec.replica.slot, Slot::Node(_))
             && let Some(note) = old_copy::find_note(Path::new(&path))
         {
+            if is_listed_cache(&spec.implicit.caches, &mount.target) {
+                old_copy::remove_note(&resolve(&path)).map_err(io::Error::other)?;
+                // The note of an enclosing folder stays, and would invite its reader to delete the cache.
+                if old_copy::find_note(Path::new(&path)).is_none() {
+                    continue;
+                }
+            }
             return Err(io::Error::other(format!("{path} is an old copy on its host; see {}", note.display())));
         }
     }
@@ -103,5 +110,31 @@ impl Drivers {
             tracing::warn!(%name, why, "cannot remove a volume whose old data is saved; it stays, empty");
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_gossip::model::{AllocId, ContainerOption, HostPath, Mount, Workload};
+
+    use super::*;
+    use crate::tests::adoption::container_spec;
+
+    #[test]
+    fn only_a_listed_cache_starts_from_an_old_copy() {
+        let folder = tempfile::tempdir().unwrap();
+        old_copy::write_note(folder.path(), "moved").unwrap();
+        let source = MountSource::Host(HostPath { path: folder.path().display().to_string(), ..HostPath::default() });
+        let mut spec = container_spec(AllocId(1));
+        let Workload::Docker(image) = &mut spec.workload else { panic!("it is a container") };
+        image.options =
+            vec![ContainerOption::Mounts(vec![Mount { target: "/media".into(), read_only: false, source }])];
+
+        spec.implicit.caches = vec!["/".into()];
+        assert!(check_old_copies(&spec).is_err());
+
+        spec.implicit.caches = vec!["/media".into()];
+        check_old_copies(&spec).unwrap();
+        assert_eq!(old_copy::find_note(folder.path()), None);
     }
 }
