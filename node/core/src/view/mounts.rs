@@ -42,12 +42,12 @@ pub fn is_listed_cache(caches: &[String], target: &str) -> bool {
     caches.iter().any(|cache| cache != "/" && is_within(&normalize(target), &normalize(cache)))
 }
 
-/// True if a service can start without a host's folder, because it lists each mount of it as a cache. `cache: true`
-/// covers no folder, and a bare mount point would fail the start.
+/// True if a service can start without a host's folder, because it lists each mount of it as a cache. A missing file
+/// or a bare mount point would fail the start.
 pub(crate) fn is_cache_folder(spec: &ServiceSpec, folder: &str) -> bool {
     let mut mounts = binds(spec).filter(|(path, ..)| is_within(path, folder) || is_within(folder, path)).peekable();
     mounts.peek().is_some()
-        && mounts.all(|(.., mount)| is_listed_cache(&spec.caches, &mount.target))
+        && mounts.all(|(_, host, mount)| host.create && is_listed_cache(&spec.caches, &mount.target))
         && !list_mount_points(spec).contains_key(folder)
 }
 

@@ -20,10 +20,11 @@ pub(super) fn apply(
     services: &BTreeMap<ServiceName, Service>,
     treatments: &BTreeMap<String, Treatment>,
     facts: &BTreeMap<String, HostPathFacts>,
+    cache_files: &BTreeSet<String>,
 ) -> BTreeMap<ServiceName, Service> {
     let mut services = services.clone();
     for service in services.values_mut() {
-        apply_to(service, treatments);
+        apply_to(service, treatments, cache_files);
         let own: Vec<_> = binds(&service.spec).filter_map(|(path, ..)| facts.get_key_value(&path)).collect();
         service.spec.host_paths.extend(own.into_iter().map(|(path, facts)| (path.clone(), facts.clone())));
         service.spec.host_paths.retain(|_, facts| *facts != HostPathFacts::default());
@@ -53,7 +54,7 @@ pub(crate) fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
     }
 }
 
-fn apply_to(service: &mut Service, treatments: &BTreeMap<String, Treatment>) {
+fn apply_to(service: &mut Service, treatments: &BTreeMap<String, Treatment>, cache_files: &BTreeSet<String>) {
     let mut homed: BTreeSet<&str> = BTreeSet::new();
     let mut trees: BTreeMap<&str, (Purpose, &FileTree)> = BTreeMap::new();
     for mount in service.spec.workload.mounts_mut() {
@@ -75,7 +76,7 @@ fn apply_to(service: &mut Service, treatments: &BTreeMap<String, Treatment>) {
                 seed.as_ref().map(|tree| (path, tree))
             }
         };
-        host.create = true;
+        host.create = seed.is_some() || !cache_files.contains(path);
         trees.extend(seed.map(|(folder, tree)| (folder.as_str(), (Purpose::Seed, tree))));
     }
     // A global service has a folder of its own on each node.

@@ -195,7 +195,8 @@ impl Deploy {
         loop {
             let treatments = Rules::new(self, cluster, survey).treat_all()?;
             let facts = Rules::new(self, cluster, survey).list_facts(&treatments);
-            let services = apply::apply(&self.services, &treatments, &facts);
+            let cache_files = Rules::new(self, cluster, survey).list_cache_files();
+            let services = apply::apply(&self.services, &treatments, &facts, &cache_files);
             let oversized = services.values().filter(|service| codec::encode(&service.spec).len() > MAX_SPEC);
             let largest = oversized.filter_map(|service| {
                 // Portable paths give way first, because the deploy can do without them.

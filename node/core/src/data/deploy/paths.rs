@@ -109,6 +109,10 @@ impl<'a> Rules<'a> {
             if self.before.copies.contains_key(path) {
                 return !self.is_content(path, usage, local) || (local.found.is_some() && local.tree.is_none());
             }
+            // Only its home can tell whether a cache is a single file.
+            if self.folders.contains(path) && self.is_listed_as_cache(path) {
+                return true;
+            }
             let is_on_nodes = self.folders.contains(path) || self.before.created.contains(path);
             (is_on_nodes && self.is_content(path, usage, local))
                 || (self.in_folder_with_home(path).is_none() && self.as_before(path).is_none())

@@ -144,6 +144,8 @@ fn application_survives_the_loss_of_its_home_only_if_it_is_armed() {
 fn run_with_films(cache: &str, can_leave_caches: bool) -> Cluster {
     let mut db = mounting(&["data", "/films"], &["/films"]);
     db.spec.caches = vec![cache.to_string()];
+    db.spec.workload.mounts_mut()[0].source =
+        MountSource::Host(HostPath { path: "/films".into(), create: true, ..HostPath::default() });
     let mut cluster = Cluster::prepared(3, |_, host| {
         host.header.drivers.push(DriverKind::Docker);
         host.header.can_leave_caches = can_leave_caches;

@@ -14,7 +14,7 @@ use crate::data::deploy::Obstacle;
 use crate::data::deploy::facts::Kind;
 use crate::data::deploy::holders::sole_holder;
 use crate::data::deploy::host_paths::{PathOwner, find_pin};
-use crate::view::mounts::binds;
+use crate::view::mounts::{binds, is_listed_cache};
 
 impl Rules<'_> {
     /// True for a local file or folder that exists, and to which only single replicas write.
@@ -111,6 +111,30 @@ impl Rules<'_> {
 
         let are_filled = holders.iter().all(|(_, found)| found.has_content() && found.moved_note.is_none());
         if are_filled && (sole.is_ok() || self.usage_of(path).is_pinned) { Ok(None) } else { sole }
+    }
+
+    /// True if some service lists its mount of a path as a cache.
+    pub(super) fn is_listed_as_cache(&self, path: &str) -> bool {
+        self.deploy.services.values().any(|service| {
+            let spec = &service.spec;
+            binds(spec).any(|(other, _, mount)| other == path && is_listed_cache(&spec.caches, &mount.target))
+        })
+    }
+
+    /// The single files that are listed as caches. A host that lacks one must not create a folder in its place.
+    pub(in crate::data::deploy) fn list_cache_files(&self) -> BTreeSet<String> {
+        self.usage.keys().filter(|path| self.is_listed_as_cache(path) && self.is_file(path)).cloned().collect_set()
+    }
+
+    /// True if a path is a single file. If no host shows the path, the finding of the last deploy stands.
+    fn is_file(&self, path: &str) -> bool {
+        // An engine leaves an empty folder on a host that lacked the file.
+        let on_nodes = self.holders(path).iter().map(|(_, found)| found.kind).max_by_key(|kind| *kind == Kind::File);
+        if let Some(kind) = on_nodes.or_else(|| self.deploy.paths.get(path).and_then(super::kind)) {
+            return kind == Kind::File;
+        }
+        let mut mounts = self.cluster.in_force.values().flat_map(|service| binds(&service.spec));
+        self.before.has_home(path) && mounts.any(|(other, host, _)| other == path && !host.create)
     }
 
     /// The facts about each path that the specifications have to remember.

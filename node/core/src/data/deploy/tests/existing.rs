@@ -128,3 +128,19 @@ fn old_copy_is_refused_and_gives_way_to_the_moved_data() {
     assert!(world.refusal().starts_with("/p/data is an old copy"));
     assert_eq!(world.on(2, "/p/data", Kind::Folder, b"new").decide().found(), [("/p/data", node(2))]);
 }
+
+#[test]
+fn single_file_is_no_cache_folder_even_while_its_home_is_silent() {
+    let path = "/srv/index";
+    let world = || {
+        World::new().mount("db", path, ABSOLUTE).home(path, 2).with("db", |db| db.spec.caches = vec!["/index".into()])
+    };
+    for kind in [Kind::File, Kind::Folder] {
+        let first = world().on(2, path, kind, b"rows").decide();
+        assert_eq!(mounts::is_cache_folder(first.spec("db"), path), kind == Kind::Folder);
+
+        let mut silent = world().after(&first.services);
+        silent.survey.remove(&node(2));
+        assert_eq!(silent.decide().services, first.services);
+    }
+}
