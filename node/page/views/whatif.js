@@ -64,7 +64,8 @@ function describeData({ volumes, action, home, other, why, without, is_behind: i
   const figures = copy
     ? `has a copy of ${bytes(copy.bytes)} that lacks up to ${Math.ceil(copy.behind_ms / 1000)} s of writes`
     : 'should have a copy, but does not report it';
-  if (action === 'take-over') return `${other} ${figures}, and takes over`;
+  const caches = without.length ? ` without ${without.join(', ')}` : '';
+  if (action === 'take-over') return `${other} ${figures}, and takes over${caches}`;
   const options = [...without.map((name) => `--without ${name}`), ...(isBehind ? ['--force'] : [])];
   const command = ['dunlin volume promote', volumes[0], ...options].join(' ');
   return [`${other} ${figures}${why && `, and could not take over: ${why}`}`, h('div', h('code', command))];

@@ -107,7 +107,9 @@ pub(super) fn describe_data(change: &DataChange) -> String {
                 },
             );
             if action == DataChange::TAKE_OVER {
-                return format!("{names}: {figures}, and would take over");
+                let caches =
+                    if without.is_empty() { String::new() } else { format!(" without {}", listed(without.clone())) };
+                return format!("{names}: {figures}, and would take over{caches}");
             }
             let obstacle = if why.is_empty() { String::new() } else { format!(", and could not take over: {why}") };
             let first = volumes.first().map_or("", String::as_str);

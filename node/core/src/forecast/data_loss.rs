@@ -46,7 +46,7 @@ pub struct DataChange {
     pub other: String,
     /// For `lose`, why the standby is of no use. For `promote`, why it could not run the services. Otherwise empty.
     pub why: String,
-    /// For `promote`, the data that the services also need and that has no copy.
+    /// For `take-over` and `promote`, the data that the services also mount and that has no copy.
     pub without: Vec<String>,
     /// For `promote`, true if the copy is behind, so that the promotion needs `--force`.
     #[serde(default)]

@@ -163,7 +163,14 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
         let home = home_name(view, from);
         return Err(VolumeRejection::HomeIsUp { volume: volume.clone(), home, standby: node_name(view, *to) }.into());
     }
-    order_promotion(cluster, asked, wall)
+
+    let (batch, mut warnings) = order_promotion(cluster, asked, wall)?;
+    let tied = view.data_set(from, [volume].into_iter()).members;
+    for cache in tied.keys().filter(|name| *to != from && view.is_expendable(name)) {
+        let home = home_name(view, from);
+        warnings.push(format!("the cache {cache} stays on {home}, and the services start without it"));
+    }
+    Ok((batch, warnings))
 }
 
 /// The batch that orders a home to replace its data by a point, which has these roots.

@@ -39,7 +39,8 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     }
     for (id, old) in view.copies.old_data.iter() {
         let Some(row) = of_old_data(view, old) else { continue };
-        let caused_by = if awaits_comparison(old) { find_cause(node, [old.node]) } else { None };
+        let caused_by =
+            if awaits_comparison(old) || is_left_cache(view, old) { find_cause(node, [old.node]) } else { None };
         rows.push(ProblemRow { key: format!("{}:{:x}", row.key, id.0), caused_by, ..row });
     }
     rows
@@ -48,6 +49,11 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
 /// True if a former home has yet to compare its data with the copy, so that nothing shows a lost write so far.
 fn awaits_comparison(old: &OldData) -> bool {
     old.fate == Fate::SetAside && old.point.is_none() && old.error.is_none() && old.changes.count == 0
+}
+
+/// True if old data consists of cache folders that its services have started without.
+fn is_left_cache(view: &View, old: &OldData) -> bool {
+    old.is_overruled && old.error.is_none() && old.members.keys().all(|name| view.is_expendable(name))
 }
 
 /// The lost node's problem that explains the state of a group's copy.
@@ -197,7 +203,11 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
             (ProblemReason::WritesSetAside, text, "dunlin volume ls".to_string())
         }
         (None, _) if old.is_overruled => {
-            let text = format!("may lack writes that its earlier home {node} still has");
+            let text = if is_left_cache(view, old) {
+                format!("is a cache whose earlier files have stayed on {node}")
+            } else {
+                format!("may lack writes that its earlier home {node} still has")
+            };
             let look = if first.starts_with('/') { "ls -lt" } else { "docker volume inspect" };
             let remedy = match view.find_live_overlap(old) {
                 Some(live) => format!("dunlin volume home {} NODE # {node} still uses that", quoted(&live.0)),

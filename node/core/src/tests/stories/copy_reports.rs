@@ -141,7 +141,7 @@ fn application_survives_the_loss_of_its_home_only_if_it_is_armed() {
 }
 
 /// A cluster in which `db` mounts `data` and the folder `/films`, and lists a path as a cache.
-fn run_with_films(cache: &str, can_leave_caches: bool) -> Cluster {
+pub(super) fn run_with_films(cache: &str, can_leave_caches: bool) -> Cluster {
     let mut db = mounting(&["data", "/films"], &["/films"]);
     db.spec.caches = vec![cache.to_string()];
     db.spec.workload.mounts_mut()[0].source =
@@ -178,6 +178,12 @@ fn application_with_a_cache_folder_does_not_survive_with_an_older_standby() {
     assert!(!lose_with_voters(&view, |name| name == home).applications[0].survives);
     let standby = find_standby(&view, &[0, 1, 2].map(id), GROUP, &view.data_groups()[&GROUP], None);
     assert!(matches!(standby, Err(Unarmed::OlderNode(_))), "{standby:?}");
+}
+
+#[test]
+fn forecast_of_a_takeover_names_the_cache_that_stays_behind() {
+    let (view, home) = with_films(&run_with_films("/films", true));
+    assert_eq!(lose_with_voters(&view, |name| name == home).data[0].without, ["/films"]);
 }
 
 #[test]

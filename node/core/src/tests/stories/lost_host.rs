@@ -1,6 +1,8 @@
 //! One lost host is one problem.
 
-use super::copy_reports::{mounting, running};
+use dunlin_gossip::model::{Fate, OldData, OldDataId};
+
+use super::copy_reports::{GROUP, mounting, run_with_films, running, volume};
 use super::failures::container;
 use super::*;
 use crate::engine::Node;
@@ -76,4 +78,19 @@ fn outage_after_a_service_has_moved_is_no_effect_of_the_lost_host() {
     let rows = query::problems(node(&cluster, other), cluster.wall());
     let outage = rows.iter().find(|row| row.subject == key("db").to_string()).expect("a problem");
     assert_eq!(outage.caused_by, None);
+}
+
+#[test]
+fn cache_that_stays_on_a_lost_host_is_an_effect_of_its_loss() {
+    let mut cluster = run_with_films("/films", true);
+    let other = lose_host(&mut cluster);
+    let view = &mut cluster.hosts[other].node.as_mut().expect("it runs").view;
+    let home = view.volumes()[&volume("/films")].clone();
+    let left = OldData::new(home.node, GROUP, [(volume("/films"), home.since)].into(), Fate::Left);
+    view.copies.protections.clear();
+    view.copies.old_data.set(OldDataId(1), Some(OldData { is_overruled: true, ..left }.into()));
+
+    let rows = query::problems(node(&cluster, other), cluster.wall());
+    let cache = rows.iter().find(|row| row.reason == "writes-set-aside").expect("a problem");
+    assert!(cache.caused_by.is_some());
 }
