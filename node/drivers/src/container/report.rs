@@ -169,8 +169,18 @@ async fn running(docker: &Docker) -> Vec<ContainerSummary> {
 fn foreign(summary: &ContainerSummary, project: Option<&str>, names: &BTreeSet<VolumeName>) -> Option<Container> {
     let is_of_project = project.is_some() && label(summary, PROJECT) == project;
     let writes: BTreeSet<VolumeName> = names.iter().filter(|name| writes(summary, name)).cloned().collect();
-    let is_reported = label(summary, OURS).is_none() && (is_of_project || !writes.is_empty());
-    is_reported.then(|| Container { name: container_name(summary), is_of_project, writes })
+    let writes_around: BTreeSet<VolumeName> =
+        names.iter().filter(|name| writes_around(summary, name)).cloned().collect();
+    let is_reported =
+        label(summary, OURS).is_none() && (is_of_project || !writes.is_empty() || !writes_around.is_empty());
+    is_reported.then(|| Container { name: container_name(summary), is_of_project, writes, writes_around })
+}
+
+/// True if a container mounts a folder that holds a path, for writing.
+fn writes_around(summary: &ContainerSummary, name: &VolumeName) -> bool {
+    let written = summary.mounts.iter().flatten().filter(|mount| mount.rw == Some(true));
+    // A tmpfs has an empty source.
+    written.filter_map(|mount| mount.source.as_deref()).any(|source| !source.is_empty() && is_within(&name.0, source))
 }
 
 /// True if a container mounts a volume, or a folder or a path inside it, for writing.

@@ -14,7 +14,7 @@ use dunlin_gossip::model::{DataOwner, DriverKind, FileTree, Home, Service, Servi
 use serde::{Deserialize, Serialize};
 
 use crate::view::View;
-use crate::view::mounts::list_enclosing;
+use crate::view::mounts::{binds, list_enclosing};
 
 /// The maximum number of characters of a file's name that appear in the name of its copy.
 const COPY_STEM: usize = 40;
@@ -36,6 +36,8 @@ pub struct Cluster {
     pub in_force: BTreeMap<ServiceName, Arc<Service>>,
     /// For each service of `in_force`, the node of one started replica at the revision in force.
     pub runs_on: BTreeMap<ServiceName, NodeId>,
+    /// The host paths that the services of other stacks mount for writing.
+    pub written_by_others: BTreeSet<String>,
 }
 
 impl Cluster {
@@ -50,6 +52,7 @@ impl Cluster {
             implicit: BTreeMap::new(),
             in_force: BTreeMap::new(),
             runs_on: BTreeMap::new(),
+            written_by_others: BTreeSet::new(),
         }
     }
 
@@ -82,7 +85,19 @@ impl Cluster {
             .filter(|owner| Some(owner.stack()) == stack)
             .filter_map(|owner| Some((owner.clone(), view.current_data(owner)?.0.clone())))
             .collect_map();
-        Self { me: view.me(), nodes, down, homes: view.volumes().clone(), implicit, in_force, runs_on }
+        let others = view.services().iter().filter(|(key, _)| Some(&key.stack) != stack);
+        let mounts = others.flat_map(|(_, current)| binds(&current.service.spec));
+        let written_by_others = mounts.filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path).collect_set();
+        Self {
+            me: view.me(),
+            nodes,
+            down,
+            homes: view.volumes().clone(),
+            implicit,
+            in_force,
+            runs_on,
+            written_by_others,
+        }
     }
 
     /// A node's name, or its id if it has no engine.
@@ -241,6 +256,9 @@ pub struct Container {
     pub is_of_project: bool,
     /// The queried paths and volumes that the container mounts for writing.
     pub writes: BTreeSet<VolumeName>,
+    /// The queried paths that lie in a folder which the container mounts for writing. Version 0.3.0 does not say.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub writes_around: BTreeSet<VolumeName>,
 }
 
 /// Builds a file name for a copy of a shipped file, from a hash of `target` and its last component.

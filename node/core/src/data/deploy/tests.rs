@@ -435,7 +435,8 @@ fn running_compose_project_gets_a_note_or_blocks_the_deploy_if_it_writes_to_the_
     let running = |writes: &[&str]| {
         let mut world = with_volume().on(2, "shop_data", Kind::Folder, b"rows");
         let writes = writes.iter().map(|name| volume(name)).collect();
-        let container = Container { name: "shop-db-1".into(), is_of_project: true, writes };
+        let container =
+            Container { name: "shop-db-1".into(), is_of_project: true, writes, writes_around: BTreeSet::new() };
         world.survey.get_mut(&node(2)).unwrap().containers.push(container);
         world
     };

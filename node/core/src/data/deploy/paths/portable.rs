@@ -95,8 +95,11 @@ impl Rules<'_> {
         let mut containers = self.survey.values().flat_map(|report| &report.containers);
         let mut users = self.deploy.services.values().filter(|it| binds(&it.spec).any(|(other, ..)| other == path));
 
-        written.chain(&self.folders).any(|other| is_within(path, other) || is_within(other, path))
-            || containers.any(|container| container.writes.iter().any(|name| name.0 == path))
+        written
+            .chain(&self.folders)
+            .chain(&self.cluster.written_by_others)
+            .any(|other| is_within(path, other) || is_within(other, path))
+            || containers.any(|container| container.writes.union(&container.writes_around).any(|name| name.0 == path))
             || users.any(|service| service.mode.is_global() || service.mode.job().is_some() || is_pinned(service))
     }
 }

@@ -71,3 +71,19 @@ fn keys_and_private_files_are_not_shipped_unasked() {
     file.0[0].mode = 0o640;
     assert!(!may_ship_unasked(&file));
 }
+
+#[test]
+fn path_is_not_shipped_if_another_stack_writes_to_a_folder_around_it() {
+    let mut world = on_second_node(PATH, b"a");
+    world.cluster.written_by_others.insert("/srv".into());
+    assert_eq!(world.decide().shipped("web"), []);
+}
+
+#[test]
+fn path_is_not_shipped_if_a_foreign_container_writes_to_a_folder_around_it() {
+    let mut world = on_second_node(PATH, b"a");
+    let writes_around = [volume(PATH)].into();
+    let container = Container { name: "editor".into(), is_of_project: false, writes: BTreeSet::new(), writes_around };
+    world.survey.get_mut(&node(2)).unwrap().containers.push(container);
+    assert_eq!(world.decide().shipped("web"), []);
+}
