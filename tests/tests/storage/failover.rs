@@ -106,6 +106,33 @@ fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() 
 }
 
 #[test]
+#[ignore = "takes a minute"]
+fn application_fails_over_without_its_cache_folder_and_finds_it_again_after_the_move_back() {
+    if !can_run("application_fails_over_without_its_cache_folder_and_finds_it_again_after_the_move_back") {
+        return;
+    }
+    let cache =
+        "{type: bind, source: ./films, target: /films, bind: {create_host_path: true}, x-dunlin: {protect: off}}]
+    x-dunlin: {cache: [/films]}";
+    let mut site = Site::start(3);
+    let home = &site.hosts[0];
+    home.sh("dunlin address add 10.79.0.50 && dunlin volume protect failover");
+    home.deploy("shop", &SHOP.replace("'./uploads:/uploads']", cache));
+    assert_eq!(host_of(&site, "shop/db"), 0);
+    inside(home, "shop/db", "echo one >/data/rows; echo film >/films/first; sync");
+    wait_for_writes(home, "shop_data");
+    until_shown(&site.hosts[1], &["whatif", "--lose", "node=h1"], "shop would survive");
+
+    site.cut_power(0);
+    wait_for_page(&site, "one");
+    assert_eq!(inside(&site.hosts[1], "shop/db", "echo two >>/data/rows; ls /films"), "");
+
+    site.boot(0);
+    until("the move back", 3 * TIMEOUT, || run(&site.hosts[1], "/root", &["volume", "move", "--back", "h1"]));
+    assert_eq!(inside(&site.hosts[0], "shop/db", "cat /data/rows /films/first"), "one\ntwo\nfilm");
+}
+
+#[test]
 #[ignore = "takes five minutes"]
 fn standby_takes_over_after_a_blackout_and_the_idle_home_returns_without_a_problem() {
     if !can_run("standby_takes_over_after_a_blackout_and_the_idle_home_returns_without_a_problem") {

@@ -111,6 +111,21 @@ impl View {
             && users.all(|current| is_cache_folder(&current.service.spec, &name.0))
     }
 
+    /// The cache folders among some data that a takeover has left on `to`. A move back uses them again, because a copy
+    /// would displace the files that the services had before.
+    pub(crate) fn find_waiting_caches(&self, members: &MovedData, to: NodeId) -> MovedData {
+        if !members.keys().filter_map(|name| self.volumes.get(name)).any(|home| home.taken_from == Some(to)) {
+            return MovedData::new();
+        }
+        let mut caches = members.clone();
+        caches.retain(|name, _| {
+            self.is_expendable(name)
+                && self.old_data_at(to, name).is_some_and(|old| old.is_overruled && old.members.contains_key(name))
+                && !members.keys().any(|other| other != name && are_nested(name, other))
+        });
+        caches
+    }
+
     /// The data that the containers of a service can write to: its own, and that of its peers.
     pub(crate) fn reach_of(&self, service: &ServiceKey, spec: &ServiceSpec) -> Vec<VolumeName> {
         let mut names = self.ties(service, spec);

@@ -163,7 +163,12 @@ impl LeavingGroup {
                 if !self.is_here(view) {
                     return Phase::Moving(now + MOVE_TIMEOUT);
                 }
-                match orders::order(cluster, volume, Some(self.standby), true, wall) {
+                // The standby's cache folder may be a whole library. If that fails the move, a takeover uses it.
+                let tied = view.data_set(cluster.me, self.members.keys()).members;
+                let mut caches = tied.keys().filter(|name| view.is_expendable(name));
+                let has_cache =
+                    caches.any(|name| view.old_data_at(self.standby, name).is_some_and(|old| old.is_overruled));
+                match orders::order(cluster, volume, Some(self.standby), !has_cache, wall) {
                     Ok(order) => effects.batch.extend(order),
                     Err(why) => {
                         let volumes = self.members.keys().cloned().collect();

@@ -75,12 +75,13 @@ impl Handover {
 pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<u64>) -> Batch {
     let mut batch = Batch::new();
     let mut arriving = order.members.clone();
-    let mut leaves_cache = false;
+    let mut caches = MovedData::new();
     let (saved, fate, left) = match &order.kind {
         MoveKind::Promotion { without, .. } => {
+            let given_up;
+            (caches, given_up) = without.clone().into_iter().partition(|(volume, _)| view.is_expendable(volume));
             for (volume, since) in without {
-                let is_cache = view.is_expendable(volume);
-                leaves_cache |= is_cache;
+                let is_cache = caches.contains_key(volume);
                 // Old data bars its services from starting, so the target's earlier cache becomes the data again.
                 if is_cache && view.old_data_at(order.to, volume).is_some_and(|old| old.members.contains_key(volume)) {
                     arriving.insert(volume.clone(), *since);
@@ -88,7 +89,7 @@ pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
                     batch.extend(batch_of(&[(volume.clone(), None)]));
                 }
             }
-            (order.members.clone(), Fate::SetAside, without.clone())
+            (order.members.clone(), Fate::SetAside, given_up)
         }
         MoveKind::Move | MoveKind::Restore { .. } => {
             let roots = roots_of(&order.members);
@@ -97,17 +98,23 @@ pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
             };
             let (saved, left): (MovedData, MovedData) =
                 order.members.clone().into_iter().partition(|(name, _)| is_protected(name));
+            if order.kind == MoveKind::Move {
+                let tied = view.data_set(order.from, order.members.keys()).members;
+                caches = view.find_waiting_caches(&tied, order.to);
+                caches.retain(|name, _| !order.members.contains_key(name));
+                arriving.extend(caches.clone());
+            }
             (saved, Fate::Point, left)
         }
     };
     batch.push(write_order(id, Some(order)));
-    for (members, fate) in [(saved, fate), (left, Fate::Left)] {
+    // No operator has given a cache up, and it has no copy. So it is a problem, and no note calls it old.
+    for (members, fate, is_overruled) in [(saved, fate, false), (left, Fate::Left, false), (caches, Fate::Left, true)] {
         if order.from != order.to && !members.is_empty() {
             let base = cut.map(|number| CutId { node: order.to, number });
-            // No operator has given the cache up, and it has no copy. So it is a problem, and no note calls it old.
-            let is_overruled = leaves_cache && fate == Fate::Left;
             let old = OldData { base, is_overruled, ..OldData::new(order.from, order.group, members, fate) };
-            batch.push(write_old_data(OldDataId(mix(id.0, fate as u64)), Some(&old)));
+            let kind = if is_overruled { u64::MAX } else { fate as u64 };
+            batch.push(write_old_data(OldDataId(mix(id.0, kind)), Some(&old)));
         }
     }
 
@@ -115,7 +122,9 @@ pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
         let mut home = view.volumes().get(&name)?.clone();
         // The target's cache has data even if the old home never started with its own.
         home.vacant &= order.members.contains_key(&name);
-        home.taken_from = find_taken_from(order, home.taken_from);
+        // A cache returns with the other data, and needs no move of its own.
+        home.taken_from =
+            if order.members.contains_key(&name) { find_taken_from(order, home.taken_from) } else { None };
         Some((name, home))
     });
     let handover = Handover {

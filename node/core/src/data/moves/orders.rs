@@ -85,7 +85,10 @@ pub(crate) fn order(
     let id = new_id(cluster, volume, wall);
     let group = group.map_or(GroupId(id.0), |(id, _)| id);
     let state = MoveState::Wanted;
-    let order = MoveOrder { from, to, group, members: set.members, may_replace, kind: MoveKind::Move, state };
+    let caches = view.find_waiting_caches(&set.members, to);
+    let mut members = set.members;
+    members.retain(|name, _| name == volume || !caches.contains_key(name));
+    let order = MoveOrder { from, to, group, members, may_replace, kind: MoveKind::Move, state };
     Ok([write_order(id, Some(&order))].into())
 }
 

@@ -264,7 +264,10 @@ impl Step<'_> {
     /// The data of the order, and its services. Only a move takes along the data that they have got since the order.
     fn checked_set(&self) -> Result<DataSet, MoveFailure> {
         let mut set = self.cluster.view.data_set(self.order.from, self.order.members.keys());
-        if self.order.kind != MoveKind::Move {
+        if self.order.kind == MoveKind::Move {
+            let caches = self.cluster.view.find_waiting_caches(&set.members, self.order.to);
+            set.members.retain(|name, _| self.order.members.contains_key(name) || !caches.contains_key(name));
+        } else {
             set.members = self.order.members.clone();
         }
         let checked = match self.order.kind {
@@ -283,7 +286,9 @@ impl Step<'_> {
         if self.order.kind != MoveKind::Move {
             return Ok(());
         }
-        find_obstacle(self.cluster.view, &self.run.set, self.order.to).map(MoveFailure::Permanent).map_or(Ok(()), Err)
+        // A cache that is not sent changes its home too.
+        let set = self.cluster.view.data_set(self.order.from, self.order.members.keys());
+        find_obstacle(self.cluster.view, &set, self.order.to).map(MoveFailure::Permanent).map_or(Ok(()), Err)
     }
 
     /// Checks that a move would not carry off older data than the standby has. The target could not tell.

@@ -1,8 +1,9 @@
 //! Moves of data between nodes, against a model of the hosts' disks.
 
-use dunlin_gossip::model::{Dependency, MoveId, Service, StartCondition, VolumeName};
+use dunlin_gossip::model::{Dependency, Fate, Home, MoveId, OldData, OldDataId, Service, StartCondition, VolumeName};
 use dunlin_gossip::rng::Seed;
 
+use super::copy_reports::{GROUP, run_with_films};
 use super::failures::{container, with_engines};
 use super::*;
 use crate::contract::{CopyCommand, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, OrderEdit};
@@ -50,7 +51,12 @@ impl World {
         cluster.deploy(0, services);
         cluster.until("all are up", 20, |f| services.iter().all(|(name, _)| f.is_up(name, 1)));
         cluster.run(Duration::from_secs(1));
-        let (_, home) = cluster.placed(services[0].0)[0];
+        Self::around(cluster, services[0].0)
+    }
+
+    /// Models the disks of a cluster that runs a service, and returns the host of that service.
+    fn around(cluster: Cluster, service: &str) -> (Self, usize) {
+        let (_, home) = cluster.placed(service)[0];
         let mut disks = vec![Disk::default(); 3];
         disks[home].in_place = Some(0);
         (Self { cluster, disks, writes: 0, delay: TICK, failure: None, steps: Vec::new() }, home)
@@ -163,6 +169,27 @@ fn service_follows_its_data_and_comes_back() {
         assert_eq!(world.writers(), [to]);
         assert!(world.has_no_orders());
     }
+}
+
+#[test]
+fn move_back_uses_the_cache_that_stayed_on_the_former_home() {
+    let (mut world, home) = World::around(run_with_films("/films", true), "db");
+    let former = (home + 1) % 3;
+    let films = volume("/films");
+    for host in &mut world.cluster.hosts {
+        let view = &mut host.node.as_mut().expect("it runs").view;
+        let data = view.volumes()[&volume("data")].clone();
+        let left = OldData::new(id(former), GROUP, [(films.clone(), data.since)].into(), Fate::Left);
+        view.copies.protections.clear();
+        view.copies.old_data.set(OldDataId(1), Some(OldData { is_overruled: true, ..left }.into()));
+        view.set_home(&volume("data"), Some(Home { taken_from: Some(id(former)), ..data }));
+    }
+
+    written(&world.order(former));
+    world.run(2);
+    assert_eq!(world.writers(), [former]);
+    assert!(!world.steps.iter().any(|step| matches!(step, MoveStep::Install(_, roots) if roots.contains_key(&films))));
+    assert!(world.node(home).view().old_data_at(id(home), &films).expect("a record").is_overruled);
 }
 
 #[test]
