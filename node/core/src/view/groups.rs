@@ -100,7 +100,7 @@ impl View {
     /// faulty counts too. Otherwise the members would part while it is away.
     pub(crate) fn suitable_nodes(&self, members: &[Member<'_>]) -> BTreeSet<NodeId> {
         let constraints: Vec<ConstraintSet<'_>> = members.iter().map(|(_, spec)| ConstraintSet::of(spec)).collect();
-        let needed = needed_by(members);
+        let needed = least_needed_by(members);
         let suits = |node: &NodeId| {
             let Some(header) = self.nodes.get(node).and_then(|known| known.header.as_deref()) else { return false };
             let units = device::whole(&header.supply);
@@ -149,15 +149,23 @@ impl View {
         claims.filter(|(node, _, alloc)| !self.is_leaving(*node, alloc)).map(|(node, ..)| node)
     }
 
-    /// Those of `nodes` that can take all members now.
+    /// Those of `nodes` that can take all members now. Reservations shrink only if no node has the room otherwise.
     fn with_room(&self, members: &[Member<'_>], nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let needed = needed_by(members);
-        let takes_all = |candidate: &Candidate<'_>| {
+        let takes_all = |candidate: &Candidate<'_>, needed: &Room| {
             nodes.contains(&candidate.node)
-                && candidate.room.holds(&needed)
+                && candidate.room.holds(needed)
                 && members.iter().all(|member| fits(*member, candidate))
         };
-        self.each_candidate().filter(takes_all).map(|it| it.node).collect_set()
+        let needed = needed_by(members);
+        let free: BTreeSet<NodeId> =
+            self.each_candidate().filter(|it| takes_all(it, &needed)).map(|it| it.node).collect_set();
+        if !free.is_empty() {
+            return free;
+        }
+
+        let least = least_needed_by(members);
+        let shrunk = self.each_candidate().map(Candidate::without_learnt);
+        shrunk.filter(|it| takes_all(it, &least)).map(|it| it.node).collect_set()
     }
 
     /// The node to which a member must move from `node`, because its group is there. None if it would not fit there, or
@@ -181,13 +189,26 @@ impl View {
         let mut occupied = group.members.iter().flat_map(|member| self.staying_on(member));
         occupied.find(|other| {
             let candidate = self.nodes.get(other).and_then(|known| self.candidate(*other, known));
-            group.nodes.contains(other) && candidate.is_some_and(|candidate| fits((service, spec), &candidate))
+            group.nodes.contains(other)
+                && candidate.is_some_and(|candidate| fits((service, spec), &candidate.without_learnt()))
         })
     }
 }
 
 fn needed_by(members: &[Member<'_>]) -> Room {
     members.iter().fold(Room::default(), |sum, (_, spec)| sum.plus(&Room::needed(spec)))
+}
+
+/// The room that the members need on a full node. The last one needs its whole reservation, and the others shrink.
+fn least_needed_by(members: &[Member<'_>]) -> Room {
+    let mut needed = Room::default();
+    let mut soft = Room::default();
+    for (_, spec) in members {
+        let firm = Room { base: placement::firm_reservation(spec), ..Room::needed(spec) };
+        needed = needed.plus(&firm);
+        soft = soft.max_each(&Room::needed(spec).minus(&firm));
+    }
+    needed.plus(&soft)
 }
 
 fn fits((service, spec): Member<'_>, candidate: &Candidate<'_>) -> bool {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::model::{
-    Affinity, Constraint, ConstraintOp, NodeNetwork, RolloutPolicy, Service, ServiceName, Taint, TaintEffect,
-    Toleration, TunnelInfo, TunnelKind, UpdateOrder, UpdatePolicy,
+    Affinity, Constraint, ConstraintOp, DriverKind, NodeNetwork, RolloutPolicy, Service, ServiceName, Taint,
+    TaintEffect, Toleration, TunnelInfo, TunnelKind, UpdateOrder, UpdatePolicy,
 };
 use dunlin_gossip::time::Duration;
 
@@ -12,6 +12,7 @@ use crate::TOGETHER;
 use crate::contract::{Ack, DeployOptions, OrderEdit, Request};
 use crate::forecast::{self, Planned};
 use crate::tests::stories::cluster::{Cluster, id, key, service, stack};
+use crate::tests::stories::failures::container;
 use crate::tests::stories::rollouts::slow_start_check;
 use crate::tests::stories::written;
 
@@ -364,4 +365,14 @@ fn group_follows_the_new_folder_of_a_member() {
         deploy_from(&mut cluster, n, "/p", &services);
         assert_eq!(settle(&mut cluster), n);
     }
+}
+
+#[test]
+fn members_share_a_host_that_fits_them_only_with_shrunk_default_reservations() {
+    let mut cluster = Cluster::prepared(3, |_, host| {
+        host.header.drivers.push(DriverKind::Docker);
+        host.header.allocatable.cpu_milli = 250;
+    });
+    written(&cluster.deploy(0, &group(|_, member| member.spec.workload = container().spec.workload)));
+    settle(&mut cluster);
 }
