@@ -50,6 +50,11 @@ impl<'a> OpenPorts<'a> {
         ingress.floating.keys().any(|address| !ingress.faces_internet(*address))
     }
 
+    /// True if a floating address is private, so that it carries forwarded ports.
+    pub(crate) fn is_private(&self, address: IpAddr) -> bool {
+        self.map.as_ref().is_some_and(|map| !map.ingress.faces_internet(address))
+    }
+
     /// True if some service has a port at this floating address.
     pub(crate) fn has_port_at(&self, address: IpAddr) -> bool {
         let Some(NetworkMap { ingress, .. }) = &self.map else { return false };

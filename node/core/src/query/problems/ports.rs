@@ -12,6 +12,7 @@ use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::http::routes;
+use crate::network::cluster_ports::can_have_forwarded_ports;
 use crate::network::open_ports::{OpenPorts, is_outside};
 use crate::text::{listed, node_name};
 use crate::view::headers::live_headers;
@@ -70,12 +71,18 @@ fn unused_addresses(view: &View) -> Vec<ProblemRow> {
         return Vec::new();
     };
     let open = OpenPorts::new(view);
+    let spec = &current.service.spec;
     let unused = floating.keys().filter(|address| !open.has_port_at(**address));
     let rows = unused.map(|address| {
-        let remedy = if current.service.spec.cluster_ports.is_empty() {
-            "deploy it again, without `mode: host` or `publish: host`"
-        } else {
+        let remedy = if !spec.cluster_ports.is_empty() {
             "give it x-dunlin.publish: public, or name the address as its host_ip"
+        } else if open.is_private(*address)
+            && spec.forwarded_ports.is_empty()
+            && can_have_forwarded_ports(&current.service)
+        {
+            "deploy it again, without `publish: host`"
+        } else {
+            "deploy it again, without `mode: host` or `publish: host`"
         };
         let text = format!("no port is open at this floating address; to open those of {example}, {remedy}");
         ProblemRow::new(&ProblemReason::AddressUnserved, "address", address.to_string(), text)

@@ -196,6 +196,7 @@ fn stack_of_an_earlier_release_opens_more_at_its_next_deploy_and_says_so_once() 
     add_floating_address(&mut cluster);
     deploy_and_wait(&mut cluster, on("n2", bound_web(1)), 1);
     assert!(problems(&cluster)[0].starts_with("address-unserved 10.0.0.51: no port is open"));
+    assert!(!problems(&cluster)[0].contains("mode: host"));
     let deploy = |cluster: &mut Cluster| match cluster.deploy(0, &[("web", on("n2", web(1)))]) {
         Reply::Written(written) => written.warnings,
         other => panic!("the deploy was refused: {other:?}"),
