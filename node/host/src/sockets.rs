@@ -1,15 +1,18 @@
 //! The kernel's list of listening sockets, and the processes that have them open. Reads `/proc`, so it blocks.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use dunlin_gossip::model::Protocol;
+use dunlin_netlink::{Body, SockProtocol, bytes_at};
 
-// The states of sockets, as `/proc/net` writes them.
-const TCP_LISTEN: &str = "0A";
-const CONNECTED: &str = "01";
+// The kernel's states of sockets.
+const TCP_LISTEN: u8 = 10;
+const CONNECTED: u8 = 1;
+/// The request of sock_diag(7).
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
 
 /// A socket that holds a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,6 +29,38 @@ pub struct Socket {
 /// The listening TCP sockets or the UDP sockets of this network namespace.
 #[must_use]
 pub fn list(protocol: Protocol) -> Vec<Socket> {
+    match protocol {
+        // A kernel may lack the module `tcp_diag`.
+        Protocol::Tcp => query_tcp_listeners().unwrap_or_else(|_| read_tables(protocol)),
+        Protocol::Udp => read_tables(protocol),
+    }
+}
+
+/// Asks the kernel for the listeners alone. For `/proc/net/tcp` it walks its whole hash table of connections.
+fn query_tcp_listeners() -> io::Result<Vec<Socket>> {
+    let mut netlink = dunlin_netlink::Socket::open(SockProtocol::NetlinkSockDiag)?;
+    let mut sockets = Vec::new();
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        // `inet_diag_req_v2`, with an empty `inet_diag_sockid`.
+        let kind = [family as u8, libc::IPPROTO_TCP as u8, 0, 0];
+        let request = [&kind[..], &(1_u32 << TCP_LISTEN).to_ne_bytes(), &[0; 48]].concat();
+        sockets.extend(netlink.list(SOCK_DIAG_BY_FAMILY, &Body::new(&request), parse_listener)?);
+    }
+    Ok(sockets)
+}
+
+/// Reads an `inet_diag_msg`.
+fn parse_listener(message: &[u8]) -> Option<Socket> {
+    let ip = match i32::from(*message.first()?) {
+        libc::AF_INET => IpAddr::from(bytes_at::<4>(message, 8)?),
+        _ => Ipv6Addr::from(bytes_at::<16>(message, 8)?).to_canonical(),
+    };
+    let port = u16::from_be_bytes(bytes_at(message, 4)?);
+    let inode = u32::from_ne_bytes(bytes_at(message, 68)?).into();
+    Some(Socket { ip, port, is_connected: false, inode })
+}
+
+fn read_tables(protocol: Protocol) -> Vec<Socket> {
     let mut sockets = Vec::new();
     for suffix in ["", "6"] {
         let Ok(table) = File::open(format!("/proc/net/{}{suffix}", protocol.as_str())) else { continue };
@@ -45,7 +80,7 @@ pub fn holding(protocol: Protocol, port: u16) -> Vec<Socket> {
 fn parse(line: &str, protocol: Protocol) -> Option<Socket> {
     let columns: Vec<&str> = line.split_whitespace().collect();
     let (ip, port) = columns.get(1)?.split_once(':')?;
-    let state = *columns.get(3)?;
+    let state = u8::from_str_radix(columns.get(3)?, 16).ok()?;
     if protocol == Protocol::Tcp && state != TCP_LISTEN {
         return None;
     }
@@ -92,6 +127,17 @@ mod tests {
             let sockets = holding(protocol, at.unwrap().port());
             let socket = sockets.iter().find(|socket| socket.ip == ip).expect("the socket is listed");
             assert_eq!(socket.find_process().map(|(pid, _)| pid), Some(std::process::id()));
+        }
+    }
+
+    #[test]
+    fn listener_is_the_same_as_in_proc() {
+        for address in ["127.3.2.2:0", "[::]:0", "[::ffff:127.3.2.3]:0"] {
+            let listener = TcpListener::bind(address).unwrap();
+            let at = listener.local_addr().unwrap();
+            let is_it = |socket: &Socket| socket.port == at.port() && socket.ip == at.ip().to_canonical();
+            let expected = read_tables(Protocol::Tcp).into_iter().find(is_it).expect("/proc lists it");
+            assert!(list(Protocol::Tcp).contains(&expected), "{address}");
         }
     }
 
