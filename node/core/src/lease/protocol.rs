@@ -105,6 +105,11 @@ impl Lease {
         self.until.is_some_and(|until| until > now)
     }
 
+    /// True if the last request has asked for promises under this ballot.
+    pub(crate) fn awaits_promises(&self, ballot: Ballot) -> bool {
+        self.prepared.is_some_and(|(prepared, _)| prepared == ballot)
+    }
+
     /// The highest epoch that any node may have had. A new claim must be above it.
     pub(crate) const fn known(&self) -> u64 {
         self.known

@@ -150,7 +150,10 @@ impl Node {
                 }
                 self.failover.wake(now);
             }
-            Message::Refuse { why: RefuseReason::Ballot(number), .. } if number > *ballots => {
+            // The refusal of another group's request may have raised the ballot already.
+            Message::Refuse { ballot, why: RefuseReason::Ballot(number), .. }
+                if number > *ballots || tenure.lease.awaits_promises(ballot) =>
+            {
                 tenure.lease.make_due(now + BALLOT_RETRY);
                 self.raise_ballot(number);
             }

@@ -1,11 +1,14 @@
-//! One lost host is one problem.
+//! The loss of a host: its leases pass on together, and it is one problem.
 
-use dunlin_gossip::model::{Fate, OldData, OldDataId};
+use dunlin_gossip::id::Generation;
+use dunlin_gossip::model::{Ballot, Fate, GroupId, OldData, OldDataId};
 
 use super::copy_reports::{GROUP, mounting, run_with_films, running, volume};
 use super::failures::container;
 use super::*;
+use crate::contract::Outputs;
 use crate::engine::Node;
+use crate::lease::tenure::{Wish, key_of};
 use crate::query;
 use crate::query::feed::{Feed, Topic};
 
@@ -93,4 +96,25 @@ fn cache_that_stays_on_a_lost_host_is_an_effect_of_its_loss() {
     let rows = query::problems(node(&cluster, other), cluster.wall());
     let cache = rows.iter().find(|row| row.reason == "writes-set-aside").expect("a problem");
     assert!(cache.caused_by.is_some());
+}
+
+#[test]
+fn standby_with_a_lower_ballot_gets_the_leases_of_all_groups_at_once() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(Duration::from_secs(30));
+    let now = cluster.now;
+    let wall = cluster.wall();
+    let node = cluster.hosts[0].node.as_mut().expect("it runs");
+    let groups = (0..20).map(GroupId);
+    let homes_ballot = Ballot { number: 1_000, node: id(1), generation: Generation(1) };
+    for group in groups.clone() {
+        node.majority.voter.prepare(key_of(group), homes_ballot, now).expect("a promise");
+    }
+
+    node.set_wishes(&groups.map(|group| (group, Wish::Decide)).collect(), now);
+    let soon = now + Duration::from_millis(100);
+    for at in [now, soon] {
+        node.update_leases(at, wall, &mut Outputs::default());
+    }
+    assert_eq!(node.majority.tenures().values().filter(|tenure| tenure.is_held(soon)).count(), 20);
 }
