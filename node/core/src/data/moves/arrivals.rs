@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use dunlin_gossip::model::{AllocId, Dependency, Phase, ServiceKey, StartCondition};
+use dunlin_gossip::model::{AllocId, Dependency, Mode, Phase, ServiceKey, StartCondition};
 use dunlin_gossip::time::{Duration, Instant};
 
 use crate::allocation::OwnAllocation;
@@ -19,6 +19,8 @@ const ORDER_TIME: Duration = Duration::from_secs(60);
 const MAX_STARTS: usize = 6;
 /// A start that takes longer, as for a pull or a hook, no longer delays others.
 const SLOW_START: Duration = Duration::from_secs(3);
+/// The longest time for which data that has arrived goes without a copy, so that the starts get the processors.
+const COPY_DELAY: Duration = Duration::from_secs(10);
 
 /// The services whose data has just arrived, each with the time of that.
 #[derive(Clone, Debug, Default)]
@@ -54,6 +56,18 @@ impl Arrivals {
         let starting = cluster.owned.map.values().filter(|other| other.record.phase == Phase::Starting);
         starting.filter(|other| now < other.start_at + SLOW_START).count() >= MAX_STARTS
             || own.spec().is_some_and(|spec| spec.depends_on.iter().any(is_awaited))
+    }
+
+    /// True if a service's data has just arrived, and more services wait for their start than can start at a time.
+    pub(crate) fn delays_copy(&self, cluster: Snapshot<'_>, service: &ServiceKey, now: Instant) -> bool {
+        let Snapshot { me, view, .. } = cluster;
+        let awaits_start = |service: &&ServiceKey| {
+            let mut here = view.of_service(service).filter(|(node, ..)| *node == me);
+            view.services().get(*service).is_some_and(|it| matches!(it.service.mode, Mode::Replicated(1..)))
+                && here.all(|(.., alloc)| matches!(alloc.phase, Phase::Pending | Phase::Starting))
+        };
+        self.0.get(service).is_some_and(|at| now < *at + COPY_DELAY)
+            && self.0.keys().filter(awaits_start).count() > MAX_STARTS
     }
 
     /// The allocations that wait for their first start, in the order of their turns.

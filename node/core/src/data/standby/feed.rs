@@ -88,6 +88,10 @@ impl Tick<'_> {
         orders.any(|(id, order)| order.group == self.plan.id && order.to == node && self.mover.has_caught_up(*id))
     }
 
+    fn waits_for_starts(&self) -> bool {
+        self.plan.set.services.iter().any(|service| self.mover.arrivals.delays_copy(self.cluster, service, self.now))
+    }
+
     fn has_heard_majority(&self) -> bool {
         let Snapshot { view, gossip, .. } = self.cluster;
         let members = || view.nodes().keys().filter(|node| gossip.roster().admits(**node));
@@ -434,7 +438,11 @@ impl Feed {
         if self.stream.take_if(|stream| !is_wanted(stream)).is_some() {
             tick.commands.push(CopyCommand::Stop(*id));
         }
-        if let Some((to, transfer)) = wanted.filter(|_| self.stream.is_none() && self.retry_at <= tick.now) {
+        if let Some((to, transfer)) = wanted
+            && self.stream.is_none()
+            && self.retry_at <= tick.now
+            && (self.holds_services() || !tick.waits_for_starts())
+        {
             *tick.attempts += 1;
             let attempt = *tick.attempts;
             tick.commands.push(CopyCommand::Feed { attempt, to, transfer: transfer.clone() });

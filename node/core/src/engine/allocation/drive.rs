@@ -297,6 +297,7 @@ impl Node {
             return;
         }
         let Some(own) = self.owned.map.get(&id) else { return };
+        let awaits_turn = self.mover.arrivals.holds(self.snapshot(), own, now);
         let has_room = || {
             let sum = self.owned.running().plus(&held(&own.record));
             self.owned.strays.is_empty()
@@ -305,7 +306,7 @@ impl Node {
         };
         let is_held = |spec| self.protector.holds(&self.view, &own.record.replica.service, spec, now);
         let may_start = (!own.is_leased() || self.lease_to_start(id, now).is_some())
-            && !self.mover.arrivals.holds(self.snapshot(), own, now)
+            && !awaits_turn
             && has_room()
             && !implicit::has_other_writer(self.snapshot(), id)
             && !own.spec().is_some_and(is_held)
@@ -318,6 +319,10 @@ impl Node {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let Some(peers) = peers else {
             own.start_at = now + LAZY_DELAY;
+            // The firewall then gets the addresses of all waiting containers in one change, before their turns.
+            if awaits_turn {
+                self.assign_address(id, now);
+            }
             return;
         };
         own.joined = peers;
