@@ -6,6 +6,8 @@ release=$PWD/target/release
 data_tests=(storage::)
 port_tests=(service_network::)
 route_tests=(https:: certificates:: tutorial::)
+# These scenarios need six nodes, and their cost grows with the square of the size.
+with_many_groups='failover-zone|failover-late-news'
 
 build_release() { cargo build --release --locked -p dunlin; }
 
@@ -229,7 +231,7 @@ step_api-fuzz() {
 # Simulates the scenarios of data and failover on 4 nodes
 step_sweep-data() {
   choose_binary
-  sweep 4 100 $(list_scenarios "$DUNLIN_BINARY" | grep -E '^(data|failover)-' | grep -vx failover-zone)
+  sweep 4 100 $(list_scenarios "$DUNLIN_BINARY" | grep -E '^(data|failover)-' | grep -vxE "$with_many_groups")
 }
 
 # Simulates random faults on 20 nodes
@@ -247,8 +249,8 @@ step_sweep-small() {
 # Simulates scenarios on 500 nodes
 step_sweep-large() {
   choose_binary
-  # `swarm` generates its runs for small clusters only. The cost of `failover-zone` grows with the square of the size.
-  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vx -e swarm -e failover-zone)
+  # `swarm` generates its runs for small clusters only.
+  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vxE "swarm|$with_many_groups")
 }
 
 # Simulates 200 nodes with 400 armed groups that lose a zone

@@ -401,6 +401,7 @@ impl Node {
                 self.acks.durable(seq);
                 self.tokens.durable(seq);
                 self.on_durable_for_leases(seq, now);
+                self.failover.on_durable(seq, now);
                 self.on_claims_durable(seq, now, out);
             }
             GossipEvent::Stored { hlc, by } => self.acks.stored(by, hlc),

@@ -51,7 +51,7 @@ use container::task::ContainerTask;
 use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec};
 use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy};
+use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy, Workload};
 use dunlin_host::gpus::Gpu;
 use files::AllocDirs;
 use futures_util::StreamExt;
@@ -248,6 +248,19 @@ impl Drivers {
                     let outcome = shared.probe(alloc, &probe, target, timeout).await;
                     shared.emit(DriverEvent::Probed { alloc, token, outcome }).await;
                 });
+            }
+        }
+    }
+
+    /// Creates this host's network and fetches the workloads' shipped files. A start repeats a step that has failed.
+    pub async fn prepare_starts(&self, workloads: &[Workload]) {
+        let engine = &self.shared.engine;
+        if let Err(why) = engine.prepare_network().await {
+            tracing::debug!(why, "cannot create the network ahead of a takeover");
+        }
+        for workload in workloads {
+            if let Err(failure) = engine.fetch_files(workload).await {
+                tracing::debug!(?failure, "cannot fetch shipped files ahead of a takeover");
             }
         }
     }

@@ -101,6 +101,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("failover-cut-off", include_str!("../../scenarios/failover-cut-off.yaml")),
     ("failover-harmless", include_str!("../../scenarios/failover-harmless.yaml")),
     ("failover-lag", include_str!("../../scenarios/failover-lag.yaml")),
+    ("failover-late-news", include_str!("../../scenarios/failover-late-news.yaml")),
     ("failover-arming", include_str!("../../scenarios/failover-arming.yaml")),
     ("failover-slow-voter", include_str!("../../scenarios/failover-slow-voter.yaml")),
     ("failover-outvoted", include_str!("../../scenarios/failover-outvoted.yaml")),

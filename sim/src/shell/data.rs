@@ -247,6 +247,7 @@ impl World {
                 | CopyCommand::SaveAges(_)
                 | CopyCommand::SaveHorizon(_)
                 | CopyCommand::Prepare { .. }
+                | CopyCommand::PrepareStarts(_)
                 | CopyCommand::WriteNotes { .. },
             ) => return,
         }

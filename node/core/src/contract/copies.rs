@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, PointKind, VolumeName,
+    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, PointKind, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Wall};
 
@@ -30,6 +30,8 @@ pub enum CopyCommand {
     Stop(GroupId),
     /// Looks at this node's copy of a group. The shell reports [`CopyReport::Inspected`].
     Inspect(GroupId),
+    /// Does the parts of these workloads' starts that touch no data. The shell reports nothing.
+    PrepareStarts(Vec<Workload>),
     /// Writes to the disk how recent this node's copies of these groups are. The shell reports nothing.
     SaveAges(Vec<GroupId>),
     /// Has a standby fetch images and look for host paths. The shell reports [`Concern::NoImage`] or its end.

@@ -24,7 +24,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 use guards::Guards;
 use home::Duty;
 pub use takeover::MAX_LOSS;
-use takeover::Watch;
+use takeover::{Contact, Watch};
 
 use crate::allocation::{OwnAllocation, earliest};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, DriverCommand};
@@ -144,6 +144,7 @@ pub(crate) struct Failover {
     duties: BTreeMap<GroupId, Duty>,
     guards: Guards,
     watches: BTreeMap<GroupId, Watch>,
+    contact: Contact,
     /// Set once the agent is about to stop.
     departure: Option<Departure>,
     /// The last write. The view shows it only once it is on the disk.
@@ -161,6 +162,7 @@ impl Failover {
             duties: BTreeMap::new(),
             guards: Guards::default(),
             watches: BTreeMap::new(),
+            contact: Contact::NONE,
             departure: None,
             writing: None,
             due: view.has_failover().then_some(now),
@@ -193,6 +195,13 @@ impl Failover {
 
     pub(crate) const fn record_write(&mut self, seq: PersistSeq) {
         self.writing = Some(seq);
+    }
+
+    /// Records that writes are on the disk. The other groups of a lost host have waited for that.
+    pub(crate) fn on_durable(&mut self, seq: PersistSeq, now: Instant) {
+        if self.writing.take_if(|writing| *writing <= seq).is_some() && !self.watches.is_empty() {
+            self.wake(now);
+        }
     }
 
     pub(crate) fn on_copy(&mut self, group: GroupId, copy: Option<CopyAtRest>, now: Instant) {
@@ -317,6 +326,7 @@ impl Failover {
         if self.plan_at <= now {
             self.plan(situation, must_wait, wall, &mut effects);
         }
+        self.contact.update(tenures, now);
         let standbys = self.standbys.get_or_insert_default();
         let own = view.successions().of_node(cluster.me);
         let known = standbys.keys().chain(self.duties.keys()).chain(self.watches.keys());
@@ -336,7 +346,7 @@ impl Failover {
             if let Some(wish) = duty.update(&mut tick, standby.as_ref(), &self.guards) {
                 effects.wishes.insert(id, wish);
                 self.duties.insert(id, duty);
-            } else if let Some(wish) = watch.update(&mut tick) {
+            } else if let Some(wish) = watch.update(&mut tick, self.contact) {
                 effects.wishes.insert(id, wish);
                 self.watches.insert(id, watch);
             }

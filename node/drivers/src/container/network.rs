@@ -179,6 +179,16 @@ impl Engine {
         Ok(())
     }
 
+    /// Creates the Docker network of this host's first subnet, if the host has one.
+    pub(crate) async fn prepare_network(&self) -> Result<(), String> {
+        let (Ok(link), Ok(docker)) = (self.link(), self.client()) else { return Ok(()) };
+        let map = link.applied.borrow().clone();
+        let Some(subnet) = map.and_then(|map| map.hosts.get(&link.node)?.subnets.first().copied()) else {
+            return Ok(());
+        };
+        self.provide_network(&docker, subnet).await.map(drop)
+    }
+
     /// Returns the name of a subnet's Docker network, which it creates if need be.
     async fn provide_network(&self, docker: &Docker, subnet: Ipv4Net) -> Result<String, String> {
         let link = self.link()?;
@@ -188,12 +198,15 @@ impl Engine {
             return Ok(name);
         }
         let refused = |error: Error| format!("cannot create network {name}: {}", describe_error(&error));
-        let (found, version) =
-            tokio::join!(call(docker.inspect_network(&name, None::<InspectNetworkOptions>)), call(docker.version()));
-        let needs_mode = needs_gateway_mode(&version.map_err(refused)?.version.unwrap_or_default());
+        let found = call(docker.inspect_network(&name, None::<InspectNetworkOptions>)).await;
+        let options = found.as_ref().ok().and_then(|network| network.options.as_ref());
+        let has_mode = options.is_some_and(|all| all.contains_key(GATEWAY_MODE.0));
+        // The engine runs several programs to tell its version.
+        let needs_mode = !has_mode
+            && needs_gateway_mode(&call(docker.version()).await.map_err(refused)?.version.unwrap_or_default());
         let is_missing = match found {
             // Options are fixed at creation, so recreate the network. That fails while it has containers.
-            Ok(old) if needs_mode && !old.options.as_ref().is_some_and(|all| all.contains_key(GATEWAY_MODE.0)) => {
+            Ok(_) if needs_mode => {
                 let removed = call(docker.remove_network(&name)).await;
                 removed.inspect_err(|error| tracing::warn!(name, %error, "{OUTDATED}")).is_ok()
             }

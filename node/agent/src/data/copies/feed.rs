@@ -97,6 +97,9 @@ impl Agent {
             CopyCommand::Prepare { group, attempt, to, images, paths } => {
                 tokio::spawn(Feed { copier, standby: self.peer(to), group, attempt }.prepare_standby(images, paths));
             }
+            CopyCommand::PrepareStarts(workloads) => {
+                tokio::spawn(async move { copier.drivers.prepare_starts(&workloads).await });
+            }
             CopyCommand::WriteNotes { folders, to } => {
                 tokio::spawn(async move {
                     if let Err(error) = copier.drivers.write_notes(&folders, &copier.host, &to).await {

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::model::{Arming, Home, Succession};
+use dunlin_gossip::model::{Arming, Home, Succession, Workload};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Tick;
@@ -14,8 +14,8 @@ use super::conditions::{MAX_TAKEOVERS, check_takeover, is_in_force};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, Promotion};
 use crate::data::homes::{all_homes, batch_of};
 use crate::data::moves::orders::order_promotion;
-use crate::lease::tenure::Wish;
-use crate::lease::terms::{HELD, LEASE, STOP_AHEAD};
+use crate::lease::tenure::{Tenure, Tenures, Wish};
+use crate::lease::terms::{HELD, LEASE, RENEW, STOP_AHEAD};
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
 
@@ -33,6 +33,27 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const INSPECTION_PAUSE: Duration = Duration::from_secs(2);
 /// The pause before a standby that cannot take over checks again.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+
+/// The time in which a majority has renewed this node's own leases without a gap. The node was not cut off in it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Contact {
+    since: Instant,
+    /// When a missing renewal becomes a gap.
+    until: Instant,
+}
+
+impl Contact {
+    pub(super) const NONE: Self = Self { since: Instant::ZERO, until: Instant::ZERO };
+
+    pub(super) fn update(&mut self, tenures: &Tenures, now: Instant) {
+        if self.until <= now {
+            self.since = now;
+        }
+        if let Some(expiry) = tenures.values().filter(|tenure| tenure.is_held(now)).map(Tenure::until).max() {
+            self.until = expiry - HELD + RENEW + SILENCE;
+        }
+    }
+}
 
 /// The state of a standby whose home is silent.
 #[derive(Clone, Debug)]
@@ -68,7 +89,7 @@ impl Watch {
     }
 
     /// Returns none if this node is not the standby, or the home is well.
-    pub(super) fn update(&mut self, tick: &mut Tick<'_>) -> Option<Wish> {
+    pub(super) fn update(&mut self, tick: &mut Tick<'_>, contact: Contact) -> Option<Wish> {
         let cluster = tick.situation.cluster;
         let now = tick.situation.now;
         let record = tick.record.filter(|record| record.standby() == Some(cluster.me))?;
@@ -79,7 +100,17 @@ impl Watch {
             return None;
         }
         let idle = tick.tenure.and_then(|tenure| tenure.idle_for(now));
-        let is_late = idle.is_some_and(|idle| !core::mem::replace(&mut self.has_heard, true) && idle > LATE_NEWS);
+        let mut is_late = false;
+        if let Some(idle) = idle
+            && !core::mem::replace(&mut self.has_heard, true)
+        {
+            if now.since(contact.since) > idle {
+                self.not_before = now;
+                self.inspect_at = now;
+            } else {
+                is_late = idle > LATE_NEWS;
+            }
+        }
         if (is_late || now.since(self.heard_at) > SILENCE) && !planted(Bug::StandbyImpatient) {
             self.not_before = now + PATIENCE;
         }
@@ -91,6 +122,9 @@ impl Watch {
         if self.inspect_at <= now && idle >= SHORTEST_WATCH {
             self.inspect_at = now + INSPECTION_PAUSE;
             tick.effects.copy_commands.push(CopyCommand::Inspect(tick.id));
+            if self.copy.is_none() {
+                tick.effects.copy_commands.push(CopyCommand::PrepareStarts(list_workloads(cluster, record)));
+            }
         }
         let mut free_at = self.not_before.max(now + LEASE.saturating_sub(idle));
         // A home that has fed the copy since this node's boot did not lose power together with it.
@@ -170,6 +204,13 @@ impl Watch {
             tick.effects.events.push(DesiredEvent::TakeoverRefused { volumes, home, why });
         }
     }
+}
+
+/// The workloads that a takeover would start.
+fn list_workloads(cluster: Snapshot<'_>, record: &Succession) -> Vec<Workload> {
+    let services = cluster.view.data_set(record.home, record.members.keys()).services;
+    let current = services.iter().filter_map(|service| cluster.view.services().get(service));
+    current.map(|it| it.service.spec.workload.clone()).collect()
 }
 
 /// The writes that confirm this node's homes against those of a move. The old home may have written these just before
