@@ -174,7 +174,7 @@ impl Sender {
             writers,
             progress,
             sources: Vec::new(),
-            watcher: Watcher::new().ok(),
+            watcher: Some(Watcher::default()),
             recorder: None,
             block_size: 0,
             number: 0,

@@ -83,8 +83,13 @@ impl Round<'_> {
     }
 
     /// Watches a folder. If that fails, each later round walks all roots.
-    pub(super) fn watch(&mut self, root: usize, path: &Path, folder: &Entry) {
-        self.watcher.take_if(|watcher| watcher.add(root, path, folder).is_err());
+    pub(super) fn watch(&mut self, root: usize, path: &Path, folder: &Entry, label: &Path) {
+        if let Some(watcher) = self.watcher
+            && let Err(error) = watcher.add(root, path, folder)
+        {
+            tracing::warn!(path = ?label, %error, "cannot watch a folder, so its copy lags if it has many files");
+            *self.watcher = None;
+        }
     }
 
     pub(super) fn forget(&mut self, root: usize, path: &Path) {

@@ -168,11 +168,11 @@ impl Source {
         let is_other_folder = std::mem::replace(&mut copied.inode, inode) != inode;
         let sent = copied.attributes;
         let must_list = hint > Hint::Touched || is_other_folder;
+        let label = self.path.join(path);
         if must_list {
-            round.watch(self.number, path, folder);
+            round.watch(self.number, path, folder, &label);
         }
         // The attributes are read once the folder is watched, so that no change falls in between.
-        let label = self.path.join(path);
         let folder = folder.open(Path::new("")).at(&label)?;
         let attributes = Attributes::read(&folder).at(&label)?;
         let digest = attributes.digest(&folder);

@@ -1,7 +1,9 @@
 //! Names the entries that have changed, by fanotify. Each folder has a mark of its own, so other data on the same file
 //! system sends no events. The kernel merges repeated events, and they wait there until a cut asks for them.
+//!
+//! Each device has a queue of its own, because the kernel lets no Btrfs subvolume share one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -50,9 +52,18 @@ pub(super) struct Events {
     pub(super) has_overflowed: bool,
 }
 
+/// The fanotify group of one file system or subvolume.
 #[derive(Debug)]
+struct Queue {
+    file: File,
+    /// The index of a root on its file system.
+    root: usize,
+}
+
+#[derive(Debug, Default)]
 pub(super) struct Watcher {
-    queue: File,
+    /// The queue of each device.
+    queues: BTreeMap<u64, Queue>,
     folders: BTreeMap<Handle, (usize, PathBuf)>,
     /// The handles of each root's folders.
     handles: BTreeMap<usize, BTreeMap<PathBuf, Handle>>,
@@ -67,20 +78,28 @@ fn own(descriptor: libc::c_long) -> io::Result<File> {
     Ok(unsafe { File::from_raw_fd(descriptor as i32) })
 }
 
-impl Watcher {
+impl Queue {
     /// Fails before Linux 5.9, without root, and beyond `fs.fanotify.max_user_groups`.
-    pub(super) fn new() -> io::Result<Self> {
+    fn open(root: usize) -> io::Result<Self> {
         let reports = libc::FAN_REPORT_DFID_NAME | libc::FAN_REPORT_FID;
         let flags = libc::FAN_CLOEXEC | libc::FAN_NONBLOCK | libc::FAN_UNLIMITED_MARKS | reports;
         // SAFETY: the call takes no pointer.
-        let queue = own(unsafe { libc::fanotify_init(flags, 0) }.into())?;
-        Ok(Self { queue, folders: BTreeMap::new(), handles: BTreeMap::new() })
+        let file = own(unsafe { libc::fanotify_init(flags, 0) }.into())?;
+        Ok(Self { file, root })
     }
+}
 
-    /// Watches the entries of a folder.
+impl Watcher {
+    /// Watches the entries of a folder. Before Linux 6.8, that fails in a Btrfs subvolume.
     pub(super) fn add(&mut self, root: usize, path: &Path, folder: &Entry) -> io::Result<()> {
+        let queue = match self.queues.entry(folder.metadata.dev()) {
+            btree_map::Entry::Occupied(known) => known.into_mut(),
+            btree_map::Entry::Vacant(new) => new.insert(Queue::open(root)?),
+        };
+        // The number of a deleted subvolume's device can return on another file system.
+        queue.root = root;
+        let queue = queue.file.as_raw_fd();
         let folder = folder.open_for_reading()?;
-        let queue = self.queue.as_raw_fd();
         // SAFETY: both descriptors are open, and the path may be null.
         if unsafe { libc::fanotify_mark(queue, libc::FAN_MARK_ADD, EVENTS, folder.as_raw_fd(), std::ptr::null()) } < 0 {
             return Err(io::Error::last_os_error());
@@ -108,35 +127,15 @@ impl Watcher {
     }
 
     pub(super) fn has_events(&self) -> bool {
-        rustix::io::ioctl_fionread(&self.queue).is_ok_and(|bytes| bytes > 0)
+        self.queues.values().any(|queue| rustix::io::ioctl_fionread(&queue.file).is_ok_and(|bytes| bytes > 0))
     }
 
     /// Takes all events that have been queued before this call.
     pub(super) fn drain(&mut self, roots: &[Entry]) -> io::Result<Events> {
         let mut events = Events::default();
-        let mut files: BTreeMap<Handle, Hint> = BTreeMap::new();
-        let mut buffer = vec![0; 64 * MAX_EVENT];
-        loop {
-            let length = match self.queue.read(&mut buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-                read => read?,
-            };
-            let mut rest = &buffer[..length];
-            while let Some(size) = rest.first_chunk().map(|size| u32::from_ne_bytes(*size) as usize) {
-                let event = rest.split_off(..size.max(METADATA)).ok_or(io::ErrorKind::InvalidData)?;
-                self.parse(event, &mut events, &mut files).ok_or(io::ErrorKind::InvalidData)?;
-            }
-            if length + MAX_EVENT < buffer.len() {
-                break;
-            }
-        }
-        for root in roots.iter().filter(|root| root.metadata.is_dir()) {
-            if files.is_empty() {
-                break;
-            }
-            let mount = root.open_for_reading()?;
-            let fsid = read_fsid(&mount)?;
-            for (handle, hint) in files.extract_if(.., |handle, _| handle[..FSID] == fsid) {
+        for queue in self.queues.values() {
+            let mount = roots[queue.root].open_for_reading()?;
+            for (handle, hint) in self.read_queue(&queue.file, &mut events)? {
                 // A file that has been deleted cannot be opened.
                 if let Ok(file) = open_handle(&mount, &handle[FSID..]).and_then(|file| file.metadata()) {
                     events.files.insert(inode_of((file.dev(), file.ino())), hint);
@@ -144,6 +143,26 @@ impl Watcher {
             }
         }
         Ok(events)
+    }
+
+    /// Adds the names in a queue to `events`, and returns the handles of the files that have changed.
+    fn read_queue(&self, mut queue: &File, events: &mut Events) -> io::Result<BTreeMap<Handle, Hint>> {
+        let mut files: BTreeMap<Handle, Hint> = BTreeMap::new();
+        let mut buffer = vec![0; 64 * MAX_EVENT];
+        loop {
+            let length = match queue.read(&mut buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                read => read?,
+            };
+            let mut rest = &buffer[..length];
+            while let Some(size) = rest.first_chunk().map(|size| u32::from_ne_bytes(*size) as usize) {
+                let event = rest.split_off(..size.max(METADATA)).ok_or(io::ErrorKind::InvalidData)?;
+                self.parse(event, events, &mut files).ok_or(io::ErrorKind::InvalidData)?;
+            }
+            if length + MAX_EVENT < buffer.len() {
+                return Ok(files);
+            }
+        }
     }
 
     fn parse(&self, event: &[u8], events: &mut Events, files: &mut BTreeMap<Handle, Hint>) -> Option<()> {

@@ -9,7 +9,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags};
 use super::*;
 
 /// Runs a test on a thread whose mounts end with it.
-fn with_own_mounts(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
+pub(super) fn with_own_mounts(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
     if lacks_root(name) {
         return;
     }
@@ -25,7 +25,7 @@ fn with_own_mounts(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
     });
 }
 
-fn mount_tmpfs(path: &Path, options: &CStr) {
+pub(super) fn mount_tmpfs(path: &Path, options: &CStr) {
     rustix::mount::mount("tmpfs", path, "tmpfs", MountFlags::empty(), options).unwrap();
 }
 

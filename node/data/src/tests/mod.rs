@@ -6,6 +6,7 @@ mod cuts;
 mod deletions;
 mod disks;
 mod exact;
+mod file_systems;
 mod manifests;
 pub(crate) mod model;
 
