@@ -23,7 +23,7 @@ const MAX_EXTENDED: usize = 65_536;
 /// The beginnings of names that belong to the host or its file system. XFS lists each ACL again under the last.
 const NOT_CARRIED: [&[u8]; 4] = [MARK.as_bytes(), b"security.selinux", b"btrfs.", b"trusted.SGI_ACL_"];
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Attributes {
     pub(crate) user: u32,
     pub(crate) group: u32,

@@ -37,6 +37,11 @@ impl FileSystem {
         matches!(self.0, EXT4 | XFS | BTRFS)
     }
 
+    /// True if it may clone a file within a freeze. OpenZFS refuses a dirty file, or waits for its pool's next sync.
+    pub(crate) const fn may_clone(self) -> bool {
+        matches!(self.0, XFS | BTRFS)
+    }
+
     /// The most names that one file can have.
     pub(crate) const fn max_names(self) -> u64 {
         match self.0 {

@@ -2,9 +2,10 @@
 //!
 //! A cut is made in *rounds*. Each round collects hints, and sends the blocks that differ from the copy. The first ones
 //! run beside the application and send the bulk. The last one runs while all writers are frozen, and only fills a
-//! spool in memory, so that it never waits for the network.
+//! spool in memory, so that it never waits for the network. The files that it has cloned are read after the freeze.
 
 mod check;
+mod clones;
 mod content;
 mod index;
 mod open_files;
@@ -47,6 +48,8 @@ const SETTLING: Duration = Duration::from_secs(2);
 const QUIET: Duration = Duration::from_secs(6);
 /// Files of this size are followed by write events while they are busy.
 const LARGE: u64 = 4 << 20;
+/// Files of this size are cloned in a freeze, unless they are followed.
+const WORTH_CLONING: u64 = 16 << 20;
 /// The changes that wait for a cut may have this many bytes more than twice the data.
 const MAX_BACKLOG: u64 = 2 << 30;
 
@@ -79,7 +82,7 @@ pub struct Original {
 }
 
 /// The result of an attempt to make a cut.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CutOutcome {
     /// The moment whose state the receiver now has on its disk. None if the freeze was too short for the changes.
     pub moment: Option<Instant>,
@@ -87,6 +90,8 @@ pub struct CutOutcome {
     pub is_empty: bool,
     /// The time for which the writers were frozen.
     pub frozen_for: Duration,
+    /// The time that it took to read and send the clones of files after the freeze.
+    pub clones_took: Duration,
     /// Why the receiver could not save its last point of history.
     pub history_error: Option<String>,
 }
@@ -100,6 +105,11 @@ pub struct Progress {
     /// How often a file was read only where write events said.
     #[cfg(test)]
     pub(crate) reads_by_range: AtomicU64,
+    #[cfg(test)]
+    pub(crate) reads_of_clones: AtomicU64,
+    /// Plants a bug: the sender reads the originals after the freeze.
+    #[cfg(test)]
+    pub(crate) ignores_clones: AtomicBool,
 }
 
 impl Progress {
@@ -148,6 +158,7 @@ pub struct Sender {
     passes: [Pass; 2],
     check: Check,
     pub(crate) follows_from: Option<u64>,
+    pub(crate) clones_from: u64,
     pub(crate) settling: Duration,
     pub(crate) quiet: Duration,
 }
@@ -190,6 +201,7 @@ impl Sender {
             // The first cut compares everything.
             check: Check::Ended { was_asked: false },
             follows_from: Some(LARGE),
+            clones_from: WORTH_CLONING,
             settling: SETTLING,
             quiet: QUIET,
         };
@@ -224,7 +236,7 @@ impl Sender {
     /// # Errors
     /// A file cannot be read, or the receiver fails.
     pub fn send_changes(&mut self) -> Result<(), CopyError> {
-        self.run_round(None).and_then(|_| self.channel.flush()).map_err(|error| self.give_up(error))
+        self.run_round(None, false).and_then(|_| self.channel.flush()).map_err(|error| self.give_up(error))
     }
 
     /// Returns once the receiver has written the files of its copy to the disk.
@@ -262,11 +274,12 @@ impl Sender {
     }
 
     fn try_cut(&mut self) -> Result<CutOutcome, CopyError> {
-        let mut outcome = CutOutcome { moment: None, is_empty: false, frozen_for: Duration::ZERO, history_error: None };
+        let mut outcome = CutOutcome::default();
         let mut previous = Duration::MAX;
         let mut moment = loop {
             let began = Instant::now();
-            self.run_round(None)?;
+            // After a failed freeze, the changes must not wait for a clone that may fail too.
+            self.run_round(None, !self.has_failed)?;
             self.channel.flush()?;
             let took = began.elapsed();
             outcome.is_empty = self.is_committed && !self.sources.iter().any(Source::needs_freeze);
@@ -278,10 +291,11 @@ impl Sender {
         if !outcome.is_empty {
             let began = self.writers.freeze().map_err(CopyError::Writers)?;
             moment = Instant::now();
-            let is_complete = began.map_or(Ok(false), |began| self.run_round(Some(began + FREEZE_LIMIT)));
+            let is_complete = began.map_or(Ok(false), |began| self.run_round(Some(began + FREEZE_LIMIT), true));
             let has_held = self.writers.thaw();
             outcome.frozen_for = began.map_or(FREEZE_LIMIT, |began| began.elapsed().min(FREEZE_LIMIT));
             self.has_failed = !(is_complete? && has_held);
+            outcome.clones_took = self.send_clones()?;
             if self.has_failed {
                 self.is_committed = false;
                 let is_hopeless = self.backlog > 2 * self.count_bytes() + MAX_BACKLOG;
@@ -300,6 +314,14 @@ impl Sender {
         }
         self.log_cut();
         Ok(CutOutcome { moment: Some(moment), history_error: self.history_error.clone(), ..outcome })
+    }
+
+    /// Returns the time that it has taken.
+    fn send_clones(&mut self) -> Result<Duration, CopyError> {
+        let began = Instant::now();
+        let (mut round, sources) = self.begin_round(None);
+        sources.iter_mut().try_for_each(|source| source.send_clones(&mut round))?;
+        Ok(began.elapsed())
     }
 
     fn log_cut(&mut self) {
@@ -328,7 +350,7 @@ impl Sender {
             }
         }
         let moment = Instant::now();
-        self.run_round(None)?;
+        self.run_round(None, false)?;
         if has_head_start {
             self.read_done()?;
         }
@@ -357,6 +379,7 @@ impl Sender {
         let round = Round {
             channel: &mut self.channel,
             follows_from: self.follows_from.filter(|_| self.watcher.is_some()),
+            clones_from: None,
             watcher: &mut self.watcher,
             recorder: &mut self.recorder,
             progress: &self.progress,
@@ -374,14 +397,15 @@ impl Sender {
     }
 
     /// Returns false if the deadline of the freeze has come first.
-    fn run_round(&mut self, deadline: Option<Instant>) -> Result<bool, CopyError> {
+    fn run_round(&mut self, deadline: Option<Instant>, uses_clones: bool) -> Result<bool, CopyError> {
+        let clones_from = uses_clones.then_some(self.clones_from);
         let began = SystemTime::now();
         let open_files = open_files::find(&self.writers.list().map_err(CopyError::Writers)?);
         let (round, sources) = self.begin_round(deadline);
         for followed in sources.iter_mut().filter(|_| deadline.is_some()).flat_map(|it| it.followed.values_mut()) {
             followed.on_freeze();
         }
-        let is_complete = Round { open_files, began, ..round }.run(sources)?;
+        let is_complete = Round { clones_from, open_files, began, ..round }.run(sources)?;
         self.is_committed &= self.backlog == 0 && !self.sources.iter().any(Source::has_unsent);
         Ok(is_complete)
     }
@@ -447,13 +471,7 @@ impl Sender {
             file_system.check_local(path)?;
             self.number = self.number.max(read_mark(&root).ok().flatten().map_or(0, |mark| mark.number));
             sizes.push(measure(&root, path, |_| self.progress.advance(0))?);
-            self.sources.push(Source::new(
-                number,
-                path.clone(),
-                lineage.clone(),
-                &root,
-                file_system.has_reliable_stamps(),
-            ));
+            self.sources.push(Source::new(number, path.clone(), lineage.clone(), &root, file_system));
         }
         self.measured.0 = sizes.iter().sum();
         self.progress.total.store(self.measured.0, Ordering::Relaxed);

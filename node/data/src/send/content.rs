@@ -1,17 +1,18 @@
 //! Sends the blocks of a regular file that differ from its copy. It reads the whole file, unless write events name the
-//! ranges that were written.
+//! ranges that were written. A freeze only clones a large file, if its file system can do that.
 
 use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::Round;
-use super::index::{Content, inode_of};
+use super::clones::start_writeback;
+use super::index::{Content, Inode, inode_of};
 use super::open_files::Access;
 use super::source::Source;
 use super::watcher::Hint;
 use crate::attributes::Attributes;
-use crate::blocks::{Block, Blocks};
+use crate::blocks::{Block, Blocks, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::tree::{Entry, Identity, stamp_of};
 use crate::wire::{Command, Kind};
@@ -23,6 +24,8 @@ const MAX_FOLLOWED: usize = 256;
 const IDLE: Duration = Duration::from_secs(600);
 /// A followed file of this size is not read whole in the first freeze that asks for it, but right after that freeze.
 const TOO_LARGE_TO_FREEZE: u64 = 32 << 20;
+/// The most files of a root that one freeze clones. Each takes a descriptor.
+const MAX_CLONES: usize = 128;
 const ALL: Range<u32> = 0..u32::MAX;
 
 /// The part of a followed file that may differ from its copy.
@@ -99,6 +102,18 @@ fn merge(mut ranges: Vec<Range<u32>>) -> Vec<Range<u32>> {
         touches
     });
     ranges
+}
+
+/// A file as a round has found it, and a reader of that file or of its clone.
+#[derive(Debug)]
+pub(super) struct FileState {
+    reader: Blocks,
+    size: u64,
+    attributes: Attributes,
+    digest: u64,
+    inode: Inode,
+    stamp: u64,
+    is_settled: bool,
 }
 
 /// The changes of one file. It is opened on the receiver before the first.
@@ -181,7 +196,21 @@ impl Source {
         }
     }
 
-    /// Updates the copy of a file that the index has.
+    fn should_clone(&self, round: &Round<'_>, path: &Path, file: &Entry) -> bool {
+        round.clones_from.is_some_and(|size| count_bytes(file) >= size)
+            && !self.followed.contains_key(path)
+            && self.deferred.len() + self.clones.len() < MAX_CLONES
+            && self.cloner.accepts(file)
+    }
+
+    /// True if a freeze is due, and would read the file again. A new file is not deferred, because it takes long.
+    fn should_defer(&self, round: &Round<'_>, path: &Path, file: &Entry) -> bool {
+        let Some(copied) = self.index.get(path).filter(|copied| copied.stamp != 0) else { return false };
+        let is_freeze_due = copied.stamp != stamp_of(file) || *round.backlog > 0;
+        round.deadline.is_none() && is_freeze_due && !round.is_settled(file)
+    }
+
+    /// Updates the copy of a file that the index has, or leaves that to [`Self::send_clones`].
     pub(super) fn send_file(
         &mut self,
         round: &mut Round<'_>,
@@ -190,7 +219,14 @@ impl Source {
         hint: Hint,
     ) -> Result<(), CopyError> {
         self.update_following(round, path, file, hint);
+        self.clones.remove(path);
         let label = self.path.join(path);
+        let should_clone = self.should_clone(round, path, file);
+        if should_clone && self.should_defer(round, path, file) {
+            self.deferred.insert(path.to_owned());
+            return start_writeback(file).at(&label);
+        }
+
         let size = file.metadata.len();
         let count = u32::try_from(size.div_ceil(round.block_size)).unwrap_or(u32::MAX);
         let mut ranges = vec![ALL];
@@ -209,18 +245,74 @@ impl Source {
             // A new size can cut the last block short.
             ranges.push(count.saturating_sub(1)..count);
         }
-        let ranges = merge(ranges);
+
         let attributes = Attributes::read(file).at(&label)?;
-        let digest = attributes.digest(file);
-        let mut reader = Blocks::open(file, round.block_size).at(&label)?;
-        let is_settled = self.has_reliable_stamps && round.is_settled(file);
+        let clone = match round.deadline {
+            Some(deadline) if should_clone => self.cloner.clone_file(file, &label, deadline),
+            _ => None,
+        };
+        let content = clone.as_ref().unwrap_or(file);
+        #[cfg(test)]
+        let content =
+            if round.progress.ignores_clones.load(std::sync::atomic::Ordering::Relaxed) { file } else { content };
+        let state = FileState {
+            reader: Blocks::open(content, round.block_size).at(&label)?,
+            size,
+            digest: attributes.digest(file),
+            attributes,
+            inode: inode_of(file.identity()),
+            stamp: stamp_of(file),
+            is_settled: self.file_system.has_reliable_stamps() && round.is_settled(file),
+        };
+        match clone {
+            Some(_) => self.keep_clone(round, path, state),
+            None => self.send_blocks(round, path, state, &merge(ranges), hint),
+        }
+    }
+
+    /// Keeps a clone for the end of the freeze. Until then, a writer that is not frozen may change or remove its file.
+    fn keep_clone(&mut self, round: &mut Round<'_>, path: &Path, state: FileState) -> Result<(), CopyError> {
+        let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
+        copied.inode = state.inode;
+        copied.is_settled = false;
+        // The receiver does not have a new file yet, and would fail to remove it.
+        if copied.attributes == 0 {
+            round.send(self.number, &Command::Open(path.into(), Kind::File { size: 0 }), &[])?;
+            round.send(self.number, &Command::Close(state.attributes.clone()), &[])?;
+        }
+        self.clones.insert(path.to_owned(), state);
+        Ok(())
+    }
+
+    /// Sends the files that the last freeze has cloned, and frees their clones.
+    pub(super) fn send_clones(&mut self, round: &mut Round<'_>) -> Result<(), CopyError> {
+        for (path, state) in std::mem::take(&mut self.clones) {
+            #[cfg(test)]
+            round.progress.reads_of_clones.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            self.send_blocks(round, &path, state, &[ALL], Hint::Written)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the blocks in these ranges that differ, and the attributes. If the round ends first, the hint stays.
+    fn send_blocks(
+        &mut self,
+        round: &mut Round<'_>,
+        path: &Path,
+        state: FileState,
+        ranges: &[Range<u32>],
+        hint: Hint,
+    ) -> Result<(), CopyError> {
+        let FileState { mut reader, size, attributes, digest, inode, stamp, is_settled } = state;
+        let label = self.path.join(path);
+        let count = u32::try_from(size.div_ceil(round.block_size)).unwrap_or(u32::MAX);
         let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
         let mut blocks = copied.content.take();
         blocks.truncate(blocks.partition_point(|block| block.index < count));
         let mut update =
             Update { round, root: self.number, open: Some(Command::Open(path.into(), Kind::File { size })) };
         let mut is_complete = true;
-        for range in &ranges {
+        for range in ranges {
             is_complete = is_complete && update.send_range(&mut reader, &label, range, &mut blocks)?;
         }
         if update.open.is_none() || copied.attributes != digest {
@@ -230,12 +322,12 @@ impl Source {
         if let Some(last) = blocks.last_mut().filter(|last| !is_complete && last.index + 1 == count) {
             last.hash = Block::UNKNOWN;
         }
-        let is_proven = copied.is_settled && copied.stamp == stamp_of(file) && !copied.rests_on_events;
+        let is_proven = copied.is_settled && copied.stamp == stamp && !copied.rests_on_events;
         copied.rests_on_events = ranges != [ALL] && !is_proven;
         copied.content = Content::of(blocks);
         copied.attributes = digest;
-        copied.inode = inode_of(file.identity());
-        copied.stamp = stamp_of(file);
+        copied.inode = inode;
+        copied.stamp = stamp;
         let is_unproven = self.followed.get(path).is_some_and(Followed::needs_freeze);
         copied.is_settled = is_settled && is_complete && !is_unproven;
         if !is_complete {

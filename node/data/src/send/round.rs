@@ -30,6 +30,8 @@ pub(super) struct Round<'a> {
     pub(super) backlog: &'a mut u64,
     pub(super) block_size: u64,
     pub(super) follows_from: Option<u64>,
+    /// The size from which files are cloned in a freeze, and left unread before it.
+    pub(super) clones_from: Option<u64>,
     pub(super) settling: Duration,
     /// The end of the freeze, if the writers are frozen.
     pub(super) deadline: Option<Instant>,
@@ -108,6 +110,9 @@ impl Round<'_> {
             }
         }
         for source in sources.iter_mut() {
+            for path in std::mem::take(&mut source.deferred) {
+                source.add_hint(path, Hint::Written);
+            }
             source.followed.retain(|_, followed| !followed.is_idle());
             let regular = source.followed.keys().cloned().chain(source.id.is_none().then(PathBuf::new));
             for path in regular.collect::<Vec<_>>() {

@@ -14,11 +14,13 @@ use dunlin_gossip::wire::codec;
 use super::Round;
 use dunlin_gossip::model::Lineage;
 
-use super::content::Followed;
+use super::clones::Cloner;
+use super::content::{FileState, Followed};
 use super::index::{Copied, Index, Inode, inode_of};
 use super::watcher::Hint;
 use crate::attributes::Attributes;
 use crate::error::{AtPath as _, CopyError};
+use crate::file_system::FileSystem;
 use crate::staging::CopyId;
 use crate::tree::{Entry, Identity, remove_below, stamp_of};
 use crate::wire::{Command, Kind, Shape};
@@ -61,12 +63,17 @@ pub(super) struct Source {
     pub(super) lineage: Option<Lineage>,
     /// Identifies the root, if it is a folder.
     pub(super) id: Option<CopyId>,
-    pub(super) has_reliable_stamps: bool,
+    pub(super) file_system: FileSystem,
     pub(super) index: Index,
     /// The entries that are still to be looked at.
     pub(super) hints: BTreeMap<PathBuf, Hint>,
     /// The large files whose writes are known by range.
     pub(super) followed: BTreeMap<PathBuf, Followed>,
+    pub(super) cloner: Cloner,
+    /// The files that the last round has not read, because the freeze will clone them.
+    pub(super) deferred: BTreeSet<PathBuf>,
+    /// The files that this freeze has cloned.
+    pub(super) clones: BTreeMap<PathBuf, FileState>,
     /// The entries that a check has found changed, each with a block that differs. A hint must explain that.
     pub(super) suspects: BTreeMap<PathBuf, Option<u32>>,
     /// The files with several names, for which the index has not been searched yet.
@@ -85,17 +92,20 @@ impl Source {
         path: PathBuf,
         lineage: Option<Lineage>,
         root: &Entry,
-        has_reliable_stamps: bool,
+        file_system: FileSystem,
     ) -> Self {
         Self {
             number,
+            cloner: Cloner::new(&path),
             path,
             lineage,
             id: root.metadata.is_dir().then(|| CopyId::of(&root.metadata)),
-            has_reliable_stamps,
+            file_system,
             index: Index::default(),
             hints: [(PathBuf::new(), Hint::Tree)].into(),
             followed: BTreeMap::new(),
+            deferred: BTreeSet::new(),
+            clones: BTreeMap::new(),
             suspects: BTreeMap::new(),
             newly_linked: BTreeSet::new(),
             names: BTreeMap::new(),
@@ -124,7 +134,7 @@ impl Source {
 
     /// True if only a freeze can confirm the cut, although nothing may have changed.
     pub(super) fn needs_freeze(&self) -> bool {
-        !self.suspects.is_empty() || self.followed.values().any(Followed::needs_freeze)
+        !self.suspects.is_empty() || !self.deferred.is_empty() || self.followed.values().any(Followed::needs_freeze)
     }
 
     /// Looks at the entries that have hints, until the round's budget is spent.
@@ -206,6 +216,8 @@ impl Source {
                 Some(entry) if entry.metadata.is_dir() || self.followed.contains_key(&child) => {
                     self.add_hint(child, Hint::Tree);
                 }
+                // Its own hint follows, and a second visit would clone or read it again.
+                Some(_) if self.hints.contains_key(&child) => {}
                 Some(entry) => self.visit_other(round, root, &child, &entry, Hint::Touched)?,
                 None => self.remove(round, root, &child)?,
             }
@@ -321,6 +333,7 @@ impl Source {
         }
         round.forget(self.number, path);
         remove_below(&mut self.followed, path);
+        remove_below(&mut self.clones, path);
         remove_below(&mut self.suspects, path);
         remove_below(&mut self.unsent_folders, path);
         remove_below(&mut self.unsent_links, path);

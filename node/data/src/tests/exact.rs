@@ -65,7 +65,8 @@ impl Writers for Process {
 
     fn thaw(&mut self) -> bool {
         self.is_frozen = false;
-        self.group.set_frozen(false).is_ok()
+        // These steps run while the sender reads its clones.
+        self.group.set_frozen(false).and_then(|()| self.grant_steps()).is_ok()
     }
 }
 
@@ -100,9 +101,9 @@ fn read_words(path: &Path) -> Vec<u64> {
 }
 
 /// A stream of cuts of the writer's folder.
-struct Trial {
+pub(super) struct Trial<'a> {
     sender: Sender,
-    hosts: Hosts,
+    hosts: &'a Hosts,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -113,15 +114,15 @@ enum Verdict {
     NeverExisted,
 }
 
-impl Trial {
-    fn start(follows_from: Option<u64>, is_consistent: bool) -> Self {
-        let mut hosts = Hosts::new();
+impl<'a> Trial<'a> {
+    pub(super) fn start(hosts: &'a mut Hosts, follows_from: Option<u64>, is_consistent: bool) -> Self {
         for folder in writer::FOLDERS {
             fs::create_dir(hosts.path("original").join(folder)).unwrap();
         }
         fs::write(hosts.path("notes"), writer::digest_folder(&BTreeMap::new(), |_| 0).to_ne_bytes()).unwrap();
-        let mut sender = hosts.connect_with(Process::start(&hosts, is_consistent));
+        let mut sender = hosts.connect_with(Process::start(hosts, is_consistent));
         sender.follows_from = follows_from;
+        sender.clones_from = 4 * BLOCK;
         Self { sender, hosts }
     }
 
@@ -130,7 +131,7 @@ impl Trial {
         loop {
             let noted = fs::metadata(self.hosts.path("notes")).unwrap().len() as usize / 8;
             let outcome = make_cut(&mut self.sender);
-            let digest = digest_copy(&self.hosts);
+            let digest = digest_copy(self.hosts);
             // The last state that was noted may not have begun yet.
             match read_words(&self.hosts.path("notes")).iter().rposition(|state| *state == digest) {
                 None => return Verdict::NeverExisted,
@@ -140,22 +141,38 @@ impl Trial {
             }
         }
     }
+
+    pub(super) fn assert_right_cuts(mut self, count: u32) {
+        for cut in 1..=count {
+            assert_eq!(self.judge_next_cut(), Verdict::Right, "cut {cut}");
+            if cut % 50 == 0 {
+                println!("{cut} right cuts, with {:?}", self.hosts.progress);
+            }
+            if cut % 8 == 0 {
+                self.sender.begin_check();
+                self.sender.check_some().unwrap();
+            }
+        }
+    }
+
+    pub(super) fn assert_wrong_cut(mut self) {
+        let right = (0..1_000).take_while(|_| self.judge_next_cut() != Verdict::NeverExisted).count();
+        println!("wrong after {right} right cuts");
+        assert!(right < 1_000);
+    }
+
+    /// Makes the sender read the originals in place of their clones.
+    pub(super) fn ignore_clones(self) -> Self {
+        self.hosts.progress.ignores_clones.store(true, Ordering::Relaxed);
+        self
+    }
 }
 
 /// Returns how often a file was read by its write events.
 fn assert_right_cuts(follows_from: Option<u64>, count: u32) -> u64 {
-    let mut trial = Trial::start(follows_from, true);
-    for cut in 1..=count {
-        assert_eq!(trial.judge_next_cut(), Verdict::Right, "cut {cut}");
-        if cut % 50 == 0 {
-            println!("{cut} right cuts, with {:?} reads by range", trial.hosts.progress.reads_by_range);
-        }
-        if cut % 8 == 0 {
-            trial.sender.begin_check();
-            trial.sender.check_some().unwrap();
-        }
-    }
-    trial.hosts.progress.reads_by_range.load(Ordering::Relaxed)
+    let mut hosts = Hosts::new();
+    Trial::start(&mut hosts, follows_from, true).assert_right_cuts(count);
+    hosts.progress.reads_by_range.load(Ordering::Relaxed)
 }
 
 /// The other tests of this module start it.
@@ -197,10 +214,9 @@ fn sender_without_consistency_makes_a_state_that_never_existed() {
     if lacks_root("sender_without_consistency_makes_a_state_that_never_existed") {
         return;
     }
-    let mut trial = Trial::start(None, false);
+    let mut hosts = Hosts::new();
+    let mut trial = Trial::start(&mut hosts, None, false);
     // With events, the last round repeats until the writer pauses.
     trial.sender.drop_watcher();
-    let right = (0..1_000).take_while(|_| trial.judge_next_cut() != Verdict::NeverExisted).count();
-    println!("wrong after {right} right cuts");
-    assert!(right < 1_000);
+    trial.assert_wrong_cut();
 }

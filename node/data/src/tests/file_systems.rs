@@ -2,22 +2,30 @@
 
 use std::process::Command;
 
+use rustix::fs::{IFlags, inotify};
+
 use super::disks::{mount_tmpfs, with_own_mounts};
+use super::exact::Trial;
 use super::*;
+use crate::write_events::ways::MappedFile;
 
 fn run(command: &mut Command) {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
+fn mount_new(folder: &Path, kind: &str) {
+    mount_tmpfs(folder, c"");
+    let image = folder.join("image");
+    File::create(&image).unwrap().set_len(512 << 20).unwrap();
+    run(Command::new(format!("mkfs.{kind}")).arg(&image));
+    run(Command::new("mount").arg("-oloop").arg(&image).arg(folder));
+}
+
 /// Runs a test whose original is on a new file system in memory. On Btrfs, it is a subvolume.
 pub(super) fn with_file_system(name: &str, kind: &str, test: impl FnOnce(&mut Hosts) + Send) {
     with_own_mounts(name, |hosts| {
-        mount_tmpfs(&hosts.path(""), c"");
-        let image = hosts.path("image");
-        File::create(&image).unwrap().set_len(512 << 20).unwrap();
-        run(Command::new(format!("mkfs.{kind}")).arg(&image));
-        run(Command::new("mount").arg("-oloop").arg(&image).arg(hosts.path("")));
+        mount_new(&hosts.path(""), kind);
         match kind {
             "btrfs" => create_subvolume(&hosts.path("original")),
             _ => fs::create_dir(hosts.path("original")).unwrap(),
@@ -66,5 +74,93 @@ fn sibling_and_nested_subvolumes_are_watched() {
             hosts.group_copy.apply_journal();
             assert_eq!(fs::read_to_string(hosts.path(copy)).unwrap(), "new", "{file}");
         }
+    });
+}
+
+fn count_clones(hosts: &Hosts) -> u64 {
+    hosts.progress.reads_of_clones.load(Ordering::Relaxed)
+}
+
+fn assert_right_cuts_by_clones(name: &str, count: u32) {
+    for (kind, follows_from) in [("btrfs", None), ("xfs", None), ("xfs", Some(8 * BLOCK))] {
+        with_file_system(name, kind, |hosts| {
+            Trial::start(hosts, follows_from, true).assert_right_cuts(count);
+            assert!(follows_from.is_some() || count_clones(hosts) > 0, "{kind}");
+        });
+    }
+}
+
+#[test]
+fn cuts_by_clones_are_states_that_existed() {
+    assert_right_cuts_by_clones("cuts_by_clones_are_states_that_existed", 20);
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn thousand_cuts_by_clones_are_states_that_existed() {
+    assert_right_cuts_by_clones("thousand_cuts_by_clones_are_states_that_existed", 1_000);
+}
+
+#[test]
+fn sender_that_ignores_its_clones_makes_a_state_that_never_existed() {
+    with_file_system("sender_that_ignores_its_clones_makes_a_state_that_never_existed", "btrfs", |hosts| {
+        Trial::start(hosts, None, true).ignore_clones().assert_wrong_cut();
+    });
+}
+
+#[test]
+fn sparse_mapped_file_without_copy_on_write_is_cloned_unseen() {
+    with_file_system("sparse_mapped_file_without_copy_on_write_is_cloned_unseen", "btrfs", |hosts| {
+        let file = write_blocks(&hosts.path("original/table"), 0);
+        rustix::fs::ioctl_setflags(&file, IFlags::NOCOW).unwrap();
+        file.write_all_at(b"end", 48 << 20).unwrap();
+        let mut mapped = MappedFile::new(&file);
+        mapped.write((16 << 20) - 3, b"in two steps");
+        let events = inotify::init(inotify::CreateFlags::CLOEXEC).unwrap();
+        let changes = inotify::WatchFlags::CREATE | inotify::WatchFlags::MODIFY;
+        inotify::add_watch(&events, hosts.path("original"), changes).unwrap();
+
+        let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+        sender.clones_from = BLOCK;
+        make_cut(&mut sender);
+        assert!(count_clones(hosts) > 0);
+        assert_eq!(rustix::io::ioctl_fionread(&events), Ok(0));
+        hosts.assert_same();
+        assert!(make_cut(&mut sender).is_empty);
+    });
+}
+
+#[test]
+fn file_is_cloned_until_its_disk_is_short_of_room() {
+    with_file_system("file_is_cloned_until_its_disk_is_short_of_room", "xfs", |hosts| {
+        let ballast = File::create(hosts.path("ballast")).unwrap();
+        let mut mapped = MappedFile::new(&write_blocks(&hosts.path("original/table"), 256));
+        let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+        sender.clones_from = BLOCK;
+        make_cut(&mut sender);
+        let clones = count_clones(hosts);
+        assert!(clones > 0);
+
+        let room = rustix::fs::fstatvfs(&ballast).unwrap();
+        let length = room.f_bavail * room.f_frsize - 400 * BLOCK;
+        rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
+        mapped.write(0, b"new");
+        make_cut(&mut sender);
+        assert_eq!(count_clones(hosts), clones);
+        hosts.assert_same();
+    });
+}
+
+#[test]
+fn file_is_cloned_in_its_root_if_that_is_another_disk_than_the_folder_above() {
+    with_file_system("file_is_cloned_in_its_root_if_that_is_another_disk_than_the_folder_above", "btrfs", |hosts| {
+        mount_new(&hosts.path("original"), "btrfs");
+        let _mapped = MappedFile::new(&write_blocks(&hosts.path("original/table"), 3));
+        let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+        sender.clones_from = BLOCK;
+        make_cut(&mut sender);
+        assert!(count_clones(hosts) > 0);
+        assert!(make_cut(&mut sender).is_empty);
+        hosts.assert_same();
     });
 }

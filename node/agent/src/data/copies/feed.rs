@@ -30,6 +30,8 @@ const FREEZE_SHARE: u32 = 100;
 const SAVED_UP: Duration = Duration::from_secs(100);
 /// Cuts that find nothing take one part in this many of the time, at most. They hash the files that are mapped.
 const IDLE_SHARE: u32 = 50;
+/// The pause after reading clones is this many times as long as the reading, because they come from the disk.
+const CLONE_PAUSE: u32 = 2;
 /// The core hears of a cut this often, unless something has changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The cuts that may fail in a row before the core hears of it.
@@ -290,6 +292,7 @@ impl Cutter {
         if cut.is_empty {
             earliest = earliest.max(began + (began.elapsed() * IDLE_SHARE).min(2 * IDLE_INTERVAL));
         }
+        earliest = earliest.max(Instant::now() + (cut.clones_took * CLONE_PAUSE).min(2 * IDLE_INTERVAL));
         let latest = if cut.is_empty { earliest.max(began + IDLE_INTERVAL) } else { earliest };
         self.report(cut);
         if let Some(beyond) = self.failed.checked_sub(MAX_FAILED) {
