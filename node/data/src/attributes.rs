@@ -15,13 +15,14 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use crate::root::MARK;
+use crate::root::{TRUSTED_MARK, USER_MARK};
 use crate::tree::Entry;
 
 /// Linux's limit for the value of an extended attribute, and for the list of names.
 const MAX_EXTENDED: usize = 65_536;
 /// The beginnings of names that belong to the host or its file system. XFS lists each ACL again under the last.
-const NOT_CARRIED: [&[u8]; 4] = [MARK.as_bytes(), b"security.selinux", b"btrfs.", b"trusted.SGI_ACL_"];
+const NOT_CARRIED: [&[u8]; 5] =
+    [TRUSTED_MARK.as_bytes(), USER_MARK.as_bytes(), b"security.selinux", b"btrfs.", b"trusted.SGI_ACL_"];
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Attributes {

@@ -42,6 +42,22 @@ impl FileSystem {
         matches!(self.0, XFS | BTRFS)
     }
 
+    /// True if `/proc/PID/maps` names the same device for a file as `stat` does. Btrfs has one for each subvolume.
+    pub(crate) const fn has_one_device(self) -> bool {
+        matches!(self.0, EXT4 | XFS | ZFS)
+    }
+
+    /// The number of the inode in the bytes of a file handle. The layouts are no stable interface.
+    pub(crate) fn decode_handle(self, handle: &[u8]) -> Option<u64> {
+        let number = match (self.0, handle.len()) {
+            (EXT4 | XFS, 8) => &handle[..4],
+            (XFS, 12) | (BTRFS, 20) => &handle[..8],
+            (ZFS, 12) => &handle[2..8],
+            _ => return None,
+        };
+        Some(number.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+
     /// The most names that one file can have.
     pub(crate) const fn max_names(self) -> u64 {
         match self.0 {

@@ -10,7 +10,7 @@ use std::path::Path;
 use crate::attributes::Attributes;
 use crate::error::{AtPath as _, CopyError};
 use crate::old_copy::NOTE;
-use crate::root::{MARK, read_mark, write_mark};
+use crate::root::{choose_mark_name, read_mark, write_mark};
 use crate::staging::{CopyId, DATA, are_on_different_mounts};
 use crate::tree::Entry;
 
@@ -81,7 +81,7 @@ fn copy_attributes(copy: &Path, place: &Path) -> std::io::Result<()> {
     if let Ok(Some(mark)) = read_mark(&copy) {
         return write_mark(&place, &mark);
     }
-    let _had_none = rustix::fs::removexattr(place.alias(), MARK);
+    let _had_none = rustix::fs::removexattr(place.alias(), choose_mark_name());
     place.open_for_reading()?.sync_all()
 }
 

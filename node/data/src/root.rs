@@ -2,24 +2,30 @@
 //!
 //! The mark lies in two extended attributes that containers cannot see. It shares the fate of the data: a snapshot has
 //! an older one, and an empty mount point or a new volume has none.
+//!
+//! In an unprivileged LXC, the agent may not use such attributes, and takes two that containers can see.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use dunlin_gossip::model::{Lineage, Mark};
 use dunlin_gossip::wire::codec;
 use rustix::fs::XattrFlags;
 use rustix::io::Errno;
+use rustix::thread::CapabilitySet;
 
 use crate::blocks::count_bytes;
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
 use crate::tree::{Entry, walk};
 
-pub(crate) const MARK: &str = "trusted.dunlin.cut";
-/// No version copies an attribute whose name begins with [`MARK`].
-const LINEAGE: &str = "trusted.dunlin.cut.lineage";
+/// No version copies an attribute whose name begins with this.
+pub(crate) const TRUSTED_MARK: &str = "trusted.dunlin.cut";
+pub(crate) const USER_MARK: &str = "user.dunlin.cut";
+/// The inode of the first user namespace: `PROC_USER_INIT_INO` in the kernel.
+const FIRST_USER_NAMESPACE: u64 = 0xefff_fffd;
 /// The most bytes of a lineage.
 const MAX_LINEAGE: usize = 1_024;
 
@@ -73,18 +79,32 @@ pub fn find_mark(path: &Path) -> Option<Mark> {
     Entry::open_root(path).and_then(|root| read_mark(&root)).ok()?
 }
 
+/// The attribute with the number of the cut. An agent that may use `trusted.*` believes no other.
+pub(crate) fn choose_mark_name() -> &'static str {
+    let is_nested = std::fs::metadata("/proc/self/ns/user").is_ok_and(|it| it.ino() != FIRST_USER_NAMESPACE);
+    let is_limited =
+        rustix::thread::capabilities(None).is_ok_and(|it| !it.effective.contains(CapabilitySet::SYS_ADMIN));
+    if is_nested || is_limited { USER_MARK } else { TRUSTED_MARK }
+}
+
+fn choose_lineage_name() -> String {
+    format!("{}.lineage", choose_mark_name())
+}
+
 pub(crate) fn read_mark(root: &Entry) -> io::Result<Option<Mark>> {
     let mut value = [0; 8];
-    match rustix::fs::getxattr(root.alias(), MARK, &mut value) {
-        Err(Errno::NODATA) => return Ok(None),
+    match rustix::fs::getxattr(root.alias(), choose_mark_name(), &mut value) {
+        Err(Errno::NODATA | Errno::RANGE) => return Ok(None),
         read => read?,
     };
-    Ok(Some(read_lineage(root)?.mark_at(u64::from_be_bytes(value))))
+    // A container may have written a number that the next cut would overflow.
+    let Ok(number) = u64::try_from(i64::from_be_bytes(value)) else { return Ok(None) };
+    Ok(Some(read_lineage(root)?.mark_at(number)))
 }
 
 fn read_lineage(root: &Entry) -> io::Result<Lineage> {
     let mut value = [0; MAX_LINEAGE];
-    match rustix::fs::getxattr(root.alias(), LINEAGE, &mut value) {
+    match rustix::fs::getxattr(root.alias(), choose_lineage_name(), &mut value) {
         Err(Errno::NODATA | Errno::RANGE) => Ok(Lineage::default()),
         // Without a lineage, the numbers decide.
         read => Ok(codec::decode(&value[..read?]).unwrap_or_default()),
@@ -95,13 +115,13 @@ fn read_lineage(root: &Entry) -> io::Result<Lineage> {
 pub(crate) fn write_mark(root: &Entry, Mark { number, lineage }: &Mark) -> io::Result<()> {
     let before = read_lineage(root)?;
     if before != *lineage {
-        match rustix::fs::setxattr(root.alias(), LINEAGE, &codec::encode(lineage), XattrFlags::empty()) {
+        match rustix::fs::setxattr(root.alias(), choose_lineage_name(), &codec::encode(lineage), XattrFlags::empty()) {
             // It may need a block of its own, and data has to be able to leave a full disk.
             Err(Errno::NOSPC | Errno::DQUOT) if before.is_empty() => {}
-            Err(Errno::NOSPC | Errno::DQUOT) => rustix::fs::removexattr(root.alias(), LINEAGE)?,
+            Err(Errno::NOSPC | Errno::DQUOT) => rustix::fs::removexattr(root.alias(), choose_lineage_name())?,
             written => written?,
         }
     }
-    rustix::fs::setxattr(root.alias(), MARK, &number.to_be_bytes(), XattrFlags::empty())?;
+    rustix::fs::setxattr(root.alias(), choose_mark_name(), &number.to_be_bytes(), XattrFlags::empty())?;
     root.open_for_reading()?.sync_all()
 }

@@ -14,7 +14,6 @@ mod round;
 mod source;
 mod watcher;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,6 +23,7 @@ use std::time::{Duration, Instant, SystemTime};
 use check::{Check, Pass};
 use dunlin_gossip::model::Lineage;
 use index::{Content, Copied};
+use open_files::OpenFiles;
 use recorder::Recorder;
 use round::Round;
 use source::Source;
@@ -388,7 +388,7 @@ impl Sender {
             settling: self.settling,
             deadline,
             may_postpone: deadline.is_some() && !self.has_failed,
-            open_files: BTreeMap::new(),
+            open_files: OpenFiles::default(),
             began: SystemTime::now(),
             selected: None,
             packer: Packer::default(),
@@ -400,7 +400,7 @@ impl Sender {
     fn run_round(&mut self, deadline: Option<Instant>, uses_clones: bool) -> Result<bool, CopyError> {
         let clones_from = uses_clones.then_some(self.clones_from);
         let began = SystemTime::now();
-        let open_files = open_files::find(&self.writers.list().map_err(CopyError::Writers)?);
+        let open_files = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
         let (round, sources) = self.begin_round(deadline);
         for followed in sources.iter_mut().filter(|_| deadline.is_some()).flat_map(|it| it.followed.values_mut()) {
             followed.on_freeze();

@@ -168,7 +168,7 @@ impl Update<'_, '_> {
 impl Source {
     /// Starts or stops to follow a file, as the ways in which it is open allow.
     fn update_following(&mut self, round: &Round<'_>, path: &Path, file: &Entry, hint: Hint) {
-        let access = round.open_files.get(&inode_of(file.identity())).copied();
+        let access = round.open_files.access.get(&inode_of(file.identity())).copied();
         let is_visible = |watch: &FileWatch| match access {
             None | Some(Access::Buffered) => true,
             Some(Access::Direct) => watch.sees_direct_writes(),

@@ -1,10 +1,11 @@
 //! Finds the files that processes have open for writing. Writes by libaio and through mappings send no event.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
+use std::{fs, io};
 
 use super::index::{Inode, inode_of};
+use crate::tree::Identity;
 
 /// How a file is open. The later ways hide more of their writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -17,13 +18,29 @@ pub(super) enum Access {
     Mapped,
 }
 
-/// The regular files that these processes can write to. A process that has exited has none.
-pub(super) fn find(pids: &[u32]) -> BTreeMap<Inode, Access> {
-    let mut found = BTreeMap::new();
-    let mut add = |file: &fs::Metadata, access: Access| {
-        let known = found.entry(inode_of((file.dev(), file.ino()))).or_insert(access);
+/// The regular files that processes can write to.
+#[derive(Default)]
+pub(super) struct OpenFiles {
+    pub(super) access: BTreeMap<Inode, Access>,
+    /// The inode numbers of the mapped files that only `/proc/PID/maps` has named.
+    unresolved: BTreeSet<u64>,
+}
+
+impl OpenFiles {
+    fn add(&mut self, file: Identity, access: Access) {
+        let known = self.access.entry(inode_of(file)).or_insert(access);
         *known = access.max(*known);
-    };
+    }
+
+    /// Assumes that each unresolved mapping is on this device too. A file that is mistaken for one is only read more.
+    pub(super) fn assume_device(&mut self, device: u64) {
+        self.access.extend(self.unresolved.iter().map(|number| (inode_of((device, *number)), Access::Mapped)));
+    }
+}
+
+/// Fails if the agent may not look into one of the processes. A process that has exited has no files.
+pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
+    let mut found = OpenFiles::default();
     let is_named = |file: &fs::Metadata| file.is_file() && file.nlink() > 0;
     for pid in pids {
         for link in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
@@ -32,17 +49,29 @@ pub(super) fn find(pids: &[u32]) -> BTreeMap<Inode, Access> {
                 && let Some(file) = fs::metadata(link.path()).ok().filter(is_named)
             {
                 let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", link.file_name().display()));
-                add(&file, if info.is_ok_and(|info| is_direct(&info)) { Access::Direct } else { Access::Buffered });
+                let access = if info.is_ok_and(|info| is_direct(&info)) { Access::Direct } else { Access::Buffered };
+                found.add((file.dev(), file.ino()), access);
             }
         }
-        let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
-        for (start, end) in String::from_utf8_lossy(&maps).lines().filter_map(parse_shared_writable) {
-            if let Some(file) = fs::metadata(format!("/proc/{pid}/map_files/{start:x}-{end:x}")).ok().filter(is_named) {
-                add(&file, Access::Mapped);
+        let maps = match fs::read(format!("/proc/{pid}/maps")) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                return Err(io::Error::other("the agent may not see their open files; it needs CAP_SYS_PTRACE"));
+            }
+            read => read.unwrap_or_default(),
+        };
+        for (start, end, identity) in String::from_utf8_lossy(&maps).lines().filter_map(parse_shared_writable) {
+            match fs::metadata(format!("/proc/{pid}/map_files/{start:x}-{end:x}")) {
+                Ok(file) if is_named(&file) => found.add((file.dev(), file.ino()), Access::Mapped),
+                Ok(_) => {}
+                // An unprivileged LXC may not follow these links.
+                Err(_) => {
+                    found.add(identity, Access::Mapped);
+                    found.unresolved.insert(identity.1);
+                }
             }
         }
     }
-    found
+    Ok(found)
 }
 
 fn is_direct(fdinfo: &str) -> bool {
@@ -50,10 +79,14 @@ fn is_direct(fdinfo: &str) -> bool {
     flags.is_some_and(|flags| flags & libc::O_DIRECT != 0)
 }
 
-/// The addresses in a line of `/proc/PID/maps`, if writes to them reach a file.
-fn parse_shared_writable(line: &str) -> Option<(u64, u64)> {
+/// The addresses and the file in a line of `/proc/PID/maps`, if writes to them reach that file.
+fn parse_shared_writable(line: &str) -> Option<(u64, u64, Identity)> {
     let (addresses, rest) = line.split_once(' ')?;
     let [_, b'w', _, b's'] = rest.as_bytes().first_chunk()? else { return None };
     let (start, end) = addresses.split_once('-')?;
-    Some((u64::from_str_radix(start, 16).ok()?, u64::from_str_radix(end, 16).ok()?))
+    let mut fields = rest.split(' ').skip(2);
+    let (major, minor) = fields.next()?.split_once(':')?;
+    let parse_hex = |digits| u64::from_str_radix(digits, 16).ok();
+    let device = rustix::fs::makedev(parse_hex(major)? as u32, parse_hex(minor)? as u32);
+    Some((parse_hex(start)?, parse_hex(end)?, (device, fields.next()?.parse().ok()?)))
 }

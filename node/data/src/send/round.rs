@@ -1,12 +1,12 @@
 //! One round of a cut: it collects hints, and sends what they lead to until its budget is spent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::Progress;
 use super::index::{Inode, inode_of};
-use super::open_files::Access;
+use super::open_files::{Access, OpenFiles};
 use super::recorder::Recorder;
 use super::source::Source;
 use super::watcher::{Events, Hint, Watcher};
@@ -37,7 +37,7 @@ pub(super) struct Round<'a> {
     pub(super) deadline: Option<Instant>,
     /// True if the freeze had better fail than read a large file whole.
     pub(super) may_postpone: bool,
-    pub(super) open_files: BTreeMap<Inode, Access>,
+    pub(super) open_files: OpenFiles,
     /// The time before `open_files` was read. A mapping that it lacks has changed its file's stamp since.
     pub(super) began: SystemTime,
     pub(super) selected: Option<usize>,
@@ -72,12 +72,12 @@ impl Round<'_> {
     }
 
     pub(super) fn is_mapped(&self, file: &Entry) -> bool {
-        self.open_files.get(&inode_of(file.identity())) == Some(&Access::Mapped)
+        self.open_files.access.get(&inode_of(file.identity())) == Some(&Access::Mapped)
     }
 
     /// True if any write after this round will change a file's stamp.
     pub(super) fn is_settled(&self, file: &Entry) -> bool {
-        match self.open_files.get(&inode_of(file.identity())) {
+        match self.open_files.access.get(&inode_of(file.identity())) {
             Some(Access::Mapped) => false,
             Some(Access::Direct) => changed_at(file) + self.settling * DIRECT_SETTLING < self.began,
             Some(Access::Buffered) | None => changed_at(file) + self.settling < self.began,
@@ -103,9 +103,12 @@ impl Round<'_> {
     /// Sends all that has changed before the round. Returns false if its budget was spent first.
     pub(super) fn run(&mut self, sources: &mut [Source]) -> Result<bool, CopyError> {
         let roots: Vec<Entry> = sources.iter().map(Source::open).collect::<Result<_, _>>()?;
+        for device in sources.iter().flat_map(|source| &source.devices) {
+            self.open_files.assume_device(*device);
+        }
         let mut events = self.watcher.as_mut().and_then(|watcher| watcher.drain(&roots).ok());
         if let Some(events) = &mut events {
-            for inode in self.open_files.keys() {
+            for inode in self.open_files.access.keys() {
                 events.files.entry(*inode).or_insert(Hint::Touched);
             }
         }

@@ -64,6 +64,8 @@ pub(super) struct Source {
     /// Identifies the root, if it is a folder.
     pub(super) id: Option<CopyId>,
     pub(super) file_system: FileSystem,
+    /// The devices of its files, if `/proc/PID/maps` may name others.
+    pub(super) devices: BTreeSet<u64>,
     pub(super) index: Index,
     /// The entries that are still to be looked at.
     pub(super) hints: BTreeMap<PathBuf, Hint>,
@@ -101,6 +103,7 @@ impl Source {
             lineage,
             id: root.metadata.is_dir().then(|| CopyId::of(&root.metadata)),
             file_system,
+            devices: BTreeSet::new(),
             index: Index::default(),
             hints: [(PathBuf::new(), Hint::Tree)].into(),
             followed: BTreeMap::new(),
@@ -236,6 +239,9 @@ impl Source {
         hint: Hint,
     ) -> Result<(), CopyError> {
         round.progress.advance(0)?;
+        if !self.file_system.has_one_device() && self.devices.insert(entry.metadata.dev()) {
+            round.open_files.assume_device(entry.metadata.dev());
+        }
         if self.record_name(round, root, path, entry, hint)? {
             return Ok(());
         }

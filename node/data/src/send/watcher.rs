@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::index::{Inode, inode_of};
+use crate::file_system::FileSystem;
 use crate::tree::{Entry, remove_below};
 
 const REPLACED: u64 = libc::FAN_CREATE | libc::FAN_DELETE | libc::FAN_MOVED_FROM | libc::FAN_MOVED_TO;
@@ -58,6 +59,8 @@ struct Queue {
     file: File,
     /// The index of a root on its file system.
     root: usize,
+    /// Set if the agent may not open handles, as in LXC. It then reads the numbers of inodes from them.
+    decoder: Option<FileSystem>,
 }
 
 #[derive(Debug, Default)]
@@ -79,13 +82,22 @@ fn own(descriptor: libc::c_long) -> io::Result<File> {
 }
 
 impl Queue {
-    /// Fails before Linux 5.9, without root, and beyond `fs.fanotify.max_user_groups`.
-    fn open(root: usize) -> io::Result<Self> {
-        let reports = libc::FAN_REPORT_DFID_NAME | libc::FAN_REPORT_FID;
-        let flags = libc::FAN_CLOEXEC | libc::FAN_NONBLOCK | libc::FAN_UNLIMITED_MARKS | reports;
+    /// Fails before Linux 5.9, without privileges before 5.13, and beyond `fs.fanotify.max_user_groups`.
+    fn open(root: usize, folder: &Entry) -> io::Result<Self> {
+        let flags = libc::FAN_CLOEXEC | libc::FAN_NONBLOCK | libc::FAN_REPORT_DFID_NAME | libc::FAN_REPORT_FID;
         // SAFETY: the call takes no pointer.
-        let file = own(unsafe { libc::fanotify_init(flags, 0) }.into())?;
-        Ok(Self { file, root })
+        let init = |flags| own(unsafe { libc::fanotify_init(flags, 0) }.into());
+        let file = init(flags | libc::FAN_UNLIMITED_MARKS).or_else(|_| init(flags))?;
+
+        // The folder's own handle has to prove the way to find inodes.
+        let mount = folder.open_for_reading()?;
+        let handle = read_handle(&mount)?;
+        let Err(refusal) = open_handle(&mount, &handle[FSID..]) else { return Ok(Self { file, root, decoder: None }) };
+        let file_system = FileSystem::of(folder)?;
+        if file_system.decode_handle(&handle[FSID + HANDLE_HEAD..]) != Some(folder.metadata.ino()) {
+            return Err(refusal);
+        }
+        Ok(Self { file, root, decoder: Some(file_system) })
     }
 }
 
@@ -94,7 +106,7 @@ impl Watcher {
     pub(super) fn add(&mut self, root: usize, path: &Path, folder: &Entry) -> io::Result<()> {
         let queue = match self.queues.entry(folder.metadata.dev()) {
             btree_map::Entry::Occupied(known) => known.into_mut(),
-            btree_map::Entry::Vacant(new) => new.insert(Queue::open(root)?),
+            btree_map::Entry::Vacant(new) => new.insert(Queue::open(root, folder)?),
         };
         // The number of a deleted subvolume's device can return on another file system.
         queue.root = root;
@@ -133,9 +145,15 @@ impl Watcher {
     /// Takes all events that have been queued before this call.
     pub(super) fn drain(&mut self, roots: &[Entry]) -> io::Result<Events> {
         let mut events = Events::default();
-        for queue in self.queues.values() {
+        for (device, queue) in &self.queues {
             let mount = roots[queue.root].open_for_reading()?;
             for (handle, hint) in self.read_queue(&queue.file, &mut events)? {
+                if let Some(decoder) = queue.decoder {
+                    let number =
+                        decoder.decode_handle(&handle[FSID + HANDLE_HEAD..]).ok_or(io::ErrorKind::InvalidData)?;
+                    events.files.insert(inode_of((*device, number)), hint);
+                    continue;
+                }
                 // A file that has been deleted cannot be opened.
                 if let Ok(file) = open_handle(&mount, &handle[FSID..]).and_then(|file| file.metadata()) {
                     events.files.insert(inode_of((file.dev(), file.ino())), hint);

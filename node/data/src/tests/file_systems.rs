@@ -36,7 +36,7 @@ pub(super) fn with_file_system(name: &str, kind: &str, test: impl FnOnce(&mut Ho
     });
 }
 
-pub(super) fn create_subvolume(path: &Path) {
+fn create_subvolume(path: &Path) {
     run(Command::new("btrfs").args(["subvolume", "create"]).arg(path));
 }
 

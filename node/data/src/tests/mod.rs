@@ -7,6 +7,7 @@ mod deletions;
 mod disks;
 mod exact;
 mod file_systems;
+mod limited_hosts;
 mod manifests;
 pub(crate) mod model;
 
