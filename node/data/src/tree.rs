@@ -10,7 +10,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dunlin_gossip::hash::hash64;
@@ -48,7 +48,30 @@ impl Entry {
         }
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let rules = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-        Self::new(rustix::fs::openat2(&self.handle, path, flags, Mode::empty(), rules)?.into())
+        match rustix::fs::openat2(&self.handle, path, flags, Mode::empty(), rules) {
+            Err(Errno::NOSYS) => self.open_stepwise(path, flags),
+            opened => Self::new(opened?.into()),
+        }
+    }
+
+    /// Keeps the rules of [`Self::open`] before Linux 5.6. A link is opened as itself, so the next step fails.
+    fn open_stepwise(&self, path: &Path, flags: OFlags) -> io::Result<Self> {
+        // A receiver with `openat2` could not apply a longer path.
+        if path.as_os_str().len() >= libc::PATH_MAX as usize {
+            return Err(Errno::NAMETOOLONG.into());
+        }
+        let mount = read_mount_id(&self.handle)?;
+        let mut handle = self.handle.try_clone()?;
+        for component in path.components() {
+            if matches!(component, Component::RootDir | Component::ParentDir) {
+                return Err(Errno::XDEV.into());
+            }
+            handle = rustix::fs::openat(&handle, component.as_os_str(), flags, Mode::empty())?.into();
+            if read_mount_id(&handle)? != mount {
+                return Err(Errno::XDEV.into());
+            }
+        }
+        Self::new(handle)
     }
 
     /// A path that leads to this very entry, even if it is a link or has been renamed.
@@ -105,6 +128,14 @@ impl Entry {
         names.sort_unstable();
         read.or_else(|error| if has_vanished(&error) { Ok(()) } else { Err(error) }).map(|()| names)
     }
+}
+
+/// Identifies a file's mount. Its device would not: a bind mount keeps that, and a subvolume has its own.
+fn read_mount_id(file: &File) -> io::Result<u64> {
+    // The error must not look like that of an entry that has vanished.
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).map_err(io::Error::other)?;
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    id.ok_or_else(|| io::Error::other("the kernel does not name its mount"))
 }
 
 /// Visits a root and all entries below it, in the order of their paths. Sockets, and entries that vanish during the

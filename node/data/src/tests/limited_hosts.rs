@@ -98,3 +98,60 @@ fn thousand_cuts_in_lxc_are_states_that_existed() {
         });
     }
 }
+
+/// Takes `openat2` and fanotify away.
+fn imitate_linux_5_4() {
+    let instruction = |code: u32, k: u32, jt: u8| libc::sock_filter { code: code as u16, jt, jf: 0, k };
+    let mut filter = [
+        instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        instruction(libc::BPF_JMP | libc::BPF_JEQ, libc::SYS_openat2 as u32, 2),
+        instruction(libc::BPF_JMP | libc::BPF_JEQ, libc::SYS_fanotify_init as u32, 1),
+        instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0),
+        instruction(libc::BPF_RET, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32, 0),
+    ];
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
+    // SAFETY: the program outlives the call.
+    assert_eq!(unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program) }, 0);
+}
+
+#[test]
+fn paths_stay_below_their_root_without_openat2() {
+    with_own_mounts("paths_stay_below_their_root_without_openat2", |hosts| {
+        imitate_linux_5_4();
+        let original = hosts.path("original");
+        fs::create_dir_all(original.join("folder/mount")).unwrap();
+        fs::write(hosts.path("standby/file"), "").unwrap();
+        symlink(hosts.path("standby"), original.join("folder/link")).unwrap();
+        rustix::mount::mount_bind(hosts.path("standby"), original.join("folder/mount")).unwrap();
+
+        let root = tree::Entry::open_root(&original).unwrap();
+        assert!(root.open("folder/link".as_ref()).unwrap().metadata.is_symlink());
+        assert!(root.find("folder/link/file".as_ref(), &original).unwrap().is_none());
+        for path in ["folder/mount".into(), "folder/../../standby".into(), hosts.path("standby")] {
+            assert_eq!(root.open(&path).unwrap_err().kind(), io::ErrorKind::CrossesDevices, "{path:?}");
+        }
+    });
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn thousand_cuts_without_openat2_are_states_that_existed() {
+    for kind in ["ext4", "btrfs"] {
+        with_file_system("thousand_cuts_without_openat2_are_states_that_existed", kind, |hosts| {
+            imitate_linux_5_4();
+            Trial::start(hosts, None, true).assert_right_cuts(1_000);
+        });
+    }
+}
+
+#[test]
+#[ignore = "is the control of the long models"]
+fn limited_sender_without_consistency_makes_a_state_that_never_existed() {
+    for imitate in [imitate_lxc, imitate_linux_5_4] {
+        with_file_system("limited_sender_without_consistency_makes_a_state_that_never_existed", "ext4", |hosts| {
+            imitate();
+            Trial::start(hosts, None, false).assert_wrong_cut();
+        });
+    }
+}
