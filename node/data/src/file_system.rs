@@ -32,9 +32,10 @@ impl FileSystem {
         if NOT_LOCAL.contains(&self.0) { Err(CopyError::NotLocal(path.to_owned())) } else { Ok(()) }
     }
 
-    /// True if the first write to a clean mapped page changes the file's stamp.
+    /// True if the first write to a clean mapped page changes the file's stamp. A tmpfs maps a page as writable when
+    /// it is first read, and never learns of the write.
     pub(crate) const fn has_reliable_stamps(self) -> bool {
-        matches!(self.0, EXT4 | XFS | BTRFS)
+        matches!(self.0, EXT4 | XFS | BTRFS | ZFS)
     }
 
     /// True if it may clone a file within a freeze. OpenZFS refuses a dirty file, or waits for its pool's next sync.

@@ -164,3 +164,20 @@ fn file_is_cloned_in_its_root_if_that_is_another_disk_than_the_folder_above() {
         hosts.assert_same();
     });
 }
+
+#[test]
+fn write_through_a_brief_mapping_of_an_open_file_on_tmpfs_reaches_the_copy() {
+    with_own_mounts("write_through_a_brief_mapping_of_an_open_file_on_tmpfs_reaches_the_copy", |hosts| {
+        mount_tmpfs(&hosts.path("original"), c"");
+        let file = write_blocks(&hosts.path("original/table"), 1);
+        let_stamps_settle();
+        let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+        make_cut(&mut sender);
+        make_cut(&mut sender);
+        let mut mapped = MappedFile::new(&file);
+        mapped.write(0, &[!mapped.read_first_byte()]);
+        drop(mapped);
+        make_cut(&mut sender);
+        hosts.assert_same();
+    });
+}

@@ -150,6 +150,11 @@ impl MappedFile {
         Self { mapping: Mapping::new(file, length).unwrap(), length }
     }
 
+    pub(crate) fn read_first_byte(&self) -> u8 {
+        // SAFETY: a mapping is never empty.
+        unsafe { self.mapping.start.read_volatile() }
+    }
+
     pub(crate) fn write(&mut self, offset: u64, data: &[u8]) {
         assert!(offset as usize + data.len() <= self.length);
         // SAFETY: the target is within the mapping, to which no reference exists.
