@@ -92,6 +92,8 @@ pub struct CutOutcome {
     pub frozen_for: Duration,
     /// The time that it took to read and send the clones of files after the freeze.
     pub clones_took: Duration,
+    /// The large file for which the freeze was too short, if there is one.
+    pub unfinished: Option<PathBuf>,
     /// Why the receiver could not save its last point of history.
     pub history_error: Option<String>,
 }
@@ -297,6 +299,7 @@ impl Sender {
             self.has_failed = !(is_complete? && has_held);
             outcome.clones_took = self.send_clones()?;
             if self.has_failed {
+                outcome.unfinished = self.sources.iter_mut().find_map(|source| source.unfinished.take());
                 self.is_committed = false;
                 let is_hopeless = self.backlog > 2 * self.count_bytes() + MAX_BACKLOG;
                 return if is_hopeless { Err(CopyError::TooBusy) } else { self.channel.flush().map(|()| outcome) };

@@ -331,6 +331,8 @@ impl Source {
         let is_unproven = self.followed.get(path).is_some_and(Followed::needs_freeze);
         copied.is_settled = is_settled && is_complete && !is_unproven;
         if !is_complete {
+            // The label of a root that is a file ends with a slash.
+            self.unfinished = (size > TOO_LARGE_TO_FREEZE).then(|| label.components().collect());
             if let Some(followed) = self.followed.get_mut(path) {
                 followed.unread = Unread::All;
             }

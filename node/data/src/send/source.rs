@@ -76,6 +76,8 @@ pub(super) struct Source {
     pub(super) deferred: BTreeSet<PathBuf>,
     /// The files that this freeze has cloned.
     pub(super) clones: BTreeMap<PathBuf, FileState>,
+    /// The large file that this freeze was reading when it had to end.
+    pub(super) unfinished: Option<PathBuf>,
     /// The entries that a check has found changed, each with a block that differs. A hint must explain that.
     pub(super) suspects: BTreeMap<PathBuf, Option<u32>>,
     /// The files with several names, for which the index has not been searched yet.
@@ -109,6 +111,7 @@ impl Source {
             followed: BTreeMap::new(),
             deferred: BTreeSet::new(),
             clones: BTreeMap::new(),
+            unfinished: None,
             suspects: BTreeMap::new(),
             newly_linked: BTreeSet::new(),
             names: BTreeMap::new(),

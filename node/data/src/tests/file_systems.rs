@@ -181,3 +181,34 @@ fn write_through_a_brief_mapping_of_an_open_file_on_tmpfs_reaches_the_copy() {
         hosts.assert_same();
     });
 }
+
+/// Writers that leave the sender 2 ms of each freeze.
+struct SlowToFreeze;
+
+impl Writers for SlowToFreeze {
+    fn list(&mut self) -> io::Result<Vec<u32>> {
+        Ok(Vec::new())
+    }
+
+    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+        Ok(Some(Instant::now() - FREEZE_LIMIT + Duration::from_millis(2)))
+    }
+
+    fn thaw(&mut self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn failed_cut_names_the_large_file_that_it_could_not_read() {
+    with_own_mounts("failed_cut_names_the_large_file_that_it_could_not_read", |hosts| {
+        mount_tmpfs(&hosts.path("original"), c"");
+        mount_tmpfs(&hosts.path("standby"), c"");
+        write_blocks(&hosts.path("original/table"), 4_100);
+        let mut sender = hosts.connect_with(SlowToFreeze);
+        sender.drop_watcher();
+        // On a busy machine, a freeze can end before it comes to the file.
+        let unfinished = (0..50).find_map(|_| sender.cut().unwrap().unfinished);
+        assert_eq!(unfinished, Some(hosts.path("original/table")));
+    });
+}

@@ -333,7 +333,8 @@ impl Cutter {
             if self.failed == MAX_FAILED {
                 self.reported = None;
                 let why = "its files change too much, or its host is too slow, for a copy in a pause of 0.5 s";
-                self.tell(FeedOutcome::Stalled(why.to_owned()));
+                let cause = cut.unfinished.map(|path| format!("; it stopped at {path:?}")).unwrap_or_default();
+                self.tell(FeedOutcome::Stalled(format!("{why}{cause}")));
             }
             return;
         };
