@@ -198,9 +198,13 @@ impl Writer {
     fn write_direct(&mut self, file: &File, number: u64, way: ways::Way) {
         let start = self.rng.random_range(0..PAGES) * PAGE_WORDS;
         let words = &mut self.files.get_mut(&number).unwrap().0.words;
-        words.resize(words.len().max(start + PAGE_WORDS), 0);
-        words[start + self.rng.random_range(0..PAGE_WORDS)] = self.rng.random();
-        let bytes = to_bytes(&words[start..start + PAGE_WORDS]);
+        // XFS raises the size after the data has arrived, even in a freeze. So a write that grows a file keeps its old
+        // words, or it would be two changes.
+        let end = start + PAGE_WORDS;
+        let first = if words.len() < end { words.len().max(start) } else { start };
+        words.resize(words.len().max(end), 0);
+        words[self.rng.random_range(first..end)] = self.rng.random();
+        let bytes = to_bytes(&words[start..end]);
         self.note(number);
         way(file, 8 * start as u64, &bytes);
     }
