@@ -50,7 +50,7 @@ pub enum CopyError {
     /// A check has found a change of the original that no event or stamp revealed.
     #[error("{0:?} had changed unnoticed")]
     MissedWrite(PathBuf),
-    /// Another folder has taken the place of a root.
+    /// Another folder, or an earlier state of the same one, has taken the place of a root.
     #[error("{0:?} was replaced")]
     Replaced(PathBuf),
     /// The changes that wait for a cut take too much room on the receiver.

@@ -423,6 +423,8 @@ impl Sender {
             self.number += 1;
             bytes = self.count_bytes();
             self.write_marks()?;
+        } else {
+            self.check_marks()?;
         }
         let after_reply = moment.saturating_duration_since(self.replied_at);
         let is_checked = matches!(self.check, Check::Ended { .. });
@@ -439,20 +441,29 @@ impl Sender {
     }
 
     /// Marks the originals before the receiver has the cut. So a home that returns with an earlier mark has lost data.
-    fn write_marks(&self) -> Result<(), CopyError> {
+    fn write_marks(&mut self) -> Result<(), CopyError> {
         self.check_marks()?;
-        for source in &self.sources {
+        for source in &mut self.sources {
             let Some(lineage) = &source.lineage else { continue };
             write_mark(&source.open()?, &lineage.mark_at(self.number)).at(&source.path)?;
+            source.mark_number = Some(self.number);
         }
         Ok(())
     }
 
-    /// Fails if this stream has been replaced, or the one before has made a last cut since the offer.
+    /// Fails if this stream has been replaced, or the one before has made a last cut since the offer. Also fails
+    /// if a root has gone back in time: `zfs rollback` keeps its id and sends no event, so only its mark tells.
     fn check_marks(&self) -> Result<(), CopyError> {
         for source in &self.sources {
             let Some(lineage) = &source.lineage else { continue };
-            if read_mark(&source.open()?).at(&source.path)?.is_some_and(|last| !lineage.contains(&last)) {
+            let mark = read_mark(&source.open()?).at(&source.path)?;
+            let number = mark.as_ref().map(|mark| mark.number);
+            // An editor replaces a root that is a file with one that has no mark. Each round looks at such a root.
+            let is_new_file = source.id.is_none() && mark.is_none();
+            if number < source.mark_number && !is_new_file {
+                return Err(CopyError::Replaced(source.path.clone()));
+            }
+            if number > source.mark_number || mark.is_some_and(|mark| !lineage.contains(&mark)) {
                 return Err(CopyError::Busy);
             }
         }
@@ -472,9 +483,11 @@ impl Sender {
             let root = Entry::open_root(path).at(path)?;
             let file_system = FileSystem::of(&root).at(path)?;
             file_system.check_local(path)?;
-            self.number = self.number.max(read_mark(&root).ok().flatten().map_or(0, |mark| mark.number));
+            let mut source = Source::new(number, path.clone(), lineage.clone(), &root, file_system);
+            source.mark_number = read_mark(&root).ok().flatten().map(|mark| mark.number);
+            self.number = self.number.max(source.mark_number.unwrap_or(0));
             sizes.push(measure(&root, path, |_| self.progress.advance(0))?);
-            self.sources.push(Source::new(number, path.clone(), lineage.clone(), &root, file_system));
+            self.sources.push(source);
         }
         self.measured.0 = sizes.iter().sum();
         self.progress.total.store(self.measured.0, Ordering::Relaxed);

@@ -61,6 +61,8 @@ pub(super) struct Source {
     pub(super) path: PathBuf,
     /// The lineage of its cuts, if it gets their marks.
     pub(super) lineage: Option<Lineage>,
+    /// The number of the mark that this stream last wrote, or else found at its start.
+    pub(super) mark_number: Option<u64>,
     /// Identifies the root, if it is a folder.
     pub(super) id: Option<CopyId>,
     pub(super) file_system: FileSystem,
@@ -103,6 +105,7 @@ impl Source {
             cloner: Cloner::new(&path),
             path,
             lineage,
+            mark_number: None,
             id: root.metadata.is_dir().then(|| CopyId::of(&root.metadata)),
             file_system,
             devices: BTreeSet::new(),

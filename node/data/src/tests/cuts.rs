@@ -300,3 +300,27 @@ fn point_replaces_the_rest_of_a_broken_stream() {
     hosts.group_copy.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
     assert_eq!(third.describe_copy(), hosts.describe_copy());
 }
+
+#[test]
+fn stream_ends_if_its_root_is_rolled_back() {
+    if lacks_root("stream_ends_if_its_root_is_rolled_back") {
+        return;
+    }
+    for is_written_again in [true, false] {
+        let mut hosts = Hosts::new();
+        let original = hosts.path("original");
+        hosts.branch_off(1);
+        let mut sender = hosts.connect();
+        make_cut(&mut sender);
+        fs::write(original.join("file"), "a").unwrap();
+        make_cut(&mut sender);
+
+        write_mark(&Entry::open_root(&original).unwrap(), &hosts.lineage.mark_at(1)).unwrap();
+        if is_written_again {
+            fs::write(original.join("file"), "b").unwrap();
+        }
+        assert!(matches!(try_cut(&mut sender), Err(CopyError::Replaced(_))));
+        assert_eq!(find_mark(&original), Some(hosts.lineage.mark_at(1)));
+        assert_eq!(hosts.group_copy.cut().unwrap().number, 2);
+    }
+}
