@@ -52,6 +52,8 @@ const LARGE: u64 = 4 << 20;
 const WORTH_CLONING: u64 = 16 << 20;
 /// The changes that wait for a cut may have this many bytes more than twice the data.
 const MAX_BACKLOG: u64 = 2 << 30;
+/// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.
+const MAX_ADOPTED_NUMBER: u64 = 1 << 62;
 
 /// The processes that write to the data.
 pub trait Writers: Send {
@@ -485,7 +487,7 @@ impl Sender {
             file_system.check_local(path)?;
             let mut source = Source::new(number, path.clone(), lineage.clone(), &root, file_system);
             source.mark_number = read_mark(&root).ok().flatten().map(|mark| mark.number);
-            self.number = self.number.max(source.mark_number.unwrap_or(0));
+            self.number = self.number.max(source.mark_number.filter(|it| *it <= MAX_ADOPTED_NUMBER).unwrap_or(0));
             sizes.push(measure(&root, path, |_| self.progress.advance(0))?);
             self.sources.push(source);
         }

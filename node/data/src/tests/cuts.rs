@@ -324,3 +324,16 @@ fn stream_ends_if_its_root_is_rolled_back() {
         assert_eq!(hosts.group_copy.cut().unwrap().number, 2);
     }
 }
+
+#[test]
+fn cuts_do_not_count_on_from_the_highest_mark() {
+    if lacks_root("cuts_do_not_count_on_from_the_highest_mark") {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    let original = hosts.path("original");
+    write_mark(&Entry::open_root(&original).unwrap(), &hosts.lineage.mark_at(u64::MAX / 2)).unwrap();
+    hosts.branch_off(1);
+    make_cut(&mut hosts.connect());
+    assert_eq!(find_mark(&original), Some(hosts.lineage.mark_at(1)));
+}
