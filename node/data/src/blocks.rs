@@ -72,10 +72,13 @@ impl Blocks {
         if size / block_size >= u32::MAX.into() {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        let is_sparse = count_bytes(entry) < size && FileSystem::of(entry)?.has_reliable_holes();
+        let file_system = FileSystem::of(entry)?;
+        let is_sparse = count_bytes(entry) < size && file_system.has_reliable_holes();
         let file = entry.open_for_reading()?;
-        // This waits for the inode's lock. A write that is still in progress has set the file's stamp long ago.
-        let _position = rustix::fs::seek(&file, SeekFrom::Data(0));
+        if !file_system.stamps_after_writing() {
+            // This waits for the inode's lock. A write that is still in progress has set the file's stamp long ago.
+            let _position = rustix::fs::seek(&file, SeekFrom::Data(0));
+        }
         Ok(Self { file, size, block_size, is_sparse, wanted: 0..size, buffered: 0..0, buffer: Vec::new() })
     }
 

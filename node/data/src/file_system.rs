@@ -38,6 +38,12 @@ impl FileSystem {
         matches!(self.0, EXT4 | XFS | BTRFS | ZFS)
     }
 
+    /// True if a write changes the stamp after the data, so that a reader need not wait for it. On ZFS, the seek that
+    /// waits would sync the whole pool.
+    pub(crate) const fn stamps_after_writing(self) -> bool {
+        self.0 == ZFS
+    }
+
     /// True if it may clone a file within a freeze. OpenZFS refuses a dirty file, or waits for its pool's next sync.
     pub(crate) const fn may_clone(self) -> bool {
         matches!(self.0, XFS | BTRFS)
