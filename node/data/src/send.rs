@@ -152,8 +152,8 @@ pub struct Sender {
     is_committed: bool,
     /// True if the receiver is to hear of the next cut, even if that is empty.
     pub is_awaited: bool,
-    /// True if the last freeze was too short.
-    has_failed: bool,
+    /// The number of freezes in a row that were too short.
+    failed_freezes: u64,
     replied_at: Instant,
     committed_at: Instant,
     /// The receiver's trouble with its history, as of the last commit.
@@ -197,7 +197,7 @@ impl Sender {
             backlog: 0,
             is_committed: false,
             is_awaited: false,
-            has_failed: false,
+            failed_freezes: 0,
             replied_at: Instant::now(),
             committed_at: Instant::now(),
             history_error: None,
@@ -283,7 +283,7 @@ impl Sender {
         let mut moment = loop {
             let began = Instant::now();
             // After a failed freeze, the changes must not wait for a clone that may fail too.
-            self.run_round(None, !self.has_failed)?;
+            self.run_round(None, self.failed_freezes == 0)?;
             self.channel.flush()?;
             let took = began.elapsed();
             outcome.is_empty = self.is_committed && !self.sources.iter().any(Source::needs_freeze);
@@ -293,14 +293,16 @@ impl Sender {
             previous = took;
         };
         if !outcome.is_empty {
+            // Many clones that are each quick can together take longer than hashing their files.
+            let uses_clones = self.failed_freezes.is_multiple_of(2);
             let began = self.writers.freeze().map_err(CopyError::Writers)?;
             moment = Instant::now();
-            let is_complete = began.map_or(Ok(false), |began| self.run_round(Some(began + FREEZE_LIMIT), true));
+            let is_complete = began.map_or(Ok(false), |began| self.run_round(Some(began + FREEZE_LIMIT), uses_clones));
             let has_held = self.writers.thaw();
             outcome.frozen_for = began.map_or(FREEZE_LIMIT, |began| began.elapsed().min(FREEZE_LIMIT));
-            self.has_failed = !(is_complete? && has_held);
+            self.failed_freezes = if is_complete? && has_held { 0 } else { self.failed_freezes + 1 };
             outcome.clones_took = self.send_clones()?;
-            if self.has_failed {
+            if self.failed_freezes > 0 {
                 outcome.unfinished = self.sources.iter_mut().find_map(|source| source.unfinished.take());
                 self.is_committed = false;
                 let is_hopeless = self.backlog > 2 * self.count_bytes() + MAX_BACKLOG;
@@ -392,7 +394,7 @@ impl Sender {
             block_size: self.block_size,
             settling: self.settling,
             deadline,
-            may_postpone: deadline.is_some() && !self.has_failed,
+            may_postpone: deadline.is_some() && self.failed_freezes == 0,
             open_files: OpenFiles::default(),
             began: SystemTime::now(),
             selected: None,

@@ -212,3 +212,36 @@ fn failed_cut_names_the_large_file_that_it_could_not_read() {
         assert_eq!(unfinished, Some(hosts.path("original/table")));
     });
 }
+
+/// This process, as a writer for which each freeze fails.
+struct Unfreezable;
+
+impl Writers for Unfreezable {
+    fn list(&mut self) -> io::Result<Vec<u32>> {
+        Ok(vec![std::process::id()])
+    }
+
+    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+        Ok(Some(Instant::now()))
+    }
+
+    fn thaw(&mut self) -> bool {
+        false
+    }
+}
+
+#[test]
+fn failed_freezes_clone_and_hash_in_turn() {
+    with_file_system("failed_freezes_clone_and_hash_in_turn", "btrfs", |hosts| {
+        let _mapped = MappedFile::new(&write_blocks(&hosts.path("original/table"), 3));
+        let mut sender = hosts.connect_with(Unfreezable);
+        sender.clones_from = BLOCK;
+        for _ in 0..3 {
+            sender.cut().unwrap();
+            let clones = count_clones(hosts);
+            sender.cut().unwrap();
+            assert_eq!(count_clones(hosts), clones);
+        }
+        assert!(count_clones(hosts) > 0);
+    });
+}
