@@ -387,6 +387,7 @@ impl Sender {
             channel: &mut self.channel,
             follows_from: self.follows_from.filter(|_| self.watcher.is_some()),
             clones_from: None,
+            cloned_bytes: 0,
             watcher: &mut self.watcher,
             recorder: &mut self.recorder,
             progress: &self.progress,

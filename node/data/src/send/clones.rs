@@ -51,11 +51,18 @@ impl Cloner {
         !self.folders.is_empty() && self.paused.get(&file.identity()).is_none_or(|until| *until <= Instant::now())
     }
 
-    /// Clones a file that [`Self::accepts`]. None if that fails, or the deadline comes first.
-    pub(super) fn clone_file(&mut self, file: &Entry, label: &Path, deadline: Instant) -> Option<Entry> {
+    /// Clones a file that [`Self::accepts`]. None if that fails, or the deadline comes first. `held_bytes` is the size
+    /// of the other clones.
+    pub(super) fn clone_file(
+        &mut self,
+        file: &Entry,
+        label: &Path,
+        held_bytes: u64,
+        deadline: Instant,
+    ) -> Option<Entry> {
         let began = Instant::now();
         self.paused.retain(|_, until| *until > began);
-        match clone_into(self.folders.first()?, file, deadline) {
+        match clone_into(self.folders.first()?, file, held_bytes, deadline) {
             Ok(clone) => {
                 // A clone takes time for each extent, and a database can have one for each page.
                 let took = began.elapsed();
@@ -66,7 +73,7 @@ impl Cloner {
             }
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices && self.folders.len() > 1 => {
                 self.folders.remove(0);
-                self.clone_file(file, label, deadline)
+                self.clone_file(file, label, held_bytes, deadline)
             }
             Err(error) => {
                 if !std::mem::replace(&mut self.has_warned, true) {
@@ -89,12 +96,12 @@ pub(super) fn start_writeback(file: &Entry) -> io::Result<()> {
 }
 
 /// Clones a file up to the size that its entry has. None if the deadline comes first.
-fn clone_into(folder: &Path, file: &Entry, deadline: Instant) -> io::Result<Option<Entry>> {
+fn clone_into(folder: &Path, file: &Entry, held_bytes: u64, deadline: Instant) -> io::Result<Option<Entry>> {
     let original = file.open_for_reading()?;
     // A quota may count the clone, and the application needs new room for each block that it overwrites meanwhile.
     let room = rustix::fs::fstatvfs(&original)?;
-    if room.f_bavail * room.f_frsize / 2 < count_bytes(file) {
-        return Err(io::Error::other("its disk needs twice its size free"));
+    if room.f_bavail * room.f_frsize / 2 < held_bytes + count_bytes(file) {
+        return Err(io::Error::other("its disk needs twice the size of all cloned files free"));
     }
 
     let flags = OFlags::TMPFILE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;

@@ -248,7 +248,7 @@ impl Source {
 
         let attributes = Attributes::read(file).at(&label)?;
         let clone = match round.deadline {
-            Some(deadline) if should_clone => self.cloner.clone_file(file, &label, deadline),
+            Some(deadline) if should_clone => self.cloner.clone_file(file, &label, round.cloned_bytes, deadline),
             _ => None,
         };
         let content = clone.as_ref().unwrap_or(file);
@@ -265,7 +265,10 @@ impl Source {
             is_settled: self.file_system.has_reliable_stamps() && round.is_settled(file),
         };
         match clone {
-            Some(_) => self.keep_clone(round, path, state),
+            Some(_) => {
+                round.cloned_bytes += count_bytes(file);
+                self.keep_clone(round, path, state)
+            }
             None => self.send_blocks(round, path, state, &merge(ranges), hint),
         }
     }

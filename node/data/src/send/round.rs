@@ -32,6 +32,8 @@ pub(super) struct Round<'a> {
     pub(super) follows_from: Option<u64>,
     /// The size from which files are cloned in a freeze, and left unread before it.
     pub(super) clones_from: Option<u64>,
+    /// The bytes that this freeze has cloned in all roots, which may share a disk.
+    pub(super) cloned_bytes: u64,
     pub(super) settling: Duration,
     /// The end of the freeze, if the writers are frozen.
     pub(super) deadline: Option<Instant>,

@@ -245,3 +245,23 @@ fn failed_freezes_clone_and_hash_in_turn() {
         assert!(count_clones(hosts) > 0);
     });
 }
+
+#[test]
+fn clones_of_all_roots_count_against_the_free_room() {
+    with_file_system("clones_of_all_roots_count_against_the_free_room", "xfs", |hosts| {
+        hosts.suffixes = &["", "2"];
+        fs::create_dir(hosts.path("original2")).unwrap();
+        let _first = MappedFile::new(&write_blocks(&hosts.path("original/table"), 256));
+        let _second = MappedFile::new(&write_blocks(&hosts.path("original2/table"), 256));
+        let ballast = File::create(hosts.path("ballast")).unwrap();
+        let room = rustix::fs::fstatvfs(&ballast).unwrap();
+        let length = room.f_bavail * room.f_frsize - 800 * BLOCK;
+        rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
+
+        let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
+        sender.clones_from = BLOCK;
+        make_cut(&mut sender);
+        assert_eq!(count_clones(hosts), 1);
+        hosts.assert_same();
+    });
+}
