@@ -49,6 +49,12 @@ impl FileSystem {
         matches!(self.0, XFS | BTRFS)
     }
 
+    /// The size from which a file is worth cloning. XFS overwrites in place unless a clone exists, so clones fragment
+    /// a file there. That pays only if hashing would take most of a freeze.
+    pub(crate) const fn min_clone_size(self) -> u64 {
+        if self.0 == XFS { 256 << 20 } else { 16 << 20 }
+    }
+
     /// True if `/proc/PID/maps` names the same device for a file as `stat` does. Btrfs has one for each subvolume.
     pub(crate) const fn has_one_device(self) -> bool {
         matches!(self.0, EXT4 | XFS | ZFS)

@@ -48,8 +48,6 @@ const SETTLING: Duration = Duration::from_secs(2);
 const QUIET: Duration = Duration::from_secs(6);
 /// Files of this size are followed by write events while they are busy.
 const LARGE: u64 = 4 << 20;
-/// Files of this size are cloned in a freeze, unless they are followed.
-const WORTH_CLONING: u64 = 16 << 20;
 /// The changes that wait for a cut may have this many bytes more than twice the data.
 const MAX_BACKLOG: u64 = 2 << 30;
 /// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.
@@ -162,7 +160,7 @@ pub struct Sender {
     passes: [Pass; 2],
     check: Check,
     pub(crate) follows_from: Option<u64>,
-    pub(crate) clones_from: u64,
+    pub(crate) clones_from: fn(FileSystem) -> u64,
     pub(crate) settling: Duration,
     pub(crate) quiet: Duration,
 }
@@ -205,7 +203,7 @@ impl Sender {
             // The first cut compares everything.
             check: Check::Ended { was_asked: false },
             follows_from: Some(LARGE),
-            clones_from: WORTH_CLONING,
+            clones_from: FileSystem::min_clone_size,
             settling: SETTLING,
             quiet: QUIET,
         };

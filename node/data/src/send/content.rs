@@ -197,7 +197,7 @@ impl Source {
     }
 
     fn should_clone(&self, round: &Round<'_>, path: &Path, file: &Entry) -> bool {
-        round.clones_from.is_some_and(|size| count_bytes(file) >= size)
+        round.clones_from.is_some_and(|min_size| count_bytes(file) >= min_size(self.file_system))
             && !self.followed.contains_key(path)
             && self.deferred.len() + self.clones.len() < MAX_CLONES
             && self.cloner.accepts(file)

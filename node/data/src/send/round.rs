@@ -11,6 +11,7 @@ use super::recorder::Recorder;
 use super::source::Source;
 use super::watcher::{Events, Hint, Watcher};
 use crate::error::CopyError;
+use crate::file_system::FileSystem;
 use crate::packing::Packer;
 use crate::tree::{Entry, changed_at};
 use crate::wire::{Channel, Command};
@@ -31,7 +32,7 @@ pub(super) struct Round<'a> {
     pub(super) block_size: u64,
     pub(super) follows_from: Option<u64>,
     /// The size from which files are cloned in a freeze, and left unread before it.
-    pub(super) clones_from: Option<u64>,
+    pub(super) clones_from: Option<fn(FileSystem) -> u64>,
     /// The bytes that this freeze has cloned in all roots, which may share a disk.
     pub(super) cloned_bytes: u64,
     pub(super) settling: Duration,

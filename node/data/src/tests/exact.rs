@@ -122,7 +122,7 @@ impl<'a> Trial<'a> {
         fs::write(hosts.path("notes"), writer::digest_folder(&BTreeMap::new(), |_| 0).to_ne_bytes()).unwrap();
         let mut sender = hosts.connect_with(Process::start(hosts, is_consistent));
         sender.follows_from = follows_from;
-        sender.clones_from = 4 * BLOCK;
+        sender.clones_from = |_| 4 * BLOCK;
         Self { sender, hosts }
     }
 

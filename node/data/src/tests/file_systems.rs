@@ -121,7 +121,7 @@ fn sparse_mapped_file_without_copy_on_write_is_cloned_unseen() {
         inotify::add_watch(&events, hosts.path("original"), changes).unwrap();
 
         let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
-        sender.clones_from = BLOCK;
+        sender.clones_from = |_| BLOCK;
         make_cut(&mut sender);
         assert!(count_clones(hosts) > 0);
         assert_eq!(rustix::io::ioctl_fionread(&events), Ok(0));
@@ -136,7 +136,7 @@ fn file_is_cloned_until_its_disk_is_short_of_room() {
         let ballast = File::create(hosts.path("ballast")).unwrap();
         let mut mapped = MappedFile::new(&write_blocks(&hosts.path("original/table"), 256));
         let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
-        sender.clones_from = BLOCK;
+        sender.clones_from = |_| BLOCK;
         make_cut(&mut sender);
         let clones = count_clones(hosts);
         assert!(clones > 0);
@@ -157,7 +157,7 @@ fn file_is_cloned_in_its_root_if_that_is_another_disk_than_the_folder_above() {
         mount_new(&hosts.path("original"), "btrfs");
         let _mapped = MappedFile::new(&write_blocks(&hosts.path("original/table"), 3));
         let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
-        sender.clones_from = BLOCK;
+        sender.clones_from = |_| BLOCK;
         make_cut(&mut sender);
         assert!(count_clones(hosts) > 0);
         assert!(make_cut(&mut sender).is_empty);
@@ -235,7 +235,7 @@ fn failed_freezes_clone_and_hash_in_turn() {
     with_file_system("failed_freezes_clone_and_hash_in_turn", "btrfs", |hosts| {
         let _mapped = MappedFile::new(&write_blocks(&hosts.path("original/table"), 3));
         let mut sender = hosts.connect_with(Unfreezable);
-        sender.clones_from = BLOCK;
+        sender.clones_from = |_| BLOCK;
         for _ in 0..3 {
             sender.cut().unwrap();
             let clones = count_clones(hosts);
@@ -259,7 +259,7 @@ fn clones_of_all_roots_count_against_the_free_room() {
         rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
 
         let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
-        sender.clones_from = BLOCK;
+        sender.clones_from = |_| BLOCK;
         make_cut(&mut sender);
         assert_eq!(count_clones(hosts), 1);
         hosts.assert_same();
