@@ -71,7 +71,7 @@ impl Cloner {
                 }
                 clone
             }
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices && self.folders.len() > 1 => {
+            Err(error) if is_folder_unfit(&error) && self.folders.len() > 1 => {
                 self.folders.remove(0);
                 self.clone_file(file, label, held_bytes, deadline)
             }
@@ -84,6 +84,11 @@ impl Cloner {
             }
         }
     }
+}
+
+/// True if a clone that has failed with this error may work in another folder.
+fn is_folder_unfit(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::XDEV | Errno::ROFS | Errno::ACCESS | Errno::PERM))
 }
 
 /// Starts to write a file's dirty pages, for which its clone would wait. A sync could take the report of a disk's
