@@ -280,7 +280,7 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         let name = name.describe();
         return Err(permanent(match old_copy::find_note(&destination) {
             Some(_) => format!("its old copy of {name} may have edits; `dunlin volume move --replace` renames that"),
-            None => format!("{name} exists there already; remove it, or use `dunlin volume move --replace`"),
+            None => format!("{name} exists there already; `dunlin volume move --replace` renames that"),
         })
         .into());
     }

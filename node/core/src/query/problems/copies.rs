@@ -211,6 +211,9 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
             let look = if first.starts_with('/') { "ls -lt" } else { "docker volume inspect" };
             let remedy = match view.find_live_overlap(old) {
                 Some(live) => format!("dunlin volume home {} NODE # {node} still uses that", quoted(&live.0)),
+                None if is_left_cache(view, old) => {
+                    format!("{look} {} # on {node}: this is the only copy of those files", quoted(&first))
+                }
                 None => format!("{look} {} # on {node}: take what you need, then delete it", quoted(&first)),
             };
             (ProblemReason::WritesSetAside, text, remedy)
