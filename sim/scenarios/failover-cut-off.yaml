@@ -1,5 +1,5 @@
 name: failover-cut-off
-about: a home is cut off while its agent is dead; its containers end before the standby takes over
+about: a home is cut off while its agent is dead; its containers pause before the standby takes over
 hosts: 3
 start: running
 services:

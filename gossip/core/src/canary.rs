@@ -108,6 +108,10 @@ bugs! {
     BlackoutCountsAsLoss = "blackout-counts-as-loss",
     /// After a blackout, the copy of idle data seems as old as its last change, so no standby takes over (P3).
     IdleCopyAges = "idle-copy-ages",
+    /// A home without a fault stops its containers while the network is down (P12).
+    StopsInsteadOfPause = "stops-instead-of-pause",
+    /// A paused container continues without the voters' word that nobody has taken over (P13).
+    ResumesUnconfirmed = "resumes-unconfirmed",
     /// A voter claims after a boot that it has granted nothing since its first grant (P13).
     GrantsUnrecorded = "grants-unrecorded",
     /// A standby that has returned is armed before it gets a new cut (P13).

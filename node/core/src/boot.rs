@@ -291,7 +291,7 @@ impl Node {
     fn look_up_service(&mut self, id: AllocId, now: Instant) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         own.service = self.view.at_revision(&own.record.replica.service, own.record.revision);
-        if matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
+        if matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) && !own.is_paused {
             own.begin_checks(now);
         }
         self.on_own_changed(id, now, true);

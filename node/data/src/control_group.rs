@@ -43,6 +43,17 @@ impl ControlGroup {
         }
     }
 
+    /// True if the group is frozen, or is being frozen.
+    ///
+    /// # Errors
+    /// The group is gone.
+    pub fn is_freeze_requested(&self) -> io::Result<bool> {
+        Ok(match self {
+            Self::V1(folder) => fs::read_to_string(folder.join("freezer.state"))?.trim() != "THAWED",
+            Self::V2(folder) => fs::read_to_string(folder.join("cgroup.freeze"))?.trim() == "1",
+        })
+    }
+
     /// True if all its processes are frozen.
     ///
     /// # Errors

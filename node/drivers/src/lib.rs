@@ -123,6 +123,7 @@ enum TaskCommand {
     Stop(StopPolicy),
     Extend(dunlin_gossip::time::Instant),
     Guard { attempt: u32, until: Option<dunlin_gossip::time::Instant> },
+    Resume { attempt: u32, until: dunlin_gossip::time::Instant },
     Forget,
 }
 
@@ -226,6 +227,9 @@ impl Drivers {
             DriverCommand::Extend { alloc, until } => self.shared.dispatch(alloc, TaskCommand::Extend(until)),
             DriverCommand::Guard { alloc, attempt, until } => {
                 self.shared.dispatch(alloc, TaskCommand::Guard { attempt, until });
+            }
+            DriverCommand::Resume { alloc, attempt, until } => {
+                self.shared.dispatch(alloc, TaskCommand::Resume { attempt, until });
             }
             DriverCommand::Clear { alloc } => {
                 let ended = self.shared.table().clear(alloc);

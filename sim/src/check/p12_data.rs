@@ -192,7 +192,9 @@ pub(crate) fn record_homes(world: &mut World, no: HostNo) {
 /// Checks that a healthy process with data stops only for an operator's order, or because its data has another home.
 pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let host = &world.hosts[no as usize];
-    let Some(process) = host.processes.all.get(&alloc).filter(|it| it.is_ready(world.now) && !it.is_stopping()) else {
+    let Some(process) =
+        host.processes.all.get(&alloc).filter(|it| (it.is_ready(world.now) || it.is_paused) && !it.is_stopping())
+    else {
         return;
     };
     let replica = process.replica.clone();
@@ -207,7 +209,7 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let was_elsewhere = world.data.homes_elsewhere.get(&no).is_some_and(|at| at + STOP_DELAY > world.now);
     let is_exempt = names.is_empty()
         || was_elsewhere
-        || p13_failover::may_have_lost_lease(world, no)
+        || p13_failover::may_stop_for_lease(world, no, process)
         || host.is_removed
         || world.operator.ordered.contains(&no);
     if !is_exempt && world.hosts.iter().filter_map(|it| it.node.as_deref()).all(is_undisturbed) {

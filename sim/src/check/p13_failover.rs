@@ -1,5 +1,6 @@
 //! P13: data with failover has one writer, a takeover loses little and happens only if the home has failed, and the
-//! lease stops no service whose host reaches a majority.
+//! lease stops no service whose host has not failed. A process writes as soon as it is thawed, so one that continues
+//! after a takeover is a second writer.
 //!
 //! The first two end with an operator's override, a disk that goes back in time, or a suspended host.
 
@@ -16,6 +17,7 @@ use crate::world::World;
 use crate::world::data::ADDED_VOLUME;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
+use crate::world::workload::Process;
 
 const PROMISE: &str = "p13-failover";
 /// A voter grants leases once its agent has run for this long.
@@ -48,7 +50,7 @@ pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
     let is_fresh = world.data.failover.installed.remove(&(no, name.clone()));
     let Some(latest) = world.data.failover.latest.get(name).copied().filter(|_| is_promised(world)) else { return };
     let is_writer = |other: &HostNo| {
-        let mut running = world.hosts[*other as usize].processes.all.values().filter(|process| process.runs());
+        let mut running = world.hosts[*other as usize].processes.all.values().filter(|process| process.can_write());
         *other != no && running.any(|process| world.data.volumes_in(process).contains(name))
     };
     if let Some(other) = world.data.failover.writers[name].iter().copied().find(is_writer) {
@@ -114,8 +116,21 @@ pub(crate) fn check_survival(world: &mut World) {
     }
 }
 
-/// True if a host may have had to stop its services for want of a lease.
-pub(crate) fn may_have_lost_lease(world: &World, no: HostNo) -> bool {
+/// True if a host may have had to stop a process for want of a lease. Without a fault of its own, it only pauses it.
+pub(crate) fn may_stop_for_lease(world: &World, no: HostNo, process: &Process) -> bool {
+    may_have_lost_lease(world, no)
+        && (process.behaviour.is_exclusive || world.data.failover.failed_at.contains_key(&no))
+}
+
+/// Checks that no process is paused while its host reaches a majority. Runs once a second.
+pub(crate) fn check_pauses(world: &mut World, no: HostNo) {
+    let has_paused = world.hosts[no as usize].processes.all.values().any(|it| it.runs() && it.is_paused);
+    if has_paused && !may_have_lost_lease(world, no) && world.is_managed(no) {
+        report(world, no, "paused", "has a paused process, although it reaches a majority");
+    }
+}
+
+fn may_have_lost_lease(world: &World, no: HostNo) -> bool {
     world.data.failover.outvoted_at.get(&no).is_some_and(|at| at + AFTERMATH > world.now)
 }
 

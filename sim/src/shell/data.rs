@@ -104,7 +104,8 @@ impl World {
         let pause = if self.data.hastened_at.is_some() { FAST_HOUR } else { UPKEEP_PAUSE };
         for no in 0..self.host_count() {
             let host = &self.hosts[no as usize];
-            let running = host.processes.all.values().filter(|it| it.runs() && host.clock.suspended_until <= self.now);
+            let running =
+                host.processes.all.values().filter(|it| it.can_write() && host.clock.suspended_until <= self.now);
             let volumes = running.flat_map(|process| self.data.volumes_in(process)).collect();
             if host.answers(self.now) && (self.now / SECOND + 7 * u64::from(no)).is_multiple_of(pause) {
                 self.begin_upkeep(no);
@@ -114,6 +115,7 @@ impl World {
             p12_data::check_lag(self, no);
             p13_failover::record_faults(self, no);
             p13_failover::check_arming(self, no);
+            p13_failover::check_pauses(self, no);
             self.finish_departure(no);
         }
     }

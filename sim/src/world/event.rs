@@ -157,6 +157,7 @@ fn hash_driver_event(event: &DriverEvent) -> u64 {
         DriverEvent::Fetched { alloc, .. } => mix(alloc.0, 3_000),
         DriverEvent::Attached { alloc, address, .. } => mix(alloc.0, u64::from(address.to_bits())),
         DriverEvent::Guarded { alloc, attempt, .. } => mix(alloc.0, u64::from(*attempt) + 4_000),
+        DriverEvent::Paused { alloc, is_paused, .. } => mix(alloc.0, u64::from(*is_paused) + 4_500),
         DriverEvent::Used { alloc, used } => mix(alloc.0, mix(used.cpu_milli, used.memory_bytes)),
         DriverEvent::Written(written) => written.alloc.map_or(0, |alloc| alloc.0),
         DriverEvent::Adopted(list) => list.len() as u64,

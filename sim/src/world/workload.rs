@@ -1,5 +1,5 @@
 //! Simulated processes and the driver that runs them. Processes and their keepers belong to the host and outlive its
-//! agent. A keeper kills its process when the lease expires by the host's clock.
+//! agent. A keeper kills or pauses its process when the lease expires by the host's clock.
 //!
 //! A process's behaviour is encoded in its command line, so it is part of its revision, as for a real program.
 //! Difference from reality: a start is never half done.
@@ -153,6 +153,9 @@ pub(crate) struct Process {
     stopping: bool,
     /// When its keeper kills it, by the host's clock.
     pub(crate) lease: Option<Instant>,
+    /// True if the expiry of its lease pauses it.
+    can_pause: bool,
+    pub(crate) is_paused: bool,
     /// When its agent learnt that another node has its lease, by the host's clock.
     pub(crate) lost_at: Option<Instant>,
 }
@@ -163,6 +166,11 @@ impl Process {
         matches!(self.stage, Stage::Running { .. })
     }
 
+    /// True if it runs and is not frozen.
+    pub(crate) const fn can_write(&self) -> bool {
+        self.runs() && !self.is_paused
+    }
+
     /// True once its agent has requested a stop.
     pub(crate) const fn is_stopping(&self) -> bool {
         self.stopping
@@ -170,7 +178,8 @@ impl Process {
 
     /// True if a probe passes now.
     pub(crate) const fn is_ready(&self, now: Nanos) -> bool {
-        matches!(self.stage, Stage::Running { ready_at, hangs_at } if now >= ready_at && now < hangs_at)
+        !self.is_paused
+            && matches!(self.stage, Stage::Running { ready_at, hangs_at } if now >= ready_at && now < hangs_at)
     }
 }
 
@@ -185,6 +194,8 @@ pub(crate) enum ProcessStep {
     End(Exit),
     /// Its keeper checks whether its lease has expired.
     Lease,
+    /// Its keeper has thawed it.
+    Resumed,
     /// Its driver reports its resource usage.
     Use,
 }
@@ -211,12 +222,22 @@ impl Processes {
             DriverCommand::Start(spec) => self.start(*spec, now, clock, rng),
             DriverCommand::Extend { alloc, until } => {
                 let lease = self.all.get_mut(&alloc).and_then(|process| process.lease.as_mut());
-                if let Some(lease) = lease {
+                if let Some(lease) = lease.filter(|lease| **lease > clock.local(now)) {
                     *lease = until.max(*lease);
                 }
                 Vec::new()
             }
             DriverCommand::Guard { alloc, attempt, until } => self.guard(alloc, attempt, until, now, clock, rng),
+            DriverCommand::Resume { alloc, attempt, until } => {
+                let process =
+                    self.all.get_mut(&alloc).filter(|it| it.attempt == attempt && it.is_paused && it.can_pause);
+                let Some(process) = process.filter(|it| !it.stopping && until > clock.local(now)) else {
+                    return Vec::new();
+                };
+                process.is_paused = false;
+                process.lease = Some(until);
+                vec![Effect::Step { after: 0, alloc, attempt, step: ProcessStep::Resumed }]
+            }
             DriverCommand::Stop { alloc, stop } => {
                 let Some(process) = self.all.get_mut(&alloc) else {
                     let event = DriverEvent::Exited { alloc, attempt: 0, exit: Exit::Lost };
@@ -230,7 +251,8 @@ impl Processes {
                 if std::mem::replace(&mut process.stopping, true) && !stop.grace.is_zero() {
                     return Vec::new();
                 }
-                let grace = u64::try_from(stop.grace.as_nanos()).unwrap_or(u64::MAX);
+                let grace =
+                    if process.is_paused { 0 } else { u64::try_from(stop.grace.as_nanos()).unwrap_or(u64::MAX) };
                 let wanted = process.behaviour.stop_ms * MS;
                 let exit = if wanted <= grace { Exit::Signal(15) } else { Exit::Signal(9) };
                 vec![Effect::Step { after: wanted.min(grace) + MS, alloc, attempt, step: ProcessStep::End(exit) }]
@@ -275,7 +297,11 @@ impl Processes {
         let process = self.all.get_mut(&alloc).filter(|process| process.attempt == attempt && process.runs());
         let Some(process) = process else { return Vec::new() };
         let check = until.filter(|_| process.lease.is_none());
-        process.lease = until.and_then(|_| until.max(process.lease));
+        if process.lease.is_some_and(|lease| lease <= clock.local(now)) {
+            process.can_pause &= until.is_some();
+        } else {
+            process.lease = until.and_then(|_| until.max(process.lease));
+        }
         let event = DriverEvent::Guarded { alloc, attempt, outcome: Ok(until.is_some()) };
         let mut effects = vec![Effect::Report { after: rng.range(ATTACH), event }];
         effects.extend(check.map(|lease| schedule_lease_check(alloc, attempt, lease, now, clock)));
@@ -292,9 +318,10 @@ impl Processes {
         rng: &mut Rng,
     ) -> (Nanos, DriverEvent) {
         let stage = self.all.get(&alloc).map(|process| process.stage);
+        let is_paused = self.all.get(&alloc).is_some_and(|process| process.is_paused);
         let timeout = u64::try_from(trial.timeout.as_nanos()).unwrap_or(u64::MAX);
         let (after, outcome) = match stage {
-            Some(Stage::Running { hangs_at, .. }) if now >= hangs_at => {
+            Some(Stage::Running { hangs_at, .. }) if now >= hangs_at || is_paused => {
                 (timeout, ProbeOutcome::Failed("no answer in time".to_owned()))
             }
             Some(Stage::Running { ready_at, .. }) if now >= ready_at => {
@@ -345,6 +372,8 @@ impl Processes {
             address,
             stopping: false,
             lease,
+            can_pause: !spec.keeps_lease,
+            is_paused: false,
             lost_at: None,
         };
         self.all.insert(alloc, process);
@@ -370,12 +399,20 @@ impl Processes {
             (_, Stage::Ended(_)) | (ProcessStep::Up | ProcessStep::FailsToStart, Stage::Running { .. }) => None,
             (ProcessStep::Lease, _) => {
                 let lease = process.lease?;
+                if lease <= clock.local(now) && process.can_pause && process.runs() && !process.stopping {
+                    process.is_paused = true;
+                    let event = DriverEvent::Paused { alloc, attempt, is_paused: true };
+                    return Some((Some(event), vec![step_later(LEASE_CHECK_INTERVAL, ProcessStep::Lease)]));
+                }
                 let effect = if lease <= clock.local(now) {
                     step_later(rng.range(KILL), ProcessStep::End(Exit::Signal(9)))
                 } else {
                     schedule_lease_check(alloc, attempt, lease, now, clock)
                 };
                 Some((None, vec![effect]))
+            }
+            (ProcessStep::Resumed, _) => {
+                Some((Some(DriverEvent::Paused { alloc, attempt, is_paused: false }), Vec::new()))
             }
             (ProcessStep::Ready, _) => process.runs().then(|| (None, Vec::new())),
             (ProcessStep::Use, _) => process.runs().then(|| {

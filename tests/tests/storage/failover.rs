@@ -191,8 +191,8 @@ fn standby_takes_over_from_a_shutdown_that_stops_the_link_first() {
 
 #[test]
 #[ignore = "takes three minutes"]
-fn container_of_a_home_without_agent_and_network_ends_before_the_standby_starts_and_its_writes_are_kept() {
-    if !can_run("container_of_a_home_without_agent_and_network_ends_before_the_standby_starts_and_its_writes_are_kept")
+fn container_of_a_home_without_agent_and_network_halts_before_the_standby_starts_and_its_writes_are_kept() {
+    if !can_run("container_of_a_home_without_agent_and_network_halts_before_the_standby_starts_and_its_writes_are_kept")
     {
         return;
     }
@@ -206,18 +206,19 @@ fn container_of_a_home_without_agent_and_network_ends_before_the_standby_starts_
         let has_started = site.hosts[1..].iter().any(|host| !list_containers(host).is_empty());
         if has_started { Ok(()) } else { Err("none".to_owned()) }
     });
-    assert_eq!(list_containers(home), "");
+    home.sh("! docker exec $(docker ps --quiet) true");
 
     wait_for_problem(&site.hosts[1], "writes-set-aside", true);
 
     // The old home's own records still make it the home.
     home.start_agent();
-    until_shown(home, &["ps"], "restarting");
+    until_shown(home, &["ps"], "paused: ");
     site.set_link(0, true);
     let other = &site.hosts[1];
     let id = find_point(other, "set-aside")["id"].as_str().unwrap().to_owned();
     run(other, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "lost"]).unwrap();
     assert_eq!(other.sh("cat lost/rows"), "one\nunsent");
+    assert_eq!(list_containers(home), "");
     wait_for_page(&site, "one");
 }
 
@@ -234,13 +235,18 @@ fn crashed_agent_rebooting_switch_and_shutdown_lose_no_write() {
     home.start_agent();
     inside(home, "shop/db", "echo two >>/data/rows");
 
+    let container = list_containers(home);
     (0..3).for_each(|host| site.set_link(host, false));
     inside(home, "shop/db", "echo three >>/data/rows");
-    until_shown(home, &["ps"], "its host lacks the lease");
-    until_shown(home, &["ps"], "restarting");
+    until_shown(home, &["ps"], "paused: its host lacks the lease");
+    home.stop("agent", Signal::SIGKILL);
+    home.start_agent();
+    // The switch stays off for a minute.
+    std::thread::sleep(std::time::Duration::from_secs(50));
     (0..3).for_each(|host| site.set_link(host, true));
     wait_for_page(&site, "one\ntwo\nthree");
     assert_eq!(host_of(&site, "shop/db"), 0);
+    assert_eq!(list_containers(home), container);
     assert!(!home.sh("dunlin problems").contains("crash"));
 
     wait_for_writes(home, "shop_data");
@@ -265,12 +271,14 @@ fn operator_lets_a_home_without_majority_use_its_data_again() {
     site.cut_power(1);
     site.cut_power(2);
     let home = &site.hosts[0];
-    until_shown(home, &["ps"], "restarting");
+    until_shown(home, &["ps"], "paused: ");
+    let container = list_containers(home);
     until_shown(home, &["problems"], "no-majority");
     until_shown(home, &["volume", "ls"], "this node reaches no majority");
     // No second node can store the write, so the command's code says nothing.
     let _said = run(home, "/root", &["volume", "home", "shop_data", "h1"]);
     assert_eq!(inside(home, "shop/db", "cat /data/rows"), "one");
+    assert_eq!(list_containers(home), container);
 }
 
 #[test]

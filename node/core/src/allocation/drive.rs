@@ -49,6 +49,7 @@ impl OwnAllocation {
         self.resend = None;
         self.killing = false;
         self.is_fenced = false;
+        self.is_paused = false;
         self.overtaken = false;
         self.well = false;
         self.address = AddressState::Usable;

@@ -58,9 +58,9 @@ pub(crate) fn exit_code_in(detail: &str) -> Option<i32> {
     detail.rsplit_once(EXITED)?.1.parse().ok()
 }
 
-/// True if a run was stopped for the sake of its data, which is no crash.
+/// True if a run was stopped or paused for the sake of its data, which is no crash.
 pub(crate) fn is_lease_stop(detail: &str) -> bool {
-    detail == AllocationEvent::Fenced.to_string()
+    detail == AllocationEvent::Fenced.to_string() || detail == AllocationEvent::Paused.to_string()
 }
 
 /// Rewords the remembered detail of a replica that no longer waits for its engine, for display.

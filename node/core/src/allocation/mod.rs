@@ -120,6 +120,8 @@ pub(crate) struct OwnAllocation {
     pub(crate) lingers: bool,
     /// True while it is being stopped for the sake of its data. It starts again whatever its restart policy says.
     pub(crate) is_fenced: bool,
+    /// True while its guard keeps it frozen for the sake of its data.
+    pub(crate) is_paused: bool,
     /// True if another node holds its lease. It is then killed without a grace period.
     pub(crate) overtaken: bool,
     /// True if it lost its claim right after its start. Its grace period is then at most [`SHORT_GRACE`].
@@ -170,6 +172,7 @@ impl OwnAllocation {
             fetch: None,
             lingers: false,
             is_fenced: false,
+            is_paused: false,
             overtaken: false,
             has_short_grace: false,
             publish: None,

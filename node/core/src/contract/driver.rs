@@ -69,6 +69,15 @@ pub enum DriverCommand {
         /// When the lease expires, on the host's clock. None lets the container run on without one.
         until: Option<Instant>,
     },
+    /// Lets a paused container continue. The driver reports `Paused` once it does. A container that runs ignores it.
+    Resume {
+        /// The allocation.
+        alloc: AllocId,
+        /// The run of the allocation.
+        attempt: u32,
+        /// When its new lease expires, on the host's clock.
+        until: Instant,
+    },
     /// Runs one health check or port check. The driver replies `Probed` within the timeout. A command in a container
     /// may take [`EXEC_START_PATIENCE`] longer.
     Probe {
@@ -179,7 +188,8 @@ pub struct StartSpec {
     pub may_be_done: bool,
     /// When the keeper kills it unless the lease is extended, on the host's clock. None if it needs no lease.
     pub lease: Option<Instant>,
-    /// True if it must never run without that lease. Otherwise [`DriverCommand::Guard`] may take the lease away.
+    /// True if it must never run without that lease. Otherwise [`DriverCommand::Guard`] may take the lease away, and
+    /// its expiry pauses the container.
     pub keeps_lease: bool,
 }
 
@@ -359,6 +369,16 @@ pub enum DriverEvent {
         attempt: u32,
         /// Whether the container has a lease now. The error is one line for people.
         outcome: Result<bool, String>,
+    },
+    /// A container is frozen because its lease has expired, or runs again. A pause is reported each second. Only
+    /// `Resume` ends it: a stop or the loss of its lease kills the container.
+    Paused {
+        /// The allocation.
+        alloc: AllocId,
+        /// The run of the allocation.
+        attempt: u32,
+        /// False once the container runs again.
+        is_paused: bool,
     },
     /// An allocation has exited, and none of its processes is left.
     Exited {

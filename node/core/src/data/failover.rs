@@ -13,7 +13,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use conditions::{Unarmed, binds, find_standby, find_successor, overlaps};
+use conditions::{Unarmed, binds, find_standby, find_successor, has_left, overlaps};
 use departure::Departure;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
@@ -30,7 +30,7 @@ use crate::allocation::{OwnAllocation, earliest};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, DriverCommand};
 use crate::data::standby::Protector;
 use crate::lease::tenure::{Tenure, Tenures, Wish};
-use crate::lease::terms::MIN_TO_START;
+use crate::lease::terms::{HELD, MIN_TO_START};
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
 
@@ -290,15 +290,35 @@ impl Failover {
         let records = view.successions().of_node(view.me()).filter(|(_, record)| overlaps(&record.members, &names));
         let mut bound = records.filter(|(_, record)| binds(view, voters, record));
         // The new homes may arrive before the scheduler has given the claim up.
-        let has_left = |name: &VolumeName| view.volumes().get(name).is_some_and(|home| home.node != view.me());
-        (own.service.as_ref().is_some_and(|service| service.mode.is_global()) || !names.iter().any(has_left))
+        (own.service.as_ref().is_some_and(|service| service.mode.is_global()) || !has_left(view, &names))
             && find_successor(view, view.me(), &names).is_none()
             && bound.all(|(id, record)| is_confirmed(id, record))
             && (!self.is_guarded(&names)
                 || guards::find_deadline(&self.duties, tenures, &names) >= Some(now + MIN_TO_START))
     }
 
-    /// When the guard of an allocation has to kill it for the sake of its data. None if it has no such guard.
+    /// Ends the pause of each container that could start now. An extension of the lease is not enough for that.
+    fn resume_paused(&self, situation: Situation<'_>, effects: &mut FailoverEffects) {
+        let Situation { cluster: Snapshot { view, owned, .. }, tenures, now, .. } = situation;
+        for (id, own) in owned.map.iter().filter(|(_, own)| own.is_paused && !own.killing) {
+            let is_fenced = effects.fences.iter().any(|fence| fence.alloc == *id);
+            if (is_fenced || !self.allows_start(situation, own)) && !planted(Bug::ResumesUnconfirmed) {
+                continue;
+            }
+            let names = own.reach(view);
+            // A guard that is no longer needed is dismissed once the container runs.
+            let until = if self.is_guarded(&names) {
+                guards::find_deadline(&self.duties, tenures, &names)
+            } else {
+                Some(now + HELD)
+            };
+            if let Some(until) = until {
+                effects.guard_commands.push(DriverCommand::Resume { alloc: *id, attempt: own.attempt, until });
+            }
+        }
+    }
+
+    /// When the guard of an allocation has to stop it for the sake of its data. None if it has no such guard.
     pub(crate) fn deadline_of(&self, situation: Situation<'_>, id: AllocId, own: &OwnAllocation) -> Option<Instant> {
         if !self.guards.has(id, own.attempt) {
             return None;
@@ -360,6 +380,7 @@ impl Failover {
             let is_writing = must_wait || !effects.batch.is_empty();
             due = earliest(due, departure.check_end(self.duties.keys(), is_writing, now));
         }
+        self.resume_paused(situation, &mut effects);
         self.due = due;
         Some(effects)
     }

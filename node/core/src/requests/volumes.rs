@@ -10,6 +10,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Wall;
 
+use crate::allocation::ending::is_lease_stop;
 use crate::contract::{Rejection, Reply, VolumeRejection};
 use crate::data::failover::conditions::{find_successor, is_in_force, overlaps};
 use crate::data::homes::implicit::set_superseded;
@@ -65,8 +66,8 @@ fn slot_owning(home: &Home) -> Option<&ReplicaKey> {
     }
 }
 
-/// Refuses while a replica runs with a volume. Waiting replicas do not count.
-fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Rejection> {
+/// Refuses while a replica runs with a volume. Waiting replicas do not count, nor paused ones if the data `stays`.
+fn check_idle(view: &View, volume: &VolumeName, home: &Home, stays: bool) -> Result<(), Rejection> {
     let names = [volume.clone()];
     let mut armed = view.successions().values().filter(|record| is_in_force(view, record));
     let needs_lease =
@@ -79,8 +80,10 @@ fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Rejec
             let has_started = node == home.node && alloc.holds_resources() && alloc.endpoint.is_some();
             // A replica keeps its endpoint while it waits for the standby or for the lease.
             let is_waiting = is_held && alloc.phase == Phase::Pending;
+            let may_resume = stays && needs_lease && is_lease_stop(&alloc.detail);
             has_started
                 && !is_waiting
+                && !may_resume
                 && slot_owning(home).is_none_or(|replica| replica.service != **service || *replica == alloc.replica)
         })
     };
@@ -109,7 +112,7 @@ pub(crate) fn set_home(
         return Err(VolumeRejection::InvalidName { volume: volume.clone() }.into());
     }
     if let Some(before) = before {
-        check_idle(view, volume, before)?;
+        check_idle(view, volume, before, to == Some(before.node))?;
     }
     let implicit = before.and_then(|before| before.implicit.as_ref());
     let others = implicit.into_iter().flat_map(|implicit| view.data_of(&implicit.owner));
@@ -135,7 +138,7 @@ pub(crate) fn set_home(
     let admitted = cluster.require_member(node)?;
     let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
     for (other, home) in others {
-        check_idle(view, other, home)?;
+        check_idle(view, other, home, false)?;
     }
 
     let since = home_stamp(cluster, wall);

@@ -27,6 +27,7 @@ use super::engine::Engine;
 use super::offers::can_write;
 use super::report::{OURS, label};
 use crate::Drivers;
+use crate::keeper::freeze::thaw_unless_held;
 
 /// The containers are listed again after this long, in case a user has started one of them.
 const LIST_PAUSE: Duration = Duration::from_secs(300);
@@ -157,11 +158,7 @@ impl Drivers {
         let groups =
             engine.find_groups(|container| container.state == Some(ContainerSummaryStateEnum::RUNNING)).await?;
         let _turn = engine.freezes.turn.write().await;
-        groups
-            .iter()
-            .flatten()
-            .filter(|it| it.is_frozen().unwrap_or(false))
-            .try_for_each(|group| group.set_frozen(false))
+        groups.iter().flatten().filter(|it| it.is_frozen().unwrap_or(false)).try_for_each(thaw_unless_held)
     }
 }
 
@@ -212,7 +209,7 @@ impl Containers {
         if freezer.as_mut().is_none_or(|it| it.write_all(request).and_then(|()| it.read_exact(&mut answer)).is_err()) {
             *freezer = None;
             for group in &self.groups {
-                let _is_gone = group.set_frozen(false);
+                let _is_gone = thaw_unless_held(group);
             }
         }
         answer == [1]

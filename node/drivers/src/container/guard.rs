@@ -1,8 +1,8 @@
 //! The agent's side of the guards of leased containers.
 //!
-//! A guard is a separate process ([`crate::keeper::guard`]) that kills the container when the lease expires, regardless
-//! of the agent and the engine. It starts before the container, so the container never runs unguarded. An agent that
-//! finds a leased container without a guard kills it.
+//! A guard is a separate process ([`crate::keeper::guard`]) that kills or pauses the container when the lease expires,
+//! regardless of the agent and the engine. It starts before the container, so the container never runs unguarded. An
+//! agent that finds a leased container without a guard kills it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::UnixStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::blocking::blocking;
 use crate::files::make_private;
@@ -29,6 +29,8 @@ use crate::process::link::{Link, try_lock};
 
 /// How long a guard has to reply before it counts as absent.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// A pause is reported this often, because the core ignores it before the adoption.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The guards of one node.
 #[derive(Debug)]
@@ -47,6 +49,16 @@ pub(crate) struct Lease {
     until: Instant,
     /// None before the guard has started and after it is gone.
     guard: Option<Link>,
+    /// Set while the guard has paused the container: when to report that next.
+    report_at: Option<tokio::time::Instant>,
+}
+
+/// A change that a guard has made or undergone.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum GuardNews {
+    Gone,
+    Paused,
+    Resumed,
 }
 
 /// The failure for a leased container that this agent would be unable to kill.
@@ -75,14 +87,14 @@ impl Guards {
     }
 
     /// Starts a guard for a container, which need not have started. The guard is active when this returns.
-    pub(crate) async fn start(&self, container: &str, lease: &mut Lease) -> Result<(), StartFailure> {
+    pub(crate) async fn start(&self, container: &str, lease: &mut Lease, pauses: bool) -> Result<(), StartFailure> {
         if !self.can_signal_engine().await {
             return Err(cannot_guard());
         }
         let dir = self.root.join(container);
         let keeper = self.keeper.display();
         let made = dir.clone();
-        let spec = GuardSpec::new(container.to_owned(), lease.until.as_nanos());
+        let spec = GuardSpec { pauses, ..GuardSpec::new(container.to_owned(), lease.until.as_nanos()) };
         let prepared = blocking(move || {
             make_private(&made)?;
             let lock = try_lock(&made)?.ok_or_else(|| io::Error::other("another guard has it"))?;
@@ -108,8 +120,9 @@ impl Guards {
     pub(crate) async fn find(&self, container: &str) -> Option<Lease> {
         let mut guard = Link::connect(&self.root.join(container)).await.ok()?;
         match timeout(REPLY_TIMEOUT, guard.next()).await.ok()?? {
-            Reply::Status(Status { pid: 1.., lease: Some(until), .. }) => {
-                Some(Lease { until: Instant::from_nanos(until), guard: Some(guard) })
+            Reply::Status(Status { pid: 1.., lease: Some(until), is_paused, .. }) => {
+                let report_at = is_paused.then(tokio::time::Instant::now);
+                Some(Lease { until: Instant::from_nanos(until), guard: Some(guard), report_at })
             }
             Reply::Status(_) | Reply::Exited(_) | Reply::Failed(_) => None,
         }
@@ -139,7 +152,20 @@ impl Guards {
 
 impl Lease {
     pub(crate) const fn new(until: Instant) -> Self {
-        Self { until, guard: None }
+        Self { until, guard: None, report_at: None }
+    }
+
+    /// True if the guard has paused the container, or is about to.
+    pub(crate) fn has_lapsed(&self) -> bool {
+        self.report_at.is_some() || self.until <= clock::now()
+    }
+
+    /// Ends a pause. The guard reports if it has done so.
+    pub(crate) async fn resume(&mut self, until: Instant) {
+        self.until = self.until.max(until);
+        if let Some(guard) = &mut self.guard {
+            let _is_repeated = guard.send(Request::Resume { until: until.as_nanos() }).await;
+        }
     }
 
     /// Extends the lease to `until`. It is never shortened.
@@ -151,8 +177,11 @@ impl Lease {
         }
     }
 
-    /// Waits until the lease has expired and the guard has had time to kill the container.
-    pub(crate) async fn wait_for_expiry(&self) {
+    /// Has the guard kill the container whenever it starts. Returns once the lease has expired and a kill has had time.
+    pub(crate) async fn abandon(&mut self) {
+        if let Some(guard) = &mut self.guard {
+            let _expires_anyway = guard.send(Request::Stop { signal: Signal::SIGKILL as i32, grace_ms: 0 }).await;
+        }
         sleep(self.until.since(clock::now()) + KILL).await;
     }
 
@@ -195,11 +224,31 @@ async fn kill_guarded(dir: PathBuf) {
     kill_now(&container(&dir)).await;
 }
 
-/// Waits until the guard of a lease is gone. Cancel-safe.
-pub(crate) async fn wait_until_gone(lease: &mut Option<Lease>) {
-    let Some(Lease { guard: Some(guard), .. }) = lease else { return std::future::pending().await };
-    while guard.next().await.is_some() {}
+/// Waits for news of a lease's guard. A pause is news again and again. Cancel-safe.
+pub(crate) async fn wait_for_news(lease: &mut Option<Lease>) -> GuardNews {
+    let Some(Lease { guard: Some(guard), report_at, .. }) = lease else { return std::future::pending().await };
+    loop {
+        let now = tokio::time::Instant::now();
+        let reply = tokio::select! {
+            biased;
+            reply = guard.next() => reply,
+            () = sleep_until(report_at.unwrap_or(now)), if report_at.is_some() => {
+                *report_at = Some(tokio::time::Instant::now() + REPORT_INTERVAL);
+                return GuardNews::Paused;
+            }
+        };
+        match reply {
+            None => break,
+            Some(Reply::Status(Status { is_paused: true, .. })) => *report_at = report_at.or(Some(now)),
+            Some(Reply::Status(_)) if report_at.is_some() => {
+                *report_at = None;
+                return GuardNews::Resumed;
+            }
+            Some(_) => {}
+        }
+    }
     *lease = None;
+    GuardNews::Gone
 }
 
 /// Kills a container as its guard would.
@@ -222,7 +271,9 @@ mod tests {
 
     /// A mock guard that expects a stop request, and reports `pid` as the container's process.
     async fn mock_guard(listener: &UnixListener, pid: u32) -> UnixStream {
-        let status = |stopping| Reply::Status(Status { stopping, pid, start: 1, lease: Some(u64::MAX) }).to_frame();
+        let status = |stopping| {
+            Reply::Status(Status { stopping, pid, start: 1, lease: Some(u64::MAX), is_paused: false }).to_frame()
+        };
         let mut agent = listener.accept().await.unwrap().0;
         agent.write_all(&status(false)).await.unwrap();
         let expected = Request::Stop { signal: 9, grace_ms: 0 }.to_frame();

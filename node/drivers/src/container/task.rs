@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::calls::CALL_TIMEOUT;
 use super::engine::{ContainerInfo, CreateError, Engine, RETRY_PAUSE, State};
-use super::guard::{self, Guards, Lease};
+use super::guard::{self, GuardNews, Guards, Lease};
 use super::hooks;
 use super::main_process::ProcessWatch;
 use super::saved;
@@ -55,8 +55,7 @@ enum Wake {
     Exited(Exit),
     Command(TaskCommand),
     Overdue,
-    /// The container's guard is gone.
-    Unguarded,
+    Guard(GuardNews),
     /// The name servers have changed.
     NameServerChanged,
 }
@@ -147,7 +146,7 @@ impl ContainerTask {
                             Some(command) => Wake::Command(command),
                             None => return,
                         },
-                        () = guard::wait_until_gone(&mut live.lease) => Wake::Unguarded,
+                        news = guard::wait_for_news(&mut live.lease) => Wake::Guard(news),
                         Ok(()) = self.name_servers.changed() => Wake::NameServerChanged,
                         () = sleep_until(deadline) => Wake::Overdue,
                     }
@@ -163,13 +162,10 @@ impl ContainerTask {
                     }
                 }
                 Wake::Command(TaskCommand::Guard { attempt, until }) => self.set_guard(attempt, until).await,
-                Wake::Command(TaskCommand::Forget) => self.forget(),
+                Wake::Command(TaskCommand::Resume { attempt, until }) => self.resume(attempt, until).await,
+                Wake::Command(TaskCommand::Forget) => self.forget().await,
                 Wake::Overdue => self.on_overdue(),
-                Wake::Unguarded => {
-                    if let Some(live) = &mut self.live {
-                        live.kill_unguarded().await;
-                    }
-                }
+                Wake::Guard(news) => self.on_guard_news(news).await,
                 Wake::NameServerChanged => {
                     if let Some(Live { attempt, id, stack: Some(stack), options, _dns, .. }) = &mut self.live {
                         // The container may have a new address, by which the DNS server must know it.
@@ -284,7 +280,7 @@ impl ContainerTask {
         match &mut lease {
             Some(lease) if is_gone => lease.release().await,
             // The engine may still start it. So keep the guard, and report nothing until the lease has expired.
-            Some(lease) => lease.wait_for_expiry().await,
+            Some(lease) => lease.abandon().await,
             None => {}
         }
         started.map(|_called_off| None)
@@ -308,7 +304,7 @@ impl ContainerTask {
             return engine.start_container(id, spec).await.map(|()| true);
         }
         if let Some(held) = lease {
-            self.guards.start(id, held).await?;
+            self.guards.start(id, held, !spec.keeps_lease).await?;
         }
         match self.await_or_cancel(engine.start_container(id, spec), spec.attempt, lease, commands).await {
             Some(started) => started?,
@@ -365,7 +361,7 @@ impl ContainerTask {
             match command {
                 Some(TaskCommand::Start(again)) if again.attempt == attempt => {}
                 // The core repeats it.
-                Some(TaskCommand::Guard { .. }) => {}
+                Some(TaskCommand::Guard { .. } | TaskCommand::Resume { .. }) => {}
                 Some(TaskCommand::Extend(until)) => {
                     if let Some(lease) = lease {
                         lease.extend(until).await;
@@ -407,6 +403,10 @@ impl ContainerTask {
             self.emit(DriverEvent::Exited { alloc: self.alloc, attempt, exit }).await;
             return;
         };
+        // A graceful stop would write.
+        if live.may_be_paused() {
+            return live.kill().await;
+        }
         let hooks = hooks::pre_stop(&live.options).to_vec();
         if !hooks.is_empty() && live.stop.is_none() && !policy.grace.is_zero() {
             return live.stop_after_hooks(&self.engine, hooks, policy);
@@ -423,10 +423,12 @@ impl ContainerTask {
         }
     }
 
-    fn forget(&mut self) {
+    async fn forget(&mut self) {
         self.forget = true;
-        if let Some(live) = self.live.as_mut() {
-            live.stop_with(&self.engine, "SIGKILL", Instant::now() + KILL_INTERVAL);
+        match &mut self.live {
+            Some(live) if live.may_be_paused() => live.kill().await,
+            Some(live) => live.stop_with(&self.engine, "SIGKILL", Instant::now() + KILL_INTERVAL),
+            None => {}
         }
     }
 

@@ -12,31 +12,25 @@
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dunlin_data::{ControlGroup, FREEZE_LIMIT};
 use nix::unistd::setsid;
 
+use super::freeze::{Freeze, POLL};
 use super::run::{block_signals, close_inherited_fds};
 
-/// The pause between two looks at groups that are being frozen.
-const POLL: Duration = Duration::from_micros(200);
-
 /// Control groups that are thawed when this is dropped.
-struct Frozen(Vec<ControlGroup>);
+struct Frozen(Vec<io::Result<Freeze>>);
 
 impl Frozen {
     /// A group that is gone has no writer.
     fn is_complete(&self) -> bool {
-        self.0.iter().all(|group| group.is_frozen().unwrap_or_else(|error| error.kind() == io::ErrorKind::NotFound))
-    }
-}
-
-impl Drop for Frozen {
-    fn drop(&mut self) {
-        for group in &self.0 {
-            let _is_gone = group.set_frozen(false);
-        }
+        let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+        self.0.iter().all(|freeze| match freeze {
+            Ok(freeze) => freeze.group().is_frozen().unwrap_or_else(|error| is_gone(&error)),
+            Err(error) => is_gone(error),
+        })
     }
 }
 
@@ -53,14 +47,9 @@ fn serve(mut agent: &UnixStream) -> io::Result<()> {
     let mut input = BufReader::new(agent);
     let mut line = String::new();
     while input.read_line(&mut line)? > 0 {
-        let mut groups: Vec<ControlGroup> = serde_json::from_str(&std::mem::take(&mut line))?;
-        // A container that a user has paused stays paused.
-        groups.retain(|group| !group.is_frozen().unwrap_or(false));
+        let groups: Vec<ControlGroup> = serde_json::from_str(&std::mem::take(&mut line))?;
         let deadline = Instant::now() + FREEZE_LIMIT;
-        let frozen = Frozen(groups);
-        for group in &frozen.0 {
-            let _shows_below = group.set_frozen(true);
-        }
+        let frozen = Frozen(groups.into_iter().map(|group| Freeze::begin(group, deadline)).collect());
         let mut is_complete = frozen.is_complete();
         while !is_complete && Instant::now() < deadline {
             std::thread::sleep(POLL);

@@ -1,4 +1,4 @@
-//! The guard of a leased container: a process that kills the container when the lease expires.
+//! The guard of a leased container: a process that kills or [pauses](super::pause) it when the lease expires.
 //!
 //! The guard is not the container's parent, and leaves the log and the exit status to the engine. It knows only the
 //! container's id. The engine assigns the id before anything runs, and it is part of the name of each of the
@@ -8,6 +8,7 @@
 //! Agents use the keeper protocol ([`proto`](super::proto)) with it. Its status reports a process of the container as
 //! the main process. `Stop` ends the lease at once. `Kill` also means that the engine is done with the container and
 //! will start nothing more. `Dismiss` makes the guard exit while the container runs on, unless the lease has ended.
+//! Only `Resume` ends a pause: an extension may stem from a lease that another host has held in between.
 //!
 //! Its directory has a `guard` file ([`GuardSpec`]) instead of a keeper's records, and is removed when it exits.
 //!
@@ -18,8 +19,10 @@ use std::fs;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dunlin_data::ControlGroup;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::kill;
@@ -29,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use super::control::Control;
 use super::lease::{self, LeaseWatchdog};
 use super::memory::release_memory;
+use super::pause::Pause;
 use super::proto::{Reply, Request, Status};
 use super::reap::{container_processes, kill_container};
 use super::record::{self, Identity};
@@ -52,11 +56,14 @@ pub(crate) struct GuardSpec {
     pub(crate) container: String,
     /// When the container is killed unless the lease is extended, in nanoseconds of `CLOCK_BOOTTIME`.
     pub(crate) lease: u64,
+    /// True if the container is paused instead of killed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) pauses: bool,
 }
 
 impl GuardSpec {
     pub(crate) const fn new(container: String, lease: u64) -> Self {
-        Self { version: VERSION, container, lease }
+        Self { version: VERSION, container, lease, pauses: false }
     }
 }
 
@@ -64,6 +71,8 @@ struct Guard {
     container: String,
     control: Control,
     watchdog: LeaseWatchdog,
+    /// Shared with the watchdog. The lease changes only under this lock.
+    pause: Arc<Mutex<Pause>>,
     /// A process of the container, looked up whenever a client connects.
     main: Option<Identity>,
     /// True if the engine will start nothing more: the guard has seen a process, or an agent sent `Kill`.
@@ -71,6 +80,8 @@ struct Guard {
     /// True once an agent has requested a stop.
     is_stopping: bool,
     is_dismissed: bool,
+    /// The state of the pause that all clients know.
+    was_paused: bool,
 }
 
 /// Guards the container of the spec in this directory, until it has exited and can no longer start.
@@ -91,22 +102,7 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
         }
         return fs::remove_dir_all(dir);
     }
-    let container = spec.container.clone();
-    let watchdog = LeaseWatchdog::start_with(spec.lease, move || {
-        if !kill_container(&container) {
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    })?;
-    let container = spec.container;
-    let mut guard = Guard {
-        container,
-        control,
-        watchdog,
-        main: None,
-        is_engine_done: false,
-        is_stopping: false,
-        is_dismissed: false,
-    };
+    let mut guard = Guard::start(spec, control)?;
     let status = guard.status();
     if let Some(first) = first {
         guard.control.add(first, Some(&status));
@@ -115,6 +111,8 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
     while !guard.is_done() {
         guard.serve_clients()?;
     }
+    // The engine may have a helper in the frozen group.
+    *lock(&guard.pause) = Pause::Impossible;
     fs::remove_dir_all(dir)
 }
 
@@ -125,10 +123,41 @@ fn check_spec(spec: &GuardSpec) -> Result<(), String> {
     if spec.lease <= lease::now() { Err("its lease was over before it could start".to_owned()) } else { Ok(()) }
 }
 
+fn lock(pause: &Mutex<Pause>) -> MutexGuard<'_, Pause> {
+    // A poisoned lock is safe to use: a panic leaves the state in which the container is killed.
+    pause.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Guard {
+    fn start(spec: GuardSpec, control: Control) -> io::Result<Self> {
+        let pause = Arc::new(Mutex::new(if spec.pauses { Pause::Possible(None) } else { Pause::Impossible }));
+        let container = spec.container.clone();
+        let shared = Arc::clone(&pause);
+        let watchdog = LeaseWatchdog::start_with(spec.lease, move |lease| {
+            let mut pause = lock(&shared);
+            let must_kill = lease.is_expired() && !pause.enforce();
+            drop(pause);
+            if !(must_kill && kill_container(&container)) {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        })?;
+        Ok(Self {
+            container: spec.container,
+            control,
+            watchdog,
+            pause,
+            main: None,
+            is_engine_done: false,
+            is_stopping: false,
+            is_dismissed: false,
+            was_paused: false,
+        })
+    }
+
     fn status(&self) -> Reply {
         let (pid, start) = self.main.as_ref().map_or((0, 0), |main| (main.pid, main.start));
-        Reply::Status(Status { stopping: self.is_stopping, pid, start, lease: Some(self.watchdog.until()) })
+        let is_paused = lock(&self.pause).has_begun();
+        Reply::Status(Status { stopping: self.is_stopping, pid, start, lease: Some(self.watchdog.until()), is_paused })
     }
 
     /// Looks up a process of the container. Finds none unless this user may signal, and so kill, all of them.
@@ -139,12 +168,19 @@ impl Guard {
         let main = found.iter().find_map(|pid| Identity::of(*pid).ok());
         self.main = main.filter(|_| found.iter().all(may_kill));
         self.is_engine_done |= self.main.is_some();
+        if let (Some(main), Pause::Possible(group @ None)) = (&self.main, &mut *lock(&self.pause)) {
+            // Without its group, the container is killed instead.
+            *group = ControlGroup::find(main.pid, &self.container).ok();
+        }
     }
 
-    /// Kills the container after a stop or lease expiry. True once nothing is left to kill and nothing can start.
+    /// Enforces a stop or the lease's expiry. True once nothing is left to kill and nothing can start.
     fn is_done(&mut self) -> bool {
         if !self.is_stopping && !self.watchdog.is_expired() {
             return self.is_dismissed;
+        }
+        if !self.is_stopping && !self.is_dismissed && lock(&self.pause).enforce() {
+            return false;
         }
         if kill_container(&self.container) {
             self.is_engine_done = true;
@@ -156,6 +192,11 @@ impl Guard {
 
     /// Waits for requests and handles them. A new client gets the container's current status.
     fn serve_clients(&mut self) -> io::Result<()> {
+        let is_paused = lock(&self.pause).has_begun();
+        if std::mem::replace(&mut self.was_paused, is_paused) != is_paused {
+            let status = self.status();
+            self.control.broadcast(&status);
+        }
         if self.wait()? {
             self.find_main_process();
             let status = self.status();
@@ -171,7 +212,13 @@ impl Guard {
     }
 
     fn handle_request(&mut self, request: Request) {
+        let mut pause = lock(&self.pause);
         match request {
+            Request::Resume { until } => {
+                if until > lease::now() && !self.is_stopping && !self.is_dismissed && pause.end() {
+                    self.watchdog.renew(until);
+                }
+            }
             Request::Status => {}
             Request::Stop { .. } => self.is_stopping = true,
             Request::Kill => (self.is_stopping, self.is_engine_done) = (true, true),
@@ -213,17 +260,8 @@ mod tests {
     fn stopped_guard_stays_while_engine_may_start_container() {
         let dir = tempfile::tempdir().unwrap();
         let control = Control { listener: UnixListener::bind(dir.path().join("ctl")).unwrap(), clients: Vec::new() };
-        let watchdog = LeaseWatchdog::start_with(lease::now() + 3_600_000_000_000, || {}).unwrap();
-        let container = "0f".repeat(32);
-        let mut guard = Guard {
-            container,
-            control,
-            watchdog,
-            main: None,
-            is_engine_done: false,
-            is_stopping: false,
-            is_dismissed: false,
-        };
+        let spec = GuardSpec::new("0f".repeat(32), lease::now() + 3_600_000_000_000);
+        let mut guard = Guard::start(spec, control).unwrap();
         assert!(!guard.is_done());
         guard.handle_request(Request::Stop { signal: 9, grace_ms: 0 });
         assert!(guard.is_stopping && !guard.is_done(), "the container may start late");

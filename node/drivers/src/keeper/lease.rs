@@ -4,7 +4,7 @@
 //! waking and killing, it touches only files in `/proc` and in control groups. It sleeps on `CLOCK_BOOTTIME`, the clock
 //! of leases, which keeps counting while the host is suspended.
 //!
-//! A lease is never shortened, and an agent cannot undo its expiry.
+//! A lease is never shortened, and an extension does not undo its expiry.
 
 use std::io;
 use std::path::PathBuf;
@@ -29,25 +29,32 @@ pub(super) struct LeaseWatchdog {
 impl LeaseWatchdog {
     /// Starts a watchdog that kills all descendants of this process, and all processes in these groups, at `until`.
     pub(super) fn start(until: u64, groups: Vec<PathBuf>) -> io::Result<Self> {
-        Self::start_with(until, move || kill_descendants(&groups))
+        Self::start_with(until, move |_| kill_descendants(&groups))
     }
 
-    /// Starts a watchdog that calls `kill` repeatedly from `until` on.
-    pub(super) fn start_with(until: u64, kill: impl Fn() + Send + 'static) -> io::Result<Self> {
+    /// Starts a watchdog that calls `enforce` repeatedly while the lease is expired.
+    pub(super) fn start_with(until: u64, enforce: impl Fn(&Self) + Send + 'static) -> io::Result<Self> {
         let until = Arc::new(AtomicU64::new(until));
-        let watched = Arc::clone(&until);
+        let watched = Self { until: Arc::clone(&until) };
         std::thread::Builder::new().name("lease".to_owned()).stack_size(STACK).spawn(move || {
-            wait(&watched);
             loop {
-                kill();
+                wait(&watched.until);
+                enforce(&watched);
                 std::thread::sleep(KILL_INTERVAL);
             }
         })?;
         Ok(Self { until })
     }
 
-    /// Moves the expiry to `until`. An earlier time than the current one is ignored.
+    /// Moves the expiry to `until`, unless the lease has expired. An earlier time than the current one is ignored.
     pub(super) fn extend(&self, until: u64) {
+        if !self.is_expired() {
+            self.renew(until);
+        }
+    }
+
+    /// Moves the expiry to `until`, even if the lease has expired.
+    pub(super) fn renew(&self, until: u64) {
         self.until.fetch_max(until, Ordering::SeqCst);
     }
 
@@ -105,7 +112,7 @@ mod tests {
     fn watchdog_kills_repeatedly_after_expiry() {
         let end = now() + 20_000_000;
         let (sender, killed) = std::sync::mpsc::channel();
-        let watchdog = LeaseWatchdog::start_with(end, move || sender.send(now()).unwrap_or_default()).unwrap();
+        let watchdog = LeaseWatchdog::start_with(end, move |_| sender.send(now()).unwrap_or_default()).unwrap();
         assert!(killed.recv().unwrap() >= end && killed.recv().is_ok());
         assert!(watchdog.is_expired());
     }

@@ -26,6 +26,7 @@
 //! descendant or wait for an agent. It exits when its workload has exited, and only then.
 
 mod control;
+pub(crate) mod freeze;
 pub(crate) mod freezer;
 pub(crate) mod guard;
 mod launch;
@@ -33,6 +34,7 @@ mod lease;
 pub(crate) mod log;
 pub(crate) mod memory;
 pub(crate) mod mounts;
+mod pause;
 pub(crate) mod proto;
 pub(crate) mod reap;
 pub(crate) mod record;

@@ -41,6 +41,11 @@ pub(crate) enum Request {
     },
     /// To a guard: exit, and let the container run on.
     Dismiss,
+    /// To a guard: thaw the paused container, with a lease until this time.
+    Resume {
+        /// Nanoseconds of `CLOCK_BOOTTIME`.
+        until: u64,
+    },
 }
 
 /// A message from a keeper to an agent. Once the workload runs, each new connection first gets a `Status`.
@@ -66,6 +71,8 @@ pub(crate) struct Status {
     /// When the lease expires, in nanoseconds of `CLOCK_BOOTTIME`. None if the workload has no lease, or the keeper's
     /// release does not support leases.
     pub(crate) lease: Option<u64>,
+    /// True if a guard has frozen its container, because the lease has expired.
+    pub(crate) is_paused: bool,
 }
 
 /// The peer sent invalid data. Close the connection.
@@ -131,6 +138,7 @@ impl Message for Request {
             Self::Kill => frame(out, 3, &[]),
             Self::Extend { until } => frame(out, 4, &until.to_be_bytes()),
             Self::Dismiss => frame(out, 5, &[]),
+            Self::Resume { until } => frame(out, 6, &until.to_be_bytes()),
         }
     }
 
@@ -144,6 +152,7 @@ impl Message for Request {
             3 => Self::Kill,
             4 => Self::Extend { until: u64::from_be_bytes(reader.take()?) },
             5 => Self::Dismiss,
+            6 => Self::Resume { until: u64::from_be_bytes(reader.take()?) },
             _ => return Ok(None),
         }))
     }
@@ -156,8 +165,9 @@ impl Message for Reply {
                 let mut body = vec![u8::from(status.stopping)];
                 body.extend_from_slice(&status.pid.to_be_bytes());
                 body.extend_from_slice(&status.start.to_be_bytes());
-                // The lease comes last, so that older readers skip it. Without a lease nothing is appended.
+                // The lease and the pause come last, so that older readers skip them.
                 body.extend(status.lease.into_iter().flat_map(u64::to_be_bytes));
+                body.extend(status.is_paused.then_some(1));
                 frame(out, 1, &body);
             }
             Self::Exited(exit) => {
@@ -186,6 +196,7 @@ impl Message for Reply {
                 pid: u32::from_be_bytes(reader.take()?),
                 start: u64::from_be_bytes(reader.take()?),
                 lease: reader.take().ok().map(u64::from_be_bytes),
+                is_paused: reader.take() == Ok([1]),
             }),
             2 => {
                 let how = reader.take::<1>()?;
@@ -258,7 +269,7 @@ mod tests {
 
     #[test]
     fn requests_match_golden_bytes() {
-        let golden: [(Request, &[u8]); 5] = [
+        let golden: [(Request, &[u8]); 6] = [
             (Request::Status, &[1, 0, 0, 0, 1, 1]),
             (
                 Request::Stop { signal: 15, grace_ms: 10_000 },
@@ -267,6 +278,7 @@ mod tests {
             (Request::Kill, &[1, 0, 0, 0, 1, 3]),
             (Request::Extend { until: 0x0102_0304_0506_0708 }, &[1, 0, 0, 0, 9, 4, 1, 2, 3, 4, 5, 6, 7, 8]),
             (Request::Dismiss, &[1, 0, 0, 0, 1, 5]),
+            (Request::Resume { until: 9 }, &[1, 0, 0, 0, 9, 6, 0, 0, 0, 0, 0, 0, 0, 9]),
         ];
         for (message, bytes) in golden {
             assert_eq!(message.to_frame(), bytes);
@@ -278,11 +290,11 @@ mod tests {
     fn replies_match_golden_bytes() {
         let golden: [(Reply, &[u8]); 6] = [
             (
-                Reply::Status(Status { stopping: false, pid: 258, start: 7, lease: None }),
+                Reply::Status(Status { stopping: false, pid: 258, start: 7, lease: None, is_paused: false }),
                 &[1, 0, 0, 0, 14, 1, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 7],
             ),
             (
-                Reply::Status(Status { stopping: true, pid: 258, start: 7, lease: Some(9) }),
+                Reply::Status(Status { stopping: true, pid: 258, start: 7, lease: Some(9), is_paused: false }),
                 &[1, 0, 0, 0, 22, 1, 1, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 9],
             ),
             (Reply::Exited(Exit::Code(3)), &[1, 0, 0, 0, 6, 2, 0, 0, 0, 0, 3]),

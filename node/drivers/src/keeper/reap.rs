@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dunlin_data::ControlGroup;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid};
 
@@ -133,8 +134,20 @@ fn is_in_child_namespace(status: &str) -> bool {
 
 /// Sends SIGKILL to all processes of a container. Returns true if there were any. Killing only the first is not enough:
 /// the kernel kills the others once it has fully exited, and one of its threads may be blocked on a disk.
+///
+/// It then thaws the container, because a process that version 1 of control groups has frozen does not die.
 pub(crate) fn kill_container(container: &str) -> bool {
-    container_processes(container).inspect(|pid| send(*pid, Signal::SIGKILL)).count() > 0
+    let mut group = None;
+    let mut has_processes = false;
+    for pid in container_processes(container) {
+        group = group.or_else(|| ControlGroup::find(pid, container).ok());
+        has_processes = true;
+        send(pid, Signal::SIGKILL);
+    }
+    if let Some(group) = group {
+        let _is_gone = group.set_frozen(false);
+    }
+    has_processes
 }
 
 fn has_variable(pid: u32, mark: &str) -> bool {

@@ -204,7 +204,7 @@ impl Keeper {
     fn status(&self) -> Reply {
         let stopping = self.stage != Stage::Running;
         let lease = self.watchdog.as_ref().map(LeaseWatchdog::until);
-        Reply::Status(Status { stopping, pid: self.main.pid, start: self.main.start, lease })
+        Reply::Status(Status { stopping, pid: self.main.pid, start: self.main.start, lease, is_paused: false })
     }
 
     /// Runs the poll loop until the main process and all of its descendants have exited.
@@ -345,7 +345,7 @@ impl Keeper {
     fn on_requests(&mut self) {
         for (client, request) in self.control.read_requests() {
             match request {
-                Request::Status | Request::Dismiss => {}
+                Request::Status | Request::Dismiss | Request::Resume { .. } => {}
                 Request::Stop { signal, grace_ms } => self.stop(signal, grace_ms),
                 Request::Kill => self.stop(Signal::SIGKILL as i32, 0),
                 Request::Extend { until } => {

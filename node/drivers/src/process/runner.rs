@@ -237,7 +237,7 @@ impl Runner {
                 }
             }
             // A process mounts no data.
-            TaskCommand::Guard { .. } => {}
+            TaskCommand::Guard { .. } | TaskCommand::Resume { .. } => {}
             TaskCommand::Forget => {
                 self.forget = true;
                 if self.live.is_some() {

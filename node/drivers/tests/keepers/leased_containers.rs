@@ -107,7 +107,14 @@ async fn running_container_gets_and_loses_a_guard() {
         until: Some(clock::now() + Duration::from_secs(10)),
     });
     assert_eq!(host.event().await, DriverEvent::Guarded { alloc, attempt: 1, outcome: Ok(true) });
-    assert_eq!(host.exit(1).await, Exit::Code(137));
+    let paused = DriverEvent::Paused { alloc, attempt: 1, is_paused: true };
+    assert_eq!(host.event().await, paused);
+    host.drivers.command(DriverCommand::Extend { alloc, until: clock::now() + HOUR });
+    assert_eq!(host.event().await, paused, "an extension ends no pause");
+
+    host.drivers.command(DriverCommand::Guard { alloc, attempt: 1, until: None });
+    while host.event().await == paused {}
+    assert_eq!(host.exit(1).await, Exit::Code(137), "a guard that is dismissed in a pause kills");
 }
 
 async fn container_is_killed_when_guard_dies() {

@@ -33,6 +33,10 @@ coded_enum! {
         "port-unserved" => PortUnserved,
         /// The replica stops until its node holds the lease of its data again.
         "data-lease-lost" => Fenced,
+        /// The replica is frozen until its node holds the lease of its data again.
+        "data-lease-awaited" => Paused,
+        /// The frozen replica continues.
+        "data-lease-regained" => Resumed,
         /// The replica is not ready because its host lacks the node's address.
         "address-lost" => AddressLost { address: IpAddr },
         /// The replica waits for the container engine to come back.
@@ -47,6 +51,7 @@ impl AllocationEvent {
         match self {
             Self::PhaseChanged { .. }
             | Self::Gone
+            | Self::Resumed
             | Self::Exited { .. }
             | Self::Finished { .. }
             | Self::Exec { .. } => NoticeLevel::Info,
@@ -56,6 +61,7 @@ impl AllocationEvent {
             | Self::WildcardClosed
             | Self::PortUnserved
             | Self::Fenced
+            | Self::Paused
             | Self::AddressLost { .. }
             | Self::EngineLost { .. } => NoticeLevel::Warn,
         }
@@ -74,6 +80,8 @@ impl fmt::Display for AllocationEvent {
             Self::WildcardClosed => f.write_str("restarts to stop listening on all addresses"),
             Self::PortUnserved => f.write_str("restarts to publish its ports again"),
             Self::Fenced => f.write_str("stopped: its host lacks the lease of its data, so the standby may take over"),
+            Self::Paused => f.write_str("paused: its host lacks the lease of its data, so the standby may take over"),
+            Self::Resumed => f.write_str("continues: its host may use its data again"),
             Self::AddressLost { address } => write!(f, "its host has lost the address {address}"),
             Self::EngineLost { patience } => {
                 write!(f, "waits up to {} s for the container engine to come back", patience.as_secs())

@@ -213,6 +213,19 @@ pub(super) fn binds(view: &View, voters: &[NodeId], record: &Succession) -> bool
         && (!is_overruled(view, record) || has_majority_without(view, voters, |_| false))
 }
 
+/// True if some of this data has another home than this node.
+pub(super) fn has_left(view: &View, names: &[VolumeName]) -> bool {
+    names.iter().any(|name| view.volumes().get(name).is_some_and(|home| home.node != view.me()))
+}
+
+/// True if one of these homes was removed, or replaced by a takeover, even if the data has come back since.
+pub(super) fn was_replaced(view: &View, homes: &MovedData) -> bool {
+    homes.iter().any(|(name, since)| {
+        let mut records = view.successions().of_data([name]).into_values();
+        !view.volumes().contains_key(name) || records.any(|record| record.replaced.get(name) >= Some(since))
+    })
+}
+
 /// The node that has taken some of this data over from `home`, or is about to.
 pub(crate) fn find_successor(view: &View, home: NodeId, names: &[VolumeName]) -> Option<NodeId> {
     view.successions().of_data(names).into_values().find_map(|record| {

@@ -1,21 +1,23 @@
-//! Gives each container that uses an armed group a guard, which kills it when the group's lease expires.
+//! Gives each container that uses an armed group a guard, which pauses it when the group's lease expires.
 //!
 //! A running container gets and loses its guard without a restart. One with `partition: majority` has a guard anyway,
-//! which then gets the earlier of both deadlines.
+//! which then gets the earlier of both deadlines, and kills.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
+use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{AllocId, GroupId, MovedData, Phase, VolumeName};
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::conditions::{find_successor, overlaps};
+use super::conditions::{find_successor, has_left, overlaps, was_replaced};
 use super::home::Duty;
 use super::{FailoverEffects, Fence, Situation};
 use crate::allocation::OwnAllocation;
 use crate::contract::DriverCommand;
 use crate::lease::tenure::{Tenure, Tenures};
 use crate::snapshot::Snapshot;
+use crate::view::View;
 
 /// An unanswered command is repeated after this time.
 const RESEND: Duration = Duration::from_secs(2);
@@ -30,6 +32,8 @@ enum State {
         resend_at: Instant,
     },
     Active,
+    /// The guard has frozen the container, whose data had these homes then.
+    Paused(MovedData),
     Failed(String),
 }
 
@@ -101,12 +105,38 @@ impl Guards {
 
     /// True if each container that uses this data has its guard.
     pub(super) fn cover_all(&self, cluster: Snapshot<'_>, data: &MovedData) -> bool {
-        list_users(cluster, data)
-            .all(|(id, own)| self.0.get(&id).is_some_and(|it| it.attempt == own.attempt && it.state == State::Active))
+        list_users(cluster, data).all(|(id, own)| {
+            self.0
+                .get(&id)
+                .is_some_and(|it| it.attempt == own.attempt && matches!(it.state, State::Active | State::Paused(_)))
+        })
     }
 
     pub(super) fn is_any_left(&self, cluster: Snapshot<'_>, data: &MovedData) -> bool {
         !self.0.is_empty() && list_users(cluster, data).any(|(id, own)| self.has(id, own.attempt))
+    }
+
+    /// True if a container need not stop ahead of the lease's end, because its guard pauses it.
+    fn can_pause(&self, id: AllocId, own: &OwnAllocation) -> bool {
+        let is_active = self.0.get(&id).is_some_and(|guard| guard.state == State::Active);
+        let has_started = own.record.phase != Phase::Starting;
+        own.is_paused || (is_active && has_started && !own.is_leased() && !planted(Bug::StopsInsteadOfPause))
+    }
+
+    /// Records that a container is paused or runs. True if it is paused, and its data has since been taken or removed.
+    fn follow_pause(&mut self, view: &View, id: AllocId, own: &OwnAllocation, names: &[VolumeName]) -> bool {
+        match self.0.get_mut(&id).map(|guard| &mut guard.state) {
+            Some(state @ State::Paused(_)) if !own.is_paused => *state = State::Active,
+            Some(State::Paused(data)) if was_replaced(view, data) => return true,
+            Some(State::Paused(_)) => {}
+            _ if own.is_paused => {
+                let homes = names.iter().filter_map(|name| Some((name.clone(), view.volumes().get(name)?.since)));
+                let state = State::Paused(homes.collect());
+                self.0.insert(id, Guard { attempt: own.attempt, state, until: Instant::ZERO });
+            }
+            _ => {}
+        }
+        own.is_paused && has_left(view, names)
     }
 
     /// Starts, extends and dismisses guards, and stops the containers that must not run any longer.
@@ -122,9 +152,14 @@ impl Guards {
             let names = own.reach(view);
             let covering = || duties.iter().filter(|(_, duty)| duty.is_guarding() && overlaps(&duty.members, &names));
             let binding = || covering().filter(|(_, duty)| duty.is_binding).filter_map(|(id, _)| tenures.get(id));
-            let is_overtaken = find_successor(view, me, &names).is_some() || binding().any(Tenure::is_lost);
-            if is_overtaken || binding().any(|tenure| tenure.stop_at() <= now) {
+            let is_overtaken = find_successor(view, me, &names).is_some()
+                || binding().any(Tenure::is_lost)
+                || self.follow_pause(view, *id, own, &names);
+            if is_overtaken || (binding().any(|tenure| tenure.stop_at() <= now) && !self.can_pause(*id, own)) {
                 effects.fences.push(Fence { alloc: *id, is_overtaken });
+                continue;
+            }
+            if own.is_paused {
                 continue;
             }
             if let Some(Guard { state: State::Failed(why), .. }) = self.0.get(id) {
@@ -163,7 +198,7 @@ impl Guards {
             guard.state = State::Active;
         }
         let is_done = match guard.state {
-            State::Active => wants_guard,
+            State::Active | State::Paused(_) => wants_guard,
             State::Changing { wants_guard: asked, resend_at } => asked == wants_guard && now < resend_at,
             State::Unknown | State::Failed(_) => false,
         };

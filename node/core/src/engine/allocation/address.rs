@@ -46,7 +46,8 @@ impl Node {
             None if report.is_missing => (AddressState::Missing, Some(AllocationEvent::AddressLost { address })),
             None => (AddressState::Usable, None),
         };
-        if core::mem::replace(&mut own.address, state) == state {
+        if core::mem::replace(&mut own.address, state) == state || (own.is_paused && state != AddressState::Restarting)
+        {
             return;
         }
         own.record.ready = state == AddressState::Usable && is_well;

@@ -50,7 +50,9 @@ impl Node {
                     own.unhealthy_since = Some(now);
                     let text = own.record.detail.clone();
                     self.on_own_changed(id, now, true);
-                    self.count_rollout_failure(id, &text, now, wall);
+                    if !self.has_paused_neighbour(id) {
+                        self.count_rollout_failure(id, &text, now, wall);
+                    }
                 }
             }
         }
@@ -78,7 +80,7 @@ impl Node {
     /// Makes an allocation ready if it has waited for [`MIN_UPTIME`](crate::allocation::uptime::MIN_UPTIME).
     pub(super) fn check_uptime(&mut self, id: AllocId, now: Instant) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.uptime.take_due(now) && own.record.phase == Phase::Running && !own.killing {
+        if own.uptime.take_due(now) && own.record.phase == Phase::Running && !own.killing && !own.is_paused {
             own.mark_ready(now);
             self.on_own_changed(id, now, true);
         }

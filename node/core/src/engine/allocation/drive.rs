@@ -43,6 +43,7 @@ impl Node {
                 self.on_attached(Attachment { alloc, attempt, address }, outcome, now, wall, out);
             }
             DriverEvent::Guarded { alloc, attempt, outcome } => self.failover.on_guarded(alloc, attempt, outcome, now),
+            DriverEvent::Paused { alloc, attempt, is_paused } => self.on_paused(alloc, attempt, is_paused, now),
             DriverEvent::Exited { alloc, attempt, exit } => self.on_exited(alloc, attempt, exit, now, wall, out),
             DriverEvent::Probed { alloc, token, outcome } => self.on_probe_result(alloc, token, &outcome, now, wall),
             DriverEvent::Used { alloc, used } => self.on_used(alloc, used, now),
@@ -132,8 +133,8 @@ impl Node {
         out: &mut Outputs,
     ) {
         self.failover.on_run_changed(now);
-        let is_guard_kill =
-            exit.is_kill() && self.owned.map.get(&id).is_some_and(|own| lacks_lease(self.situation(now), own));
+        let is_guard_kill = exit.is_kill()
+            && self.owned.map.get(&id).is_some_and(|own| own.is_paused || lacks_lease(self.situation(now), own));
         let must_keep_claim = self.owned.map.get(&id).is_some_and(|own| self.has_unpublished_home(own));
         let Some(own) = self.owned.map.get_mut(&id) else {
             self.on_stray_exited(id);
@@ -235,7 +236,7 @@ impl Node {
         }
         self.send_health_check(id, now, out);
         self.send_port_probe(id, now, out);
-        let can_restart = self.fault_of_own(id).is_none();
+        let can_restart = self.fault_of_own(id).is_none() && !self.has_paused_neighbour(id);
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.record.phase == Phase::Unhealthy && own.restart_due().is_some_and(|at| at <= now) {
             if can_restart {

@@ -8,6 +8,7 @@ mod learn;
 mod linger;
 mod loser;
 pub(crate) mod outage;
+mod pause;
 mod port;
 mod port_scan;
 mod publish;

@@ -58,6 +58,8 @@ impl Engine {
             }
             let _ended =
                 timeout(seconds.map_or(DEFAULT_GRACE, Duration::from_secs), self.wait_for_exit(&found.id)).await;
+            // It may be paused, and the engine would thaw it before all its processes are killed.
+            crate::container::guard::kill_now(&found.id).await;
         }
         self.remove(&found.id).await
     }

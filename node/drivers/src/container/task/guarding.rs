@@ -1,16 +1,16 @@
-//! Gives a running container a guard, or takes that away.
+//! Gives a running container a guard or takes that away, and follows the guard's pauses.
 
 use dunlin_core::contract::{DriverEvent, StartFailure};
 use dunlin_gossip::time::Instant;
 use tokio::time::timeout;
 
 use super::{ContainerTask, EXIT_REPORT_TIMEOUT};
-use crate::container::guard::{Guards, Lease, cannot_guard};
+use crate::container::guard::{GuardNews, Guards, Lease, cannot_guard};
 
 /// Returns the lease once its guard sees the container.
 async fn start_guard(guards: &Guards, container: &str, until: Instant) -> Result<Lease, StartFailure> {
     let mut lease = Lease::new(until);
-    guards.start(container, &mut lease).await?;
+    guards.start(container, &mut lease, true).await?;
     if guards.find(container).await.is_none() {
         lease.dismiss().await;
         return Err(cannot_guard());
@@ -19,6 +19,26 @@ async fn start_guard(guards: &Guards, container: &str, until: Instant) -> Result
 }
 
 impl ContainerTask {
+    pub(super) async fn on_guard_news(&mut self, news: GuardNews) {
+        let Some(live) = &mut self.live else { return };
+        let attempt = live.attempt;
+        match news {
+            GuardNews::Gone => live.kill_unguarded().await,
+            GuardNews::Paused if live.stop.is_some() => live.kill().await,
+            GuardNews::Paused | GuardNews::Resumed => {
+                let is_paused = news == GuardNews::Paused;
+                self.emit(DriverEvent::Paused { alloc: self.alloc, attempt, is_paused }).await;
+            }
+        }
+    }
+
+    pub(super) async fn resume(&mut self, attempt: u32, until: Instant) {
+        let live = self.live.as_mut().filter(|live| live.attempt == attempt && live.stop.is_none());
+        if let Some(lease) = live.and_then(|live| live.lease.as_mut()) {
+            lease.resume(until).await;
+        }
+    }
+
     pub(super) async fn set_guard(&mut self, attempt: u32, until: Option<Instant>) {
         let Some(live) = self.live.as_mut().filter(|live| live.attempt == attempt) else { return };
         let outcome = match (until, live.lease.take()) {

@@ -84,9 +84,19 @@ impl Live {
         self.stop = Some(stop);
     }
 
-    /// Kills a container whose lease no guard enforces: directly now, and through the engine until it has exited.
+    pub(super) fn may_be_paused(&self) -> bool {
+        self.lease.as_ref().is_some_and(Lease::has_lapsed)
+    }
+
+    /// Kills a container whose lease no guard enforces.
     pub(super) async fn kill_unguarded(&mut self) {
         tracing::warn!(container = self.id, "killing a leased container because its guard is gone");
+        self.kill().await;
+    }
+
+    /// Kills all processes directly, and then through the engine until the container has exited. The engine alone would
+    /// kill only the first process before it thaws the others.
+    pub(super) async fn kill(&mut self) {
         guard::kill_now(&self.id).await;
         self.stop = Some(Stopping { sending: JoinSet::new(), kill_at: Instant::now() });
     }

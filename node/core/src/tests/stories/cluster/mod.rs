@@ -645,7 +645,7 @@ impl Cluster {
                     container.map(|spec| spec.network_address = Some(address)).ok_or_else(|| "refused".to_string());
                 DriverEvent::Attached { alloc, attempt, address, outcome }
             }
-            DriverCommand::Extend { .. } | DriverCommand::Guard { .. } => return,
+            DriverCommand::Extend { .. } | DriverCommand::Guard { .. } | DriverCommand::Resume { .. } => return,
             DriverCommand::Recorded(volume) => return host.recorded.push(volume),
             DriverCommand::Protect(volumes) => {
                 host.protected = volumes;

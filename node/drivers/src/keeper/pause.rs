@@ -1,0 +1,110 @@
+//! The decision of a [guard](super::guard) whose lease has expired: keep the container frozen, or kill it.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use dunlin_data::ControlGroup;
+
+use super::freeze::Freeze;
+
+/// A freeze that is incomplete after this long gives way to a kill. Both fit into the margin of the lease.
+const FREEZE_PATIENCE: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(super) enum Pause {
+    /// The container is killed when its lease has expired.
+    Impossible,
+    /// The container runs. It can be paused once the guard has found its control group.
+    Possible(Option<ControlGroup>),
+    Frozen {
+        freeze: Freeze,
+        /// When the freeze began, or was last seen complete. A process that joins the group is frozen a moment later.
+        seen_at: Instant,
+    },
+    /// The container is being killed, and stays frozen until then.
+    Failed { _freeze: Freeze },
+}
+
+impl Pause {
+    /// Freezes the container, or checks that it is still frozen. False if it has to be killed.
+    pub(super) fn enforce(&mut self) -> bool {
+        let now = Instant::now();
+        *self = match std::mem::replace(self, Self::Impossible) {
+            Self::Impossible | Self::Possible(None) => Self::Impossible,
+            Self::Possible(Some(group)) => match Freeze::begin(group, now + FREEZE_PATIENCE) {
+                Ok(freeze) => Self::Frozen { freeze, seen_at: now },
+                Err(_) => Self::Impossible,
+            },
+            Self::Frozen { freeze, seen_at } => match is_complete(freeze.group()) {
+                Ok(true) => Self::Frozen { freeze, seen_at: now },
+                Ok(false) if now < seen_at + FREEZE_PATIENCE => Self::Frozen { freeze, seen_at },
+                Ok(false) | Err(_) => Self::Failed { _freeze: freeze },
+            },
+            failed @ Self::Failed { .. } => failed,
+        };
+        matches!(self, Self::Frozen { .. })
+    }
+
+    /// True if the container has been frozen, and not resumed.
+    pub(super) const fn has_begun(&self) -> bool {
+        matches!(self, Self::Frozen { .. } | Self::Failed { .. })
+    }
+
+    /// Thaws a frozen container. False if it is not frozen, or is being killed.
+    pub(super) fn end(&mut self) -> bool {
+        let Self::Frozen { freeze, .. } = self else { return false };
+        *self = Self::Possible(Some(freeze.group().clone()));
+        true
+    }
+}
+
+/// Fails if the group is gone, or another program has thawed it.
+fn is_complete(group: &ControlGroup) -> io::Result<bool> {
+    if group.is_freeze_requested()? { group.is_frozen() } else { Err(io::Error::other("it was thawed")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// Pauses a folder that stands in for a control group.
+    fn begin_pause() -> (tempfile::TempDir, ControlGroup, Pause) {
+        let folder = tempfile::tempdir().unwrap();
+        let group = ControlGroup::V1(folder.path().into());
+        group.set_frozen(false).unwrap();
+        let mut pause = Pause::Possible(Some(group.clone()));
+        assert!(pause.enforce());
+        (folder, group, pause)
+    }
+
+    #[test]
+    fn group_is_thawed_only_after_both_the_cut_and_the_pause() {
+        let (_folder, group, mut pause) = begin_pause();
+        drop(Freeze::begin(group.clone(), Instant::now()).unwrap());
+        assert!(group.is_frozen().unwrap(), "a cut ends no pause");
+
+        let cut = Freeze::begin(group.clone(), Instant::now()).unwrap();
+        assert!(pause.end());
+        assert!(group.is_frozen().unwrap(), "the end of a pause ends no cut");
+        drop(cut);
+        assert!(!group.is_frozen().unwrap());
+    }
+
+    #[test]
+    fn container_that_another_program_thaws_is_killed() {
+        let (_folder, group, mut pause) = begin_pause();
+        group.set_frozen(false).unwrap();
+        assert!(!pause.enforce());
+        assert!(!pause.end());
+    }
+
+    #[test]
+    fn container_whose_freeze_stays_incomplete_is_killed() {
+        let (folder, _, mut pause) = begin_pause();
+        fs::write(folder.path().join("freezer.state"), "FREEZING").unwrap();
+        std::thread::sleep(FREEZE_PATIENCE);
+        assert!(!pause.enforce());
+    }
+}
