@@ -6,6 +6,7 @@
 //! reported and is no failure.
 
 mod backups;
+mod crowd;
 mod data;
 mod disturb;
 mod dns;
@@ -33,7 +34,7 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 26] = [
+const NAMES: [&str; 27] = [
     "deploy",
     "agent",
     "idle",
@@ -51,6 +52,7 @@ const NAMES: [&str; 26] = [
     "drain",
     "groups",
     "traffic",
+    "crowd",
     "stateless",
     "takeover",
     "sqlite",
@@ -160,6 +162,9 @@ fn measure(options: &Options) -> Vec<Figure> {
     }
     if is_wanted("traffic") && site::can_run("figures of idle traffic") {
         figures.push(data::measure_idle_traffic());
+    }
+    if is_wanted("crowd") && site::can_run("figures of a whole host") {
+        figures.extend(crowd::figures(few));
     }
     if is_wanted("stateless") && site::can_run("figures of containers without data") {
         figures.extend(stateless::figures(options.runs, few));
