@@ -13,6 +13,7 @@ mod floating;
 mod footprint;
 mod interfaces;
 mod listeners;
+mod pace;
 mod ping;
 mod probe;
 mod removal;

@@ -13,10 +13,11 @@ use dunlin_network::{HostPlan, NetworkMap};
 use dunlin_tunnel::{Kind, PeerStatus, PublicKey, Tunnel};
 use ipnet::{IpNet, Ipv4Net};
 use tokio::sync::{mpsc, watch};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 use super::cluster_ports::ClusterPorts;
 use super::footprint::Footprint;
+use super::pace::{Pace, is_urgent};
 
 /// How often the worker checks whether the tunnel or the firewall needs a repair.
 const TICK: Duration = Duration::from_secs(1);
@@ -177,19 +178,34 @@ impl Worker {
         self.status.subscribe()
     }
 
-    /// Runs until the sender of `maps` is dropped. If several maps arrive during a step, only the newest is applied.
+    /// Runs until the sender of `maps` is dropped. If several maps arrive during a step or a pause, only the newest is
+    /// applied.
     pub(super) async fn run(mut self, mut maps: watch::Receiver<Option<Wanted>>) {
         let reports = self.reports.clone();
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pause_end = Instant::now();
+        let mut pace = Pace::new(pause_end);
+        let mut waiting: Option<Wanted> = None;
         loop {
             let wanted = tokio::select! {
-                changed = maps.changed() => match changed {
-                    Ok(()) => maps.borrow_and_update().clone(),
-                    Err(_) => return,
-                },
+                changed = maps.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    waiting = maps.borrow_and_update().clone();
+                    if let (Some(applied), Some(next)) = (&self.wanted, &waiting)
+                        && Instant::now() < pause_end
+                        && !is_urgent(&applied.map, &next.map)
+                    {
+                        continue;
+                    }
+                    waiting.take()
+                }
+                () = sleep_until(pause_end), if waiting.is_some() => waiting.take(),
                 _ = ticks.tick() => None,
             };
+            let has_map = wanted.is_some();
             let step = tokio::task::spawn_blocking(move || {
                 match wanted {
                     Some(wanted) => self.follow(wanted),
@@ -199,6 +215,9 @@ impl Worker {
             });
             let Ok(worker) = step.await else { return drop(reports.send(Report::Crashed).await) };
             self = worker;
+            if has_map {
+                pause_end = pace.record(Instant::now());
+            }
         }
     }
 
