@@ -143,9 +143,6 @@ impl Agent {
     pub(crate) fn new(parts: Parts, upgrader: Arc<Upgrader>, node: Node, first: Outputs) -> Self {
         let Parts { me, certs, net, disk, drivers, images, names, network, pulse, at_hand, own_handle, transfers } =
             parts;
-        if network.header().is_some() {
-            names.expect_network();
-        }
         let mut agent = Self {
             me,
             certs,

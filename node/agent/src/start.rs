@@ -271,7 +271,7 @@ async fn begin(
     duplicate_node::check(settings, &net, &elsewhere, past.asking).await?;
 
     let (driver_events, driver_queue) = mpsc::channel(DRIVER_QUEUE);
-    let resolvers = Arc::new(Resolvers::new(&settings.domain));
+    let resolvers = Arc::new(Resolvers::with_unknown_network(&settings.domain));
     let (names, drivers) =
         start_dns_and_drivers(settings, &membership, seed, &resolvers, at.ip(), driver_events).await?;
 
@@ -281,6 +281,9 @@ async fn begin(
     let api = Api::open(settings, me, net.clone(), handle.clone(), agent_handle.clone(), at)?;
     let (network, network_reports) =
         Network::start(settings, me, membership.credentials.cluster, at.ip(), &drivers).await?;
+    if network.header().is_none() {
+        resolvers.set_no_network();
+    }
     let (certs, handed) = CertManager::new(membership.keys.clone(), settings, net.clone());
     let sources = Sources {
         net: net_queue,

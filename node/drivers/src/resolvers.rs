@@ -38,6 +38,31 @@ const MAX_LINE: usize = 254;
 /// The environment variable that overrides the search path in glibc.
 const SEARCH_VARIABLE: &str = "LOCALDOMAIN";
 
+/// An agent's knowledge of the name servers in the service network.
+#[derive(Debug, Default)]
+enum Pool {
+    /// The agent is starting, and cannot tell yet which containers are attached.
+    Unknown,
+    /// The node takes no part in the network.
+    #[default]
+    Absent,
+    Known(PoolServers),
+}
+
+impl Pool {
+    const fn servers(&self) -> Option<&PoolServers> {
+        match self {
+            Self::Known(servers) => Some(servers),
+            Self::Unknown | Self::Absent => None,
+        }
+    }
+
+    /// The servers of a container, if it is attached.
+    fn servers_of(&self, alloc: AllocId) -> Option<&PoolServers> {
+        self.servers().filter(|servers| servers.attached.contains(&alloc))
+    }
+}
+
 #[derive(Debug, Default)]
 struct Found {
     /// The address at which containers query this node.
@@ -54,9 +79,7 @@ struct Found {
     /// The addresses of other nodes that answered a probe on port 53.
     answering: BTreeSet<IpAddr>,
     /// The servers of containers in the service network.
-    pool: PoolServers,
-    /// True while this node takes part in the service network and has no map of it yet.
-    is_map_pending: bool,
+    pool: Pool,
     /// True if the engine creates its bridge on this host only with the first container, as Podman does.
     is_bridge_expected: bool,
 }
@@ -90,6 +113,13 @@ impl Resolvers {
             waited: OnceCell::new(),
             clients: Arc::default(),
         }
+    }
+
+    /// Creates the instance of a starting agent. Running containers keep their files until [`Self::set_network`] or
+    /// [`Self::set_no_network`].
+    #[must_use]
+    pub fn with_unknown_network(zone: &str) -> Self {
+        Self { found: Mutex::new(Found { pool: Pool::Unknown, ..Found::default() }), ..Self::new(zone) }
     }
 
     /// The cluster's zone.
@@ -211,17 +241,19 @@ impl Resolvers {
         self.found().is_bridge_expected
     }
 
-    /// Notes that this node takes part in the service network, and has no map of it yet.
-    pub fn expect_network(&self) {
-        self.found().is_map_pending = true;
+    /// Notes that this node takes no part in the service network.
+    pub fn set_no_network(&self) {
+        self.found().pool = Pool::Absent;
+        self.elsewhere.send_modify(|_| {});
     }
 
     /// Takes the servers and the attached containers from a new map. `here` is where this node listens in the pool.
     pub fn set_network(&self, map: &NetworkMap, me: NodeId, here: Option<IpAddr>) {
         let mut found = self.found();
-        let next = found.pool.next(map, me, here);
-        let changes_files = replace(&mut found.is_map_pending, false) || next.changes_files(&found.pool);
-        found.pool = next;
+        let before = found.pool.servers();
+        let next = before.cloned().unwrap_or_default().next(map, me, here);
+        let changes_files = before.is_none_or(|before| next.changes_files(before));
+        found.pool = Pool::Known(next);
         drop(found);
         if changes_files {
             self.elsewhere.send_modify(|_| {});
@@ -240,7 +272,7 @@ impl Resolvers {
 
     /// True if the container has an address in the service network.
     pub(crate) fn is_attached(&self, alloc: AllocId) -> bool {
-        self.found().pool.attached.contains(&alloc)
+        self.found().pool.servers_of(alloc).is_some()
     }
 
     /// The `resolv.conf` of a new container. None if it cannot reach this node's server and keeps the engine's.
@@ -252,8 +284,8 @@ impl Resolvers {
     ) -> Option<ResolvConf> {
         let elsewhere = *self.elsewhere.borrow();
         let found = self.found();
-        let (here, elsewhere) = if found.pool.attached.contains(&alloc) {
-            (found.pool.here.or(found.here), found.pool.elsewhere)
+        let (here, elsewhere) = if let Some(pool) = found.pool.servers_of(alloc) {
+            (pool.here.or(found.here), pool.elsewhere)
         } else if options.contains(&ContainerOption::HostNetwork) {
             (found.for_processes.or(found.here), elsewhere)
         } else {
@@ -261,8 +293,10 @@ impl Resolvers {
         };
         let mut conf = self.conf(here?, elsewhere, stack);
         // Outside the service network a service has no address until it is ready, and glibc would go on to `db.lan`.
-        let is_member = found.pool.attached.contains(&alloc)
-            || (options.contains(&ContainerOption::HostNetwork) && found.pool.here.and(found.for_processes).is_some());
+        let is_member = found.pool.servers().is_some_and(|pool| {
+            pool.attached.contains(&alloc)
+                || (options.contains(&ContainerOption::HostNetwork) && pool.here.and(found.for_processes).is_some())
+        });
         // As in Docker, `dns_search` replaces the host's domains.
         if is_member && !options.iter().any(|option| matches!(option, ContainerOption::DnsSearch(_))) {
             for domain in &found.host_domains {
@@ -274,9 +308,17 @@ impl Resolvers {
         Some(conf)
     }
 
-    /// True while this node takes part in the service network and cannot tell yet which containers are attached.
-    pub(crate) fn is_map_pending(&self) -> bool {
-        self.found().is_map_pending
+    /// The `resolv.conf` of a running container. None while the agent knows less than the one that wrote its file.
+    pub(crate) fn conf_for_running_container(
+        &self,
+        alloc: AllocId,
+        stack: &StackName,
+        options: &[ContainerOption],
+    ) -> Option<ResolvConf> {
+        if matches!(self.found().pool, Pool::Unknown) {
+            return None;
+        }
+        self.conf_for_container(alloc, stack, options)
     }
 
     /// The `resolv.conf` of a process of the stack. None if processes use the host's file.
@@ -340,10 +382,19 @@ mod tests {
     }
 
     #[test]
+    fn running_container_keeps_its_file_while_the_network_is_unknown() {
+        let resolvers = Resolvers::with_unknown_network("dunlin.internal");
+        resolvers.set_container_server("172.17.0.1".parse().unwrap());
+        assert_eq!(resolvers.conf_for_running_container(AllocId(1), &shop(), &[]), None);
+        resolvers.set_no_network();
+        assert_eq!(resolvers.conf_for_running_container(AllocId(1), &shop(), &[]).unwrap().servers, ["172.17.0.1"]);
+    }
+
+    #[test]
     fn container_gets_the_host_s_search_domains_unless_it_has_dns_search() {
         let resolvers = Resolvers::new("dunlin.internal");
         resolvers.set_container_server("172.17.0.1".parse().unwrap());
-        resolvers.found().pool.attached.insert(AllocId(1));
+        resolvers.found().pool = Pool::Known(PoolServers { attached: [AllocId(1)].into(), ..PoolServers::default() });
         resolvers.read_host(&[], &format!("search lan. . blog.dunlin.internal {} corp.example", "long.".repeat(50)));
         let search =
             |options: &[ContainerOption]| resolvers.conf_for_container(AllocId(1), &shop(), options).unwrap().search;
@@ -360,7 +411,7 @@ mod tests {
         let search =
             |options: &[ContainerOption]| resolvers.conf_for_container(AllocId(1), &shop(), options).unwrap().search;
         assert_eq!(search(&[ContainerOption::HostNetwork]), ["shop.dunlin.internal"]);
-        resolvers.found().pool.here = Some("10.99.1.1".parse().unwrap());
+        resolvers.found().pool = Pool::Known(PoolServers { here: "10.99.1.1".parse().ok(), ..PoolServers::default() });
         assert_eq!(search(&[ContainerOption::HostNetwork]), ["shop.dunlin.internal", "lan"]);
         assert_eq!(search(&[]), ["shop.dunlin.internal"]);
     }

@@ -161,12 +161,6 @@ impl NameServer {
         self.read_host();
     }
 
-    /// Notes that this node takes part in the service network. Running containers keep their `resolv.conf` until the
-    /// first map shows which of them are attached.
-    pub(crate) fn expect_network(&self) {
-        self.resolvers.expect_network();
-    }
-
     /// Makes the server answer service network clients from this map, and listen at the host's pool address.
     pub(crate) fn set_network(&mut self, map: Arc<NetworkMap>) {
         let address = map.hosts.get(&self.me).and_then(Host::pool_address).map(IpAddr::V4);

@@ -115,8 +115,7 @@ impl Engine {
         stack: &StackName,
         options: &[ContainerOption],
     ) {
-        let names =
-            self.resolvers.conf_for_container(alloc, stack, options).filter(|_| !self.resolvers.is_map_pending());
+        let names = self.resolvers.conf_for_running_container(alloc, stack, options);
         let names = names.map(|names| DnsSettings::of(options).apply(names));
         let (Some(names), dir) = (names, self.dirs.attempt(alloc, attempt)) else { return };
         let write = move || match dir.join(mounts::RESOLV_FILE).exists()

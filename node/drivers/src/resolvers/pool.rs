@@ -17,7 +17,7 @@ pub(super) struct PoolServers {
     /// This node's containers that have an address in the pool.
     pub(super) attached: BTreeSet<AllocId>,
     /// This node's containers that have no address in the pool.
-    outside: BTreeSet<AllocId>,
+    pub(super) outside: BTreeSet<AllocId>,
 }
 
 impl PoolServers {
