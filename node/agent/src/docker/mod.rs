@@ -60,8 +60,11 @@ async fn follow(
         // Without its first map, a node in the service network would show the containers of other hosts as unreachable.
         let lacks_map = map.is_none() && applied.has_changed().is_ok();
         let began = Instant::now();
-        let Ok((clients, listing)) = handle.read(move |node| read(node, map.as_deref(), lacks_map)).await else {
-            return;
+        let Ok(known) = handle.read(move |node| read(node, map.as_deref(), lacks_map)).await else { return };
+        // Until the clients are known, an update would delete the sockets that running containers have mounted.
+        let Some((clients, listing)) = known else {
+            sleep(SHORTEST_PAUSE).await;
+            continue;
         };
         let pause = (began.elapsed() * PAUSE_FACTOR).clamp(SHORTEST_PAUSE, PERIOD);
         sockets.update(&clients).await;
@@ -94,12 +97,16 @@ async fn follow(
 }
 
 /// Reads this node's clients, and what they see once the node knows the cluster.
-fn read(node: &Node, map: Option<&NetworkMap>, lacks_map: bool) -> (BTreeMap<AllocId, Client>, Option<Listing>) {
-    let clients = node.docker_clients();
+fn read(
+    node: &Node,
+    map: Option<&NetworkMap>,
+    lacks_map: bool,
+) -> Option<(BTreeMap<AllocId, Client>, Option<Listing>)> {
+    let clients = node.docker_clients()?;
     let distinct: BTreeSet<Client> = clients.values().cloned().collect();
     if distinct.is_empty() || !node.has_come_up() || (lacks_map && node.has_pools()) {
-        return (clients, None);
+        return Some((clients, None));
     }
     let deployed: Vec<_> = node.deployed(map).collect();
-    (clients, Some(Listing::new(node.view().me(), distinct, &deployed, map, node.total_allocatable())))
+    Some((clients, Some(Listing::new(node.view().me(), distinct, &deployed, map, node.total_allocatable()))))
 }

@@ -31,9 +31,12 @@ impl Node {
         live.filter_map(|known| known.stated()).fold(Resources::default(), |sum, header| sum.plus(&header.allocatable))
     }
 
-    /// The allocations of this node that need the cluster's socket.
+    /// The allocations of this node that need the cluster's socket. `None` until the node has adopted its workloads.
     #[must_use]
-    pub fn docker_clients(&self) -> BTreeMap<AllocId, Client> {
+    pub fn docker_clients(&self) -> Option<BTreeMap<AllocId, Client>> {
+        if !self.startup.is_adopted() {
+            return None;
+        }
         let mut clients = BTreeMap::new();
         for (id, own) in self.owned.map.iter().filter(|(_, own)| own.record.holds_resources()) {
             let service = &own.record.replica.service;
@@ -46,7 +49,7 @@ impl Node {
             };
             clients.insert(*id, Client { service: service.clone(), sees_all });
         }
-        clients
+        Some(clients)
     }
 
     /// The services that have allocations. The host of a down node counts if it answers according to `probed`.
