@@ -120,6 +120,7 @@ step_corpus() {
 step_ports() {
   prepare_hosts
   install_from_conda traefik
+  install_from_debian musl-tools
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${port_tests[@]}"
 }
 

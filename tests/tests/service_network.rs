@@ -13,5 +13,6 @@ mod name_server;
 mod nightly_applications;
 mod power;
 mod reach;
+mod restarts;
 mod support;
 mod upgrade;

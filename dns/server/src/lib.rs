@@ -17,6 +17,7 @@ mod network;
 mod records;
 mod reply;
 mod resolver;
+mod store;
 mod tally;
 mod tcp;
 mod times;
@@ -26,6 +27,7 @@ pub use clients::{ClientEntry, ClientUpstreams, ExpectedClient};
 pub use limits::Network;
 pub use listen::{DnsConfig, DnsError, DnsServer, covers};
 pub use resolver::{FORWARDED_DSCP, SocketSource, Transport, Upstream};
+pub use store::SocketStore;
 pub use tally::{DnsAnswers, Forwarded};
 pub use times::AnswerTimes;
 

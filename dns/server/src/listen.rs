@@ -13,7 +13,7 @@ use dunlin_gossip::model::{DnsPolicy, is_public};
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Fqdn, MemberNames, NameChange, Zone};
 use nix::sys::socket::{setsockopt, sockopt};
-use socket2::SockRef;
+use socket2::{SockRef, Type};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -25,6 +25,7 @@ use crate::limits::{Buckets, Network};
 use crate::network::ServiceNetwork;
 use crate::reply::Shared;
 use crate::resolver::{PORT, Upstream};
+use crate::store::SocketStore;
 use crate::tally::{DnsAnswers, Tally};
 use crate::tcp::{self, Tcp};
 use crate::udp::{self, Udp, Worker};
@@ -54,6 +55,12 @@ pub struct DnsConfig {
     pub here: Option<NodeId>,
     /// True if the zone is ready from the start. Otherwise its names get SERVFAIL until [`DnsServer::mark_zone_ready`].
     pub knows_zone: bool,
+    /// How long after the start all queries wait for [`DnsServer::mark_zone_ready`].
+    pub hold: Duration,
+    /// The host's address in the service network. Queries to it get SERVFAIL until [`DnsServer::set_network`].
+    pub pool_listener: Option<IpAddr>,
+    /// Keeps the sockets open for the next server.
+    pub store: Option<Arc<SocketStore>>,
     /// The networks that may query, in addition to the cluster's nodes. All other clients get REFUSED.
     pub allow: Vec<Network>,
     /// This host's addresses. They may always query and are not rate limited.
@@ -80,6 +87,9 @@ impl DnsConfig {
             cluster: cluster.to_owned(),
             here: None,
             knows_zone: true,
+            hold: Duration::ZERO,
+            pool_listener: None,
+            store: None,
             allow: Network::private(),
             own: BTreeSet::new(),
             rate: None,
@@ -104,7 +114,7 @@ pub fn covers(listens: &[SocketAddr], at: SocketAddr) -> bool {
     listens.iter().any(|own| own.port() == at.port() && (own.ip() == at.ip() || takes(own)))
 }
 
-/// Why the server failed to start. No socket stays open.
+/// Why the server failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
     /// A socket could not be opened.
@@ -157,9 +167,6 @@ impl DnsServer {
         if let Some(own) = config.forward.iter().find(|upstream| config.is_own(&config.listen, upstream.address)) {
             return Err(DnsError::ForwardsToItself(own.address));
         }
-        let sockets: Result<Vec<Sockets>, DnsError> =
-            config.listen.iter().map(|address| open(*address, false)).collect();
-        let sockets = sockets?;
         let (shared, tally) = new_shared(&config);
         let mut server = Self {
             config,
@@ -170,16 +177,18 @@ impl DnsServer {
             addresses: Vec::new(),
             is_port_published: false,
         };
-        for opened in sockets {
-            server.serve(opened)?;
+        for address in server.config.listen.clone() {
+            server.listen(address)?;
         }
         Ok(server)
     }
 
     /// Starts answering the zone's names. Before this call they get SERVFAIL, because a client tries its next server
-    /// after SERVFAIL but not after a negative answer. Negative answers stay SERVFAIL for one more second.
+    /// after SERVFAIL but not after a negative answer. Negative answers stay SERVFAIL for one more second, unless all
+    /// queries were held.
     pub fn mark_zone_ready(&self) {
-        self.shared.negatives_from.get_or_init(|| Instant::now() + NEGATIVE_DELAY);
+        let delay = if self.shared.is_holding() { Duration::ZERO } else { NEGATIVE_DELAY };
+        self.shared.negatives_from.get_or_init(|| Instant::now() + delay);
     }
 
     /// Starts listening on another address.
@@ -187,7 +196,7 @@ impl DnsServer {
     /// # Errors
     /// [`DnsError`] if a socket cannot be opened. The other addresses are not affected.
     pub fn listen(&mut self, address: SocketAddr) -> Result<(), DnsError> {
-        self.serve(open(address, false)?)
+        self.serve(self.find_or_open(address, false)?)
     }
 
     /// Starts listening on an address that the host may not have yet (`IP_FREEBIND`).
@@ -195,7 +204,22 @@ impl DnsServer {
     /// # Errors
     /// [`DnsError`] if a socket cannot be opened. The other addresses are not affected.
     pub fn listen_early(&mut self, address: SocketAddr) -> Result<(), DnsError> {
-        self.serve(open(address, true)?)
+        self.serve(self.find_or_open(address, true)?)
+    }
+
+    /// Returns the previous server's sockets at an address, or else binds new ones.
+    fn find_or_open(&self, address: SocketAddr, is_early: bool) -> Result<Sockets, DnsError> {
+        let Some(store) = &self.config.store else { return open(address, is_early) };
+        let failed = |source| DnsError::Listen { address, protocol: "udp", source };
+        if let Some(sockets) = Sockets::find(store, address).map_err(failed)? {
+            return Ok(sockets);
+        }
+        store.make_room_for(address);
+        let sockets = open(address, is_early)?;
+        for socket in sockets.udp.iter().map(SockRef::from).chain([SockRef::from(&sockets.listener)]) {
+            socket.try_clone().and_then(|copy| store.insert(copy)).map_err(failed)?;
+        }
+        Ok(sockets)
     }
 
     /// Publishes the service network's names. Clients that query `host_listener` count as members on this host.
@@ -255,6 +279,9 @@ impl DnsServer {
         let tcp = Tcp { listener: bound.ip(), shared, tally, idle, seed: seed.split("tcp") };
         self.tcp.push(tokio::spawn(tcp::listen(listener, Arc::new(tcp))));
         self.addresses.push(bound);
+        if let Some(store) = &self.config.store {
+            store.set_served(&self.addresses);
+        }
         Ok(())
     }
 
@@ -315,17 +342,17 @@ impl DnsServer {
         }
     }
 
-    /// Stops listening. TCP answers in progress are cut off.
+    /// Stops reading queries, and waits at most `within` for forwarded ones. TCP answers in progress are cut off.
     pub async fn stop(mut self, within: Duration) {
         for listener in self.tcp.drain(..) {
             listener.abort();
             // The socket closes only when the task has finished.
             let _aborted = listener.await;
         }
-        let mut threads = std::mem::take(&mut self.udp);
-        let ended = tokio::task::spawn_blocking(move || threads.iter_mut().for_each(Udp::stop));
-        if tokio::time::timeout(within, ended).await.is_err() {
-            tracing::debug!("DNS did not stop in time");
+        self.udp.iter().for_each(Udp::signal_stop);
+        let deadline = Instant::now() + within;
+        while self.udp.iter().any(Udp::is_busy) && Instant::now() < deadline {
+            tokio::time::sleep(udp::POLL).await;
         }
     }
 }
@@ -333,6 +360,10 @@ impl DnsServer {
 impl Drop for DnsServer {
     fn drop(&mut self) {
         self.tcp.iter().for_each(JoinHandle::abort);
+        self.udp.iter().for_each(Udp::signal_stop);
+        if let Some(store) = &self.config.store {
+            store.set_served(&[]);
+        }
     }
 }
 
@@ -349,6 +380,8 @@ fn new_shared(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
     let shared = Shared {
         zone: ArcSwap::from_pointee(zone),
         network: ArcSwapOption::empty(),
+        hold_until: Instant::now() + config.hold,
+        pool_listener: config.pool_listener,
         negatives_from: if config.knows_zone { Instant::now().into() } else { OnceLock::new() },
         allow: config.allow.iter().copied().chain(config.own.iter().copied().map(Network::only)).collect(),
         cookies: Cookies::new(&mut config.seed.split("dns-cookies").rng()),
@@ -369,6 +402,20 @@ struct Sockets {
     bound: SocketAddr,
     udp: Vec<UdpSocket>,
     listener: TcpListener,
+}
+
+impl Sockets {
+    /// The stored sockets of an address, if there are some for both protocols.
+    fn find(store: &SocketStore, bound: SocketAddr) -> io::Result<Option<Self>> {
+        let udp: Vec<UdpSocket> = store.find(bound, Type::DGRAM)?.into_iter().map(UdpSocket::from).collect();
+        match store.find(bound, Type::STREAM)?.pop() {
+            Some(tcp) if !udp.is_empty() => {
+                tcp.set_nonblocking(true)?;
+                Ok(Some(Self { bound, udp, listener: TcpListener::from_std(tcp.into())? }))
+            }
+            Some(_) | None => Ok(None),
+        }
+    }
 }
 
 /// Opens the sockets of one address. TCP goes first: it is never shared, so it detects another program on the port.

@@ -227,12 +227,6 @@ pub(crate) fn enable_pktinfo(socket: &UdpSocket, bound: SocketAddr) -> io::Resul
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Permanently wakes all readers of a socket. `shutdown` fails with "not connected" but still takes effect.
-pub(crate) fn wake(socket: &UdpSocket) {
-    // SAFETY: the call takes only integers.
-    let _not_connected = unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_RDWR) };
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::fd::OwnedFd;

@@ -39,6 +39,10 @@ pub(crate) struct Shared {
     pub(crate) network: ArcSwapOption<ServiceNetwork>,
     /// The time from which negative answers are allowed. Unset while the zone is not ready.
     pub(crate) negatives_from: OnceLock<Instant>,
+    /// When queries stop waiting for the zone.
+    pub(crate) hold_until: Instant,
+    /// The address at which only containers of the service network ask.
+    pub(crate) pool_listener: Option<IpAddr>,
     pub(crate) allow: Vec<Network>,
     pub(crate) cookies: Cookies,
     pub(crate) forwarder: OnceLock<Arc<Forwarder>>,
@@ -65,6 +69,11 @@ impl Shared {
     /// The RA flag for answers that are not forwarded. Other nodes use it to find servers that resolve all names.
     pub(crate) fn offers_recursion(&self) -> bool {
         self.forwarder.get().is_some_and(|forwarder| forwarder.has_default())
+    }
+
+    /// True while queries stay in the kernel's queues, because the zone may be ready in a moment.
+    pub(crate) fn is_holding(&self) -> bool {
+        self.negatives_from.get().is_none() && Instant::now() < self.hold_until
     }
 
     /// True if the zone is ready to give a positive answer, or a negative one if `is_negative`.
@@ -233,8 +242,12 @@ fn sections(shared: &Shared, incoming: &ClientQuery, client: Client, rng: &mut R
     let fqdn = Fqdn::from_labels(query.name().iter());
     let zone = shared.zone.load();
     let wanted = records::wanted(query.query_type());
-    let outcome = shared.network.load().as_ref().map(|network| network.answer(&zone, client, &fqdn, wanted, rng));
-    let (answer, may_forward) = match outcome.unwrap_or(Outcome::Other { may_forward: true }) {
+    let outcome = match shared.network.load().as_ref() {
+        Some(network) => network.answer(&zone, client, &fqdn, wanted, rng),
+        None if shared.pool_listener == Some(client.listener) => Outcome::UnknownAsker,
+        None => Outcome::Other { may_forward: true },
+    };
+    let (answer, may_forward) = match outcome {
         Outcome::Answer(answer) => (answer, false),
         Outcome::Other { may_forward } => (zone.answer(&fqdn, wanted, rng), may_forward),
         Outcome::UnknownAsker => return Some(Sections::error(ResponseCode::ServFail)),

@@ -139,6 +139,9 @@ pub(crate) async fn listen(listener: TcpListener, tcp: Arc<Tcp>) {
     let permits = ConcurrencyLimit::new(MAX_CONNECTIONS, MAX_PER_CLIENT);
     let mut connections = JoinSet::new();
     let mut serial = 0;
+    while tcp.shared.is_holding() {
+        tokio::time::sleep(crate::udp::POLL).await;
+    }
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,

@@ -1,8 +1,9 @@
 //! The UDP threads. Each has its own socket on the same address, its own counters and rate limits, and takes no lock. A
 //! thread that blocks in the kernel costs less per query than a task that a reactor wakes.
 
-use std::io;
+use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle};
@@ -10,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_names::Zone;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::forward::ReplyChannel;
 use crate::limits::{Buckets, Verdict};
-use crate::mmsg::{Batch, enable_pktinfo, wake};
+use crate::mmsg::{Batch, enable_pktinfo};
 use crate::reply::{Client, Reply, Shared, has_valid_cookie, redirect_to_tcp, reply};
 use crate::tally::{Tally, add};
 
@@ -24,12 +26,34 @@ use crate::tally::{Tally, add};
 const SOCKET_BUFFER: usize = 1 << 20;
 /// The pause after a socket error.
 const AFTER_ERROR: Duration = Duration::from_millis(50);
+/// How soon a thread notices that the zone is ready, or that the server stops. A thread that has had no query for this
+/// long sleeps without a timeout.
+pub(crate) const POLL: Duration = Duration::from_millis(10);
 
 /// The UDP threads of one address.
 pub(crate) struct Udp {
     sockets: Vec<Arc<UdpSocket>>,
     threads: Vec<JoinHandle<()>>,
-    is_stopped: Arc<AtomicBool>,
+    stop: Arc<StopSignal>,
+}
+
+/// Ends the threads. A pipe wakes the idle ones, because `shutdown` would spoil a socket for the next server.
+struct StopSignal {
+    is_set: AtomicBool,
+    reader: PipeReader,
+    writer: PipeWriter,
+}
+
+impl StopSignal {
+    fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Acquire)
+    }
+
+    /// Sleeps until the signal is set or the socket has a query.
+    fn wait_beside(&self, socket: &UdpSocket) {
+        let mut files = [self.reader.as_fd(), socket.as_fd()].map(|file| PollFd::new(file, PollFlags::POLLIN));
+        let _or_interrupted = poll(&mut files, PollTimeout::NONE);
+    }
 }
 
 /// Opens a socket. `is_shared` lets several sockets bind the address. `is_early` binds it before the host has it.
@@ -66,23 +90,38 @@ pub(crate) struct Worker {
 impl Udp {
     /// Starts a thread for each socket.
     pub(crate) fn start(sockets: Vec<UdpSocket>, mut work: impl FnMut(Seed) -> Worker, seed: Seed) -> io::Result<Self> {
-        let mut udp = Self { sockets: Vec::new(), threads: Vec::new(), is_stopped: Arc::default() };
+        let (reader, writer) = io::pipe()?;
+        let stop = Arc::new(StopSignal { is_set: AtomicBool::new(false), reader, writer });
+        let mut udp = Self { sockets: Vec::new(), threads: Vec::new(), stop };
         for (at, socket) in sockets.into_iter().enumerate() {
+            socket.set_nonblocking(false)?;
+            socket.set_read_timeout(Some(POLL))?;
             let socket = Arc::new(socket);
             let mut work = work(seed.nth(at as u64));
             let own = Arc::clone(&socket);
-            let is_stopped = Arc::clone(&udp.is_stopped);
+            let stop = Arc::clone(&udp.stop);
             udp.sockets.push(socket);
             let thread = Builder::new().name("dunlin-dns".to_owned());
-            udp.threads.push(thread.spawn(move || work.run(&own, &is_stopped))?);
+            udp.threads.push(thread.spawn(move || work.run(&own, &stop))?);
         }
         Ok(udp)
     }
 
-    /// Stops the threads and waits for them to exit.
-    pub(crate) fn stop(&mut self) {
-        self.is_stopped.store(true, Ordering::Release);
-        self.sockets.iter().for_each(|socket| wake(socket));
+    /// Tells the threads to exit.
+    pub(crate) fn signal_stop(&self) {
+        self.stop.is_set.store(true, Ordering::Release);
+        let _pipe_has_room = (&self.stop.writer).write_all(&[0]);
+    }
+
+    /// True while a thread runs, or a forwarded query waits for its answer. Each of them shares a socket.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.sockets.iter().any(|socket| Arc::strong_count(socket) > 1)
+    }
+}
+
+impl Drop for Udp {
+    fn drop(&mut self) {
+        self.signal_stop();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 tracing::error!("a DNS thread had panicked; please report this");
@@ -91,20 +130,22 @@ impl Udp {
     }
 }
 
-impl Drop for Udp {
-    fn drop(&mut self) {
-        self.stop();
-    }
-}
-
 impl Worker {
-    fn run(&mut self, socket: &Arc<UdpSocket>, is_stopped: &AtomicBool) {
+    fn run(&mut self, socket: &Arc<UdpSocket>, stop: &StopSignal) {
         let has_pktinfo = socket.local_addr().is_ok_and(|bound| bound.ip().is_unspecified());
         let mut batch = Batch::new();
-        while !is_stopped.load(Ordering::Acquire) {
+        while self.shared.is_holding() && !stop.is_set() {
+            std::thread::sleep(POLL);
+        }
+        // A server that stops while it holds queries still answers one batch, so that those clients try another.
+        let mut is_first = true;
+        while std::mem::take(&mut is_first) || !stop.is_set() {
             let count = match batch.receive(socket, has_pktinfo) {
                 Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+                    stop.wait_beside(socket);
+                    continue;
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot receive DNS queries");
                     std::thread::sleep(AFTER_ERROR);

@@ -81,6 +81,7 @@ const MAX_LEFT_OUT: usize = 64;
 /// # Errors
 /// [`AgentError`], in one line with the remedy.
 pub fn run(settings: Settings) -> Result<(), AgentError> {
+    dns::handover::inherit();
     let mut lock = Some(DataLock::take(&settings.data_dir)?);
     dunlin_host::open_files::raise();
     trial::reap_inherited_children();
@@ -90,6 +91,7 @@ pub fn run(settings: Settings) -> Result<(), AgentError> {
     {
         // Log the error now and not only on exit, because workloads may take long to stop.
         tracing::error!("{error}");
+        dns::handover::close_all();
         duplicate_node::stop_workloads(&settings, other_host);
     }
     ended
@@ -177,6 +179,12 @@ async fn agent(
 ) -> Result<Ended, AgentError> {
     let mut signals =
         StopSignals::listen().map_err(|source| AgentError::System { what: "a signal handler", source })?;
+    // A start that stalls must not leave inherited sockets unread. And the unit's `ExecStartPost` may have emptied
+    // systemd's store only after a quick start had filled it.
+    tokio::spawn(async {
+        tokio::time::sleep(dns::HOLD).await;
+        dns::handover::keep_only_served();
+    });
     let begun = tokio::select! {
         begun = begin(settings, pulse, past) => begun?,
         name = signals.wait() => {
@@ -267,13 +275,14 @@ async fn begin(
     // directory, so here they would appear to be gone.
     let entry = own_entry(&loaded.records, me);
     let header = own_header(&loaded.records, me);
+    let pool = header.as_ref().and_then(|header| find_pool_address(settings, header));
     let elsewhere = duplicate_node::own_addresses(settings, &net, entry, header, at);
     duplicate_node::check(settings, &net, &elsewhere, past.asking).await?;
 
     let (driver_events, driver_queue) = mpsc::channel(DRIVER_QUEUE);
     let resolvers = Arc::new(Resolvers::with_unknown_network(&settings.domain));
     let (names, drivers) =
-        start_dns_and_drivers(settings, &membership, seed, &resolvers, at.ip(), driver_events).await?;
+        start_dns_and_drivers(settings, &membership, seed, &resolvers, at.ip(), pool, driver_events).await?;
 
     let (handle, agent_handle, calls) = CallQueue::new();
     let images = images::ImageStore::open(settings, me, net.clone(), handle.clone());
@@ -335,6 +344,12 @@ async fn begin(
     Ok(Ok(Started { agent, sources, api, handle, resolvers, cluster, at, elsewhere, skipped }))
 }
 
+/// The pool address in the previous agent's header, if the host still has it and stays in the service network.
+fn find_pool_address(settings: &Settings, header: &NodeHeader) -> Option<IpAddr> {
+    let address = dunlin_network::gateway(header.network.as_ref()?.subnets.first()?.subnet).into();
+    (settings.network.mode != network::NetworkMode::Off && dunlin_host::has_address(address)).then_some(address)
+}
+
 /// Starts the DNS server and the drivers. The drivers know the DNS settings before the first workload starts.
 async fn start_dns_and_drivers(
     settings: &Settings,
@@ -342,12 +357,13 @@ async fn start_dns_and_drivers(
     seed: Seed,
     resolvers: &Arc<Resolvers>,
     own: IpAddr,
+    pool: Option<IpAddr>,
     events: mpsc::Sender<DriverEvent>,
 ) -> Result<(NameServer, Drivers), AgentError> {
     let cluster = membership.credentials.cluster;
     let me = membership.keys.id();
     let shared = Arc::clone(resolvers);
-    let mut names = NameServer::start(settings, cluster, me, seed.split("names"), shared)?;
+    let mut names = NameServer::start(settings, cluster, me, seed.split("names"), shared, pool)?;
     names.serve_processes(me, &settings.keeper).await;
     let drivers = Drivers::start(drivers_config(settings, membership, Arc::clone(resolvers)), events).await;
     let drivers = drivers.map_err(|source| {
@@ -377,8 +393,8 @@ async fn close(
     };
     agent.net.close().await;
     agent.drivers.wait_for_sessions().await;
-    agent.names.stop().await;
     agent.network.stop().await;
+    agent.names.stop().await;
     if matches!(end, End::Fatal(_)) && agent.node.is_removed() {
         network::remove_for_good(&settings.data_dir).await;
     }

@@ -137,6 +137,7 @@ fn restart(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
     command.env_remove(STICK);
     // Restore the limit, because the next agent passes its initial limit on to workloads.
     let _best_effort = dunlin_host::open_files::restore(dunlin_host::open_files::original());
+    crate::dns::handover::pass_to(&mut command);
     let error = command.exec();
     tracing::error!(%error, "the agent cannot restart itself and exits");
     std::process::exit(EXEC_FAILED)

@@ -96,7 +96,8 @@ fn parse(line: &str, protocol: Protocol) -> Option<Socket> {
 }
 
 impl Socket {
-    /// The id and the name of the first process that has the socket open. Only root sees other users' processes.
+    /// The id and the name of the first process that has the socket open. Only root sees other users' processes. This
+    /// process goes first, because systemd has copies of an agent's DNS sockets.
     #[must_use]
     pub fn find_process(&self) -> Option<(u32, String)> {
         let link = format!("socket:[{}]", self.inode);
@@ -104,9 +105,8 @@ impl Socket {
             let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
             files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == Path::new(&link)))
         };
-        let mut pids =
-            fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let pid = pids.find(has_socket)?;
+        let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let pid = std::iter::once(std::process::id()).chain(pids).find(has_socket)?;
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
         Some((pid, name.trim().replace(char::is_control, " ")))
     }

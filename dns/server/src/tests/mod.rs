@@ -10,6 +10,7 @@ mod network;
 pub(crate) mod paths;
 mod peer;
 mod resolved;
+mod restart;
 mod rfc8906;
 mod tcp;
 mod wire;

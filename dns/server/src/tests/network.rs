@@ -133,6 +133,15 @@ async fn service_s_name_in_another_search_domain_is_not_forwarded_until_the_zone
 }
 
 #[tokio::test]
+async fn query_to_the_pool_address_gets_servfail_until_the_network_is_known() {
+    let server = DnsServer::start(DnsConfig { pool_listener: Some(config().listen[0].ip()), ..config() }).unwrap();
+    let at = server.addresses()[0];
+    assert_eq!(ask(at, CLIENT, "web", A).await.code(), SERVFAIL);
+    join_network(&server);
+    assert_eq!(ask(at, CLIENT, "web", A).await.code(), 0);
+}
+
+#[tokio::test]
 async fn query_of_an_internal_container_is_not_forwarded() {
     let (_server, at) = server_in_network().await;
     assert_eq!(ask(at, INTERNAL, "example.org", A).await.code(), SERVFAIL);

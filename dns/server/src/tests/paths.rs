@@ -154,6 +154,8 @@ pub(crate) const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
     Shared {
+        hold_until: Instant::now(),
+        pool_listener: None,
         zone: ArcSwap::from_pointee(zone),
         network: arc_swap::ArcSwapOption::empty(),
         negatives_from: Instant::now().into(),

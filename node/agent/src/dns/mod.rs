@@ -1,5 +1,6 @@
 //! Runs this node's DNS server and feeds it the core's name changes.
 
+pub(crate) mod handover;
 pub(crate) mod host_resolver;
 pub(crate) mod listen_addresses;
 pub(crate) mod probe;
@@ -35,6 +36,8 @@ const MEASURE_EVERY: Duration = Duration::from_secs(5);
 const PAUSE: u32 = 9;
 /// The upper limit of that pause. A snapshot may have taken long only because the host was suspended.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+/// How long a restarted agent lets queries wait until it knows the zone. Few clients wait longer.
+pub(crate) const HOLD: Duration = Duration::from_secs(5);
 /// How long a shutdown waits for answers in flight.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -59,17 +62,21 @@ pub(crate) struct NameServer {
     resolvers: Arc<Resolvers>,
     /// True once the server answers for the cluster's zone.
     knows_zone: bool,
+    /// The number of listen addresses when the sockets were last handed to systemd.
+    handed_over: usize,
     /// When the round-trip times are next refreshed.
     measure_at: Instant,
 }
 
 impl NameServer {
+    /// Starts the server. `pool` is the address at which the previous agent served the service network.
     pub(crate) fn start(
         settings: &Settings,
         cluster: ClusterId,
         me: NodeId,
         seed: Seed,
         resolvers: Arc<Resolvers>,
+        pool: Option<IpAddr>,
     ) -> Result<Self, DnsError> {
         let mut listen = if settings.dns.is_empty() { vec![DNS] } else { settings.dns.clone() };
         if let WorkloadDns::At(ip) = settings.workload_dns {
@@ -79,6 +86,12 @@ impl NameServer {
             DnsConfig::new(listen_addresses::without_covered(listen), &settings.domain, &cluster.to_string(), seed);
         config.here = Some(me);
         config.knows_zone = false;
+        config.pool_listener = pool;
+        config.store = handover::store();
+        // After a boot no client depends on this server yet, and the zone may take long.
+        if pool.is_some() || config.store.as_ref().is_some_and(|store| !store.is_empty()) {
+            config.hold = HOLD;
+        }
         config.clients = Arc::clone(resolvers.clients());
         config.allow.extend(settings.dns_allow.iter().copied());
         // Allow the host's addresses but not their subnets: a public subnet contains other people's hosts.
@@ -102,10 +115,14 @@ impl NameServer {
             workloads,
             resolvers,
             knows_zone: false,
+            handed_over: 0,
             measure_at: Instant::ZERO,
         };
         if let WorkloadDns::At(ip) = workloads {
             names.set_container_address(ip);
+        }
+        if let Some(ip) = pool {
+            names.listen_in_pool(ip);
         }
         names.read_host();
         Ok(names)
@@ -249,6 +266,10 @@ impl NameServer {
             self.server.mark_zone_ready();
             self.resolvers.mark_up();
         }
+        if self.knows_zone && self.handed_over != self.server.addresses().len() {
+            self.handed_over = self.server.addresses().len();
+            handover::keep_only_served();
+        }
     }
 
     /// Refreshes the round-trip times to other nodes and the host's resolvers, if that is due.
@@ -345,7 +366,7 @@ mod tests {
 
     fn started(settings: &Settings) -> NameServer {
         let resolvers = Arc::new(Resolvers::new(&settings.domain));
-        NameServer::start(settings, ClusterId([1; 16]), NodeId([1; 16]), Seed(1), resolvers).unwrap()
+        NameServer::start(settings, ClusterId([1; 16]), NodeId([1; 16]), Seed(1), resolvers, None).unwrap()
     }
 
     #[tokio::test]

@@ -227,6 +227,11 @@ fn check_program(path: &Path) -> Result<(), UpgradeError> {
     run(path, &["upgrade", "--help"]).map(drop).map_err(|_| UpgradeError::TooOld)
 }
 
+/// True if the agent of this binary takes over the open DNS sockets of the previous one.
+pub(super) fn can_inherit_sockets(path: &Path) -> bool {
+    run(path, &["agent", "--can-inherit-sockets"]).is_ok()
+}
+
 /// Runs a program that prints little. Returns the first line of its output, or why it failed.
 fn run(program: &Path, arguments: &[&str]) -> Result<String, String> {
     match run_with_timeout(program, arguments) {

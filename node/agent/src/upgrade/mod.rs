@@ -213,14 +213,15 @@ impl Upgrader {
         let allocations = self.read(Listing::of::<ListAllocations>(query::allocations)).await?;
         let baseline = Baseline::new(&status.node, status.has_peers(), allocations);
         let files = self.files.clone();
-        blocking(move || {
+        let can_inherit_sockets = blocking(move || {
             let _absent = fs::remove_file(files.failure());
-            files.create_directory()
+            files.create_directory()?;
+            Ok(files::can_inherit_sockets(&files.staged))
         })
         .await?;
         permit.forget();
         let timeout = Duration::from_millis(order.timeout_ms).min(MAX_TRIAL);
-        self.trial.send_replace(Some(Trial { files: self.files.clone(), baseline, timeout }));
+        self.trial.send_replace(Some(Trial { files: self.files.clone(), baseline, timeout, can_inherit_sockets }));
         Ok(())
     }
 

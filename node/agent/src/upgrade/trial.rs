@@ -25,6 +25,7 @@ use tokio::process::Child;
 use super::files::{RUNNING, UpgradeFiles};
 use super::health::{Baseline, POLL, Probation, Symptom};
 use super::{UpgradeError, blocking};
+use crate::dns::handover;
 use crate::identity::lock::{DataLock, LockError};
 use crate::run::StopSignals;
 use crate::watchdog;
@@ -43,6 +44,8 @@ pub(crate) struct Trial {
     pub(super) baseline: Baseline,
     /// How long the new agent may take to become well.
     pub(super) timeout: Duration,
+    /// False for a binary of 0.3.0 or earlier, which needs the DNS ports to be free.
+    pub(super) can_inherit_sockets: bool,
 }
 
 /// How a trial ended without success.
@@ -60,8 +63,11 @@ pub(super) fn is_on_trial() -> bool {
 }
 
 impl Trial {
-    /// Runs the trial. Does not return if it succeeds. The data directory must be unlocked and all ports closed.
+    /// Runs the trial. Does not return if it succeeds. The data directory must be unlocked and all servers stopped.
     pub(crate) fn run(&self) -> TrialEnd {
+        if !self.can_inherit_sockets {
+            handover::close_all();
+        }
         tracing::info!(binary = %self.files.staged.display(), "starting the new binary on trial");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let ended = runtime.map_err(|error| format!("cannot start a runtime: {error}")).and_then(|runtime| {
@@ -117,7 +123,7 @@ impl Trial {
 
     fn spawn(&self) -> io::Result<Child> {
         let mut command = agent_command(&self.files.staged);
-        command.env(TRIAL_VARIABLE, "1");
+        command.env(TRIAL_VARIABLE, "1").env_remove(handover::NOTIFY_VARIABLE);
         let parent = getpid();
         let open_files = open_files::original();
         // SAFETY: the closure makes only system calls, without allocating or locking.
@@ -176,6 +182,7 @@ pub(crate) fn relock(data_dir: &Path) -> Result<DataLock, LockError> {
 fn agent_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.args(std::env::args_os().skip(1)).env_remove(watchdog::REASON_VARIABLE);
+    handover::pass_to(&mut command);
     command
 }
 

@@ -71,6 +71,9 @@ struct ConfigFile {
 }
 
 pub(super) fn run(args: &Agent, data_dir: &Path) -> CommandResult {
+    if args.can_inherit_sockets {
+        return Ok(ExitCode::SUCCESS);
+    }
     let settings = settings(args, data_dir)?;
     logging::start();
     dunlin_agent::run(settings).map_err(|error| match &error {
