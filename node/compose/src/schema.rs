@@ -301,6 +301,7 @@ pub(crate) const DUNLIN: Table = Table {
         ("cache", Used),
         ("canary", Used),
         ("constraints", Used),
+        ("copy_pause", Used),
         ("devices", Used),
         ("disk", Used),
         ("dns_ttl", Used),

@@ -1,15 +1,20 @@
 //! The kinds of file systems that a copy must tell apart, by the numbers in linux/magic.h.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
+use crate::blocks::count_bytes;
 use crate::error::CopyError;
-use crate::tree::Entry;
+use crate::root::{USER_MARK, choose_mark_name};
+use crate::tree::{Entry, walk};
 
 const EXT4: u32 = 0xef53;
 const XFS: u32 = 0x5846_5342;
 const BTRFS: u32 = 0x9123_683e;
 const ZFS: u32 = 0x2fc1_2fc1;
+const TMPFS: u32 = 0x0102_1994;
+const F2FS: u32 = 0xf2f5_2010;
 /// NFS, three kinds of SMB, Ceph, 9P and FUSE.
 const NOT_LOCAL: [u32; 7] = [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997, 0x6573_5546];
 
@@ -17,6 +22,44 @@ const NOT_LOCAL: [u32; 7] = [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_64
 #[must_use]
 pub fn is_on_network(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|found| NOT_LOCAL.contains(&(found.f_type as u32)))
+}
+
+/// The name of a path's file system, if that is a common local one.
+#[must_use]
+pub fn name_file_system(path: &Path) -> Option<&'static str> {
+    match rustix::fs::statfs(path).ok()?.f_type as u32 {
+        EXT4 => Some("ext4"),
+        XFS => Some("XFS"),
+        BTRFS => Some("Btrfs"),
+        ZFS => Some("ZFS"),
+        TMPFS => Some("tmpfs"),
+        F2FS => Some("F2FS"),
+        _ => None,
+    }
+}
+
+/// Searches a root for a file of `min_bytes` that was written within a day, and that this host can neither follow nor
+/// clone. The result is only advice, so the search ends after a second or at an error.
+#[must_use]
+pub fn find_slow_file(path: &Path, min_bytes: u64) -> Option<PathBuf> {
+    let root = Entry::open_root(path).ok()?;
+    match FileSystem::of(&root).ok()?.0 {
+        ZFS | TMPFS | F2FS => {}
+        // An agent without privileges gets no write events.
+        EXT4 if choose_mark_name() == USER_MARK => {}
+        _ => return None,
+    }
+
+    let deadline = Instant::now() + Duration::from_secs(1);
+    let mut found = None;
+    let _has_ended_early = walk(&root, path, |inner, entry| {
+        let age = entry.metadata.modified().map(|at| at.elapsed().unwrap_or_default());
+        if count_bytes(entry) >= min_bytes && age.is_ok_and(|age| age < Duration::from_hours(24)) {
+            found = Some(path.iter().chain(inner).collect::<PathBuf>());
+        }
+        if found.is_some() || deadline < Instant::now() { Err(CopyError::Cancelled) } else { Ok(()) }
+    });
+    found
 }
 
 #[derive(Clone, Copy, Debug)]

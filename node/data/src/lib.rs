@@ -29,7 +29,7 @@ mod write_events;
 pub use control_group::ControlGroup;
 pub use copy::{CopiedRoot, Cut, GroupCopy, Member, PinnedPoint};
 pub use error::CopyError;
-pub use file_system::is_on_network;
+pub use file_system::{find_slow_file, is_on_network, name_file_system};
 pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};
 pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password};
 pub use manifest::{LoggedCut, Manifest};

@@ -38,7 +38,7 @@ use crate::root::{measure, read_mark, write_mark};
 use crate::tree::{Entry, Summary};
 use crate::wire::{Channel, Command, Commit, Reply};
 
-/// The longest freeze.
+/// The longest freeze, unless the data's owner allows more.
 pub const FREEZE_LIMIT: Duration = Duration::from_millis(500);
 /// After a round this short, another would not shorten the freeze.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
@@ -67,6 +67,9 @@ pub trait Writers: Send {
     /// # Errors
     /// They cannot be frozen.
     fn freeze(&mut self) -> io::Result<Option<Instant>>;
+
+    /// Sets how long the next freezes may last, for writers that thaw by the clock. It is [`FREEZE_LIMIT`] at first.
+    fn set_limit(&mut self, _limit: Duration) {}
 
     /// Lets them run again. Returns true if none has run or started since [`Self::freeze`].
     fn thaw(&mut self) -> bool;
@@ -152,6 +155,7 @@ pub struct Sender {
     pub is_awaited: bool,
     /// The number of freezes in a row that were too short.
     failed_freezes: u64,
+    freeze_limit: Duration,
     replied_at: Instant,
     committed_at: Instant,
     /// The receiver's trouble with its history, as of the last commit.
@@ -196,6 +200,7 @@ impl Sender {
             is_committed: false,
             is_awaited: false,
             failed_freezes: 0,
+            freeze_limit: FREEZE_LIMIT,
             replied_at: Instant::now(),
             committed_at: Instant::now(),
             history_error: None,
@@ -219,6 +224,12 @@ impl Sender {
     /// Hashes all files that change, instead of asking the kernel for the ranges that were written.
     pub const fn distrust_write_events(&mut self) {
         self.follows_from = None;
+    }
+
+    /// Sets how long the next freezes may last.
+    pub fn set_freeze_limit(&mut self, limit: Duration) {
+        self.freeze_limit = limit;
+        self.writers.set_limit(limit);
     }
 
     /// Works as on a host without fanotify.
@@ -293,11 +304,12 @@ impl Sender {
         if !outcome.is_empty {
             // Many clones that are each quick can together take longer than hashing their files.
             let uses_clones = self.failed_freezes.is_multiple_of(2);
+            let limit = self.freeze_limit;
             let began = self.writers.freeze().map_err(CopyError::Writers)?;
             moment = Instant::now();
-            let is_complete = began.map_or(Ok(false), |began| self.run_round(Some(began + FREEZE_LIMIT), uses_clones));
+            let is_complete = began.map_or(Ok(false), |began| self.run_round(Some(began + limit), uses_clones));
             let has_held = self.writers.thaw();
-            outcome.frozen_for = began.map_or(FREEZE_LIMIT, |began| began.elapsed().min(FREEZE_LIMIT));
+            outcome.frozen_for = began.map_or(limit, |began| began.elapsed().min(limit));
             self.failed_freezes = if is_complete? && has_held { 0 } else { self.failed_freezes + 1 };
             outcome.clones_took = self.send_clones()?;
             if self.failed_freezes > 0 {
@@ -393,7 +405,7 @@ impl Sender {
             block_size: self.block_size,
             settling: self.settling,
             deadline,
-            may_postpone: deadline.is_some() && self.failed_freezes == 0,
+            may_postpone: deadline.is_some() && self.failed_freezes == 0 && self.freeze_limit == FREEZE_LIMIT,
             open_files: OpenFiles::default(),
             began: SystemTime::now(),
             selected: None,

@@ -249,7 +249,11 @@ impl Drivers {
                 let target = probe::Target { ports, address, found: None, mounts: None };
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(async move {
-                    let outcome = shared.probe(alloc, &probe, target, timeout).await;
+                    let began = std::time::Instant::now();
+                    let outcome = match shared.probe(alloc, &probe, target, timeout).await {
+                        ProbeOutcome::Failed(_) if shared.engine.freezes.excuses_check(began) => ProbeOutcome::Unknown,
+                        outcome => outcome,
+                    };
                     shared.emit(DriverEvent::Probed { alloc, token, outcome }).await;
                 });
             }

@@ -130,9 +130,14 @@ pub struct ServiceSpec {
     pub autoscale: Option<super::Autoscale>,
     /// The findings of deploys about its host paths, where there are any.
     pub host_paths: BTreeMap<String, super::HostPathFacts>,
+    /// How long the writers of its data may be paused now and then, if short pauses yield no copy.
+    pub copy_pause: Option<Duration>,
 }
 
 impl ServiceSpec {
+    /// The longest `copy_pause`. It is below the 30 s for which a health check waits for the start of its command.
+    pub const MAX_COPY_PAUSE: Duration = Duration::from_secs(20);
+
     /// A specification with only a workload: no constraints, unlimited restarts and the default reservation. Tests,
     /// benchmarks and simulated services use it as a base. The Compose parser has its own defaults.
     #[must_use]
@@ -174,6 +179,7 @@ impl ServiceSpec {
             cased_container_name: None,
             http: Vec::new(),
             autoscale: None,
+            copy_pause: None,
         }
     }
 }

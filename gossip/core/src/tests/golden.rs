@@ -1031,3 +1031,8 @@ fn host_name_and_facts_about_host_paths_keep_their_bytes() {
     let facts = HostPathFacts { is_shared: false, is_on_network: true, mount_point: Some("/".into()) };
     extends(&hello(), &[], |s| s.host_paths = [("/a".into(), facts.clone())].into(), "eeeeef01080901022f61000101012f");
 }
+
+#[test]
+fn copy_pause_keeps_its_bytes() {
+    extends(&hello(), &[], |s| s.copy_pause = Some(Duration::from_secs(5)), "eeeeef010a03010500");
+}

@@ -20,6 +20,7 @@ const PUBLIC_KEYS: &[&str] = &[
     "cap_drop",
     "condition",
     "container_name",
+    "copy_pause",
     "depends_on",
     "devices",
     "disk",

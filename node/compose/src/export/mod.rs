@@ -154,6 +154,7 @@ fn write_service(definition: &Definition<'_>, project: &mut Project<'_>) -> Mapp
     out.set_unless("stop_signal", &spec.stop.signal[..], &default.stop.signal[..]);
     out.set_unless("stop_grace_period", duration(spec.stop.grace), duration(default.stop.grace));
     out.put("x-dunlin.cache", spec.caches.clone());
+    out.put("x-dunlin.copy_pause", spec.copy_pause.map(duration));
     out.put("x-dunlin.http", spec.http.iter().filter_map(|route| route.parse::<Value>().ok()).collect::<Value>());
     if let Some(check) = &spec.health {
         write_health(check, &mut out);

@@ -4,6 +4,7 @@ mod amounts;
 mod autoscale;
 mod build;
 mod container;
+mod copy_pause;
 mod depends;
 mod deploy;
 mod dns;

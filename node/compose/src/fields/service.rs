@@ -19,7 +19,8 @@ use super::ports::{Port, PortContext, Span, address_constraints, expose, host_ip
 use super::publish::publish_ports;
 use super::volumes::{self, Declarations};
 use super::{
-    autoscale, deploy, dns_ttl, environment, health, http, job, labels, limits, placement, rollout, schedule, workload,
+    autoscale, copy_pause, deploy, dns_ttl, environment, health, http, job, labels, limits, placement, rollout,
+    schedule, workload,
 };
 use crate::diagnostic::Log;
 use crate::interpolate::Variables;
@@ -120,6 +121,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
         depends_on,
         networks: networks.of_service(member.name, &fields, deploy_fields.as_ref(), log),
         caches,
+        copy_pause: dunlin_fields.as_ref().and_then(|f| copy_pause::read(f.get("copy_pause")?, log)),
         autoscale,
         cased_container_name: cased_container_name(member.name, &fields),
         http: routes.map(|v| http::read_routes(v, log)).unwrap_or_default(),

@@ -266,6 +266,15 @@ fn autoscale_starts_at_its_minimum_and_is_refused_where_it_cannot_work() {
 }
 
 #[test]
+fn copy_pause_is_a_duration_within_limits() {
+    assert_eq!(image("x-dunlin: {copy_pause: 20s}").spec.copy_pause.map(|pause| pause.as_secs()), Some(20));
+    check(&[
+        ("x-dunlin: {copy_pause: 21s}", &["4:28: services.s.x-dunlin.copy_pause: the pause is out of range"]),
+        ("x-dunlin: {copy_pause: 500ms}", &["4:28: services.s.x-dunlin.copy_pause: the pause is out of range"]),
+    ]);
+}
+
+#[test]
 fn dns_ttl_is_whole_seconds_up_to_limit() {
     let ttl = |text: &str| image(&format!("x-dunlin: {{dns_ttl: {text}}}")).spec.naming.ttl;
     assert_eq!(["0", "0s", "5s", "58s"].map(ttl), [0, 0, 5, 58]);

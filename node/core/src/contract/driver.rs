@@ -287,7 +287,8 @@ pub enum ProbeOutcome {
     Passed,
     /// The check failed, with a one-line reason.
     Failed(String),
-    /// The check could not be made, because the container engine is down or found no room on a disk.
+    /// The check could not be made, because the container engine is down or found no room on a disk, or because
+    /// containers were in a long pause for a copy.
     Unknown,
 }
 

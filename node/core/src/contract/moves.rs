@@ -8,6 +8,7 @@ use core::fmt;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId, VolumeName};
+use dunlin_gossip::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// A command about one move.
@@ -74,6 +75,8 @@ pub struct Transfer {
     pub protected: BTreeMap<VolumeName, Option<u64>>,
     /// False if files must be hashed, because write events have missed a change.
     pub trusts_write_events: bool,
+    /// The longest `copy_pause` of the services that use the data.
+    pub copy_pause: Option<Duration>,
     /// True if the target may rename other data that is in the way.
     pub may_replace: bool,
     /// The images that the target needs, each with whether it may be pulled.

@@ -9,8 +9,8 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Concern, ContainerOption, GroupId, MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey, VolumeName,
-    Workload,
+    Concern, ContainerOption, GroupId, MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey, ServiceSpec,
+    VolumeName, Workload,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
@@ -117,8 +117,10 @@ impl View {
         let record = self.data_groups().get(&group);
         let protected = roots.keys().filter(|name| record.is_some_and(|record| record.members.contains_key(*name)));
         let limit = |name: &VolumeName| self.protection_of(name).and_then(|protection| protection.size_limit);
+        let pauses = set.services.iter().filter_map(|key| self.services.get(key)?.service.spec.copy_pause);
         Transfer {
             group,
+            copy_pause: pauses.max().map(|pause| pause.min(ServiceSpec::MAX_COPY_PAUSE)),
             protected: protected.map(|name| (name.clone(), limit(name))).collect_map(),
             roots,
             nested,

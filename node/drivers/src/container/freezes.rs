@@ -35,8 +35,10 @@ const LIST_PAUSE: Duration = Duration::from_secs(300);
 const START_POLL: Duration = Duration::from_millis(50);
 /// A deletion that the engine does not confirm prevents cuts for this long.
 const REMOVAL_LIMIT: Duration = Duration::from_mins(5);
-/// The freezer has this long for an answer.
-const ANSWER_TIMEOUT: Duration = FREEZE_LIMIT.saturating_mul(4);
+/// The freezer has this long for an answer, beyond the limit of the freeze.
+const ANSWER_TIMEOUT: Duration = FREEZE_LIMIT.saturating_mul(3);
+/// After a long pause, a service has this long for the requests that have queued up. A guess.
+const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// The socket to the freezer, once that runs.
 type Freezer = Option<UnixStream>;
@@ -51,6 +53,8 @@ pub(crate) struct Freezes {
     starting: Mutex<BTreeMap<Activity, BTreeSet<VolumeName>>>,
     /// The number of such activities that have ended.
     ended: AtomicU64,
+    /// The end of the last freeze that could exceed [`FREEZE_LIMIT`], or its latest end while it lasts.
+    long_pause_end: Mutex<Option<Instant>>,
 }
 
 /// Work of the engine that writes to data, and that no freeze would pause.
@@ -97,6 +101,16 @@ impl Freezes {
         let mut all = self.starting();
         all.retain(|activity, _| !matches!(activity, Activity::Removal(_, since) if since.elapsed() > REMOVAL_LIMIT));
         all.values().flatten().any(|name| roots.iter().any(|root| is_within(&name.0, &root.0)))
+    }
+
+    fn long_pause_end(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.long_pause_end.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// True if a long pause may be why a health check that began then has failed. That holds for each service of this
+    /// host, because its check may need a paused one.
+    pub(crate) fn excuses_check(&self, began: Instant) -> bool {
+        self.long_pause_end().is_some_and(|end| began < end + CATCH_UP)
     }
 
     /// Waits for the end of a freeze. No other begins while the result lives. None if this node makes no cuts.
@@ -146,7 +160,16 @@ impl Drivers {
         engine.freezes.are_expected.store(true, Ordering::Relaxed);
         let program = self.shared.guards.program().to_owned();
         let runtime = self.shared.runtime.clone();
-        Box::new(Containers { engine, runtime, program, names, groups: Vec::new(), listed: None, turn: None })
+        Box::new(Containers {
+            engine,
+            runtime,
+            program,
+            names,
+            groups: Vec::new(),
+            listed: None,
+            limit: FREEZE_LIMIT,
+            turn: None,
+        })
     }
 
     /// Thaws the containers that were frozen when an earlier agent and its freezer were both killed.
@@ -171,13 +194,13 @@ struct Containers {
     groups: Vec<ControlGroup>,
     /// When the groups were listed, and how many starts had ended before.
     listed: Option<(Instant, u64)>,
+    limit: Duration,
     /// Set during a freeze.
     turn: Option<OwnedRwLockWriteGuard<Freezer>>,
 }
 
 fn start_freezer(program: &Path) -> io::Result<UnixStream> {
     let (ours, theirs) = UnixStream::pair()?;
-    ours.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     let mut command = tokio::process::Command::new(program);
     command.args(["keep", "--freezer"]).env_clear().current_dir("/").stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = command.stdin(OwnedFd::from(theirs)).spawn()?;
@@ -234,14 +257,27 @@ impl Writers for Containers {
             let _context = self.runtime.enter();
             *turn = Some(start_freezer(&self.program)?);
         }
+        if let Some(freezer) = &*turn {
+            freezer.set_read_timeout(Some(self.limit + ANSWER_TIMEOUT))?;
+        }
         self.turn = Some(turn);
-        let request = serde_json::to_string(&self.groups)? + "\n";
+        let request = serde_json::to_string(&(&self.groups, self.limit))? + "\n";
         let began = Instant::now();
+        if self.limit > FREEZE_LIMIT {
+            *self.engine.freezes.long_pause_end() = Some(began + self.limit);
+        }
         Ok(self.ask(request.as_bytes()).then_some(began))
+    }
+
+    fn set_limit(&mut self, limit: Duration) {
+        self.limit = limit;
     }
 
     fn thaw(&mut self) -> bool {
         let has_held = self.ask(&[0]);
+        if self.limit > FREEZE_LIMIT {
+            *self.engine.freezes.long_pause_end() = Some(Instant::now());
+        }
         self.turn = None;
         // A container that has started since the list was made was not frozen.
         let freezes = &self.engine.freezes;

@@ -2,7 +2,7 @@
 //!
 //! Its standard input is a socket to the agent:
 //!
-//! 1. The agent sends control groups, as a line of JSON.
+//! 1. The agent sends control groups and the limit of their freeze, as a line of JSON.
 //! 2. It answers 1 once they are frozen, and 0 if that takes too long.
 //! 3. The agent sends any byte.
 //! 4. It answers 1 if they have been frozen until then. They are thawed by now.
@@ -12,9 +12,9 @@
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use dunlin_data::{ControlGroup, FREEZE_LIMIT};
+use dunlin_data::ControlGroup;
 use nix::unistd::setsid;
 
 use super::freeze::{Freeze, POLL};
@@ -47,8 +47,8 @@ fn serve(mut agent: &UnixStream) -> io::Result<()> {
     let mut input = BufReader::new(agent);
     let mut line = String::new();
     while input.read_line(&mut line)? > 0 {
-        let groups: Vec<ControlGroup> = serde_json::from_str(&std::mem::take(&mut line))?;
-        let deadline = Instant::now() + FREEZE_LIMIT;
+        let (groups, limit): (Vec<ControlGroup>, Duration) = serde_json::from_str(&std::mem::take(&mut line))?;
+        let deadline = Instant::now() + limit;
         let frozen = Frozen(groups.into_iter().map(|group| Freeze::begin(group, deadline)).collect());
         let mut is_complete = frozen.is_complete();
         while !is_complete && Instant::now() < deadline {
@@ -73,6 +73,8 @@ fn serve(mut agent: &UnixStream) -> io::Result<()> {
 mod tests {
     use std::fs;
 
+    use dunlin_data::FREEZE_LIMIT;
+
     use super::*;
 
     /// Has a freezer freeze a file that stands in for a group of version 1, and runs `then` with the socket.
@@ -82,7 +84,8 @@ mod tests {
         fs::write(&state, "THAWED").unwrap();
         let (mut agent, socket) = UnixStream::pair().unwrap();
         let freezer = std::thread::spawn(move || serve(&socket));
-        writeln!(agent, "{}", serde_json::to_string(&[ControlGroup::V1(folder.path().into())]).unwrap()).unwrap();
+        let request = ([ControlGroup::V1(folder.path().into())], FREEZE_LIMIT);
+        writeln!(agent, "{}", serde_json::to_string(&request).unwrap()).unwrap();
         let mut answer = [0];
         agent.read_exact(&mut answer).unwrap();
         assert_eq!(answer, [1]);

@@ -53,6 +53,7 @@ record!(ServiceSpec {
         7 => autoscale,
         8 => host_paths,
         9 => forwarded_ports,
+        10 => copy_pause,
     }
 });
 

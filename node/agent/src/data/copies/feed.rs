@@ -8,13 +8,15 @@ use std::time::{Duration, Instant};
 
 use dunlin_core::contract::{CopyCommand, CopyReport, FeedOutcome, Input, MoveFailure, OldDataOutcome, Transfer};
 use dunlin_core::data::copies::verdict::list_lineages;
-use dunlin_data::{CopyError, CutOutcome, Progress, Sender};
+use dunlin_core::data::standby::MAX_LAG;
+use dunlin_data::{CopyError, CutOutcome, FREEZE_LIMIT, Progress, Sender};
 use dunlin_drivers::{OfferError, release_free_heap};
 use dunlin_gossip::model::{Concern, GroupId};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::lag::LastCut;
+use super::long_pauses::{LongPauses, PausePolicy};
 use super::peers::FETCH_IMAGES;
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
@@ -26,7 +28,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two looks whether idle data has changed.
 const IDLE_POLL: Duration = Duration::from_millis(500);
 /// The containers are frozen for one part in this many of the time, at most. Unused time adds up for `SAVED_UP`.
-const FREEZE_SHARE: u32 = 100;
+pub(super) const FREEZE_SHARE: u32 = 100;
 const SAVED_UP: Duration = Duration::from_secs(100);
 /// Cuts that find nothing take one part in this many of the time, at most. They hash the files that are mapped.
 const IDLE_SHARE: u32 = 50;
@@ -56,6 +58,7 @@ pub(super) struct Feeding {
     _sending: Sending,
     requests: mpsc::Sender<FeedRequest>,
     pub(super) last_cut: LastCut,
+    long_pauses: LongPauses,
 }
 
 impl Agent {
@@ -72,13 +75,12 @@ impl Agent {
                 let feed = Feed { copier, standby: self.peer(to), group, attempt };
                 let progress = Arc::<Progress>::default();
                 let (requests, asked) = mpsc::channel();
-                let earlier = self.transfers.feeds.get(&group).map(|feeding| &feeding.last_cut);
-                let last_cut = LastCut::resume(earlier, to, &transfer.roots);
-                let task =
-                    tokio::spawn(feed.run(transfer, Arc::clone(&progress), asked, last_cut.clone())).abort_handle();
-                self.transfers
-                    .feeds
-                    .insert(group, Feeding { _sending: Sending { task, progress }, requests, last_cut });
+                let earlier = self.transfers.feeds.get(&group);
+                let last_cut = LastCut::resume(earlier.map(|it| &it.last_cut), to, &transfer.roots);
+                let long_pauses = earlier.map_or_else(|| LongPauses::new(Instant::now()), |it| it.long_pauses.clone());
+                let run = feed.run(transfer, Arc::clone(&progress), asked, last_cut.clone(), long_pauses.clone());
+                let sending = Sending { task: tokio::spawn(run).abort_handle(), progress };
+                self.transfers.feeds.insert(group, Feeding { _sending: sending, requests, last_cut, long_pauses });
             }
             CopyCommand::SaveHorizon(horizon) => {
                 self.transfers.horizons.send_replace(Some(horizon));
@@ -164,8 +166,9 @@ impl Feed {
         progress: Arc<Progress>,
         requests: mpsc::Receiver<FeedRequest>,
         last_cut: LastCut,
+        long_pauses: LongPauses,
     ) {
-        let Err(end) = self.send(&transfer, progress, requests, last_cut).await;
+        let Err(end) = self.send(&transfer, progress, requests, last_cut, long_pauses).await;
         tracing::debug!(group = %self.group, ?end, "the feed of a standby has ended");
         self.report(end).await;
     }
@@ -176,6 +179,7 @@ impl Feed {
         progress: Arc<Progress>,
         requests: mpsc::Receiver<FeedRequest>,
         last_cut: LastCut,
+        long_pauses: LongPauses,
     ) -> Result<Infallible, FeedOutcome> {
         let drivers = &self.copier.drivers;
         let mut offer = drivers.offer_data(transfer, self.standby.id, None).await.map_err(|error| match error {
@@ -194,6 +198,7 @@ impl Feed {
         let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
         let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
         let trusts_write_events = transfer.trusts_write_events;
+        let copy_pause = transfer.copy_pause;
         let manifest = self.copier.plan_manifest(transfer, self.standby.id);
         let (news, mut arriving) = unbounded_channel();
         let cutting = link.run(move |channel| {
@@ -202,7 +207,8 @@ impl Feed {
             if !trusts_write_events {
                 sender.distrust_write_events();
             }
-            Cutter::new(sender, news, requests, last_cut).run()
+            let pauses = PausePolicy::new(copy_pause, long_pauses, &originals);
+            Cutter::new(sender, news, requests, last_cut, pauses).run()
         });
         let forward = async {
             let mut is_marked = false;
@@ -236,6 +242,7 @@ struct Cutter {
     news: UnboundedSender<FeedOutcome>,
     requests: mpsc::Receiver<FeedRequest>,
     last_cut: LastCut,
+    pauses: PausePolicy,
     /// The checks that wait for their result.
     waiting: Vec<CheckReply>,
     /// The time by which the freezes so far are within their share.
@@ -251,12 +258,14 @@ impl Cutter {
         news: UnboundedSender<FeedOutcome>,
         requests: mpsc::Receiver<FeedRequest>,
         last_cut: LastCut,
+        pauses: PausePolicy,
     ) -> Self {
         Self {
             sender,
             news,
             requests,
             last_cut,
+            pauses,
             waiting: Vec::new(),
             paid_until: Instant::now(),
             failed: 0,
@@ -301,6 +310,12 @@ impl Cutter {
         let latest = latest.max(earliest);
         self.sender.check_some()?;
         loop {
+            let long_pause = self.pauses.limit.filter(|_| self.failed >= MAX_FAILED);
+            if let Some(limit) = long_pause
+                && self.pauses.schedule.due_at() <= Instant::now()
+            {
+                self.cut_in_long_pause(limit)?;
+            }
             let now = Instant::now();
             if now >= latest
                 || (now >= earliest
@@ -311,9 +326,12 @@ impl Cutter {
             if self.sender.is_checking() && self.sender.check_some()? {
                 continue;
             }
-            match self.requests.recv_timeout(if now < earliest { earliest - now } else { IDLE_POLL.min(latest - now) })
-            {
+            let wait = if now < earliest { IDLE_INTERVAL.min(earliest - now) } else { IDLE_POLL.min(latest - now) };
+            match self.requests.recv_timeout(wait) {
                 Ok(FeedRequest::Cut) => {
+                    if long_pause.is_some() {
+                        self.pauses.schedule.request(Instant::now());
+                    }
                     self.sender.is_awaited = true;
                     self.reported = None;
                 }
@@ -327,18 +345,37 @@ impl Cutter {
         }
     }
 
+    fn cut_in_long_pause(&mut self, limit: Duration) -> Result<(), CopyError> {
+        self.sender.set_freeze_limit(limit);
+        let cut = self.sender.cut().inspect_err(|_| self.pauses.schedule.record_failure(limit, Instant::now()))?;
+        self.sender.set_freeze_limit(FREEZE_LIMIT);
+        tracing::info!(pause = ?cut.frozen_for, has_copy = cut.moment.is_some(), "has paused containers for a copy");
+
+        self.pauses.record(&cut);
+        if let Some(moment) = cut.moment {
+            self.last_cut.record(moment);
+            // The copy stays behind. Otherwise each hour would arm failover and end the problem, for one minute.
+            self.tell(FeedOutcome::Cut(moment.elapsed().max(MAX_LAG)));
+            self.tell(FeedOutcome::Concern(Concern::NoHistory, cut.history_error));
+            self.answer_checks();
+        }
+        self.tell(FeedOutcome::Stalled(self.pauses.explain_lag()));
+        Ok(())
+    }
+
     fn report(&mut self, cut: CutOutcome) {
         let Some(moment) = cut.moment else {
             self.failed += 1;
-            if self.failed == MAX_FAILED {
+            self.pauses.slow_file = self.pauses.slow_file.take().or(cut.unfinished);
+            if self.failed >= MAX_FAILED {
                 self.reported = None;
-                let why = "its files change too much, or its host is too slow, for a copy in a pause of 0.5 s";
-                let cause = cut.unfinished.map(|path| format!("; it stopped at {path:?}")).unwrap_or_default();
-                self.tell(FeedOutcome::Stalled(format!("{why}{cause}")));
+                self.tell(FeedOutcome::Stalled(self.pauses.explain_lag()));
             }
             return;
         };
         self.failed = 0;
+        self.pauses.slow_file = None;
+        self.pauses.schedule.record_quick_cut(moment);
         self.last_cut.record(moment);
         if !self
             .reported
@@ -353,6 +390,11 @@ impl Cutter {
             self.tell(FeedOutcome::Concern(Concern::NoHistory, cut.history_error.clone()));
             self.reported = Some((moment, cut.history_error));
         }
+        self.answer_checks();
+    }
+
+    /// Reports a check that the last cut has ended without a finding.
+    fn answer_checks(&mut self) {
         if !self.waiting.is_empty() && !self.sender.is_checking() {
             for reply in self.waiting.drain(..) {
                 let _has_left = reply.send(Ok(None));

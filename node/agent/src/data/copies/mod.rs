@@ -7,6 +7,7 @@ mod holder;
 pub(crate) mod host_paths;
 pub(crate) mod lag;
 mod link;
+mod long_pauses;
 mod moves;
 mod old_data;
 pub(crate) mod peers;
