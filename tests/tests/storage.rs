@@ -8,6 +8,7 @@ mod failover;
 mod folders;
 mod leaving;
 mod moves;
+mod pauses;
 mod power;
 mod remedies;
 mod spare_images;

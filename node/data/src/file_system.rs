@@ -39,7 +39,7 @@ pub fn name_file_system(path: &Path) -> Option<&'static str> {
 }
 
 /// Searches a root for a file of `min_bytes` that was written within a day, and that this host can neither follow nor
-/// clone. The result is only advice, so the search ends after a second or at an error.
+/// clone. The result is only advice, so the search ends after 0.2 s or at an error.
 #[must_use]
 pub fn find_slow_file(path: &Path, min_bytes: u64) -> Option<PathBuf> {
     let root = Entry::open_root(path).ok()?;
@@ -50,7 +50,7 @@ pub fn find_slow_file(path: &Path, min_bytes: u64) -> Option<PathBuf> {
         _ => return None,
     }
 
-    let deadline = Instant::now() + Duration::from_secs(1);
+    let deadline = Instant::now() + Duration::from_millis(200);
     let mut found = None;
     let _has_ended_early = walk(&root, path, |inner, entry| {
         let age = entry.metadata.modified().map(|at| at.elapsed().unwrap_or_default());

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod cluster_ports;
+mod copies;
 mod hosts;
 mod network;
 mod port;
@@ -13,6 +14,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+pub(crate) use copies::check_selinux;
 use dunlin_api::status::StatusSnapshot;
 use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::query::{self, AllocationRow, NodeRow};
@@ -105,6 +107,7 @@ impl Agent {
         checks.extend(self.node.view().nodes().get(&self.me).and_then(|own| own.stated()).map(hosts::check_engine));
         let own_name = nodes.iter().find(|row| row.me).map_or("", |row| row.name.as_str());
         checks.push(hosts::check_faults(&query::host_problems(&self.node), own_name));
+        checks.extend(copies::check_copies(self.node.view()));
         checks.push(network::check_participation(&self.network));
         checks.push(network::check_hosts(&query::network_problems(&self.node), own_name));
         checks.extend(addresses::check_addresses(&query::addresses(&self.node), own_name));

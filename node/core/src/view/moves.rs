@@ -9,10 +9,11 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Concern, ContainerOption, GroupId, MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey, ServiceSpec,
-    VolumeName, Workload,
+    Concern, ContainerOption, DataGroup, GroupId, MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey,
+    ServiceSpec, VolumeName, Workload,
 };
 use dunlin_gossip::state::State;
+use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::{Record, RecordId};
 
 use super::apply::Change;
@@ -107,6 +108,17 @@ impl View {
         paths
     }
 
+    /// The longest pause for a copy that one of a set's services allows.
+    pub(crate) fn copy_pause_of(&self, set: &DataSet) -> Option<Duration> {
+        let pauses = set.services.iter().filter_map(|key| self.services.get(key)?.service.spec.copy_pause);
+        pauses.max().map(|pause| pause.min(ServiceSpec::MAX_COPY_PAUSE))
+    }
+
+    /// True if the home of a group makes a cut in a long pause when quick cuts fail.
+    pub(crate) fn allows_long_pauses(&self, group: &DataGroup) -> bool {
+        self.copy_pause_of(&self.data_set(group.home, group.members.keys())).is_some()
+    }
+
     /// Describes the copy of some members of a set for the shell.
     pub(crate) fn transfer_of(&self, group: GroupId, members: &MovedData, set: &DataSet) -> Transfer {
         let roots = roots_of(members);
@@ -117,10 +129,9 @@ impl View {
         let record = self.data_groups().get(&group);
         let protected = roots.keys().filter(|name| record.is_some_and(|record| record.members.contains_key(*name)));
         let limit = |name: &VolumeName| self.protection_of(name).and_then(|protection| protection.size_limit);
-        let pauses = set.services.iter().filter_map(|key| self.services.get(key)?.service.spec.copy_pause);
         Transfer {
             group,
-            copy_pause: pauses.max().map(|pause| pause.min(ServiceSpec::MAX_COPY_PAUSE)),
+            copy_pause: self.copy_pause_of(set),
             protected: protected.map(|name| (name.clone(), limit(name))).collect_map(),
             roots,
             nested,

@@ -285,3 +285,20 @@ impl Writers for Containers {
         has_held && !freezes.is_starting(&self.names) && self.listed.is_some_and(is_listed)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_checks_that_overlap_a_long_pause_are_excused() {
+        let freezes = Freezes::default();
+        let began = Instant::now();
+        assert!(!freezes.excuses_check(began));
+
+        let end = began + Duration::from_secs(10);
+        *freezes.long_pause_end() = Some(end);
+        assert!(freezes.excuses_check(began));
+        assert!(!freezes.excuses_check(end + CATCH_UP));
+    }
+}

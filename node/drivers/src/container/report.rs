@@ -1,14 +1,14 @@
 //! Reports which of a deploy's volumes and paths exist on this node, and which containers write to them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, MountPoint, SystemInfo, Volume};
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
-use dunlin_core::data::deploy::{Container, Finding, Inquiry, Kind, Occasion, Report};
+use dunlin_core::data::deploy::{Container, Finding, Inquiry, Kind, Occasion, Report, SlowFile};
 use dunlin_core::view::mounts::is_within;
 use dunlin_gossip::model::VolumeName;
 use futures_util::future::join_all;
@@ -29,6 +29,8 @@ pub(super) const OURS: &str = "dunlin.alloc";
 
 /// A path that takes longer is left out, so that a share which hangs does not cost the whole report.
 const PATH_TIMEOUT: Duration = Duration::from_secs(8);
+/// Hashing a file of this size takes about half of a freeze.
+const SLOW_FILE_SIZE: u64 = 256 << 20;
 
 type Findings = BTreeMap<VolumeName, Option<Finding>>;
 
@@ -118,11 +120,20 @@ async fn findings(docker: &Docker, names: &BTreeSet<VolumeName>, watch: bool) ->
     findings
 }
 
+/// Adds the facts for which the files below a path have to be searched. Blocks.
+fn inspect_files(found: Finding, path: &Path, watch: bool) -> Finding {
+    let slow_file = dunlin_data::find_slow_file(path, SLOW_FILE_SIZE).and_then(|file| {
+        let file_system = dunlin_data::name_file_system(path)?.to_owned();
+        Some(SlowFile { path: file.display().to_string(), file_system })
+    });
+    Finding { is_changing: watch && paths::is_changing(path), slow_file, ..found }
+}
+
 async fn paths(names: Vec<VolumeName>, watch: bool) -> Findings {
     let look = move |name: VolumeName| {
         let path = PathBuf::from(&name.0);
         let found = paths::inspect(&path).ok()?;
-        Some((name, found.map(|(found, _)| Finding { is_changing: watch && paths::is_changing(&path), ..found })))
+        Some((name, found.map(|(found, _)| inspect_files(found, &path, watch))))
     };
     let looks = names.into_iter().map(|name| timeout(PATH_TIMEOUT, on_thread(move || look(name))));
     join_all(looks).await.into_iter().filter_map(|found| found.ok()?.ok()?).collect()
@@ -158,7 +169,7 @@ fn inspect_volume(listed: &[Volume], engine: &str, name: &VolumeName, watch: boo
     let kind = if is_local(volume) && !paths::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
     let identity = format!("{engine}:{}", volume.mountpoint);
     let is_foreign = !volume.labels.contains_key(PROJECT);
-    Some(Finding { is_changing: watch && paths::is_changing(&folder), is_foreign, ..Finding::new(kind, identity) })
+    Some(inspect_files(Finding { is_foreign, ..Finding::new(kind, identity) }, &folder, watch))
 }
 
 async fn running(docker: &Docker) -> Vec<ContainerSummary> {

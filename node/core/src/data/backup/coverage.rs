@@ -87,7 +87,7 @@ pub fn list_left_out(view: &View) -> Vec<String> {
 pub struct Source {
     /// The node that has it, or why none has.
     pub standby: Result<NodeId, String>,
-    /// Why it lacks recent writes, if it does.
+    /// Why it lacks recent writes, unless a backup can expect a cut that brings them.
     pub lag: Option<String>,
     /// The data that it should have.
     pub members: MovedData,
@@ -133,6 +133,7 @@ fn find_source(view: &View, group: &DataGroup) -> Source {
     let lag = match &group.state {
         _ if !view.is_up(group.home) => Some(format!("its home {} is down", home_name(view, group.home))),
         CopyState::Current => None,
+        CopyState::Behind { .. } if view.allows_long_pauses(group) => None,
         CopyState::Copying => Some("its standby is still copying".to_string()),
         CopyState::Missing(why) | CopyState::Behind { why, .. } => Some(why.clone()),
         CopyState::Diverged(_) => Some("its home and its standby have diverged".to_string()),

@@ -156,6 +156,18 @@ pub struct Finding {
     /// For an old copy, the path of the note that says where its data went.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_note: Option<String>,
+    /// A file in it that may keep it from being copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow_file: Option<SlowFile>,
+}
+
+/// A large file that was written lately, and that its host has to read whole for each copy.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlowFile {
+    /// Its path on the host.
+    pub path: String,
+    /// The name of its file system.
+    pub file_system: String,
 }
 
 impl Finding {
@@ -171,6 +183,7 @@ impl Finding {
             is_on_network: None,
             mount_point: None,
             moved_note: None,
+            slow_file: None,
         }
     }
 

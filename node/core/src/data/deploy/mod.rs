@@ -38,7 +38,8 @@ use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{FileTree, Home, Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
 pub use facts::{
-    Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
+    Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, SlowFile, Survey,
+    copy_name,
 };
 pub use notes::{Note, check_home, quoted};
 pub use obstacles::Obstacle;

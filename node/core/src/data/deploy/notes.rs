@@ -9,7 +9,7 @@ use core::fmt;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FileTree, Service, ServiceKey, ServiceName, StackName, VolumeName};
 
-use super::facts::{Cluster, Kind, LocalPath, Report, Survey};
+use super::facts::{Cluster, Kind, LocalPath, Report, SlowFile, Survey};
 use super::host_paths::{is_pinned, list_left_behind};
 use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle};
@@ -27,6 +27,8 @@ const FILE_ENDINGS: [&str; 16] =
 pub enum Note {
     /// A volume or folder exists on this node, which becomes its home.
     Found { volume: VolumeName, node: String },
+    /// Data that was found has a file that may be too large for the pause of a copy.
+    SlowToCopy(SlowFile),
     /// These nodes did not report whether they have a volume or folder that now starts empty.
     NotAsked { volume: VolumeName, nodes: Vec<String> },
     /// An operator declared a node as the home of a volume or folder, but the node does not have it.
@@ -77,7 +79,7 @@ pub enum Note {
 impl Note {
     /// False if the note only reports what dunlin does, and the user need not act.
     pub(super) const fn is_warning(&self) -> bool {
-        !matches!(self, Self::Found { .. } | Self::MayChange { .. } | Self::DataUnused { .. })
+        !matches!(self, Self::Found { .. } | Self::SlowToCopy(_) | Self::MayChange { .. } | Self::DataUnused { .. })
     }
 }
 
@@ -219,6 +221,8 @@ pub(super) fn about_found(
     for (volume, node) in found {
         if let Some(node) = *node {
             notes.push(Note::Found { volume: volume.clone(), node: cluster.name(node) });
+            let finding = survey.get(&node).and_then(|report| report.findings.get(volume)?.as_ref());
+            notes.extend(finding.and_then(|found| found.slow_file.clone()).map(Note::SlowToCopy));
             let containers = survey.get(&node).map(|report| writers(report, volume, false)).unwrap_or_default();
             if !containers.is_empty() {
                 notes.push(Note::BeingWritten { volume: volume.clone(), node: cluster.name(node), containers });
@@ -345,6 +349,11 @@ impl fmt::Display for Note {
                     volume.describe()
                 )
             }
+            Self::SlowToCopy(SlowFile { path, file_system }) => write!(
+                f,
+                "{path:?} on {file_system} may be too large to copy while it changes; backups then need \
+                 x-dunlin.copy_pause"
+            ),
             Self::FolderForFile { path } => {
                 write!(f, "{path} does not exist and becomes a folder; if a file is meant, create it and deploy again")
             }

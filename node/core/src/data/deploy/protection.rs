@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{
-    Home, MountSource, Protection, ProtectionLevel, Purpose, Service, StackName, Volume, VolumeName,
+    CopyState, Home, MountSource, Protection, ProtectionLevel, Purpose, Service, StackName, Volume, VolumeName,
 };
 
 use super::{Decided, Note};
@@ -134,6 +134,12 @@ impl Decided {
             if !was_named && own_level(&name) != Some(ProtectionLevel::Off) {
                 notes.push(format!("{path} gets no second copy: each host has its own, so it has no home"));
             }
+        }
+        if self.services.values().all(|service| service.spec.copy_pause.is_none()) {
+            notes.extend(after.homed.iter().filter(|name| is_protected(own_level(name))).find_map(|name| {
+                let CopyState::Behind { why, .. } = &view.group_of(name)?.1.state else { return None };
+                Some(format!("the copy of {name} is behind: {why}"))
+            }));
         }
         notes
     }

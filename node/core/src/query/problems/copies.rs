@@ -118,7 +118,12 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
         CopyState::Missing(why) => Some(of_all(ProblemReason::NoStandby, format!("has no standby: {why}"), list)),
         CopyState::Behind { since, why } => {
             let text = format!("has no current copy on {standby}: {why}");
-            Some(ProblemRow { since_ms: Some(since.0), ..of_all(ProblemReason::StandbyBehind, text, list) })
+            let remedy = if group.standby.is_some_and(|node| view.is_up(node)) && !view.allows_long_pauses(group) {
+                "dunlin volume ls # if pauses are too short, deploy with x-dunlin.copy_pause"
+            } else {
+                list
+            };
+            Some(ProblemRow { since_ms: Some(since.0), ..of_all(ProblemReason::StandbyBehind, text, remedy) })
         }
         CopyState::Diverged(name) => {
             let text = format!(

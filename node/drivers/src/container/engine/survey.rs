@@ -26,6 +26,12 @@ impl Drivers {
     pub async fn list_unenforced_limits(&self) -> Option<Vec<Limit>> {
         Some(self.shared.engine.describe().await.ok()?.unenforced.clone())
     }
+
+    /// True if the engine that answered last is Podman.
+    #[must_use]
+    pub fn is_engine_podman(&self) -> bool {
+        self.shared.engine.is_podman()
+    }
 }
 
 /// The engine's network of this name, with the containers in it that dunlin did not start.
