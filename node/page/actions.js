@@ -85,9 +85,10 @@ function confirmMove({ volume, node_id: home, standby }) {
 
 const POINT_KINDS = { saved: 'on request', 'before-deletion': 'before a deletion', 'set-aside': 'set aside' };
 
-function describePoint({ id, at_ms: at, kind, suspect, bytes: size }) {
+function describePoint({ id, at_ms: at, kind, suspect, bytes: size, update }) {
   const time = `${clock(at)} (${duration(now() - at)} ago)`;
-  return [id, [time, suspect && 'suspect', POINT_KINDS[kind] ?? kind, bytes(size)].filter(Boolean).join(', ')];
+  const cause = update ? `before ${update.id} (${update.summary})` : POINT_KINDS[kind] ?? kind;
+  return [id, [time, suspect && 'suspect', cause, bytes(size)].filter(Boolean).join(', ')];
 }
 
 async function confirmRestore({ volume }) {
@@ -108,3 +109,22 @@ export const volumeActions = (row) => [
   hasRole('admin') && actionButton(row.volume, 'Move…', 'm', () => confirmMove(row)),
   hasRole('deploy') && actionButton(row.volume, 'Restore…', 'B', () => confirmRestore(row).catch(showFailure)),
 ];
+
+/** The order names the update, so it goes where the dialog said even if somebody deploys meanwhile. */
+async function confirmRollback(stack, update) {
+  const preview = await call(`/v1/rollbacks?stack=${stack}&update=${update}&with_data=true`);
+  const lines = [
+    `It returns to before ${update} (${preview.update.summary}).`,
+    ...Object.entries(preview.images).map(([service, image]) => `${service} runs ${image} again.`),
+    ...preview.stopped.map((service) => `${service} is stopped.`),
+    ...Object.entries(preview.data).map(([volume, at]) => `${volume} drops ${duration(now() - at)} of writes.`),
+    ...preview.other_stacks.map((other) => `Stack ${other} shares this data, and restarts with it.`),
+    ...preview.warnings,
+    'The stack stops meanwhile. Its present data becomes a point of the history.',
+  ];
+  const send = () => sendOrder(stack, '/v1/rollbacks', { stack, update, with_data: true });
+  showDialog(`Roll back ${stack} with its data?`, lines.map((text) => h('p', text)), ['Roll back', send]);
+}
+
+export const rollbackButton = (stack, { id }) =>
+  hasRole('deploy') && actionButton(stack, 'Undo with data…', null, () => confirmRollback(stack, id).catch(showFailure));

@@ -122,6 +122,10 @@ bugs! {
     SecondHomeStays = "second-home-stays",
     /// A move sends its last cut while the services still run, and so loses writes (P12).
     MoveSkipsStop = "move-skips-stop",
+    /// A new version starts before the standby has the cut for its point (P15).
+    UpdateSkipsCut = "update-skips-cut",
+    /// A rollback starts the old version before its data is restored (P15).
+    RollbackStartsEarly = "rollback-starts-early",
     /// A home arms a group before its containers have guards, so they outlive the lease (P13).
     ArmedUnguarded = "armed-unguarded",
     /// A standby that was cut off takes over as soon as it hears the voters, before the home can return too (P13).

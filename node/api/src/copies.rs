@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::route::routes;
-use crate::{VolumeRow, WrittenBody};
+use crate::{UpdateRow, VolumeRow, WrittenBody};
 
 routes! {
     /// The volumes as in /v1/volumes, each with the figures that its standby reports now
@@ -132,6 +132,9 @@ pub struct PointRow {
     pub bytes: u64,
     /// The folder on that node that has restic's `repository` and its `password`.
     pub folder: String,
+    /// The update or rollback that it preceded.
+    #[serde(default)]
+    pub update: Option<UpdateRow>,
 }
 
 /// `POST /v1/restores`.

@@ -50,6 +50,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod updates;
 mod upgrade;
 mod volumes;
 mod write;
@@ -79,6 +80,7 @@ pub use route::{Audience, Effect, Endpoint, ReadAs, Route, all_routes};
 pub use secrets::*;
 pub use services::*;
 pub use trust::*;
+pub use updates::*;
 pub use upgrade::*;
 pub use volumes::*;
 pub use write::*;

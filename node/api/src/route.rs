@@ -9,7 +9,7 @@ use crate::content::Content;
 use crate::params::{Param, Params};
 use crate::{
     access, addresses, backups, copies, definitions, events, health, http, images, network, nodes, notify, registries,
-    replicas, secrets, services, trust, upgrade, volumes,
+    replicas, secrets, services, trust, updates, upgrade, volumes,
 };
 
 /// The placeholder for the last segment of a path. The parameter `id` has its value.
@@ -215,6 +215,7 @@ pub(crate) fn declarations() -> impl Iterator<Item = &'static Declared> {
         nodes::ROUTES,
         notify::ROUTES,
         registries::ROUTES,
+        updates::ROUTES,
         replicas::ROUTES,
         secrets::ROUTES,
         http::ROUTES,

@@ -299,11 +299,11 @@ pub(crate) enum Command {
     /// Manage rollouts: status, history, pause, resume, promote
     #[command(subcommand)]
     Rollout(Rollout),
-    /// Roll a service back to an earlier revision
+    /// Undo the update of a stack or service, with its data if you ask
     ///
     /// The number of replicas stays, within the range of `autoscale`. Revisions that differ only by a restart count as
     /// one.
-    #[command(after_help = "Examples:\n  dunlin rollback shop/web\n  dunlin rollback shop/web --to 5f2a91c0")]
+    #[command(after_help = "Examples:\n  dunlin rollback shop --with-data\n  dunlin rollback shop/web --to 5f2a91c0")]
     Rollback(Rollback),
     /// Stop and remove a stack or a service
     ///

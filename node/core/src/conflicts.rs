@@ -124,7 +124,7 @@ impl Subject {
             // Both writes have deployed the revision, so either is true.
             DesiredKind::Provenance => None,
             // The view merges them.
-            DesiredKind::DataMove | DesiredKind::DataGroup | DesiredKind::Succession => None,
+            DesiredKind::DataMove | DesiredKind::DataGroup | DesiredKind::Succession | DesiredKind::Update => None,
             // These are equivalent whichever node writes or removes them.
             DesiredKind::Revision | DesiredKind::Failure | DesiredKind::Finish | DesiredKind::Origin => None,
             // The newest list wins, and must not be replaced by an older one.

@@ -24,6 +24,7 @@ pub(crate) mod nodes;
 mod notices;
 mod notify;
 mod rollouts;
+mod updates;
 mod volumes;
 
 use alloc::string::ToString;
@@ -53,6 +54,7 @@ use crate::data::failover::Failover;
 use crate::data::homes::VolumeHomes;
 use crate::data::moves::Mover;
 use crate::data::standby::Protector;
+use crate::data::updates::UpdateGate;
 use crate::dns_names::Names;
 use crate::event_log::Log;
 use crate::jobs::Jobs;
@@ -108,6 +110,7 @@ pub struct Node {
     pub(crate) homes: VolumeHomes,
     pub(crate) mover: Mover,
     pub(crate) protector: Protector,
+    pub(crate) update_gate: UpdateGate,
     pub(crate) failover: Failover,
     pub(crate) jobs: Jobs,
     pub(crate) crons: Crons,
@@ -193,6 +196,7 @@ impl Node {
         let merges = Merges::load(gossip.state(), me);
         let health = HostHealth::new(&gossip, me);
         let protector = Protector::new(&view, now);
+        let update_gate = UpdateGate::new(&view, now);
         let failover = Failover::new(&view, now);
         let notifier = Notifier::new(gossip.state(), now);
         Self {
@@ -221,6 +225,7 @@ impl Node {
             homes: VolumeHomes::default(),
             mover: Mover::default(),
             protector,
+            update_gate,
             failover,
             jobs: Jobs::new(now),
             crons: Crons::default(),
@@ -310,6 +315,7 @@ impl Node {
             Input::Move(report) => self.on_move_report(*report, now),
             Input::Copy(report) => match *report {
                 CopyReport::Inspected(group, copy) => self.failover.on_copy(group, copy, now),
+                CopyReport::SavingBefore(id, group, is_kept) => self.update_gate.on_report(id, group, is_kept, now),
                 report => self.protector.on_report(report, now),
             },
             Input::Notify(report) => self.on_notify_report(*report, now, wall, out),

@@ -72,7 +72,7 @@ impl Touched {
     fn add_desired(&mut self, id: &RecordId) {
         use DesiredKind::*;
         match DesiredKind::of(id) {
-            Some(Finish | Failure | Incident | Secret | Provenance | User | Audit | HostName) => return,
+            Some(Finish | Failure | Incident | Secret | Provenance | User | Audit | HostName | Update) => return,
             Some(Voters | FloatingAddress) => {
                 self.everything = true;
                 return;
@@ -184,6 +184,7 @@ impl Journal {
             | Change::Token(_)
             | Change::Orders(_)
             | Change::Move
+            | Change::Update
             | Change::Group { .. }
             | Change::Protection
             | Change::OldData { .. }

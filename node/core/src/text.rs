@@ -64,6 +64,7 @@ pub fn register_text(id: &RecordId) -> String {
         Some(Access) => "the settings of access".into(),
         Some(User) => "a user".into(),
         Some(Audit) => "an entry of the audit log".into(),
+        Some(Update) => format!("update {key}"),
         Some(HostName) => format!("host name of {key}"),
         Some(BackupTarget | BackupStatus) => format!("backup target {key}"),
         Some(RouteSettings) => "the settings of routes".to_string(),

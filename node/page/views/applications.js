@@ -1,5 +1,6 @@
 // A card for each stack: its links, its hosts, its data, and how well that is protected.
 
+import { rollbackButton } from '../actions.js';
 import { poll, seesAllStacks } from '../api.js';
 import { rows } from '../cluster.js';
 import { h } from '../dom.js';
@@ -36,6 +37,16 @@ function lastBackup(volumes, uncopied) {
   return badge(doubt ? 'warn' : 'ok', [age(newest.last_ms, ' ago'), doubt && `, ${doubt}`]);
 }
 
+/** The last update that has asked for points, or the last rollback. */
+function lastUpdate(stack) {
+  const update = poll(`/v1/updates?stack=${stack}`, 5000).value?.findLast(({ points }) => points !== 'none');
+  if (!update) return null;
+  if (update.rollback === 'running') return badge('busy', 'rolling back');
+  if (update.error) return [badge('bad', 'rollback failed'), ` ${update.error}`];
+  const action = { kept: rollbackButton(stack, update), missed: badge('idle', 'no point') }[update.points];
+  return h('div.datum', h('span', `${update.summary}, `, age(update.at_ms, ' ago')), action);
+}
+
 function card({ stack }) {
   const services = rows('services').filter(({ service }) => stackOf(service) === stack);
   const states = services.map(stateOf).sort(byTone);
@@ -56,6 +67,7 @@ function card({ stack }) {
       ['Hosts', joined(shorten(hosts.map(nodeLink)))],
       ['Data', data && (data.length ? shorten(data) : h('span.muted', 'none'))],
       ['Backup', data?.length && lastBackup(volumes, uncopied)],
+      ['Update', volumes?.length && lastUpdate(stack)],
     ]));
 }
 

@@ -16,6 +16,7 @@ mod p11_removed;
 pub(crate) mod p12_data;
 pub(crate) mod p13_failover;
 pub(crate) mod p14_restore;
+pub(crate) mod p15_rollback;
 pub(crate) mod p1_convergence;
 pub(crate) mod p2_disk_first;
 pub(crate) mod p2_durability;
@@ -222,6 +223,7 @@ impl World {
         p12_data::check_settled(self)?;
         p13_failover::check_settled(self)?;
         p14_restore::check_settled(self)?;
+        p15_rollback::check_settled(self)?;
         p11_removed::check(self)
     }
 

@@ -91,6 +91,16 @@ impl World {
         self.data.rng.below(4) == 0
     }
 
+    /// Cuts a host's power at a random moment of the next seconds, and restores it.
+    pub(crate) fn flicker(&mut self, word: &'static str, no: HostNo) {
+        let hosts = Target::Hosts(vec![no]);
+        let off = self.data.rng.range(0..10 * SECOND);
+        let on = off + self.data.rng.range(SECOND..30 * SECOND);
+        self.later(off, Action::Crash { what: Crash::Hosts, hosts: hosts.clone() });
+        self.later(on, Action::Restart { hosts: Some(hosts), disk: DiskState::Kept, version: None });
+        self.faults.count_effect(word);
+    }
+
     /// Cuts a host's power. That counts as an effect only if `whatif` has called it safe.
     pub(crate) fn pull_plug(&mut self, word: &'static str, no: HostNo) {
         if p13_failover::is_called_safe(self, no) {

@@ -2,9 +2,10 @@
 
 use dunlin_core::contract::edits::BackupEdit;
 use dunlin_core::contract::settings::{Encoded, Setting};
-use dunlin_core::contract::{Ack, Input, Promotion, Request, SealedEdit};
+use dunlin_core::contract::{Ack, Input, Promotion, Request, SealedEdit, StackRollback};
 use dunlin_core::jobs::cron;
 use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
+use dunlin_core::requests::rollback::choose_points;
 use dunlin_core::{Node, query};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -89,6 +90,8 @@ impl World {
                 return self.faults.count_effect(word);
             }
             DataOrder::PullPlug => return self.pull_plug(word, no),
+            DataOrder::Flicker => return self.flicker(word, no),
+            DataOrder::RollBack => Vec::from_iter(self.rollback(at)),
             DataOrder::Restore => Vec::from_iter(self.restoration(at, volume)),
             DataOrder::SetHome => volumes.into_iter().map(|volume| set_home(volume, node)).collect(),
             DataOrder::Repair => self.repairs(at),
@@ -99,7 +102,13 @@ impl World {
             }
             let may_override = how != DataOrder::PromoteSafely || !p13_failover::is_cut_off(self, at);
             self.data.failover.is_overridden |= may_override
-                && matches!(request, Request::SetVolumeHome { .. } | Request::Promote(_) | Request::RestoreData { .. });
+                && matches!(
+                    request,
+                    Request::SetVolumeHome { .. }
+                        | Request::Promote(_)
+                        | Request::RestoreData { .. }
+                        | Request::RollBack { .. }
+                );
             self.state_changed();
             self.send_data_request(at, word, request);
         }
@@ -160,6 +169,27 @@ impl World {
             }
         }
         self.data.rng.pick(&requests).cloned()
+    }
+
+    /// The rollback of the last update, unless a point is missing.
+    fn rollback(&self, at: HostNo) -> Option<Request> {
+        let mut listed = Vec::new();
+        for (node, no) in self.survey(at) {
+            for (id, saved) in &self.store(no).points {
+                listed.push((PointId { node, group: saved.group, id: id.clone(), target: None }, saved.point.clone()));
+            }
+        }
+
+        let view = self.ready_node(at)?.view();
+        let stack = super::stack();
+        let (update, _) = view.updates_of(&stack).next_back()?;
+        let points = choose_points(view, &stack, update, listed).ok()?;
+        let sources = points.into_iter().map(|(root, (source, _))| (root, source)).collect();
+        Some(Request::RollBack {
+            rollback: StackRollback { stack, update, sources },
+            ack: Ack::Default,
+            timeout: TIMEOUT,
+        })
     }
 
     /// The remedies for the problems that need an operator.

@@ -212,6 +212,10 @@ pub enum DataOrder {
     ShareBucket,
     /// Asks `whatif` about the loss of the host, and then cuts its power.
     PullPlug,
+    /// Cuts the power of the host within 10 s, for up to 30 s.
+    Flicker,
+    /// Undoes the last update or rollback of the stack, with its data.
+    RollBack,
     /// Restores a random point of a volume.
     Restore,
     /// Makes the node the home of all volumes, with whatever data it has.

@@ -88,6 +88,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("data-return", include_str!("../../scenarios/data-return.yaml")),
     ("data-overruled", include_str!("../../scenarios/data-overruled.yaml")),
     ("data-full-disk", include_str!("../../scenarios/data-full-disk.yaml")),
+    ("data-rollback", include_str!("../../scenarios/data-rollback.yaml")),
     ("data-one-shot", include_str!("../../scenarios/data-one-shot.yaml")),
     ("data-lone-host", include_str!("../../scenarios/data-lone-host.yaml")),
     ("data-forked-point", include_str!("../../scenarios/data-forked-point.yaml")),
@@ -113,6 +114,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("failover-standby-boots", include_str!("../../scenarios/failover-standby-boots.yaml")),
     ("failover-plugs", include_str!("../../scenarios/failover-plugs.yaml")),
     ("failover-upgrade", include_str!("../../scenarios/failover-upgrade.yaml")),
+    ("failover-rollback", include_str!("../../scenarios/failover-rollback.yaml")),
     ("failover-shaky", include_str!("../../scenarios/failover-shaky.yaml")),
     ("failover-zone", include_str!("../../scenarios/failover-zone.yaml")),
     ("failover-random", include_str!("../../scenarios/failover-random.yaml")),
@@ -390,6 +392,13 @@ impl Scenario {
         self.timeline
             .iter()
             .any(|step| matches!(step.action, Action::Order { how: Order::Data(DataOrder::AddBucket), .. }))
+    }
+
+    /// True if an operator rolls the stack back with its data.
+    pub(crate) fn has_rollback(&self) -> bool {
+        self.timeline
+            .iter()
+            .any(|step| matches!(step.action, Action::Order { how: Order::Data(DataOrder::RollBack), .. }))
     }
 }
 

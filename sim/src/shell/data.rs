@@ -13,10 +13,12 @@ use dunlin_core::data::copies::verdict::{OfferedData, Verdict, judge_offer, list
 use dunlin_core::data::copies::{Goal, InTheWay, Operation, Seal};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{BranchId, GroupId, Lineage, Lineages, MoveId, MovedData, PointKind, VolumeName};
+use dunlin_gossip::model::{
+    BranchId, GroupId, Lineage, Lineages, MoveId, MovedData, PointKind, ServiceKey, VolumeName,
+};
 use dunlin_gossip::time::Duration;
 
-use crate::check::{p12_data, p13_failover};
+use crate::check::{p12_data, p13_failover, p15_rollback};
 use crate::world::World;
 use crate::world::data::{FAST_HOUR, Task, Work};
 use crate::world::event::Event;
@@ -69,7 +71,8 @@ impl World {
     }
 
     /// Lets a process write to each of its volumes.
-    pub(crate) fn write_data(&mut self, no: HostNo, volumes: Vec<VolumeName>) {
+    pub(crate) fn write_data(&mut self, no: HostNo, service: &ServiceKey, version: u64) {
+        let volumes = self.data.volumes_of(service, version);
         for name in &volumes {
             self.data.failover.writers.entry(name.clone()).or_default().insert(no);
         }
@@ -78,8 +81,9 @@ impl World {
         }
         for name in volumes {
             p13_failover::check_write(self, no, &name);
+            p15_rollback::check_write(self, no, &name, version);
             let store = &mut self.hosts[no as usize].disk.data;
-            self.data.write(name.clone(), store.places.entry(name).or_default(), self.now);
+            self.data.write(name.clone(), store.places.entry(name).or_default(), version, self.now);
             p12_data::record_state(self, no);
         }
     }
@@ -106,11 +110,13 @@ impl World {
             let host = &self.hosts[no as usize];
             let running =
                 host.processes.all.values().filter(|it| it.can_write() && host.clock.suspended_until <= self.now);
-            let volumes = running.flat_map(|process| self.data.volumes_in(process)).collect();
+            let writers: Vec<_> = running.map(|it| (it.replica.service.clone(), it.behaviour.version)).collect();
             if host.answers(self.now) && (self.now / SECOND + 7 * u64::from(no)).is_multiple_of(pause) {
                 self.begin_upkeep(no);
             }
-            self.write_data(no, volumes);
+            for (service, version) in writers {
+                self.write_data(no, &service, version);
+            }
             p12_data::record_unheard(self, no);
             p12_data::check_lag(self, no);
             p13_failover::record_faults(self, no);
@@ -164,7 +170,13 @@ impl World {
             }
         }
         // Every host has every image.
-        if matches!(command, CopyCommand::Feed { .. } | CopyCommand::OldData { .. } | CopyCommand::Inspect(_)) {
+        if matches!(
+            command,
+            CopyCommand::Feed { .. }
+                | CopyCommand::OldData { .. }
+                | CopyCommand::Inspect(_)
+                | CopyCommand::SaveBefore { .. }
+        ) {
             self.start_task(no, Work::Copy(command));
         }
     }
@@ -234,6 +246,11 @@ impl World {
                     news = matches!(goal, Goal::Retire { .. }).then(|| self.describe_retirement(no, group, result));
                     task.work = Work::Upkeep(group, goals);
                 }
+            }
+            Work::Copy(CopyCommand::SaveBefore { update, group, standby }) => {
+                let is_kept = self.save_before(&mut task, update, group, standby);
+                task.result =
+                    is_kept.map(|is_kept| Input::Copy(Box::new(CopyReport::SavingBefore(update, group, is_kept))));
             }
             Work::Copy(CopyCommand::Inspect(group)) => {
                 let copy = self.store(no).copies.get(&group).map(|cut| CopyAtRest {
@@ -511,7 +528,7 @@ impl World {
             let mark = store.places.get(&name)?.mark.as_ref()?.limit_to(last_cut);
             Some((name, (since, mark)))
         });
-        let point = store.save_data(group, &names, kind, marks.collect(), now);
+        let point = store.save_data(group, &names, kind, marks.collect(), None, now);
         OldDataOutcome::Saved(point.map(|id| if kind == PointKind::SetAside { store.set_aside(&id, now) } else { id }))
     }
 }

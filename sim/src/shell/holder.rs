@@ -2,11 +2,14 @@
 
 use std::ops::ControlFlow;
 use std::task::Poll;
+use std::time::Duration;
 
 use dunlin_core::Node;
 use dunlin_core::contract::{CopyReport, Input, MoveFailure, SetAsidePoint, StuckCopy};
 use dunlin_core::data::copies::{Goal, Holder, InTheWay, Operation, OperationError, UPKEEP, find_unlisted};
-use dunlin_gossip::model::{ChangedFiles, GroupId, PointKind, VolumeName};
+use dunlin_core::data::updates::CUT_PATIENCE;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{ChangedFiles, GroupId, PointKind, UpdateId, VolumeName};
 
 use crate::check::{p12_data, p14_restore};
 use crate::world::World;
@@ -43,6 +46,24 @@ impl World {
     pub(super) fn describe_retirement(&self, no: HostNo, group: GroupId, result: Result<(), MoveFailure>) -> Input {
         let volumes = self.store(no).copies.get(&group).into_iter().flat_map(|cut| cut.roots().into_keys()).collect();
         Input::Copy(Box::new(CopyReport::Retired(group, result.map_err(|failure| StuckCopy { volumes, failure }))))
+    }
+
+    /// Has a standby save the point from before an update. None until it has a cut from after the command.
+    pub(super) fn save_before(
+        &mut self,
+        task: &mut Task,
+        update: UpdateId,
+        group: GroupId,
+        standby: NodeId,
+    ) -> Option<bool> {
+        let asked = *task.reported.get_or_insert(self.now);
+        let Some(to) = self.reach(task.host, standby) else { return Some(false) };
+        if self.data.cuts.get(&(group, standby)).is_none_or(|at| *at < asked) {
+            return (Duration::from_nanos(self.now - asked) > CUT_PATIENCE).then_some(false);
+        }
+        let now = self.data.read_calendar(self.now);
+        self.hosts[to as usize].disk.data.save_cut(group, PointKind::Last, Some(update), now);
+        Some(true)
     }
 
     /// The stream or the goal that has a host's copy for itself.
@@ -111,7 +132,7 @@ impl World {
             Operation::DeletePoints(..) | Operation::Unseal(_) | Operation::RemoveFolder => false,
             _ if self.hosts[no as usize].disk.full => true,
             Operation::SaveCut(_) => store.is_nearly_full,
-            Operation::SaveData(group, names, _) => store.is_nearly_full && store.find_saved(*group, names).is_none(),
+            Operation::SaveData(group, names, ..) => store.is_nearly_full && store.find_saved(*group, names).is_none(),
             _ => false,
         };
         if needs_room {
@@ -131,7 +152,7 @@ impl World {
 
     fn check_operation(&mut self, no: HostNo, group: GroupId, operation: &Operation) {
         match operation {
-            Operation::SaveData(_, names, kind) => {
+            Operation::SaveData(_, names, kind, _) => {
                 p12_data::check_unused(self, no, names.iter());
                 if *kind == PointKind::Last {
                     self.data.rolled_back.extend(self.store(no).content(names.iter()).into_values());
@@ -145,6 +166,11 @@ impl World {
                 let together = seals.clone().into_iter().filter(|(_, seal)| seal.id == seals[name].id);
                 let due: Vec<(VolumeName, Sealed)> = together.filter(|(_, seal)| !seal.is_installed).collect();
                 p12_data::check_installation(self, no, &due);
+                if let Some(restored_in) = &mut self.data.restored_in
+                    && due.iter().any(|(_, seal)| seal.origin == Origin::Restore)
+                {
+                    restored_in.insert(name.clone(), self.operator.versions);
+                }
                 self.faults.count_effect("install-data");
                 self.data.failover.installed.insert((no, name.clone()));
             }
@@ -157,9 +183,9 @@ impl World {
         let store = &mut self.hosts[no as usize].disk.data;
         let mut before: Vec<_> = store.versions().collect();
         match operation {
-            Operation::SaveCut(kind) => store.save_cut(group, kind, now),
-            Operation::SaveData(history, names, kind) => {
-                store.save_data(history, &names, kind, [].into(), now);
+            Operation::SaveCut(kind) => store.save_cut(group, kind, None, now),
+            Operation::SaveData(history, names, kind, rollback) => {
+                store.save_data(history, &names, kind, [].into(), rollback, now);
             }
             Operation::SetAside(id) => {
                 store.set_aside(&id, now);

@@ -385,7 +385,7 @@ impl World {
                 p6_at_most_one::check(self, &replica);
                 p6_epochs::check(self, no, &replica, alloc, attempt);
                 p4_overcommit::check(self, no, &replica);
-                self.write_data(no, self.data.volumes_of(&replica.service, version));
+                self.write_data(no, &replica.service, version);
             }
             ProcessStep::Resumed => self.write_data(no, self.data.volumes_of(&replica.service, behaviour.version)),
             ProcessStep::Ready => {
@@ -453,7 +453,7 @@ impl World {
     pub(crate) fn process_ended(&mut self, no: HostNo, replica: &ReplicaKey, alloc: AllocId, why: &str) {
         p6_at_most_one::check_end(self, replica);
         let run = self.truth.runs.get(replica).into_iter().flatten().find(|run| run.alloc == alloc);
-        self.write_data(no, self.data.volumes_of(&replica.service, run.map_or(0, |run| run.version)));
+        self.write_data(no, &replica.service, run.map_or(0, |run| run.version));
         self.truth.ended(self.now, replica, alloc, why);
         self.withdrawals.ends(self.now, replica, no);
         let place = (replica.slot, self.hosts[no as usize].id);

@@ -126,6 +126,10 @@ pub(crate) struct DataWorld {
     pub(crate) homes_elsewhere: BTreeMap<HostNo, Nanos>,
     /// The versions that only a standby had, while their home could not reach it.
     pub(crate) unheard: BTreeSet<Version>,
+    /// The version of the stack that has made each write.
+    pub(crate) writers: BTreeMap<Version, u64>,
+    /// The last deploy before each volume's last restore. None in a scenario without rollbacks.
+    pub(crate) restored_in: Option<BTreeMap<VolumeName, u64>>,
     pub(crate) failover: FailoverTruth,
 }
 
@@ -157,6 +161,8 @@ impl DataWorld {
             stalls: BTreeMap::new(),
             homes_elsewhere: BTreeMap::new(),
             unheard: BTreeSet::new(),
+            writers: BTreeMap::new(),
+            restored_in: scenario.has_rollback().then(BTreeMap::new),
             failover: FailoverTruth::default(),
         }
     }
@@ -185,9 +191,10 @@ impl DataWorld {
     }
 
     /// Adds a write to some data.
-    pub(crate) fn write(&mut self, name: VolumeName, files: &mut Files, now: Nanos) {
+    pub(crate) fn write(&mut self, name: VolumeName, files: &mut Files, writer: u64, now: Nanos) {
         self.parents.push((files.version, now));
         files.version = self.parents.len() - 1;
+        self.writers.insert(files.version, writer);
         self.failover.latest.insert(name, files.version);
     }
 

@@ -112,6 +112,8 @@ pub(crate) struct Host {
     pub(crate) is_engine_stopped: bool,
     /// True if the agent's header shows a release that autoscales and backs up. Few scenarios need that.
     can_notify: bool,
+    /// True if its header says that it records updates, as after version 0.3.0.
+    knows_updates: bool,
     /// The host's drivers hang until this time.
     pub(crate) hung_until: Nanos,
     /// The host's drivers drop commands until this time.
@@ -160,6 +162,7 @@ impl Host {
             disk: Disk::default(),
             is_engine_stopped: false,
             can_notify: !scenario.load.is_empty() || scenario.has_bucket(),
+            knows_updates: scenario.has_rollback(),
             processes: Processes::default(),
             network: HostNetwork::new(scenario, no),
             rng: own.split("chance").rng(),
@@ -343,6 +346,7 @@ impl Host {
                 certificate: Default::default(),
                 supply: self.supply.clone(),
                 can_notify: self.can_notify,
+                can_forward_ports: self.knows_updates,
                 ..NodeHeader::named(self.name.clone())
             }),
             wire: self.wire,

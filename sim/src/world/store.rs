@@ -7,7 +7,7 @@ use dunlin_core::data::copies::{Ages, Goal, HeldCut, HeldHistory, HeldRoot, Held
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    ChangedFiles, CutId, GroupId, Mark, MoveId, MovedData, Point, PointKind, PointMarks, VolumeName,
+    ChangedFiles, CutId, GroupId, Mark, MoveId, MovedData, Point, PointKind, PointMarks, UpdateId, VolumeName,
 };
 use dunlin_gossip::time::Wall;
 
@@ -204,18 +204,18 @@ impl Store {
     }
 
     /// Saves the protected roots of a copy's last cut as a point, if there are any.
-    pub(crate) fn save_cut(&mut self, group: GroupId, kind: PointKind, now: Wall) {
+    pub(crate) fn save_cut(&mut self, group: GroupId, kind: PointKind, precedes_update: Option<UpdateId>, now: Wall) {
         let Some(cut) = self.copies.get(&group) else { return };
         let marks = cut
             .members
             .iter()
             .filter(|(name, _)| cut.protected.contains(*name))
             .filter_map(|(name, (since, it))| Some((name.clone(), (*since, it.mark.clone()?))));
-        let point = Point { marks: marks.collect(), ..Point::new(cut.seen.1, kind) };
+        let point = Point { marks: marks.collect(), precedes_update, ..Point::new(cut.seen.1, kind) };
         let mut content = cut.content();
         content.retain(|name, _| point.marks.contains_key(name));
         let is_saved = self.points.values().any(|it| (it.group, it.point.kind, it.point.at) == (group, kind, point.at));
-        if !content.is_empty() && !is_saved {
+        if !content.is_empty() && (!is_saved || precedes_update.is_some()) {
             self.add_point(SavedPoint { group, point, is_of_places: false, content }, now);
         }
     }
@@ -236,12 +236,19 @@ impl Store {
         names: &[VolumeName],
         kind: PointKind,
         marks: PointMarks,
+        precedes_update: Option<UpdateId>,
         now: Wall,
     ) -> Option<String> {
         let content = self.content(names.iter());
         content.first_key_value()?;
-        let saved = SavedPoint { group, point: Point { marks, ..Point::new(now, kind) }, is_of_places: true, content };
-        Some(self.find_saved(group, names).unwrap_or_else(|| self.add_point(saved, now)))
+        let saved = SavedPoint {
+            group,
+            point: Point { marks, precedes_update, ..Point::new(now, kind) },
+            is_of_places: true,
+            content,
+        };
+        let found = if precedes_update.is_some() { None } else { self.find_saved(group, names) };
+        Some(found.unwrap_or_else(|| self.add_point(saved, now)))
     }
 
     /// Returns the id of a set-aside point with the data of another.
@@ -251,6 +258,7 @@ impl Store {
             return saved.point.id;
         }
         saved.point.kind = PointKind::SetAside;
+        saved.point.precedes_update = None;
         self.add_point(saved, now)
     }
 }

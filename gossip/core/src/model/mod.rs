@@ -42,6 +42,7 @@ mod service;
 mod shipment;
 mod stopped;
 mod succession;
+mod update;
 mod volume;
 mod voters;
 mod wave;
@@ -106,6 +107,7 @@ pub use service::{
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
 pub use stopped::Stopped;
 pub use succession::{Arming, Succession, Term};
+pub use update::{DataRollback, FormerService, MAX_UPDATES, PointState, RollbackState, StackUpdate, UpdateId};
 pub use volume::{DataOwner, Home, HostPath, HostPathFacts, ImplicitData, Mount, MountSource, Volume, VolumeName};
 pub use voters::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};
 pub use wave::{Outcome, Verdict, Wave, WaveSize, Waves};

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupId, Mark, VolumeName};
+use super::{GroupId, Mark, UpdateId, VolumeName};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::time::Wall;
@@ -29,6 +29,9 @@ pub struct Point {
     /// because version 0.3.0 could not list it.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub precedes_deletion: bool,
+    /// The update or rollback for which it was saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub precedes_update: Option<UpdateId>,
     /// True if the copy that it was saved from may have been wrong.
     pub is_suspect: bool,
     /// The roots.
@@ -50,6 +53,7 @@ impl Point {
             saved_at: at,
             kind,
             precedes_deletion: false,
+            precedes_update: None,
             is_suspect: false,
             volumes: Vec::new(),
             bytes: 0,

@@ -24,8 +24,8 @@ use crate::model::{
     CertificateOrder, Credential, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, Incident, MoveId,
     MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, PoolChoice, Promised,
     Protection, Provenance, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry,
-    RouteSettings, Service, ServiceKey, SiteCertificate, Sizing, SlotResult, StackManifest, StackName, Stopped,
-    StoredSecret, Succession, Token, TokenId, User, Verdict, VolumeName, VoterList, Wave,
+    RouteSettings, Service, ServiceKey, SiteCertificate, Sizing, SlotResult, StackManifest, StackName, StackUpdate,
+    Stopped, StoredSecret, Succession, Token, TokenId, UpdateId, User, Verdict, VolumeName, VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -36,7 +36,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 145 to 255.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 146 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -122,6 +122,8 @@ declare_kinds! {
         SIZING = 143, Sizing(Sizing), sizing(key: &ServiceKey) => key.to_string();
         /// The host name of a replica that has had data: the id of its first allocation with that data.
         HOST_NAME = 144, HostName(AllocId), host_name(replica: &ReplicaKey) => replica.to_string();
+        /// An update of a stack, with the state of the points from before it.
+        UPDATE = 145, Update(StackUpdate), update(stack: &StackName, id: UpdateId) => format!("{stack}/{}", id.0);
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -215,6 +217,7 @@ impl DesiredKind {
             | Self::User
             | Self::Audit
             | Self::HostName
+            | Self::Update
             | Self::RegistryLogin => false,
         }
     }

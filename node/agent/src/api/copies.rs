@@ -54,6 +54,10 @@ struct Held {
 }
 
 impl Held {
+    fn identify(&self, point: &Point) -> PointId {
+        PointId { node: self.node, group: self.copy.group, id: point.id.clone(), target: None }
+    }
+
     fn describe(&self, point: &Point) -> PointRow {
         let kind = match point.kind {
             PointKind::Hourly if point.precedes_deletion => "before-deletion",
@@ -70,6 +74,7 @@ impl Held {
             volumes: point.volumes.iter().map(ToString::to_string).collect(),
             bytes: point.bytes,
             folder: self.copy.history.display().to_string(),
+            update: None,
         }
     }
 
@@ -111,7 +116,20 @@ async fn copier(context: &Context) -> Result<Copier, Rejection> {
 
 /// The copies of a volume on all nodes, or else all copies on the standbys. Also returns the nodes that do not answer.
 async fn survey(context: &Context, volume: Option<&VolumeName>) -> Result<(Vec<Held>, Vec<String>), Rejection> {
-    let asks_all = volume.is_some();
+    survey_nodes(context, volume, volume.is_some()).await
+}
+
+/// The points of all nodes that answer.
+pub(super) async fn list_all_points(context: &Context) -> Result<Vec<(PointId, Point)>, Rejection> {
+    let (held, _) = survey_nodes(context, None, true).await?;
+    Ok(held.iter().flat_map(|it| it.copy.points.iter().map(|point| (it.identify(point), point.clone()))).collect())
+}
+
+async fn survey_nodes(
+    context: &Context,
+    volume: Option<&VolumeName>,
+    asks_all: bool,
+) -> Result<(Vec<Held>, Vec<String>), Rejection> {
     let nodes = context.handle.read(move |node| {
         let view = node.view();
         let standbys: BTreeSet<NodeId> = view.data_groups().values().filter_map(|group| group.standby).collect();
@@ -252,8 +270,16 @@ async fn list_history(call: ApiCall<ListHistory>) -> Result<History, Rejection> 
         return Err(AccessRejection::OtherStack { what: volume.describe() }.into());
     }
     let (held, silent) = survey(&call.context, Some(&volume)).await?;
-    let mut points: Vec<PointRow> =
-        held.iter().flat_map(|it| it.copy.points.iter().map(|point| it.describe(point))).collect();
+    let grant = call.by.grant.clone();
+    let describe = move |node: &Node| {
+        let mut rows = Vec::new();
+        for (it, point) in held.iter().flat_map(|it| it.copy.points.iter().map(move |point| (it, point))) {
+            let update = super::updates::find_preceded(node.view(), &grant, it.copy.group, point);
+            rows.push(PointRow { update, ..it.describe(point) });
+        }
+        rows
+    };
+    let mut points = call.context.handle.read(describe).await?;
     points.sort_by_key(|point| point.at_ms);
     Ok(History { points, silent })
 }
@@ -311,7 +337,7 @@ async fn restore(mut call: ApiCall<StartRestore>) -> Result<Option<WrittenBody>,
     check_ownership(&call, &volume).await?;
     let (held, _) = survey(&call.context, Some(&volume)).await?;
     let (holder, found) = find_point(&held, &volume, &body.point)?;
-    let point = PointId { node: holder.node, group: holder.copy.group, id: found.id.clone(), target: None };
+    let point = holder.identify(found);
     let Some(path) = body.to.map(PathBuf::from) else {
         return call.submit(Request::RestoreData { volume, point, roots: found.volumes.clone() }).await.map(Some);
     };

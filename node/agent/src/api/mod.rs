@@ -39,6 +39,7 @@ mod services;
 mod tls;
 mod trust;
 mod unnamed;
+mod updates;
 mod upgrade;
 mod usage;
 mod volumes;
@@ -109,6 +110,7 @@ fn router() -> Router {
     nodes::add_routes(&mut router);
     notify::add_routes(&mut router);
     registries::add_routes(&mut router);
+    updates::add_routes(&mut router);
     secrets::add_routes(&mut router);
     http::add_routes(&mut router);
     services::add_routes(&mut router);

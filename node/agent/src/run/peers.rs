@@ -76,6 +76,10 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         let copier = agent.copier();
         async move { copier.change_history(group, change).await }
     });
+    router.answer(&copies::SAVE_BEFORE, |agent, (group, update)| {
+        let copier = agent.copier();
+        async move { copier.begin_save(group, update).await }
+    });
     router.answer(&copies::CHECK, |agent, group| {
         let copier = agent.copier();
         async move { copier.check(group).await }
@@ -218,6 +222,7 @@ mod tests {
         golden.check_query(&copies::COPIES, r#"{"copies":"a"}"#, &held);
         let deleted = format!(r#"{{"Ok":[{point}]}}"#);
         golden.check_query(&copies::CHANGE_HISTORY, r#"{"change-history":[7,{"Delete":"0f"}]}"#, &deleted);
+        golden.check_query(&copies::SAVE_BEFORE, r#"{"save-before-update":[7,9]}"#, r#"{"Ok":null}"#);
         golden.check_query(&copies::CHECK, r#"{"check-copy":7}"#, r#"{"Ok":"why"}"#);
         golden.check_query(&copies::HASTEN_CUT, r#"{"hasten-cut":7}"#, "null");
         golden.check(&backup::peers::BACKUP, r#""backup""#);

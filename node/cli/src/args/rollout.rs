@@ -72,11 +72,24 @@ pub(crate) struct RolloutAction {
 /// `dunlin rollback`
 #[derive(Debug, Args)]
 pub(crate) struct Rollback {
-    /// The service, such as shop/web, or web if that is unambiguous
+    /// The stack or service, such as shop, shop/web or web; write shop/ if a service is called shop too
+    #[arg(value_name = "STACK|SERVICE")]
     pub(crate) service: String,
-    /// Roll back to this revision from `dunlin rollout history`; a prefix is enough [default: the previous revision]
-    #[arg(long, value_name = "REVISION")]
+    /// Go back to this revision from `dunlin rollout history`, or to before this update from --list; a prefix is enough
+    #[arg(long, value_name = "ID")]
     pub(crate) to: Option<String>,
+    /// Also return the stack's data to before its last new image; the present data becomes a point of history
+    #[arg(long)]
+    pub(crate) with_data: bool,
+    /// Do not ask before data goes back
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+    /// Wait until every replica is ready and every job is complete
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// List the stack's last updates, and change nothing
+    #[arg(long, conflicts_with_all = ["to", "wait"])]
+    pub(crate) list: bool,
     #[command(flatten)]
     pub(crate) durability: Durability,
     /// Print the result as JSON

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{ServiceName, StackName, VolumeName};
 use serde::Serialize;
 
 use super::wait::StackWait;
-use super::{CommandResult, build, image, local_paths, locations, project, secret, volume, write};
+use super::{CommandResult, build, image, local_paths, locations, project, rollback, secret, volume, write};
 use crate::args::{BuildFlags, Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -43,6 +43,9 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
         write::report(&written, &format!("stack {stack} accepted"), false)?;
     }
     let waited = stack_wait.map_or(Ok(()), |stack_wait| stack_wait.wait(client, &written, started, within));
+    if args.wait {
+        rollback::print_advice(client, &stack, &written, waited.is_err());
+    }
     if args.wait && waited.is_ok() {
         print_late_notes(client, &stack, &written);
     }

@@ -39,6 +39,7 @@ mod problems;
 pub(crate) mod project;
 mod registry;
 mod restart;
+mod rollback;
 mod rollout;
 mod route;
 mod run;
@@ -119,7 +120,7 @@ pub(crate) fn run(mut cli: Cli) -> CommandResult {
         Command::Scale(args) => write::scale(&client, &args),
         Command::Restart(args) => restart::run(&client, &args),
         Command::Rollout(args) => rollout::run(&client, &args),
-        Command::Rollback(args) => rollout::rollback(&client, &args),
+        Command::Rollback(args) => rollback::run(&client, &args),
         Command::Rm(args) => write::rm(&client, &args),
         Command::Network(args) => network::run(&client, &args),
         Command::Image(args) => image::run(&client, &args),

@@ -1,4 +1,4 @@
-//! `dunlin rollout` and `dunlin rollback`: show and control the rollouts of services.
+//! `dunlin rollout`: shows and controls the rollouts of services.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::listing::{fetch, matches, retain_rows, show};
 use super::watch::{TICK, Watch};
 use super::{CommandResult, inspect, write};
-use crate::args::{Durability, History, Rollback, Rollout, RolloutStatus};
+use crate::args::{History, Rollout, RolloutStatus};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::table::{Table, cell, or_empty, short_id};
@@ -22,29 +22,15 @@ use crate::render::{self, age};
 const MAX_CLOCK_SKEW_MS: u64 = 300_000;
 
 pub(super) fn run(client: &Client, args: &Rollout) -> CommandResult {
-    let (args, word, done) = match args {
+    let (args, order, done) = match args {
         Rollout::Status(args) => return status(client, args),
         Rollout::History(args) => return history(client, args),
         Rollout::Pause(args) => (args, RolloutWord::Pause, "paused"),
         Rollout::Resume(args) => (args, RolloutWord::Resume, "resumed"),
         Rollout::Promote(args) => (args, RolloutWord::Promote, "canaries promoted"),
     };
-    send_action(client, &args.service, word, done, &args.durability, args.json)
-}
-
-pub(super) fn rollback(client: &Client, args: &Rollback) -> CommandResult {
-    let word = RolloutWord::Undo { to: args.to.clone() };
-    send_action(client, &args.service, word, "rolling back", &args.durability, args.json)
-}
-
-fn send_action(
-    client: &Client,
-    service: &str,
-    order: RolloutWord,
-    done: &str,
-    durability: &Durability,
-    json: bool,
-) -> CommandResult {
+    let service = &args.service;
+    let durability = &args.durability;
     let body = RolloutBody {
         service: service.to_owned(),
         order,
@@ -52,8 +38,8 @@ fn send_action(
         timeout_ms: write::timeout_ms(durability),
     };
     let written = client.send(OrderRollout, &body, write::timeout(durability))?;
-    let code = write::report(&written, &format!("{service}: {done}"), json)?;
-    if !json {
+    let code = write::report(&written, &format!("{service}: {done}"), args.json)?;
+    if !args.json {
         eprintln!("watch it with: dunlin rollout status {service}");
     }
     Ok(code)

@@ -191,7 +191,7 @@ fn delete_set_aside(client: &Client, args: &VolumeHistory) -> CommandResult {
 }
 
 fn tabulate<'a>(points: impl Iterator<Item = &'a PointRow>) -> Table {
-    let mut table = Table::new(&["POINT", "TIME", "AGE", "KIND", "NODE", "SIZE", "VOLUMES"]);
+    let mut table = Table::new(&["POINT", "TIME", "AGE", "KIND", "NODE", "SIZE", "VOLUMES", "BEFORE UPDATE"]);
     for point in points {
         table.row(vec![
             cell(short_id(point)),
@@ -201,6 +201,7 @@ fn tabulate<'a>(points: impl Iterator<Item = &'a PointRow>) -> Table {
             cell(&point.node),
             render::bytes(point.bytes),
             cell(&point.volumes.join(", ")),
+            cell(&point.update.as_ref().map(|it| format!("{}: {}", it.id, it.summary)).unwrap_or_default()),
         ]);
     }
     table

@@ -54,6 +54,8 @@ struct Progress {
     monitor: Duration,
     /// The replicas of the services that should keep running, at their new revisions.
     replicas: Vec<AllocationRow>,
+    /// The jobs that are not complete.
+    open_jobs: Vec<String>,
 }
 
 impl StackWait {
@@ -117,7 +119,7 @@ impl StackWait {
         let mut watch = Watch::new(client, topics, Some(written.hlc))
             .with_filter(move |row| row["replica"].as_str().is_none_or(|replica| replica.starts_with(&prefix)));
         loop {
-            let Progress { mut open, monitor, replicas } = self.check(&mut watch, written)?;
+            let Progress { mut open, monitor, replicas, open_jobs } = self.check(&mut watch, written)?;
             for line in uptimes.describe_new_restarts(&replicas) {
                 eprintln!("{line}");
             }
@@ -141,6 +143,11 @@ impl StackWait {
             let line = if open.is_empty() { format!("{monitor:?} without a failure") } else { texts.join(", ") };
             // The `monitor` period has a known length and does not count against the timeout.
             if !open.is_empty() && started.elapsed() > within {
+                let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
+                rows.retain(|row| open_jobs.contains(&row.service));
+                if let Some(failure) = rows.iter().find_map(describe_retried_job) {
+                    return Err(failure);
+                }
                 let what = format!("not ready in time: {line}");
                 return Err(Failure::new(Kind::TimedOut, what, self.suggest_commands(&open)));
             }
@@ -167,6 +174,7 @@ impl StackWait {
         let rollouts = rollouts_by_service(watch)?;
         let mut open = Vec::new();
         let mut longest = Duration::ZERO;
+        let mut open_jobs = Vec::new();
         let mut lasting = BTreeMap::new();
         for (service, monitor) in &self.services {
             // An older agent does not report which revisions it wrote.
@@ -181,6 +189,8 @@ impl StackWait {
             open.extend(pending_condition(row, rollout)?);
             if !matches!(row.kind.as_str(), "cron" | "job" | "global-job") {
                 lasting.insert(service, rollout);
+            } else if row.kind != "cron" && row.state != "complete" {
+                open_jobs.push(service.clone());
             }
             // The period applies even if the deploy changes nothing, since the rows do not say since when a service is
             // ready.
@@ -198,7 +208,7 @@ impl StackWait {
             let what = format!("{} is {}: {}", row.replica, replica::state(row), cell(&row.detail));
             return Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", row.replica)));
         }
-        Ok(Progress { open, monitor: longest, replicas })
+        Ok(Progress { open, monitor: longest, replicas, open_jobs })
     }
 
     /// Describes the image transfers that this stack's replicas wait for.
@@ -217,6 +227,15 @@ impl StackWait {
         let commands = commands.into_iter().map(|command| format!("dunlin {command} {} shows why", self.stack));
         commands.collect::<Vec<_>>().join("; ")
     }
+}
+
+/// The end of a wait for the slot of a job, if that has failed and is run again.
+fn describe_retried_job(row: &AllocationRow) -> Option<Failure> {
+    let exit = row.last_exit.as_ref().filter(|_| row.restarts > 0 && row.phase != "exited")?;
+    let times = if row.restarts == 1 { "once".to_owned() } else { format!("{} times", row.restarts) };
+    let what = format!("{} has failed {times} and is still being retried: {}", row.service, exit.detail);
+    let remedy = format!("dunlin logs {} has its output; with `restart: \"no\"` it runs only once", row.service);
+    Some(Failure::new(Kind::TimedOut, what, remedy))
 }
 
 /// True if a replica is unhealthy, has failed, or is down again after several restarts.

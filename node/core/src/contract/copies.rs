@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, PointKind, VolumeName, Workload,
+    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, PointKind, UpdateId, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Wall};
 
@@ -26,6 +26,15 @@ pub enum CopyCommand {
     },
     /// Has the feed of a group make its next cut soon, and report it.
     Cut(GroupId),
+    /// Makes a cut at once, and has the standby save it as a point. The shell reports [`CopyReport::SavingBefore`].
+    SaveBefore {
+        /// The update that waits for it.
+        update: UpdateId,
+        /// The group.
+        group: GroupId,
+        /// Its standby.
+        standby: NodeId,
+    },
     /// Ends the feed of a group.
     Stop(GroupId),
     /// Looks at this node's copy of a group. The shell reports [`CopyReport::Inspected`].
@@ -116,6 +125,8 @@ pub enum CopyReport {
         /// The news.
         outcome: FeedOutcome,
     },
+    /// True if the standby has begun to save the point from before an update. No later write can get into that.
+    SavingBefore(UpdateId, GroupId, bool),
     /// The result of an [`OldDataStep`].
     OldData(OldDataId, OldDataOutcome),
     /// This node's copy of a group. None if it has no whole cut, or does not know the age of that.

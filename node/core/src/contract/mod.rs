@@ -47,6 +47,6 @@ pub use rejection::{
 };
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Power, Promotion, Reply, Request, RequestId, RolloutOrder, SealedEdit,
-    UNNAMED_RUN, Written,
+    StackRollback, UNNAMED_RUN, Written,
 };
 pub use wait::WaitReason;

@@ -10,7 +10,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     FloatingAddress, GroupId, Mode, MovedData, NotifyTarget, PointId, ProtectionLevel, RegistryLogin, RevisionId,
     RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, StoredSecret, Taint, TaintEffect, Token,
-    TokenId, VolumeName, Waves,
+    TokenId, UpdateId, VolumeName, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -98,6 +98,17 @@ pub enum Power {
     },
     /// Give stopped services their replicas back.
     On,
+}
+
+/// An operator's wish to return a stack to before an update.
+#[derive(Clone, Debug)]
+pub struct StackRollback {
+    /// The stack.
+    pub stack: StackName,
+    /// The update.
+    pub update: UpdateId,
+    /// The point of each root that goes back. Empty if the data stays.
+    pub sources: BTreeMap<VolumeName, PointId>,
 }
 
 /// An operator's wish to make a copy the data.
@@ -323,6 +334,15 @@ pub enum Request {
         point: PointId,
         /// The volumes and folders in the point.
         roots: Vec<VolumeName>,
+    },
+    /// Returns a stack to before an update.
+    RollBack {
+        /// The stack, the update and the points.
+        rollback: StackRollback,
+        /// Which nodes must store the write.
+        ack: Ack,
+        /// How long to wait for them.
+        timeout: Duration,
     },
     /// Cancels the move of a volume.
     CancelMove {

@@ -196,7 +196,8 @@ impl Holder {
             (Goal::Restore { id, since, history }, _) => {
                 let roots: Vec<VolumeName> = disk.cut.as_ref().ok_or_else(lacks_cut)?.roots.keys().cloned().collect();
                 let seal = Seal { id: *id, group, renewed: Some(*since), in_the_way: InTheWay::IsDeleted };
-                let save = Operation::SaveData(*history, roots.clone(), PointKind::Last);
+                let rollback = view.and_then(|view| view.find_rollback(&roots));
+                let save = Operation::SaveData(*history, roots.clone(), PointKind::Last, rollback);
                 // With its marks the data stays protected whatever its size, and no point counts as a fork.
                 [save, Operation::InheritMarks, Operation::Seal(seal, group, roots)].into()
             }
@@ -276,7 +277,7 @@ fn plan_release(view: &View, group: GroupId, disk: &Inventory, roots: &[VolumeNa
 
     let mut plan: Vec<Operation> = unseal(disk).collect();
     // The data may have changed since its point was saved, and that point may be gone.
-    plan.extend(needs_point.then(|| Operation::SaveData(group, roots.to_vec(), PointKind::SetAside)));
+    plan.extend(needs_point.then(|| Operation::SaveData(group, roots.to_vec(), PointKind::SetAside, None)));
     if let Some(cut) = &disk.cut {
         // A home that has kept its own copy has no room for a point of that either.
         let can_spare = !needs_point && verdict::is_ancestor(view, cut);

@@ -8,6 +8,7 @@
 //! | [`copies`] | each change that a node makes to a copy that it holds |
 //! | `moves` | the steps that take data to another node |
 //! | [`failover`] | when a standby takes over |
+//! | [`updates`] | when a new version waits for a point of its data |
 //! | [`backup`] | what a backup has, and when it is made and deleted |
 
 pub mod backup;
@@ -17,3 +18,4 @@ pub mod failover;
 pub(crate) mod homes;
 pub(crate) mod moves;
 pub mod standby;
+pub mod updates;

@@ -92,7 +92,11 @@ impl Node {
             Change::Wave(stack, by) => self.on_wave(&stack, by),
             Change::Orders(node) => self.on_orders(node, now, out),
             Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now),
-            Change::Move => self.protector.mark_changed(),
+            Change::Move => {
+                self.protector.mark_changed();
+                self.update_gate.hasten(now);
+            }
+            Change::Update => self.update_gate.wake(now),
             Change::Group { id, before } => self.on_group(id, before.as_deref(), now),
             Change::Protection => self.protector.on_protection(),
             Change::OldData { id, before } => self.on_old_data(id, before.as_deref(), now),

@@ -35,7 +35,8 @@ impl Node {
         let is_done = !self.scheduler.has_marked() && self.owned.staged.is_empty() && !self.is_merge_due();
         // The wall clock can jump at any time. Waves and volume homes have no deadline and are checked on every pass.
         let is_timed = !self.scheduler.draining().has_deadline() && self.waves.is_empty() && self.homes.is_settled();
-        is_ordinary && is_done && is_timed && self.mover.is_idle() && self.is_network_idle()
+        let awaits_points = self.update_gate.next_deadline().is_some();
+        is_ordinary && is_done && !awaits_points && is_timed && self.mover.is_idle() && self.is_network_idle()
     }
 
     fn run_subsystems(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
@@ -45,6 +46,7 @@ impl Node {
         self.record_host_names(now, wall);
         self.update_copies(now, wall, out);
         self.update_failover(now, wall, out);
+        self.follow_updates(now, wall, out);
         self.update_moves(now, wall, out);
         self.scheduler.advance_rollouts(snapshot!(self), now);
         self.update_crons(wall);
@@ -101,6 +103,7 @@ impl Node {
             self.waves.next_deadline(),
             self.mover.next_deadline().filter(|_| self.may_move_data()),
             self.protector.next_deadline(&self.view).filter(|_| self.may_move_data()),
+            self.update_gate.next_deadline().filter(|_| self.may_move_data()),
             self.failover.next_deadline().filter(|_| self.may_move_data()),
             self.majority.next_deadline().filter(|_| self.startup.is_adopted() && !self.left),
             self.cleanup_at.filter(|_| !self.failed && self.leaving.is_none()),

@@ -13,7 +13,7 @@ use crate::access::confinement::{list_violations, may_mount};
 use crate::access::folders;
 use crate::access::ownership::{Owners, find_owner};
 use crate::contract::secrets::SecretKey;
-use crate::contract::{AccessRejection, DeployOptions, Rejection, Request, SealedEdit};
+use crate::contract::{AccessRejection, DeployOptions, Rejection, Request, SealedEdit, StackRollback};
 use crate::data::deploy::FoundHome;
 use crate::engine::Node;
 use crate::images::stored::StoredImage;
@@ -49,6 +49,7 @@ pub fn authorize(node: &Node, grant: &Grant, request: &Request, wall: Wall) -> R
             }
             Ok(())
         }
+        Request::RollBack { rollback, .. } => check_rollback(view, grant, rollback),
         Request::SetVolumeHome { volume, node: None, .. } | Request::DetachData { volume } => {
             check_data(view, grant, [volume])
         }
@@ -69,6 +70,18 @@ pub fn authorize(node: &Node, grant: &Grant, request: &Request, wall: Wall) -> R
         Request::Sealed(SealedEdit::RemoveSecret(key)) => check_secret(node, grant, key),
         _ => Err(NEEDS_ADMIN.into()),
     }
+}
+
+/// Checks that a user may return a stack to its earlier services, and restore its data.
+///
+/// # Errors
+/// The stack or some data is not the user's, or an earlier service needs an admin.
+pub fn check_rollback(view: &View, grant: &Grant, rollback: &StackRollback) -> Result<(), Rejection> {
+    check_stack(view, grant, &rollback.stack)?;
+    let groups = rollback.sources.keys().filter_map(|root| view.group_of(root));
+    check_data(view, grant, rollback.sources.keys().chain(groups.flat_map(|(_, group)| group.members.keys())))?;
+    let targets = super::rollback::list_targets(view, rollback)?;
+    targets.iter().try_for_each(|target| check_service(view, grant, &target.key, &target.service))
 }
 
 /// Checks that a user may see a stack.

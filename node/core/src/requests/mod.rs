@@ -9,6 +9,7 @@ pub(crate) mod newer_fields;
 pub(crate) mod origin;
 pub(crate) mod resolve_conflict;
 pub mod revisions;
+pub mod rollback;
 pub(crate) mod scale;
 mod sealed;
 pub(crate) mod some_services;
@@ -38,6 +39,7 @@ use crate::contract::{
     StackRejection, TokenRejection, Written,
 };
 use crate::data::moves::orders;
+use crate::data::updates;
 use crate::engine::Node;
 use crate::jobs::one_off;
 use crate::network::{cluster_ports, floating};
@@ -120,6 +122,9 @@ impl Node {
             Request::Rollout { service, order, ack, timeout } => {
                 let batch = self.rollout_editor().order_rollout(&service, &order, wall)?;
                 self.edit(quiet, batch, policy(ack, timeout), now, wall)
+            }
+            Request::RollBack { rollback, ack, timeout } => {
+                self.edit(quiet, rollback::plan(self.snapshot(), &rollback, wall)?, policy(ack, timeout), now, wall)
             }
             Request::Remove { stack, ack, timeout } => {
                 self.write(quiet, self.removal(&stack)?, policy(ack, timeout), now, wall)
@@ -238,6 +243,7 @@ impl Node {
             return Err(AgentRejection::Leaving.into());
         }
         one_off::refuse_during_repair(&self.view, &batch)?;
+        rollback::refuse_changes(self.snapshot(), &batch)?;
         let revisions = self.revisions_of(&batch);
         history::record(self.snapshot(), &revisions, asked.externals.as_deref(), &mut batch);
         let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gossip_out);
@@ -319,7 +325,7 @@ impl Node {
         let mut levels = options.protect.clone();
         let mut dependencies = services.values().flat_map(|service| &service.spec.depends_on);
         let lacks_dependency = options.keep_others && dependencies.any(|first| !services.contains_key(&first.service));
-        let (batch, warnings) = if others.is_empty() && !lacks_dependency {
+        let (batch, mut warnings) = if others.is_empty() && !lacks_dependency {
             self.plan_whole_stack(stack, services, policies, waves, options, wall)?
         } else if waves.is_some() {
             return Err(StackRejection::PartialWaves { stack: stack.clone() }.into());
@@ -335,6 +341,7 @@ impl Node {
         batch.extend(stopped);
         batch.extend(sizes::resume(self.snapshot(), &batch, self.snapshot().stamp(wall)));
         batch.extend(copies::record_levels(&self.view, stack, &levels));
+        warnings.extend(updates::record(self.snapshot(), stack, &mut batch, wall));
         Ok((batch, warnings))
     }
 
@@ -432,6 +439,7 @@ impl Node {
         batch.push((RecordId::stack(stack), None));
         batch.extend(staged);
         batch.extend(self.forget_origin(stack));
+        batch.extend(updates::forget(&self.view, stack, 0));
         Ok(stops::end_stops(self.snapshot(), batch))
     }
 

@@ -67,7 +67,7 @@ pub(super) fn plan(
     Ok(batch)
 }
 
-fn without_replicas(mode: Mode) -> Mode {
+pub(super) fn without_replicas(mode: Mode) -> Mode {
     mode.with_count(0).unwrap_or(Mode::Replicated(0))
 }
 

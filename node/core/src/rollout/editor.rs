@@ -356,6 +356,26 @@ impl<'a> RolloutEditor<'a> {
         Ok(batch)
     }
 
+    /// The batch that gives a service an earlier value in the rollback of its stack. A stopped service starts as after a
+    /// first deploy, so neither a pause, canaries nor a failure can bring the later revision back.
+    pub(crate) fn revert(
+        self,
+        key: &ServiceKey,
+        payload: Vec<u8>,
+        is_stopped: bool,
+        stamp: Hlc,
+        manifest: &mut StackManifest,
+    ) -> Batch {
+        let target = self.target(key, &payload);
+        let policy = self.latest_rollout(key).map(|rollout| rollout.policy).unwrap_or_default();
+        let begun = if is_stopped {
+            Some(Rollout { policy, promoted: true, ..default_rollout(target.revision, stamp) })
+        } else {
+            self.begin_rollout(key, policy, target, stamp, true)
+        };
+        self.switch_revision(key, payload, begun, stamp, manifest)
+    }
+
     /// The batch that writes a service's new value together with its rollout.
     pub(super) fn switch_revision(
         self,

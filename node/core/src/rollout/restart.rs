@@ -167,17 +167,21 @@ impl RolloutEditor<'_> {
     /// True if a known revision differs from a specification only by a restart, whether an operator or a dependency's
     /// update caused it.
     pub(super) fn differs_only_by_restart(self, key: &ServiceKey, revision: RevisionId, spec: &ServiceSpec) -> bool {
-        let plain = |spec: &ServiceSpec| {
-            let mut spec = spec.clone();
-
-            spec.restarted_ms = 0;
-            for first in &mut spec.depends_on {
-                first.revision = None;
-            }
-            spec
-        };
-        self.cluster.view.at_revision(key, revision).is_some_and(|known| plain(&known.spec) == plain(spec))
+        self.cluster
+            .view
+            .at_revision(key, revision)
+            .is_some_and(|known| without_restarts(&known.spec) == without_restarts(spec))
     }
+}
+
+/// A specification without the fields that only cause restarts.
+pub(crate) fn without_restarts(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = spec.clone();
+    spec.restarted_ms = 0;
+    for first in &mut spec.depends_on {
+        first.revision = None;
+    }
+    spec
 }
 
 /// A warning for the author of a revision, if the rollouts of its service are paused.

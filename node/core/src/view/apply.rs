@@ -88,6 +88,8 @@ pub(crate) enum Change {
     },
     /// An order to move data was added, changed or removed.
     Move,
+    /// The record of a stack's update was added, changed or removed.
+    Update,
     /// The record of a group of data was added, changed or removed.
     Group {
         /// The group.
@@ -125,7 +127,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 34] = [
+const LOADED: [Kind; 35] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -147,6 +149,7 @@ const LOADED: [Kind; 34] = [
     Kind::PROTECTION,
     Kind::OLD_DATA,
     Kind::SUCCESSION,
+    Kind::UPDATE,
     Kind::NETWORK_POOLS,
     Kind::VIRTUAL_ADDRESS,
     Kind::RESTING_SUBNET,
@@ -277,6 +280,7 @@ impl View {
             DesiredKind::DataGroup => self.apply_group(state, id),
             DesiredKind::Protection => self.apply_protection(id, record),
             DesiredKind::OldData => self.apply_old_data(id, record),
+            DesiredKind::Update => self.apply_update(state, id),
             DesiredKind::Succession => self.apply_succession(state, id),
             DesiredKind::NetworkPools
             | DesiredKind::VirtualAddress

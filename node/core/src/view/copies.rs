@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use super::apply::Change;
 use super::moves::are_nested;
 use super::network::values;
+use super::updates::Updates;
 use super::{Table, View};
 use crate::view::headers::{header_of, is_older};
 use crate::view::mounts::is_cache_folder;
@@ -30,6 +31,7 @@ pub(crate) struct Copies {
     pub(crate) groups: Table<GroupId, DataGroup>,
     pub(crate) old_data: Table<OldDataId, OldData>,
     pub(crate) successions: Table<GroupId, Succession>,
+    pub(crate) updates: Updates,
     pub(crate) backup_targets: BTreeMap<String, BackupTarget>,
 }
 

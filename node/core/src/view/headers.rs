@@ -27,6 +27,11 @@ pub(crate) const fn is_older(header: &NodeHeader) -> bool {
     header.network.is_some() && header.ingress.is_none()
 }
 
+/// True if a node records updates, and waits for their points. Each release after 0.3.0 does, and can forward ports.
+pub(crate) const fn knows_updates(header: &NodeHeader) -> bool {
+    header.can_forward_ports
+}
+
 /// True if a member is alive or suspect, so a write can wait for it.
 pub(crate) const fn is_there(state: MemberState) -> bool {
     matches!(state, MemberState::Alive | MemberState::Suspect)

@@ -30,6 +30,7 @@ mod settle;
 mod sizes;
 mod stops;
 mod table;
+pub(crate) mod updates;
 mod volume;
 mod wave;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, TryLockError};
 use std::time::UNIX_EPOCH;
 
-use dunlin_gossip::model::{ChangedFiles, GroupId, PointMarks, UnfinishedDeletion, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, GroupId, PointMarks, UnfinishedDeletion, UpdateId, VolumeName};
 use dunlin_gossip::time::{Wall, millis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -108,6 +108,31 @@ impl GroupCopy {
         })
     }
 
+    /// Saves the last cut as the point from before an update, unless there is one. An hourly point gives way. Calls
+    /// `confirm` as soon as no later cut can get into the point, and saves nothing if that returns false.
+    ///
+    /// # Errors
+    /// There is no whole cut, or the repository cannot be written.
+    pub fn save_before_update(&self, update: UpdateId, confirm: impl FnOnce() -> bool) -> Result<(), CopyError> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let _alone = lock(&self.history);
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.create_folder()?;
+        let mut history = History::open(&self.history_folder())?;
+        let is_saved = history.list_points()?.iter().any(|point| point.precedes_update == Some(update));
+
+        let mut files = lock(&self.files);
+        let cut = self.cut().ok_or(CopyError::Incomplete)?;
+        cut.check_present()?;
+        self.catch_up_saving(&mut history, &mut files)?;
+        let marks = self.cut().ok_or(CopyError::Incomplete)?.list_marks();
+        if confirm() && !is_saved {
+            let new = Point { marks, precedes_update: Some(update), ..Point::new(cut.at, PointKind::Last) };
+            history.save(new, &self.host, &list_protected(&cut), &|| false)?;
+        }
+        Ok(())
+    }
+
     /// Applies the whole journal. On the way, it saves the state from before a mass deletion.
     fn catch_up_saving(&self, history: &mut History, files: &mut Files) -> Result<(), CopyError> {
         while let Some(before) = self.catch_up(files)? {
@@ -169,6 +194,7 @@ impl GroupCopy {
         roots: &[(VolumeName, PathBuf)],
         kind: PointKind,
         marks: PointMarks,
+        precedes_update: Option<UpdateId>,
     ) -> Result<Point, CopyError> {
         let mut changed = UNIX_EPOCH;
         for (_, path) in roots {
@@ -178,13 +204,14 @@ impl GroupCopy {
         let has_data = |point: &Point| {
             point.kind != PointKind::Hourly
                 && point.at == at
+                && (precedes_update.is_none() || point.precedes_update == precedes_update)
                 && roots.iter().all(|(name, _)| point.volumes.contains(name))
         };
         if let Some(point) = self.points()?.into_iter().rfind(has_data) {
             return Ok(point);
         }
         self.change_history(|history| {
-            history.save(Point { marks, ..Point::new(at, kind) }, &self.host, roots, &|| false)
+            history.save(Point { marks, precedes_update, ..Point::new(at, kind) }, &self.host, roots, &|| false)
         })
     }
 

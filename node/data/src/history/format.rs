@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dunlin_gossip::model::{PointMarks, VolumeName};
+use dunlin_gossip::model::{PointMarks, UpdateId, VolumeName};
 use dunlin_gossip::time::Wall;
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
@@ -332,6 +332,7 @@ impl Snapshot {
             format!("bytes={}", point.bytes),
         ];
         tags.extend(point.precedes_deletion.then(|| BEFORE_DELETION.to_owned()));
+        tags.extend(point.precedes_update.map(|update| format!("before-update={}", update.0)));
         Self {
             time: Time::from_wall(point.at),
             tree,
@@ -368,6 +369,7 @@ impl Snapshot {
             saved_at: Wall(find_number("saved=")?),
             kind: kinds.find(|kind| self.tags.iter().any(|tag| tag == format_kind(*kind)))?,
             precedes_deletion: self.tags.iter().any(|tag| tag == BEFORE_DELETION),
+            precedes_update: find_number("before-update=").map(UpdateId),
             is_suspect: false,
             volumes: names.map(|name| Some(VolumeName(name?.to_owned()))).collect::<Option<_>>()?,
             bytes: find_number("bytes=")?,

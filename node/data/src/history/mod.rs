@@ -218,7 +218,7 @@ impl History {
     pub(crate) fn set_aside(&mut self, id: &str, host: &str) -> Result<Point, CopyError> {
         let original = self.list_points()?.into_iter().find(|point| point.id == id);
         let original = original.ok_or_else(|| HistoryError::NoPoint(id.to_owned()))?;
-        let point = Point { kind: PointKind::SetAside, precedes_deletion: false, ..original };
+        let point = Point { kind: PointKind::SetAside, precedes_deletion: false, precedes_update: None, ..original };
         let tree = self.load_snapshot(parse_id(id)?)?.tree;
         let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?.to_string();
         if point.is_suspect {

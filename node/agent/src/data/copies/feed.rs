@@ -9,15 +9,16 @@ use std::time::{Duration, Instant};
 use dunlin_core::contract::{CopyCommand, CopyReport, FeedOutcome, Input, MoveFailure, OldDataOutcome, Transfer};
 use dunlin_core::data::copies::verdict::list_lineages;
 use dunlin_core::data::standby::MAX_LAG;
+use dunlin_core::data::updates::CUT_PATIENCE;
 use dunlin_data::{CopyError, CutOutcome, FREEZE_LIMIT, Progress, Sender};
 use dunlin_drivers::{OfferError, release_free_heap};
-use dunlin_gossip::model::{Concern, GroupId};
+use dunlin_gossip::model::{Concern, GroupId, UpdateId};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::lag::LastCut;
 use super::long_pauses::{LongPauses, PausePolicy};
-use super::peers::FETCH_IMAGES;
+use super::peers::{FETCH_IMAGES, SAVE_BEFORE};
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
 use crate::run::Agent;
@@ -42,6 +43,9 @@ const MAX_FAILED: u32 = 3;
 const BACK_OFF: Duration = Duration::from_secs(10);
 const MAX_BACK_OFF: Duration = Duration::from_secs(600);
 
+/// The pause between two looks for the cut that an update waits for.
+const CUT_POLL: Duration = Duration::from_millis(20);
+
 /// Gets the result of a check: the first difference, if there is one.
 type CheckReply = oneshot::Sender<Result<Option<String>, MoveFailure>>;
 
@@ -50,6 +54,8 @@ enum FeedRequest {
     Check(CheckReply),
     /// Make the next cut as soon as the limits on freezes allow, and report it.
     Cut,
+    /// Make a cut at once, unless the standby has one from after this moment.
+    CutSince(Instant),
 }
 
 /// The feed of one group.
@@ -89,6 +95,16 @@ impl Agent {
                 tokio::spawn(copier.save_ages(groups));
             }
             CopyCommand::Cut(group) => self.hasten_cut(group),
+            CopyCommand::SaveBefore { update, group, standby } => {
+                let standby = self.peer(standby);
+                tokio::spawn(async move {
+                    let result = copier.save_before(update, group, &standby).await;
+                    if let Err(error) = &result {
+                        tracing::warn!(%group, %update, %error, "an update gets no point yet");
+                    }
+                    copier.report(Input::Copy(Box::new(CopyReport::SavingBefore(update, group, result.is_ok())))).await;
+                });
+            }
             CopyCommand::Stop(group) => {
                 self.transfers.feeds.remove(&group);
             }
@@ -123,6 +139,31 @@ impl Agent {
 }
 
 impl Copier {
+    /// Makes a cut of a group, and returns once its standby has begun to save that.
+    async fn save_before(&self, update: UpdateId, group: GroupId, standby: &Peer) -> Result<(), MoveFailure> {
+        let asked = Instant::now();
+        // The request is repeated, because a cut may fail, and the feed may begin anew.
+        let ask_for_cut = move |agent: &mut Agent| {
+            let Some(feeding) = agent.transfers.feeds.get(&group) else { return false };
+            let _has_ended = feeding.requests.send(FeedRequest::CutSince(asked));
+            feeding.last_cut.includes(asked)
+        };
+        while !self.ask(ask_for_cut).await? {
+            if asked.elapsed() > CUT_PATIENCE {
+                return Err(MoveFailure::Transient("the standby gets no cuts".to_owned()));
+            }
+            tokio::time::sleep(CUT_POLL).await;
+        }
+
+        if standby.id == self.me {
+            self.begin_save(group, update).await?;
+        } else {
+            SAVE_BEFORE.ask(&self.net, standby.id, &(group, update)).await.map_err(|error| standby.judge(error))??;
+        }
+        tracing::info!(%group, %update, waited = ?asked.elapsed(), "the standby saves a point from before an update");
+        Ok(())
+    }
+
     /// Compares a group of this node with its copy, and returns the first difference.
     pub(crate) async fn check(&self, group: GroupId) -> Result<Option<String>, MoveFailure> {
         let (reply, result) = oneshot::channel();
@@ -334,6 +375,12 @@ impl Cutter {
                     }
                     self.sender.is_awaited = true;
                     self.reported = None;
+                }
+                Ok(FeedRequest::CutSince(asked)) => {
+                    if !self.last_cut.includes(asked) && asked.elapsed() < CUT_PATIENCE {
+                        self.sender.is_awaited = true;
+                        return Ok(());
+                    }
                 }
                 Ok(FeedRequest::Check(reply)) => {
                     self.waiting.push(reply);

@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use dunlin_core::contract::{CopyAtRest, MoveFailure};
 use dunlin_core::data::copies::Goal;
+use dunlin_core::data::updates::CUT_PATIENCE;
 use dunlin_core::view::mounts::is_within;
 use dunlin_data::{CopiedRoot, CopyError, Cut, GroupCopy, Point, PointKind};
 use dunlin_drivers::judge_copy_error;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{GroupId, MovedData, PointId, VolumeName};
+use dunlin_gossip::model::{GroupId, MovedData, PointId, UpdateId, VolumeName};
 use dunlin_gossip::time::Wall;
 use dunlin_host::clock;
 use dunlin_peer::Incoming;
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
 use super::Copier;
 use super::link::Link;
@@ -126,6 +128,22 @@ impl Copier {
             tokio::time::sleep(CUT_POLL).await;
         }
         true
+    }
+
+    /// Begins to save the last cut as the point from before an update.
+    pub(crate) async fn begin_save(&self, group: GroupId, update: UpdateId) -> Result<(), MoveFailure> {
+        let slot = self.slot(group).await?;
+        let (begun, has_begun) = oneshot::channel();
+        tokio::spawn(async move {
+            if let Err(error) = slot.run(move |copy| copy.save_before_update(update, || begun.send(()).is_ok())).await {
+                tracing::warn!(%group, %update, %error, "cannot save the point from before an update");
+                slot.copy.set_history_error(Some(error.to_string()));
+            }
+        });
+        match tokio::time::timeout(CUT_PATIENCE, has_begun).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(MoveFailure::Transient("its history is busy or broken".to_owned())),
+        }
     }
 
     /// The copies and points that this node has of a volume, or of all.

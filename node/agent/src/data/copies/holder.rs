@@ -132,11 +132,11 @@ impl Work<'_> {
         match operation {
             Operation::SaveCut(kind) => self.run(move |copy| copy.save_cut(kind)).await?,
             Operation::SaveBeforeDeletion => self.run(GroupCopy::save_before_deletion).await?,
-            Operation::SaveData(group, names, kind) => {
+            Operation::SaveData(group, names, kind, rollback) => {
                 let roots = drivers.find_data(&names.into_iter().collect(), true).await?;
                 let history = self.copier.slot(group).await?.copy;
                 if !roots.is_empty() {
-                    self.run(move |_| history.save_data(&roots, kind, PointMarks::new())).await?;
+                    self.run(move |_| history.save_data(&roots, kind, PointMarks::new(), rollback)).await?;
                 }
             }
             Operation::SetAside(id) => self.run(move |copy| copy.set_aside(&id).map(drop)).await?,

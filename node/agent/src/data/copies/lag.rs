@@ -27,6 +27,11 @@ impl LastCut {
         *self.moment.lock().unwrap_or_else(PoisonError::into_inner) = Some(moment);
     }
 
+    /// True if the standby has all writes from before a moment.
+    pub(super) fn includes(&self, moment: Instant) -> bool {
+        *self.moment.lock().unwrap_or_else(PoisonError::into_inner) >= Some(moment)
+    }
+
     fn age(&self) -> Option<Duration> {
         self.moment.lock().unwrap_or_else(PoisonError::into_inner).map(|moment| moment.elapsed())
     }

@@ -88,7 +88,7 @@ impl Copier {
                     let marks = places.iter().filter_map(|(name, path)| {
                         Some((name.clone(), (*roots.get(name)?, find_mark(path)?.limit_to(last_cut))))
                     });
-                    let point = match copy.save_data(&places, kind, marks.collect()) {
+                    let point = match copy.save_data(&places, kind, marks.collect(), None) {
                         Err(error @ CopyError::NoRoom(_)) => return Ok(OldDataOutcome::NoRoom(error.to_string())),
                         // The data counted as an ancestor when it was first saved.
                         Ok(earlier) if kind == PointKind::SetAside && earlier.kind != kind => {

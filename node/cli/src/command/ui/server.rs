@@ -187,9 +187,9 @@ mod tests {
         let mut open: Vec<&str> = open.map(|route| route.name).collect();
         open.sort_unstable();
         let expected = "ExplainReplica FollowChanges GetIdentity GetStatus ListBackupTargets ListCopies ListHistory \
-            ListLocations ListMoves ListPastAllocations ListRevisionHistory ListRisks ListUsage ListUsageHistory \
-            OrderNode OrderRollout OutlineService RestartServices RunNow ScaleService StartMove StartRestore \
-            StartServices StopServices WhatIf";
+            ListLocations ListMoves ListPastAllocations ListRevisionHistory ListRisks ListUpdates ListUsage \
+            ListUsageHistory OrderNode OrderRollout OutlineService PreviewRollback RestartServices RunNow ScaleService \
+            StartMove StartRestore StartRollback StartServices StopServices WhatIf";
         assert_eq!(open.join(" "), expected);
     }
 

@@ -74,6 +74,8 @@ coded_enum! {
         "copy-diverged" => DataDiverged { volume: VolumeName, standby: String },
         /// A standby cannot save a point of history.
         "history-error" => HistoryFailed { volumes: Vec<VolumeName>, error: String },
+        /// A new version starts without a point of its data.
+        "update-without-point" => UpdateWithoutPoint { stack: StackName },
         /// A standby will take over by itself if the home fails.
         "failover-armed" => FailoverArmed { volumes: Vec<VolumeName>, standby: String },
         /// A standby will no longer take over by itself.
@@ -126,6 +128,7 @@ impl DesiredEvent {
             | Self::DataDiverged { .. }
             | Self::TakenOver { .. }
             | Self::TakeoverRefused { .. }
+            | Self::UpdateWithoutPoint { .. }
             | Self::HistoryFailed { .. } => NoticeLevel::Warn,
         }
     }
@@ -179,6 +182,9 @@ impl fmt::Display for DesiredEvent {
                 write!(f, "{} is older here than on {standby}, or is other data", volume.describe())
             }
             Self::HistoryFailed { volumes, error } => write!(f, "no new history of {}: {error}", list(volumes)),
+            Self::UpdateWithoutPoint { stack } => {
+                write!(f, "the update of {stack} goes on without a point of its data")
+            }
             Self::FailoverArmed { volumes, standby } => write!(f, "{} will fail over to {standby}", list(volumes)),
             Self::FailoverDisarmed { volumes } => write!(f, "{} will not fail over for now", list(volumes)),
             Self::TakenOver { volumes, from } => write!(f, "takes {} over from {from}", list(volumes)),

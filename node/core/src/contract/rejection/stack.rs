@@ -3,7 +3,7 @@
 use alloc::string::String;
 
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
-use dunlin_gossip::model::{DnsPolicy, Protocol, ServiceKey, ServiceName, StackName};
+use dunlin_gossip::model::{DnsPolicy, Protocol, ServiceKey, ServiceName, StackName, UpdateId};
 
 use super::table::rejections;
 
@@ -102,6 +102,42 @@ rejections! {
             PartialWaves { stack: StackName } =>
                 error("x-dunlin.waves needs a deploy of all services of stack {stack}")
                 remedy("deploy the whole stack with `dunlin deploy`"),
+        }
+        /// The stack has no such update to undo.
+        "no-such-update" (NotFound) {
+            NoUpdate { stack: StackName } =>
+                error("no update of stack {stack} is known") remedy("`dunlin rollback {stack}/SERVICE` needs none"),
+            NoSuchUpdate { stack: StackName, id: String } =>
+                error("{id:?} does not name one update of {stack}") remedy("`dunlin rollback {stack} --list` has them"),
+            RolledBack { stack: StackName, id: UpdateId } =>
+                error("stack {stack} is rolled back already")
+                remedy("`dunlin rollback {stack} --with-data --to {id}` undoes that; --list has earlier updates"),
+            ServicesAreBack { stack: StackName, id: UpdateId } =>
+                error("the services of {stack} are as before update {id} already")
+                remedy("--with-data returns the data too; --list has earlier updates"),
+            VersionNotKept { key: ServiceKey } =>
+                error("the version that {key} had then is no longer kept")
+                remedy("stop the stack, run `dunlin volume restore`, and deploy the old file"),
+        }
+        /// The data has no point from before the update.
+        "no-update-point" (NotFound) {
+            UpdateNotStarted { stack: StackName, id: UpdateId } =>
+                error("update {id} has not started, so it has changed no data") remedy("run `dunlin rollback {stack}/`"),
+            NoPoint { stack: StackName, id: UpdateId } =>
+                error("the data of {stack} got no point before update {id}")
+                remedy("`dunlin rollback {stack} --list` has other updates, and `dunlin volume history` other points"),
+            PointNotFound { stack: StackName, id: UpdateId } =>
+                error("no node that is up has the point of {stack} from before update {id}")
+                remedy("try again if it is still being saved; `dunlin volume history` has other points"),
+        }
+        /// A rollback is in the way, or an older node is in the way of one.
+        "rollback-blocked" (Unavailable) {
+            RollingBack { stack: StackName } =>
+                error("stack {stack} is being rolled back with its data")
+                remedy("wait for that, or end it with `dunlin volume move VOLUME --cancel`"),
+            RollsBackWithOlder { node: String } =>
+                error("the older dunlin on {node} records no updates")
+                remedy("run `dunlin upgrade`, or roll back single services"),
         }
         /// The stack does not exist.
         "no-such-stack" (NotFound) {

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{GroupId, Mark, MoveId, Point, PointKind, UnfinishedDeletion, VolumeName};
+use dunlin_gossip::model::{GroupId, Mark, MoveId, Point, PointKind, UnfinishedDeletion, UpdateId, VolumeName};
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -100,7 +100,8 @@ pub enum Operation {
     /// Saves the state from before a mass deletion as a point.
     SaveBeforeDeletion,
     /// Saves the data in the places of these roots in a group's history, unless a point there has it.
-    SaveData(GroupId, Vec<VolumeName>, PointKind),
+    /// A rollback names itself, so that it can be undone.
+    SaveData(GroupId, Vec<VolumeName>, PointKind, Option<UpdateId>),
     /// Saves this point again, as one that stays.
     SetAside(String),
     /// Takes the marks from these points, so that they are never set aside.

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::model::{Point, PointKind};
+use dunlin_gossip::model::{MAX_UPDATES, Point, PointKind};
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -63,10 +63,14 @@ impl Ages {
     /// | hourly: the last of its day in UTC, the oldest, or one before a deletion | until its successor is a week old |
     /// | hourly: the newest | until the copy has been gone for a week |
     /// | last | for a week |
+    /// | last: a cut from before an update | for a week, among the newest [`MAX_UPDATES`] |
     /// | set aside | always |
     pub(super) fn list_expired(&self, points: &[Point]) -> Vec<String> {
         let mut expired: Vec<&Point> =
             points.iter().filter(|point| point.kind == PointKind::Last && self.of(point) > WEEK).collect();
+        // The point of a rollback is of no cut. It has writes that no other data has, so it stays for its week.
+        let before_updates = points.iter().rev().filter(|it| it.precedes_update.is_some() && !it.marks.is_empty());
+        expired.extend(before_updates.skip(MAX_UPDATES).filter(|point| self.of(point) <= WEEK));
 
         let hourly = self.list_hourly(points);
         for (index, point) in hourly.iter().enumerate() {

@@ -312,6 +312,7 @@ impl Node {
             && !implicit::has_other_writer(self.snapshot(), id)
             && !own.spec().is_some_and(is_held)
             && self.failover.allows_start(self.situation(now), own);
+        let may_start = may_start && !self.update_gate.holds(&self.view, id, own, now);
         let host_name = host_names::choose(self.snapshot(), id, own);
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {

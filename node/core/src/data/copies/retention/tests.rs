@@ -1,5 +1,7 @@
 //! Runs a standby's upkeep over random calendars, and checks what a restore would find.
 
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{Lineage, UpdateId, VolumeName};
 use dunlin_gossip::rng::{Rng, Seed};
 
 use super::*;
@@ -146,4 +148,21 @@ fn only_a_set_aside_point_outlives_the_copy_by_more_than_a_week() {
     assert_eq!(standby.points.len(), 3);
     standby.pass_hour(None);
     assert_eq!(standby.list_kept(), [1]);
+}
+
+#[test]
+fn ten_points_from_before_updates_stay_for_a_week() {
+    let mut standby = Standby::default();
+    standby.pass_hours(13, Some(PointKind::Last));
+    for (number, point) in (0..).zip(&mut standby.points) {
+        point.precedes_update = Some(UpdateId(number));
+        // The first is that of a rollback.
+        if number > 0 {
+            point.marks.insert(VolumeName("data".into()), (Hlc(1), Lineage::default().mark_at(number)));
+        }
+    }
+    standby.pass_hours(WEEK - 12, None);
+    assert_eq!(standby.list_kept(), [1, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
+    standby.pass_hours(13, None);
+    assert!(standby.list_kept().is_empty());
 }

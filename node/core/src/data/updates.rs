@@ -1,0 +1,373 @@
+//! Records the updates of a stack, and holds the new version back until its data has a cut for a point.
+//!
+//! `docs/src/design/updates.md` has the protocol.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::contract::PersistSeq;
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::limits::{MAX_BATCH, MAX_SPEC};
+use dunlin_gossip::model::{
+    AllocId, CopyState, DataGroup, FormerService, GroupId, MAX_UPDATES, Phase, PointState, Service, ServiceKey,
+    ServiceName, ServiceSpec, StackName, StackUpdate, UpdateId, Workload,
+};
+use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::wire::{Kind, RecordId, codec};
+
+use crate::allocation::OwnAllocation;
+use crate::contract::{CopyCommand, DesiredEvent, RUN_OF_LABEL};
+use crate::jobs::one_off::is_unnamed;
+use crate::rollout::without_restarts;
+use crate::snapshot::{Batch, Snapshot};
+use crate::text::{listed, node_name};
+use crate::view::headers::{knows_updates, live_headers};
+use crate::view::updates::merge_update;
+use crate::view::{View, service_key};
+
+/// How long a new version waits for its cuts. A healthy standby needs about a second.
+pub const CUT_PATIENCE: Duration = Duration::from_secs(10);
+/// How long it first waits for other old replicas that are stopping: the default grace period, and some more.
+const STOP_PATIENCE: Duration = Duration::from_secs(15);
+/// The pause between two looks while a replica waits.
+const TICK: Duration = Duration::from_millis(100);
+/// The pause after an attempt at a point has failed.
+const RETRY: Duration = Duration::from_secs(1);
+/// The most characters of an image's name in a record.
+const MAX_IMAGE: usize = 80;
+
+/// Identifies a specification, whatever its restarts.
+pub(crate) fn version_of(spec: &ServiceSpec) -> u64 {
+    hash64(&codec::encode(&without_restarts(spec)))
+}
+
+/// The image of a container, or the command of a process.
+fn image_of(spec: &ServiceSpec) -> String {
+    match &spec.workload {
+        Workload::Docker(container) => container.image.clone(),
+        Workload::Exec(process) => process.argv.join(" "),
+    }
+}
+
+/// Names a service's image, with the start of its digest.
+pub(crate) fn describe_image(spec: &ServiceSpec) -> String {
+    let image = image_of(spec);
+    match image.split_once("@sha256:") {
+        Some((name, digest)) => format!("{name:.MAX_IMAGE$}@{digest:.8}"),
+        None => format!("{image:.MAX_IMAGE$}"),
+    }
+}
+
+pub(crate) fn write_update(
+    stack: &StackName,
+    id: UpdateId,
+    value: Option<&StackUpdate>,
+) -> (RecordId, Option<Vec<u8>>) {
+    (RecordId::update(stack, id), value.map(codec::encode))
+}
+
+/// The latest value of an update, on disk or not.
+pub(crate) fn read_update(cluster: Snapshot<'_>, stack: &StackName, id: UpdateId) -> Option<StackUpdate> {
+    merge_update(&cluster.gossip.state().upcoming(&RecordId::update(stack, id)))
+}
+
+/// An id that is later than those of a stack's other updates.
+pub(crate) fn choose_id(cluster: Snapshot<'_>, stack: &StackName, wall: Wall) -> UpdateId {
+    let last = cluster.view.updates_of(stack).next_back().map_or(0, |(id, _)| id.0);
+    UpdateId(cluster.stamp(wall).0.max(last.saturating_add(1)))
+}
+
+/// The services that a stack has now, without one-off runs.
+pub(crate) fn list_services(view: &View, stack: &StackName) -> BTreeMap<ServiceName, FormerService> {
+    let mut services = BTreeMap::new();
+    for (key, current) in view.services_of(stack) {
+        let spec = &current.service.spec;
+        if !spec.labels.contains_key(RUN_OF_LABEL) && !is_unnamed(&key.service, &current.service) {
+            let former = FormerService { version: version_of(spec), is_stopped: view.stop_of(key).is_some() };
+            services.insert(key.service.clone(), former);
+        }
+    }
+    services
+}
+
+/// True if a service did not run with this specification before an update.
+fn is_new(update: &StackUpdate, key: &ServiceKey, spec: &ServiceSpec) -> bool {
+    update.before.get(&key.service) != Some(&FormerService { version: version_of(spec), is_stopped: false })
+}
+
+/// A live node that would start a new version without waiting, and deploy one without a record.
+pub(crate) fn find_older_node(view: &View) -> Option<NodeId> {
+    live_headers(view).find(|(_, header)| !knows_updates(header)).map(|(node, _)| node)
+}
+
+fn list_groups<'a>(view: &'a View, stack: &StackName) -> BTreeMap<GroupId, &'a DataGroup> {
+    view.data_of_stack(stack).iter().filter_map(|name| view.group_of(name)).collect()
+}
+
+/// Why a group can get no point now.
+fn find_obstacle(view: &View, group: &DataGroup) -> Option<String> {
+    let Some(standby) = group.standby else { return Some("it has no copy".to_string()) };
+    if let Some(node) = [group.home, standby].into_iter().find(|node| !view.is_up(*node)) {
+        return Some(format!("{} is down", node_name(view, node)));
+    }
+    if let Some(node) = find_older_node(view) {
+        return Some(format!("{} runs an older dunlin", node_name(view, node)));
+    }
+    (group.state != CopyState::Current).then(|| "its copy is not current".to_string())
+}
+
+/// Adds the record of its update to the batch of a deploy. Returns a warning for each group that can get no point.
+pub(crate) fn record(cluster: Snapshot<'_>, stack: &StackName, batch: &mut Batch, wall: Wall) -> Vec<String> {
+    let view = cluster.view;
+    if !knows_updates(&cluster.config.header) {
+        return Vec::new();
+    }
+    let before = list_services(view, stack);
+    let mut images = BTreeMap::new();
+    let mut is_changed = false;
+    for (register, payload) in batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED)) {
+        let service = payload.as_ref().and_then(|payload| codec::decode_known::<Service>(payload).ok());
+        let Some((key, (Service { spec, .. }, _))) = service_key(&register.key).zip(service) else { continue };
+        let old = view.services().get(&key).map(|current| &current.service.spec);
+        is_changed |= old.map(version_of) != Some(version_of(&spec));
+        if old.map(image_of) != Some(image_of(&spec)) {
+            images.insert(key.service, describe_image(&spec));
+        }
+    }
+    if before.is_empty() || !is_changed {
+        return Vec::new();
+    }
+
+    let groups = if images.is_empty() { BTreeMap::new() } else { list_groups(view, stack) };
+    let ordered = cluster.stamp(wall);
+    let last = view.updates_of(stack).next_back().and_then(|(id, _)| Some((id, read_update(cluster, stack, id)?)));
+    let (id, update) = match last.filter(|(_, last)| last.is_open()) {
+        // The last version has never started, as after a typo in its tag.
+        Some((id, mut last)) => {
+            last.images.extend(images);
+            (id, StackUpdate { ordered, ..last })
+        }
+        None => {
+            let is_hopeless = groups.values().all(|group| find_obstacle(view, group).is_some());
+            let points = is_hopeless.then(|| groups.keys().map(|group| (*group, PointState::Missed)).collect());
+            (choose_id(cluster, stack, wall), StackUpdate { ordered, before, images, points, rollback: None })
+        }
+    };
+    if codec::encode(&update).len() > MAX_SPEC || batch.len() >= MAX_BATCH {
+        batch.extend(forget(view, stack, 0));
+        return [format!("stack {stack} is too large for `dunlin rollback {stack}`")].into();
+    }
+    // Other nodes should have this record before they see the new services.
+    batch.insert(0, write_update(stack, id, Some(&update)));
+    batch.extend(forget(view, stack, MAX_UPDATES - 1));
+
+    let warnings = groups.values().filter_map(|group| {
+        let names = listed(group.members.keys().map(ToString::to_string).collect());
+        Some(format!("{names} gets no point from before this update: {}", find_obstacle(view, group)?))
+    });
+    warnings.collect()
+}
+
+/// The writes that delete all but the newest updates of a stack.
+pub(crate) fn forget(view: &View, stack: &StackName, kept: usize) -> Batch {
+    view.updates_of(stack).rev().skip(kept).map(|(id, _)| write_update(stack, id, None)).collect()
+}
+
+/// The update for whose points an allocation has to wait.
+fn find_awaited(view: &View, own: &OwnAllocation) -> Option<UpdateId> {
+    let key = &own.record.replica.service;
+    let spec = own.spec()?;
+    view.updates_of(&key.stack).find(|(_, update)| update.is_open() && is_new(update, key, spec)).map(|(id, _)| id)
+}
+
+fn has_stopping_replica(view: &View, stack: &StackName) -> bool {
+    let mut claims = view.services_of(stack).flat_map(|(key, _)| view.of_service(key));
+    claims.any(|(node, _, alloc)| alloc.phase == Phase::Stopping && view.is_up(node))
+}
+
+/// The first state of each group's point.
+fn ask_for_points(view: &View, stack: &StackName, id: UpdateId, update: &StackUpdate) -> BTreeMap<GroupId, PointState> {
+    // A node may have got the services before the record of their update.
+    let has_started = view.services_of(stack).any(|(key, current)| {
+        let mut claims = view.of_service(key).filter(|(.., it)| it.revision == current.revision && it.epoch.0 >= id.0);
+        claims.any(|(.., it)| it.phase != Phase::Pending || it.restarts > 0)
+            && is_new(update, key, &current.service.spec)
+    });
+    let states = list_groups(view, stack).into_iter().map(|(id, group)| {
+        (id, if has_started || find_obstacle(view, group).is_some() { PointState::Missed } else { PointState::Awaited })
+    });
+    states.collect()
+}
+
+/// The wait of one allocation.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    since: Instant,
+    /// When it first saw that the points were asked for.
+    asked_at: Option<Instant>,
+}
+
+/// A home's progress with the point of one group.
+#[derive(Clone, Copy, Debug)]
+enum Attempt {
+    Due(Instant),
+    Running,
+    Done,
+}
+
+/// The work that an update leaves to the engine.
+#[derive(Debug, Default)]
+pub(crate) struct GateEffects {
+    pub(crate) commands: Vec<CopyCommand>,
+    pub(crate) batch: Batch,
+    /// The allocations that need not wait any longer.
+    pub(crate) released: Vec<AllocId>,
+    pub(crate) events: Vec<DesiredEvent>,
+}
+
+/// The starts that wait for points on this node, and the points of its own data.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UpdateGate {
+    held: BTreeMap<AllocId, Wait>,
+    attempts: BTreeMap<(UpdateId, GroupId), Attempt>,
+    /// The last write. The view shows it only once it is on the disk.
+    pub(crate) writing: Option<PersistSeq>,
+    due: Option<Instant>,
+}
+
+impl UpdateGate {
+    pub(crate) fn new(view: &View, now: Instant) -> Self {
+        Self { due: view.updates().next().map(|_| now), ..Self::default() }
+    }
+
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Makes the next look due at this time or earlier.
+    pub(crate) fn wake(&mut self, at: Instant) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+
+    /// Makes the next look due now, if there is one. A rollback must see a cancelled order before that is removed.
+    pub(crate) fn hasten(&mut self, now: Instant) {
+        self.due = self.due.map(|due| due.min(now));
+    }
+
+    /// True if an allocation that could start has to wait for points. It then asks for them.
+    pub(crate) fn holds(&mut self, view: &View, id: AllocId, own: &OwnAllocation, now: Instant) -> bool {
+        if find_awaited(view, own).is_none() {
+            return false;
+        }
+        self.held.entry(id).or_insert(Wait { since: now, asked_at: None });
+        self.wake(now);
+        true
+    }
+
+    pub(crate) fn on_report(&mut self, update: UpdateId, group: GroupId, is_kept: bool, now: Instant) {
+        self.attempts.insert((update, group), if is_kept { Attempt::Done } else { Attempt::Due(now + RETRY) });
+        self.wake(now);
+    }
+
+    /// Takes each open update a step further. None if no look is due, or the records may be old.
+    pub(crate) fn update(
+        &mut self,
+        cluster: Snapshot<'_>,
+        durable: Option<PersistSeq>,
+        now: Instant,
+    ) -> Option<GateEffects> {
+        self.due.take_if(|at| *at <= now)?;
+        if self.writing > durable || !cluster.gossip.is_synced() {
+            self.wake(now + TICK);
+            return None;
+        }
+
+        let view = cluster.view;
+        let mut effects = GateEffects::default();
+        let mut waiting: BTreeMap<_, Vec<AllocId>> = BTreeMap::new();
+        for id in self.held.keys() {
+            let own = cluster.owned.map.get(id);
+            match own.and_then(|own| Some((&own.record.replica.service.stack, find_awaited(view, own)?))) {
+                Some(update) => waiting.entry(update).or_default().push(*id),
+                None => effects.released.push(*id),
+            }
+        }
+        self.held.retain(|id, _| !effects.released.contains(id));
+
+        let mut open = BTreeSet::new();
+        for (stack, id, _) in view.updates().filter(|(.., update)| update.is_open()) {
+            open.insert(id);
+            let Some(before) = read_update(cluster, stack, id) else { continue };
+            let mut update = before.clone();
+            for alloc in waiting.remove(&(stack, id)).unwrap_or_default() {
+                effects.events.extend(self.follow_wait(view, stack, id, &mut update, alloc, now));
+            }
+            self.save_own_groups(view, id, &mut update, now, &mut effects);
+            if update != before {
+                effects.batch.push(write_update(stack, id, Some(&update)));
+            }
+        }
+        self.attempts.retain(|(id, _), _| open.contains(id));
+        if !self.held.is_empty() || !effects.batch.is_empty() {
+            self.wake(now + TICK);
+        }
+        Some(effects)
+    }
+
+    /// Asks for the points on behalf of a waiting allocation, and gives up those that take too long.
+    fn follow_wait(
+        &mut self,
+        view: &View,
+        stack: &StackName,
+        id: UpdateId,
+        update: &mut StackUpdate,
+        alloc: AllocId,
+        now: Instant,
+    ) -> Option<DesiredEvent> {
+        let wait = self.held.get_mut(&alloc)?;
+        if update.points.is_some() {
+            wait.asked_at.get_or_insert(now);
+        }
+        let is_overdue = update.is_open() && wait.asked_at.is_some_and(|at| at + CUT_PATIENCE <= now);
+        match &mut update.points {
+            None if now < wait.since + STOP_PATIENCE && has_stopping_replica(view, stack) => return None,
+            None => update.points = Some(ask_for_points(view, stack, id, update)),
+            Some(points) if is_overdue => {
+                for state in points.values_mut().filter(|state| **state == PointState::Awaited) {
+                    *state = PointState::Missed;
+                }
+            }
+            Some(_) => return None,
+        }
+        let is_missed = update.points.iter().flatten().any(|(_, state)| *state == PointState::Missed);
+        is_missed.then(|| DesiredEvent::UpdateWithoutPoint { stack: stack.clone() })
+    }
+
+    fn save_own_groups(
+        &mut self,
+        view: &View,
+        id: UpdateId,
+        update: &mut StackUpdate,
+        now: Instant,
+        effects: &mut GateEffects,
+    ) {
+        for (group, state) in update.points.iter_mut().flatten().filter(|(_, state)| **state == PointState::Awaited) {
+            let own = view.data_groups().get(group).filter(|group| group.home == view.me());
+            let Some(standby) = own.and_then(|group| group.standby) else { continue };
+            match self.attempts.get(&(id, *group)).copied() {
+                Some(Attempt::Done) => *state = PointState::Kept,
+                Some(Attempt::Running) if planted(Bug::UpdateSkipsCut) => *state = PointState::Kept,
+                Some(Attempt::Running) => {}
+                Some(Attempt::Due(at)) if now < at => self.wake(at),
+                Some(Attempt::Due(_)) | None => {
+                    self.attempts.insert((id, *group), Attempt::Running);
+                    effects.commands.push(CopyCommand::SaveBefore { update: id, group: *group, standby });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,381 @@
+//! Returns a stack to before one of its updates, with or without its data.
+//!
+//! A rollback with data is three writes: a stop, the orders of its restores, and the start of the earlier services. The
+//! request makes the first, and the home of the data the others. `docs/src/design/updates.md` has the protocol.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::model::{
+    DataRollback, MoveState, MovedData, Point, PointId, PointState, RevisionId, RollbackState, Service, ServiceKey,
+    StackName, StackUpdate, Stopped, UpdateId, VolumeName,
+};
+use dunlin_gossip::time::Wall;
+use dunlin_gossip::wire::{Kind, RecordId, codec};
+
+use super::merge::specification;
+use super::{copies, stops};
+use crate::autoscale::sizes;
+use crate::contract::{Power, Rejection, Reply, ServiceRejection, StackRejection, StackRollback};
+use crate::data::deploy::check_rollback;
+use crate::data::homes::home_stamp;
+use crate::data::moves::orders;
+use crate::data::updates::{
+    choose_id, describe_image, find_older_node, list_services, read_update, version_of, write_update,
+};
+use crate::rollout::RolloutEditor;
+use crate::snapshot::{Batch, Snapshot};
+use crate::text::node_name;
+use crate::view::mounts::is_within;
+use crate::view::{View, service_key};
+
+pub(crate) fn is_running(update: &StackUpdate) -> bool {
+    update.rollback.as_ref().is_some_and(|rollback| rollback.state == RollbackState::Running)
+}
+
+/// The update with an id.
+///
+/// # Errors
+/// The stack does not remember it.
+pub fn find_update<'a>(view: &'a View, stack: &StackName, id: UpdateId) -> Result<&'a StackUpdate, StackRejection> {
+    let found = view.updates_of(stack).find(|(other, _)| *other == id);
+    found
+        .map(|(_, update)| update)
+        .ok_or_else(|| StackRejection::NoSuchUpdate { stack: stack.clone(), id: id.to_string() })
+}
+
+/// Finds the update whose id starts with a text, or else the last one. With data, that is the last change of an image.
+///
+/// # Errors
+/// There is none, or the last one is rolled back already. So a repeated command never undoes itself.
+pub fn choose_update(
+    view: &View,
+    stack: &StackName,
+    start: Option<&str>,
+    with_data: bool,
+) -> Result<UpdateId, Rejection> {
+    let mut updates = view.updates_of(stack);
+    let stack = stack.clone();
+    if let Some(start) = start {
+        return match updates.filter(|(id, _)| id.to_string().starts_with(start)).collect::<Vec<_>>()[..] {
+            [(id, _)] => Ok(id),
+            _ => Err(StackRejection::NoSuchUpdate { stack, id: start.to_string() }.into()),
+        };
+    }
+    let Some((id, last)) = updates.rfind(|(_, it)| !with_data || !it.images.is_empty() || it.rollback.is_some()) else {
+        return Err(StackRejection::NoUpdate { stack }.into());
+    };
+    match &last.rollback {
+        Some(rollback) if rollback.state == RollbackState::Done => Err(StackRejection::RolledBack { stack, id }.into()),
+        Some(rollback) => Ok(rollback.target),
+        None => Ok(id),
+    }
+}
+
+/// Chooses the point of each root among those that the nodes have listed.
+///
+/// # Errors
+/// A group has no point from before the update.
+pub fn choose_points(
+    view: &View,
+    stack: &StackName,
+    id: UpdateId,
+    mut listed: Vec<(PointId, Point)>,
+) -> Result<BTreeMap<VolumeName, (PointId, Point)>, StackRejection> {
+    let update = find_update(view, stack, id)?;
+    let stack = stack.clone();
+    let Some(groups) = update.points.as_ref().filter(|_| !update.is_open()) else {
+        return Err(StackRejection::UpdateNotStarted { stack, id });
+    };
+    if groups.values().any(|state| *state == PointState::Missed) {
+        return Err(StackRejection::NoPoint { stack, id });
+    }
+    listed.retain(|(source, point)| point.precedes_update == Some(id) && groups.contains_key(&source.group));
+    if groups.keys().any(|group| listed.iter().all(|(source, _)| source.group != *group)) {
+        return Err(StackRejection::PointNotFound { stack, id });
+    }
+
+    // A restore that is repeated saves data that has gone back already.
+    listed.sort_by_key(|(_, point)| point.saved_at);
+    let mut chosen = BTreeMap::new();
+    for (source, point) in &listed {
+        for root in point.volumes.iter().filter(|root| view.volumes().contains_key(*root)) {
+            chosen.entry(root.clone()).or_insert_with(|| (source.clone(), point.clone()));
+        }
+    }
+    if chosen.is_empty() { Err(StackRejection::NoPoint { stack, id }) } else { Ok(chosen) }
+}
+
+/// The state to which a rollback takes one service.
+pub(super) struct ServiceTarget {
+    pub(super) key: ServiceKey,
+    pub(super) service: Arc<Service>,
+    revision: RevisionId,
+    is_stopped: bool,
+}
+
+/// The target of each service. Only a rollback with data undoes stops and starts.
+pub(super) fn list_targets(view: &View, asked: &StackRollback) -> Result<Vec<ServiceTarget>, Rejection> {
+    let update = find_update(view, &asked.stack, asked.update)?;
+    let mut targets = Vec::new();
+    for (key, current) in view.services_of(&asked.stack) {
+        let service = Arc::clone(&current.service);
+        let mut target = ServiceTarget { key: key.clone(), service, revision: current.revision, is_stopped: true };
+        if let Some(former) = update.before.get(&key.service) {
+            target.is_stopped = if asked.sources.is_empty() { view.stop_of(key).is_some() } else { former.is_stopped };
+            if version_of(&current.service.spec) != former.version {
+                let kept = view.kept(key).map(|(revision, kept)| (revision, &kept.service));
+                let found = kept.chain(view.last_written(key)).find(|(_, it)| version_of(&it.spec) == former.version);
+                let (revision, service) = found.ok_or_else(|| StackRejection::VersionNotKept { key: key.clone() })?;
+                check_rollback(view, key, Service::clone(service))?;
+                target.revision = revision;
+                target.service = Arc::clone(service);
+            }
+        }
+        targets.push(target);
+    }
+    Ok(targets)
+}
+
+/// The effects of a rollback, for the operator who has to agree to them.
+#[derive(Debug, Default)]
+pub struct Preview {
+    /// The services that get another version, each with its image.
+    pub images: BTreeMap<String, String>,
+    /// The services that did not run before the update.
+    pub stopped: Vec<String>,
+    /// The other stacks that use the data.
+    pub other_stacks: BTreeSet<String>,
+    /// The services and the data that do not go back.
+    pub warnings: Vec<String>,
+}
+
+/// Describes a rollback.
+///
+/// # Errors
+/// A service cannot return to its earlier version.
+pub fn preview(view: &View, asked: &StackRollback) -> Result<Preview, Rejection> {
+    let StackRollback { stack, sources, .. } = asked;
+    let mut preview = Preview::default();
+    let present = list_services(view, stack);
+    for target in list_targets(view, asked)?.iter().filter(|target| present.contains_key(&target.key.service)) {
+        if target.is_stopped {
+            preview.stopped.push(target.key.to_string());
+        } else if view.last_written(&target.key).is_some_and(|(revision, _)| revision != target.revision) {
+            preview.images.insert(target.key.to_string(), describe_image(&target.service.spec));
+        }
+    }
+    for name in find_update(view, stack, asked.update)?.before.keys().filter(|name| !present.contains_key(*name)) {
+        preview.warnings.push(format!("{stack}/{name} was removed and does not return; deploy its file again"));
+    }
+    if sources.is_empty() {
+        return Ok(preview);
+    }
+
+    for name in view.data_of_stack(stack) {
+        if !sources.keys().any(|root| is_within(&name.0, &root.0)) {
+            preview.warnings.push(format!("{} has no point, and keeps its present data", name.describe()));
+        }
+    }
+    for (root, home) in sources.keys().filter_map(|root| view.volumes().get_key_value(root)) {
+        let users = view.data_set(home.node, [root].into_iter()).services;
+        preview.other_stacks.extend(users.iter().filter(|key| key.stack != *stack).map(|key| key.stack.to_string()));
+    }
+    Ok(preview)
+}
+
+/// The batch that gives the services their earlier versions. Empty if they have them.
+fn revert_services(cluster: Snapshot<'_>, asked: &StackRollback, wall: Wall) -> Result<Batch, Rejection> {
+    let editor = RolloutEditor::new(cluster);
+    let stamp = cluster.stamp(wall);
+    let mut manifest = cluster.manifest(&asked.stack);
+    let mut batch = Batch::new();
+    for ServiceTarget { key, service, revision, is_stopped } in list_targets(cluster.view, asked)? {
+        let latest = editor.latest_service(&key).zip(stops::mode_without_stop(cluster, &key));
+        let Some(((latest, held), mode)) = latest else { continue };
+        let was_stopped = cluster.view.stop_of(&key).is_some();
+        if latest == revision && was_stopped == is_stopped && asked.sources.is_empty() {
+            continue;
+        }
+
+        // The number of replicas stays, unless the update has made another kind of service.
+        let is_same_kind = latest == revision || mode.job().is_some() == service.mode.job().is_some();
+        let mut mode = sizes::apply(cluster, &key, if is_same_kind { mode } else { service.mode });
+        if (latest != revision || mode.cron().is_some())
+            && let Some(job) = mode.job_mut()
+        {
+            job.since = cluster.stamp_after_claims(&key, stamp);
+            job.again = job.since;
+        }
+        if is_stopped || was_stopped {
+            batch.push((RecordId::stopped(&key), is_stopped.then(|| codec::encode(&Stopped { mode, grace: None }))));
+        }
+
+        let kept = cluster.gossip.state().upcoming_value(&RecordId::revision(&key, revision));
+        let record = if latest == revision { Some(held) } else { kept };
+        let bytes = record.as_ref().and_then(specification);
+        let mut payload = codec::encode(&if is_stopped { stops::without_replicas(mode) } else { mode });
+        payload.extend(bytes.ok_or_else(|| ServiceRejection::RevisionNotKept { key: key.clone(), revision })?);
+        batch.extend(editor.revert(&key, payload, was_stopped, stamp, &mut manifest));
+    }
+    if !batch.is_empty() {
+        batch.push((RecordId::stack(&asked.stack), Some(codec::encode(&manifest))));
+    }
+    Ok(batch)
+}
+
+/// The batch of an operator's request.
+pub(super) fn plan(cluster: Snapshot<'_>, asked: &StackRollback, wall: Wall) -> Result<Batch, Reply> {
+    let view = cluster.view;
+    let StackRollback { stack, update: target, sources } = asked;
+    RolloutEditor::new(cluster).refuse_during_wave(stack, "deploy the old file again")?;
+    if let Some(node) = find_older_node(view) {
+        return Err(StackRejection::RollsBackWithOlder { node: node_name(view, node) }.into());
+    }
+    let reverted = revert_services(cluster, asked, wall)?;
+    if sources.is_empty() {
+        let unchanged = StackRejection::ServicesAreBack { stack: stack.clone(), id: *target };
+        return if reverted.is_empty() { Err(unchanged.into()) } else { Ok(reverted) };
+    }
+    for (root, point) in sources {
+        copies::restore(cluster, root, point, core::slice::from_ref(root), wall)?;
+    }
+
+    // A failed rollback has left the services stopped, and may have saved some of the present data.
+    let last = view.updates_of(stack).next_back();
+    let (id, before) = match last.filter(|(_, last)| last.rollback.is_some() && !is_overtaken(cluster, stack, last)) {
+        Some((id, failed)) => (id, failed.before.clone()),
+        None => (choose_id(cluster, stack, wall), list_services(view, stack)),
+    };
+    let state = RollbackState::Running;
+    let update = StackUpdate {
+        ordered: cluster.stamp(wall),
+        before,
+        images: BTreeMap::new(),
+        points: Some(sources.values().map(|point| (point.group, PointState::Kept)).collect()),
+        rollback: Some(DataRollback { target: *target, sources: sources.clone(), restored: MovedData::new(), state }),
+    };
+
+    let services = view.services_of(stack).map(|(key, _)| key.clone()).collect();
+    let mut batch = stops::plan(cluster, &services, Power::Off { grace: None }, wall)?;
+    batch.push(write_update(stack, id, Some(&update)));
+    // The restored data must not become the point of an update that has never started.
+    batch.extend(view.updates_of(stack).filter(|(_, it)| it.is_open()).map(|(id, _)| write_update(stack, id, None)));
+    Ok(batch)
+}
+
+/// True if a stack was deployed, scaled, started or removed after a rollback had stopped it.
+fn is_overtaken(cluster: Snapshot<'_>, stack: &StackName, update: &StackUpdate) -> bool {
+    cluster.manifest(stack).services.values().max().is_none_or(|stamp| *stamp > update.ordered)
+}
+
+/// Refuses to change the services of a stack whose data is going back. While a home is down, a change is the way to end
+/// the rollback.
+pub(super) fn refuse_changes(cluster: Snapshot<'_>, batch: &Batch) -> Result<(), StackRejection> {
+    let view = cluster.view;
+    let services = batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED));
+    let stacks: BTreeSet<StackName> = services.filter_map(|(id, _)| Some(service_key(&id.key)?.stack)).collect();
+    for stack in stacks {
+        let Some((_, update)) = view.updates_of(&stack).find(|(_, update)| is_running(update)) else { continue };
+        let mut roots = update.rollback.iter().flat_map(|rollback| rollback.sources.keys());
+        if roots.all(|root| view.volumes().get(root).is_some_and(|home| view.is_up(home.node))) {
+            return Err(StackRejection::RollingBack { stack });
+        }
+    }
+    Ok(())
+}
+
+/// The next write of a running rollback. None while it waits, and on any node but the home of its first root.
+pub(crate) fn advance(cluster: Snapshot<'_>, stack: &StackName, id: UpdateId, wall: Wall) -> Option<Batch> {
+    let view = cluster.view;
+    let mut update = read_update(cluster, stack, id).filter(is_running)?;
+    let mut rollback = update.rollback.clone()?;
+    if rollback.sources.keys().find_map(|root| view.volumes().get(root)).is_some_and(|home| home.node != cluster.me) {
+        return None;
+    }
+
+    let has_stopped = view.services_of(stack).all(|(key, _)| {
+        let mut claims = view.of_service(key);
+        view.stop_of(key).is_some() && !claims.any(|(node, _, alloc)| alloc.holds_resources() && view.is_up(node))
+    });
+    let result = if is_overtaken(cluster, stack, &update) {
+        Err("the stack was changed meanwhile".to_string())
+    } else if has_stopped && cluster.manifest(stack).services.values().any(|stamp| *stamp == update.ordered) {
+        restore_and_start(cluster, stack, &mut rollback, wall)
+    } else {
+        return None;
+    };
+    let mut batch = result.unwrap_or_else(|why| {
+        rollback.state = RollbackState::Failed(why);
+        cancel_restores(cluster, &rollback)
+    });
+    if update.rollback.as_ref() == Some(&rollback) {
+        return None;
+    }
+    update.rollback = Some(rollback);
+    batch.push(write_update(stack, id, Some(&update)));
+    Some(batch)
+}
+
+/// Orders the next restore that is missing. Once all are done, starts the earlier services. An error is the text of
+/// [`RollbackState::Failed`].
+fn restore_and_start(
+    cluster: Snapshot<'_>,
+    stack: &StackName,
+    rollback: &mut DataRollback,
+    wall: Wall,
+) -> Result<Batch, String> {
+    let view = cluster.view;
+    let mut is_done = true;
+    for (root, point) in &rollback.sources {
+        let home = view.volumes().get(root).ok_or_else(|| format!("{} was removed", root.describe()))?;
+        let since = rollback.restored.get(root).copied();
+        // A takeover gives the data another stamp. That voids the order, and the new home gets another.
+        let mut own = view.moves_of(root).into_values().filter(|order| since.is_some() && order.renewed() == since);
+        match own.find(|order| order.members.get(root) == Some(&home.since)).map(|order| &order.state) {
+            Some(MoveState::Failed(why)) => return Err(format!("{root} cannot be restored: {why}")),
+            Some(MoveState::Cancelled | MoveState::Withdrawn) => {
+                return Err(format!("the restore of {root} was cancelled"));
+            }
+            Some(MoveState::Wanted) => is_done &= planted(Bug::RollbackStartsEarly),
+            None if since == Some(home.since) => is_done &= orders::find_order(view, root).is_none(),
+            None => {
+                let together = rollback.sources.iter().filter(|(name, source)| {
+                    *source == point && view.volumes().get(*name).is_some_and(|other| other.node == home.node)
+                });
+                let roots: Vec<VolumeName> = together.map(|(name, _)| name.clone()).collect();
+                match copies::restore(cluster, root, point, &roots, wall) {
+                    Ok(order) => {
+                        rollback.restored.extend(roots.into_iter().map(|root| (root, home_stamp(cluster, wall))));
+                        return Ok(order);
+                    }
+                    Err(_) if !view.is_up(home.node) || orders::find_order(view, root).is_some() => is_done = false,
+                    Err(rejection) => return Err(rejection.to_string()),
+                }
+            }
+        }
+    }
+    if !is_done {
+        return Ok(Batch::new());
+    }
+
+    rollback.state = RollbackState::Done;
+    let asked = StackRollback { stack: stack.clone(), update: rollback.target, sources: rollback.sources.clone() };
+    revert_services(cluster, &asked, wall).map_err(|rejection| rejection.to_string())
+}
+
+/// Cancels the restores that have not replaced their data yet. A failed one stays, as a problem.
+fn cancel_restores(cluster: Snapshot<'_>, rollback: &DataRollback) -> Batch {
+    let mut writes = BTreeMap::new();
+    for (root, since) in &rollback.restored {
+        let order = orders::find_order(cluster.view, root);
+        if order.is_some_and(|(_, order)| order.renewed() == Some(*since) && order.state == MoveState::Wanted) {
+            writes.extend(orders::cancel(cluster, root).unwrap_or_default());
+        }
+    }
+    writes.into_iter().collect()
+}

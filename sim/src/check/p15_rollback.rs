@@ -1,0 +1,40 @@
+//! P15: in a rollback with data, the old version never sees the new data, nor the new version the old.
+
+use dunlin_gossip::model::{RollbackState, VolumeName};
+
+use super::Broken;
+use crate::check::subjects::Subjects;
+use crate::world::World;
+use crate::world::net::HostNo;
+
+const PROMISE: &str = "p15-rollback";
+
+/// Checks a write that a version of the stack is about to make. Only a deploy may bring a version to older data.
+pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName, version: u64) {
+    let Some(restored_in) = &world.data.restored_in else { return };
+    let last_write = world.store(no).places.get(name).map(|files| files.version);
+    let Some(writer) = last_write.and_then(|write| world.data.writers.get(&write)).copied() else { return };
+
+    let mut readers = vec![version];
+    let is_restored = restored_in.get(name) == Some(&world.operator.versions);
+    if is_restored {
+        // Each other process is a client of this one.
+        readers.extend(world.truth.runs.values().flatten().map(|run| run.version));
+    }
+    if let Some(reader) = readers.into_iter().find(|reader| *reader < writer || (is_restored && *reader > writer)) {
+        let what = format!("version {reader} sees {name} on host {no}, as version {writer} has written it");
+        world.violation(PROMISE, Subjects::of_hosts([no]), what);
+    }
+}
+
+/// Checks that each rollback has come to its end without an operator.
+pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_deref()) else { return Ok(()) };
+    let mut rollbacks = node.view().updates().filter_map(|(.., update)| update.rollback.as_ref());
+    match rollbacks.find(|rollback| rollback.state != RollbackState::Done) {
+        Some(open) => {
+            Err(Broken { invariant: PROMISE, about: Subjects::default(), detail: format!("not done: {open:?}") })
+        }
+        None => Ok(()),
+    }
+}
