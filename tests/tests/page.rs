@@ -35,14 +35,14 @@ const WORKER: &str = r#"
 "#;
 
 /// A running `dunlin ui`.
-struct Ui {
+pub(crate) struct Ui {
     process: Child,
-    link: String,
+    pub(crate) link: String,
     port: u16,
 }
 
 impl Ui {
-    fn start(command: &mut Command) -> Self {
+    pub(crate) fn start(command: &mut Command) -> Self {
         let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("dunlin ui");
         let link = BufReader::new(process.stdout.take().expect("its output")).lines().next();
         let link = link.and_then(Result::ok).unwrap_or_default();

@@ -15,6 +15,7 @@ mod spare_images;
 mod standby;
 mod support;
 mod times;
+mod updates;
 mod versions;
 
 use std::fs;
